@@ -111,6 +111,8 @@
 #[cfg(feature = "sqlx")]
 pub use sqlx;
 pub use zklock_macros::zk_lock;
+/// The same attribute, for those who run no ZooKeeper.
+pub use zklock_macros::zk_lock as lock;
 #[cfg(feature = "zookeeper")]
 pub use zklock_runtime::Acl;
 #[doc(hidden)]

@@ -14,6 +14,7 @@ mod granting;
 mod herd;
 mod inspection;
 mod keys;
+mod kinds;
 mod leading;
 mod limits;
 #[cfg(feature = "mysql")]
@@ -111,6 +112,17 @@ macro_rules! cases {
                 an_unfair_try_does_not_wait_for_the_waiters_beside_it
                 fair_and_unfair_do_not_mix_on_one_path
                 a_path_may_change_its_kind_when_it_is_free
+            }
+            kinds {
+                g01_only_readers_and_permits_share_and_only_among_themselves
+                g09_a_writer_waits_for_earlier_readers_only
+                g09_readers_behind_a_writer_that_gives_up_get_in
+                a_writer_goes_on_as_a_reader_before_the_next_writer
+                g10_a_writer_may_read_and_a_reader_cannot_upgrade
+                g09_whichever_permit_is_freed_goes_to_the_first_waiter
+                the_number_of_permits_is_agreed_or_stored
+                g01_a_crowd_of_all_kinds_keeps_to_the_rule
+                g15_what_cannot_be_had_is_refused
             }
             closing {
                 closing_stops_bodies_and_waiters

@@ -115,6 +115,15 @@ impl World {
         }
     }
 
+    /// Whether a lock can outlive its process.
+    pub(crate) fn has_ttl(&self) -> bool {
+        match self.0 {
+            #[cfg(feature = "zookeeper")]
+            Place::ZooKeeper(_) => true,
+            _ => false,
+        }
+    }
+
     /// Where the locks live on the server.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn chroot(&self) -> Option<&Chroot> {

@@ -14,12 +14,17 @@ use syn::{
 use crate::{
     duration,
     errors::{Errors, suggestion},
+    kind::KindArg,
     once::OnceArgs,
 };
 
-const OPTIONS: [&str; 11] = [
+const OPTIONS: [&str; 15] = [
     "path",
     "fair",
+    "read",
+    "write",
+    "permits",
+    "ttl",
     "timeout",
     "wait",
     "transactional",
@@ -39,6 +44,7 @@ pub(crate) struct Args {
     /// `path` was there, if only in a form that is already reported.
     pub(crate) path_seen: bool,
     pub(crate) fair: Option<bool>,
+    pub(crate) kind: Option<KindArg>,
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
     pub(crate) transactional: Option<Transactional>,
@@ -121,10 +127,8 @@ impl Args {
                 let path = input.call(syn::Path::parse_mod_style);
                 self.krate = Some(path.map_err(|_| syn::Error::new(span, WHAT))?);
             }
-            later @ ("read" | "write" | "permits" | "ttl") => {
-                let message =
-                    format!("`{later}` is not supported by this version: it locks for one holder at a time");
-                return Err(syn::Error::new(key.span(), message));
+            "read" | "write" | "permits" | "ttl" => {
+                self.kind = Some(KindArg::parse(key, input, self.kind.as_ref())?);
             }
             unknown @ ("pool" | "isolation" | "unfenced" | "requires_new" | "commit_if") => {
                 let message = format!(
@@ -376,7 +380,7 @@ fn function(key: &Ident, input: ParseStream<'_>) -> syn::Result<ExprPath> {
     }
 }
 
-fn value(key: &Ident, input: ParseStream<'_>, what: &str) -> syn::Result<Expr> {
+pub(crate) fn value(key: &Ident, input: ParseStream<'_>, what: &str) -> syn::Result<Expr> {
     let what = format!("`{key}` takes {what}");
     let span = equals(key, input, &what)?;
     input.parse().map_err(|_| syn::Error::new(span, what))

@@ -116,10 +116,14 @@ impl Expansion<'_> {
             None => (TokenStream::new(), quote!(#path)),
         };
         let (bind_spec, spec) = self.spec();
-        let enter = if is_several { quote!(#rt::enter_all) } else { quote!(#rt::enter) };
-        let enter = quote!(#enter(#spec, #given_locks, #path_of));
+        let arguments = quote!(#spec, #given_locks, #path_of);
+        let enter = match plan.kind.as_ref().map(|kind| kind.expand(rt)) {
+            Some(kind) => quote!(#rt::enter_as(#kind, #arguments)),
+            None if is_several => quote!(#rt::enter_all(#arguments)),
+            None => quote!(#rt::enter(#arguments)),
+        };
         let enter = match &plan.transaction {
-            _ if is_several => enter,
+            _ if is_several || plan.kind.is_some() => enter,
             // The transaction may take the lock by itself, where the locks are in its database.
             Some(Transaction {
                 source: Source::Installed,

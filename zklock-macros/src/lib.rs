@@ -9,6 +9,7 @@ mod function;
 mod golden;
 mod handed;
 mod injected;
+mod kind;
 mod look_alike;
 mod once;
 mod plan;
@@ -48,7 +49,10 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// | argument | meaning | default |
 /// |---|---|---|
 /// | `path = "/orders/{id}"` | what is locked, see below; `path = ["/a/{x}", "/b/{y}"]` for several paths | |
-/// | `fair`, `fair = false` | first come, first served among all processes, or whoever is quickest. The same for a path everywhere; nothing can be locked below an unfair one | `true` |
+/// | `fair`, `fair = false` | first come, first served among all processes, or whoever is quickest. On ZooKeeper and in memory the same for a path everywhere, and nothing can be locked below an unfair one | `true` |
+/// | `read`, `write` | readers hold the path together, a writer alone, in the order of asking. A reader's transaction must be `unfenced` | one holder |
+/// | `permits = 3` | so many hold the path at a time: 1 to 10,000, or an expression of type `u32`. Their transactions must be `unfenced` | one holder |
+/// | `ttl = "30s"` | on ZooKeeper: the lock outlives its process by this long, 1 s to 30 days | it ends with the session |
 /// | `timeout = "5s"` | how long the lock may be held before the body is stopped; `"none"` for no limit | that of the `Locks`: 5 s |
 /// | `wait = "2s"` | how long it may take to get the lock, connecting included; `"0s"` to try once, `"none"` for no limit | that of the `Locks`: 30 s |
 /// | `transactional`, `transactional(..)` | run in a database transaction, see below | none |

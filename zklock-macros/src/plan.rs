@@ -7,6 +7,7 @@ use crate::{
     errors::{Errors, Warning},
     function::Function,
     injected::{Injected, Param, is_mutable, ungrouped},
+    kind::KindArg,
     once::Once,
     template::Template,
     unmarked,
@@ -17,6 +18,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) krate: Option<syn::Path>,
     pub(crate) path: Path,
     pub(crate) fair: bool,
+    /// `None` for a mutex.
+    pub(crate) kind: Option<KindArg>,
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
     pub(crate) locks: Option<Expr>,
@@ -70,13 +73,17 @@ impl<'a> Plan<'a> {
         injected: &'a Injected,
         errors: &mut Errors,
     ) -> Option<Self> {
-        let Args { path, path_seen, fair, timeout, wait, transactional, once, locks, on_error, krate } = args;
+        let Args { path, path_seen, fair, kind, timeout, wait, transactional, once, locks, on_error, krate } =
+            args;
         if path.is_none() && !path_seen {
             errors.on(Span::call_site(), "`path` is missing: `#[zk_lock(path = \"/orders/{id}\")]`");
         }
         let mut path = path.map(|path| Path::new(path, &function.sig, injected, errors));
         let template = path.as_ref().and_then(Path::without_values);
         let once = once.plan(template, transactional.as_ref(), &function.sig, injected, errors);
+        if let Some(kind) = &kind {
+            kind.check(fair, transactional.as_ref(), errors);
+        }
         let shape = shape(function, on_error.is_some(), errors);
         if let Some(transactional) = transactional.as_ref()
             && !cfg!(any(test, feature = "transactional"))
@@ -113,6 +120,7 @@ impl<'a> Plan<'a> {
             krate,
             path: path?,
             fair: fair.unwrap_or(true),
+            kind,
             timeout,
             wait,
             locks,

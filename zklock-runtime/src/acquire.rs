@@ -11,6 +11,7 @@ use crate::{
     error::Error,
     guard::Guard,
     hold::Hold,
+    kind::Kind,
     locks::Locks,
     nested_wait::{self, Wait},
     observe,
@@ -82,6 +83,9 @@ fn first_look(
         return Err(Error::Closed);
     }
     refuse_no_time(&path, options)?;
+    if !matches!(options.kind, Kind::Fair | Kind::Unfair) {
+        refuse_kind(locks, &path, options.kind)?;
+    }
     let frame = context::current();
     if let Some(outer) = frame.as_ref().and_then(|frame| frame.hold_of(locks.id(), &path)) {
         return enter_again(locks, &outer, options).map(Look::Taken);
@@ -115,6 +119,15 @@ fn first_look(
     #[cfg(not(any(feature = "postgres", feature = "mysql")))]
     let _ = by;
     Ok(Look::Waits(grant, ticket))
+}
+
+fn refuse_kind(locks: &Locks, path: &LockPath, kind: Kind) -> Result<(), Error> {
+    kind.check(path)?;
+    if locks.backend().supports(kind) {
+        return Ok(());
+    }
+    let reason = format!("lock \"{path}\" is {kind}, which only ZooKeeper (\"zk://host:port\") can keep");
+    Err(Error::Config { reason })
 }
 
 fn refuse_no_time(path: &LockPath, options: LockOptions) -> Result<(), Error> {
@@ -151,9 +164,18 @@ async fn wait(
 }
 
 fn enter_again(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc<Hold>, Error> {
-    if outer.is_fair() != options.fair {
-        let found = if outer.is_fair() { "a fair lock" } else { "an unfair lock (`fair = false`)" };
-        let found = format!("{found} held by `{}` in this call chain", outer.function());
+    if !outer.kind().covers(options.kind) {
+        let is_upgrade = outer.kind() == Kind::Read && !options.kind.is_shared();
+        let found = format!(
+            "{} held by `{}` in this call chain{}",
+            outer.kind(),
+            outer.function(),
+            if is_upgrade {
+                ", which cannot be upgraded, since two readers would wait for each other (take the write lock first)"
+            } else {
+                ""
+            }
+        );
         return Err(Error::WrongKind { path: outer.path().clone(), found });
     }
     outer.check().map_err(|reason| outer.error(reason))?;

@@ -7,8 +7,10 @@ use std::{
     time::Duration,
 };
 
+#[cfg(any(feature = "sqlx", feature = "redis"))]
+use crate::backend::queued::{Connect, Settings};
 #[cfg(feature = "sqlx")]
-use crate::backend::sql::{self, Connect, LockDatabase};
+use crate::backend::sql::{self, LockDatabase};
 #[cfg(feature = "zookeeper")]
 use crate::{
     backend::zookeeper::{Acl, Address, Config, Known, Limit, Sessions},
@@ -31,9 +33,9 @@ pub struct LocksBuilder {
     identity: String,
     defaults: Defaults,
     grace: Duration,
-    #[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     server: Server,
-    #[cfg(feature = "sqlx")]
+    #[cfg(any(feature = "sqlx", feature = "redis"))]
     migrate: bool,
     #[cfg(feature = "sqlx")]
     databases: crate::transaction::Databases,
@@ -48,9 +50,9 @@ impl LocksBuilder {
             identity: default_identity(),
             defaults: Defaults { timeout: Some(Duration::from_secs(5)), wait: Some(Duration::from_secs(30)) },
             grace: Duration::from_secs(1),
-            #[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+            #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
             server: Server::default(),
-            #[cfg(feature = "sqlx")]
+            #[cfg(any(feature = "sqlx", feature = "redis"))]
             migrate: true,
             #[cfg(feature = "sqlx")]
             databases: crate::transaction::Databases::default(),
@@ -102,10 +104,7 @@ impl LocksBuilder {
     #[cfg(feature = "sqlx")]
     pub fn migrate(mut self, migrate: bool) -> Self {
         self.databases.migrate(migrate);
-        #[cfg(feature = "sqlx")]
-        {
-            self.migrate = migrate;
-        }
+        self.migrate = migrate;
         self
     }
 
@@ -116,7 +115,7 @@ impl LocksBuilder {
     /// A held lock survives an outage of half of it: it counts as held until about three quarters have passed since the last
     /// heartbeat that was answered, and there is one every twelfth. After a pause of the process it counts for less long, until
     /// some heartbeats have been answered again.
-    #[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.server.session_timeout = timeout;
         self
@@ -124,7 +123,7 @@ impl LocksBuilder {
 
     /// How long [`connect`](Self::connect) may take. Default: 10 s. Half of it at most is spent on servers that are silent while
     /// others answer.
-    #[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.server.connect_timeout = timeout;
         self
@@ -136,7 +135,7 @@ impl LocksBuilder {
     /// It is an outage once no server has answered for longer than a session lives: shorter ones are waited out by every call.
     /// Web services set a second or two, so that they do not fill up with requests that wait in vain. Calls are served again as
     /// soon as a server answers.
-    #[cfg(feature = "zookeeper")]
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     pub fn outage_wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
         self.server.outage_wait = wait.into();
         self
@@ -176,11 +175,11 @@ impl LocksBuilder {
         }
         #[cfg(feature = "sqlx")]
         if let Some(database) = self.database.take() {
-            return self.sql(database).await;
+            return self.queued(database).await;
         }
         #[cfg(feature = "sqlx")]
         if let Some(database) = sql::at_address(&self.url) {
-            return self.sql(database?).await;
+            return self.queued(database?).await;
         }
         #[cfg(feature = "zookeeper")]
         let right = Address::meant_by(&self.url).map(|right| format!("{right:?}"));
@@ -229,15 +228,20 @@ impl LocksBuilder {
         }
     }
 
-    #[cfg(feature = "sqlx")]
-    async fn sql(self, database: Connect) -> Result<Locks, Error> {
-        let Server { session_timeout, connect_timeout, .. } = self.server;
+    #[cfg(any(feature = "sqlx", feature = "redis"))]
+    async fn queued(self, store: Connect) -> Result<Locks, Error> {
+        let Server { session_timeout, connect_timeout, outage_wait, .. } = self.server;
         let session_timeout = bounded(session_timeout)?;
         let identity = self.identity.as_str().into();
-        let settings =
-            sql::Settings { lease: session_timeout, connect_timeout, identity, migrate: self.migrate };
+        let settings = Settings {
+            outage_wait,
+            lease: session_timeout,
+            connect_timeout,
+            identity,
+            migrate: self.migrate,
+        };
         let engine = start_engine()?;
-        match database.run(engine.clone(), settings).await {
+        match store.run(engine.clone(), settings).await {
             Ok(locks) => Ok(self.assemble(locks, engine)),
             Err(error) => {
                 engine.stop_after(async {});
@@ -277,15 +281,15 @@ fn addresses() -> String {
 }
 
 /// Servers of ZooKeeper with the usual tick do not give less anyway.
-#[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 const SHORTEST_SESSION: Duration = Duration::from_secs(1);
 
 /// ZooKeeper's protocol has 31 bits for its milliseconds. Its servers give much less: 40 s with the usual settings.
-#[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 const LONGEST_SESSION: Duration = Duration::from_millis(i32::MAX.unsigned_abs() as u64);
 
 /// A session timeout that can be asked for.
-#[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 fn bounded(timeout: Duration) -> Result<Duration, Error> {
     if timeout >= SHORTEST_SESSION {
         return Ok(timeout.min(LONGEST_SESSION));
@@ -299,11 +303,10 @@ fn bounded(timeout: Duration) -> Result<Duration, Error> {
 }
 
 /// What only a server needs to know.
-#[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 struct Server {
     session_timeout: Duration,
     connect_timeout: Duration,
-    #[cfg(feature = "zookeeper")]
     outage_wait: Option<Duration>,
     #[cfg(feature = "zookeeper")]
     auth: Vec<(String, Vec<u8>)>,
@@ -311,13 +314,12 @@ struct Server {
     acl: Acl,
 }
 
-#[cfg(any(feature = "zookeeper", feature = "sqlx"))]
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 impl Default for Server {
     fn default() -> Self {
         Self {
             session_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(10),
-            #[cfg(feature = "zookeeper")]
             outage_wait: None,
             #[cfg(feature = "zookeeper")]
             auth: Vec::new(),

@@ -121,7 +121,8 @@ pub enum Error {
         reason: String,
     },
     /// The path is in use by another kind of lock (`fair` against `fair = false`), or stands above or below one that does not
-    /// go with it: nothing can be locked below an unfair lock.
+    /// go with it: nothing can be locked below an unfair lock. Also: others declare another number of `permits`, or a reader
+    /// asks for the write lock of its own path.
     WrongKind {
         /// The path asked for.
         path: LockPath,
@@ -391,7 +392,7 @@ impl fmt::Display for Error {
             ),
             Self::WrongKind { path, found } => write!(
                 f,
-                "lock \"{path}\" does not go with what is there: {found}; use the same `fair` for a path everywhere, and \
+                "lock \"{path}\" does not go with what is there: {found}; use the same `fair` and `permits` for a path everywhere, and \
                  lock nothing below a path with `fair = false`"
             ),
             Self::Deadlock { path, cycle } => {

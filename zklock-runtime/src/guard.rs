@@ -68,7 +68,7 @@ impl Guard {
     }
 
     /// The token of this grant, higher than that of every earlier grant of the [`path`](Self::path). Carry it to what the lock
-    /// protects.
+    /// protects. Among readers or permits that hold together, tokens are in no order.
     pub fn fencing_token(&self) -> FencingToken {
         self.hold().token()
     }
@@ -79,7 +79,7 @@ impl Guard {
         self.hold().parts().iter().map(|part| (part.path(), part.token()))
     }
 
-    /// Whether the lock is still held, as far as this process can tell: two guards of one path never both say so.
+    /// Whether the lock is still held, as far as this process can tell: two guards that exclude each other never both say so.
     pub fn is_held(&self) -> bool {
         self.hold().is_held()
     }
@@ -125,6 +125,18 @@ impl Guard {
             hold.check().map_err(|reason| hold.error(reason))?;
             Ok(output)
         }
+    }
+
+    /// Goes on as a reader after [`Locks::write`]: other readers come in, and no writer gets in between. The hold limit and the
+    /// token stay as they are.
+    ///
+    /// Errors, after each of which the lock is given back: [`Error::Overrun`], [`Error::Lost`], [`Error::Unavailable`];
+    /// [`Error::Config`] if it is no write lock, or a call or transaction around this one still needs it as one. Cancel-safe: a
+    /// dropped call gives the lock back.
+    pub async fn downgrade(self) -> Result<Self, Error> {
+        self.hold().parts().iter().for_each(|part| self.locks().waits().not_held(part));
+        self.hold().downgrade().await?;
+        Ok(self)
     }
 
     /// Gives the lock back and waits until it is: afterwards the next in line can have it. Inside of a transaction that a call

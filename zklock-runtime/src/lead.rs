@@ -20,6 +20,7 @@ use crate::{
     error::{Error, LostReason},
     guard::Guard,
     hold::{Hold, Stop},
+    kind::Kind,
     locks::Locks,
     observe::tell,
     options::LockOptions,
@@ -174,7 +175,7 @@ impl fmt::Debug for Term {
     }
 }
 
-const OPTIONS: LockOptions = LockOptions { fair: true, timeout: None, wait: None, function: "lead" };
+const OPTIONS: LockOptions = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "lead" };
 
 /// The pause after the first failure; each further one doubles it.
 const SHORTEST: Duration = Duration::from_secs(1);

@@ -15,6 +15,7 @@ mod fences;
 mod guard;
 #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no transaction"))]
 mod hold;
+mod kind;
 mod lead;
 mod lock;
 mod locks;

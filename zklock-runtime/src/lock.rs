@@ -4,13 +4,15 @@ use crate::{
     acquire::{self, Asked},
     error::Error,
     guard::Guard,
+    kind::Kind,
     locks::Locks,
     options::LockOptions,
     path::LockPath,
     paths::Paths,
 };
 
-/// How a lock is to be taken: made by [`Locks::mutex`], or by [`Locks::all`] for several paths; taken by
+/// How a lock is to be taken: made by [`Locks::mutex`], [`Locks::read`], [`Locks::write`], [`Locks::semaphore`], or by
+/// [`Locks::all`] for several paths; taken by
 /// [`acquire`](Self::acquire).
 #[must_use = "nothing is locked until `acquire` is awaited"]
 #[derive(Clone)]
@@ -24,8 +26,12 @@ pub struct Lock {
 impl Lock {
     pub(crate) fn new(locks: Locks, paths: Result<Paths, Error>) -> Self {
         let defaults = locks.defaults();
-        let options =
-            LockOptions { fair: true, timeout: defaults.timeout, wait: defaults.wait, function: "mutex" };
+        let options = LockOptions {
+            kind: Kind::Fair,
+            timeout: defaults.timeout,
+            wait: defaults.wait,
+            function: "mutex",
+        };
         Self { locks, paths, options, wait_is_default: true }
     }
 
@@ -40,15 +46,38 @@ impl Lock {
     /// 20 ms or 1024 holds, and one hold is never cut short for that. It is the quicker kind where many tasks of few processes
     /// want the same path.
     ///
-    /// In a database both kinds may meet on one path. On ZooKeeper and in memory all users of a path must agree: the other kind
+    /// In a database and in Redis both kinds may meet on one path. On ZooKeeper and in memory all users of a path must agree: the other kind
     /// gets [`Error::WrongKind`]. To change it, stop them all first, or choose another path. On ZooKeeper a path that was fair may
     /// be refused as unfair, or wait, until the server has swept its empty directory away: up to a minute.
     ///
     /// Nor can anything be locked there below an unfair lock: one on `/orders` and any on `/orders/42` refuse each other in the
     /// same way.
     pub fn fair(mut self, fair: bool) -> Self {
-        self.options.fair = fair;
+        match self.options.kind {
+            Kind::Fair | Kind::Unfair => self.options.kind = Kind::mutex(fair),
+            _ if fair => {}
+            kind => self.refuse(format!("{kind} is always fair; leave out `fair(false)`")),
+        }
         self
+    }
+
+    /// Keeps the lock in a node that outlives the session and the process by `ttl`, which is 1 s to 30 days. It is renewed while
+    /// the guard lives. On ZooKeeper only, for a fair mutex; `acquire` refuses all else with [`Error::Config`].
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        match self.options.kind {
+            Kind::Fair | Kind::Ttl(_) => self.options.kind = Kind::ttl(ttl),
+            kind => self.refuse(format!("{kind} cannot have a `ttl`; only a fair mutex can")),
+        }
+        self
+    }
+
+    pub(crate) fn of_kind(mut self, kind: Kind) -> Self {
+        self.options.kind = kind;
+        self.function(kind.name())
+    }
+
+    fn refuse(&mut self, reason: String) {
+        self.paths = Err(Error::Config { reason });
     }
 
     /// How long the lock may be held, `None` for no limit; zero is refused. Default: that of the `Locks` (5 s). After that,
@@ -68,7 +97,7 @@ impl Lock {
         self
     }
 
-    /// What operators are shown as the holder's function. Default: `mutex`.
+    /// What operators are shown as the holder's function. Default: `mutex`, `read`, `write` or `permit`.
     pub fn function(mut self, function: &'static str) -> Self {
         self.options.function = function;
         self

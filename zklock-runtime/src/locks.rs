@@ -18,6 +18,7 @@ use crate::{
     engine::Engine,
     error::Error,
     hold::Hold,
+    kind::Kind,
     lock::Lock,
     observe::{HeldLock, Snapshot, WaitingLock},
     path::LockPath,
@@ -200,6 +201,58 @@ impl Locks {
         Lock::new(self.clone(), path.try_into().map(Paths::from).map_err(Into::into))
     }
 
+    /// A lock on `path` that any number of readers hold together, while no writer does.
+    ///
+    /// Readers and writers stand in one line: a reader that comes after a waiting writer waits for it, so writers are not starved.
+    /// Asking for the write lock inside of the read lock is [`Error::WrongKind`].
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let writer = locks.write("/prices").acquire().await?;
+    /// assert!(locks.read("/prices").try_acquire().await?.is_none());
+    /// let reader = writer.downgrade().await?;
+    /// assert!(locks.read("/prices").try_acquire().await?.is_some());
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
+    pub fn read(&self, path: impl TryInto<LockPath, Error: Into<Error>>) -> Lock {
+        self.mutex(path).of_kind(Kind::Read)
+    }
+
+    /// A lock on `path` that keeps out [readers](Self::read) and other writers. Its holder may go on as a reader:
+    /// [`Guard::downgrade`](crate::Guard::downgrade).
+    pub fn write(&self, path: impl TryInto<LockPath, Error: Into<Error>>) -> Lock {
+        self.mutex(path).of_kind(Kind::Write)
+    }
+
+    /// One of the `permits` (1 to 10,000) of `path`: so many hold it at a time, first come, first served.
+    ///
+    /// A call that finds others in the line with another number gets [`Error::WrongKind`]. To change the number while services
+    /// run, use [`set_permits`](Self::set_permits).
+    pub fn semaphore(&self, path: impl TryInto<LockPath, Error: Into<Error>>, permits: u32) -> Lock {
+        self.mutex(path).of_kind(Kind::Permit(permits))
+    }
+
+    /// Stores the number of permits of `path`, which then counts for all processes, whatever they declare. `None` removes it.
+    ///
+    /// A higher number lets waiters in. A lower one ends no holder: the next waiter gets in when fewer than that hold.
+    ///
+    /// Errors: those of [`inspect`](Self::inspect), and [`Error::Config`] for a number that is not 1 to 10,000. After
+    /// [`Error::Unavailable`] or a dropped call the number may have been stored; it is safe to call again.
+    pub async fn set_permits(
+        &self,
+        path: impl TryInto<LockPath, Error: Into<Error>>,
+        permits: impl Into<Option<u32>>,
+    ) -> Result<(), Error> {
+        let (path, permits) = (path.try_into().map_err(Into::into)?, permits.into());
+        if self.is_closed() {
+            return Err(Error::Closed);
+        }
+        permits.map_or(Ok(()), |permits| Kind::Permit(permits).check(&path))?;
+        self.0.backend.set_permits(&path, permits).await
+    }
+
     /// One lock on several paths: whoever has it has all of them, and nobody ever has some while waiting for a holder of others
     /// that waits for these.
     ///
@@ -237,7 +290,7 @@ impl Locks {
         Snapshot { held, waiting: waiting.collect(), deletes: self.0.backend.deletes() }
     }
 
-    /// The queue of `path` as the server sees it: the holder first, then who waits, from all processes; the first 1000.
+    /// The queue of `path` as the server sees it: the holders first, then who waits, from all processes; the first 1000.
     ///
     /// On ZooKeeper those who wait for an unfair lock stand in no queue: of it only the holder is shown, and
     /// [`snapshot`](Self::snapshot) tells who waits in this process. In a database those of one process share one entry.

@@ -25,7 +25,7 @@ pub(crate) fn span(path: &impl fmt::Display, options: &LockOptions) -> Span {
         target: "zklock",
         "zk_lock",
         path = %path,
-        kind = if options.fair { "fair" } else { "unfair" },
+        kind = options.kind.name(),
         function = options.function,
         wait = field::Empty,
         held = field::Empty,

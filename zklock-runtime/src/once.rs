@@ -80,6 +80,11 @@ impl OnceCall {
         let Self { lock, name, key, same, keep } = self;
         let once = Arc::new(Once::named(lock.path()?, &name, &key, same.as_deref(), keep)?);
         let call = Call::new(lock.acquire().await?, false);
+        if private::guard(&call).hold().kind().is_shared() {
+            let reason =
+                "`Lock::once` fences its transaction, which takes a mutex or a write lock".to_owned();
+            return Err(Error::Config { reason }.into());
+        }
         let mut tx = match private::begin_with::<DB, _>(&call, SPEC, source, Some(once)).await {
             Ok(tx) => tx,
             Err(error) => {

@@ -75,7 +75,7 @@ impl Ensemble {
     pub const MEMORY: Self = Self(Uuid::nil());
 
     #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx")),
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory is one ensemble")
     )]
     pub(crate) fn new(id: Uuid) -> Self {

@@ -64,7 +64,8 @@ impl Waits {
     /// Notes that `hold` is on its path, where the backend does not know.
     pub(crate) fn held(&self, hold: &Arc<Hold>) {
         // One that ended on its way may have a successor, which is then noted.
-        if self.backend.knows_holders() || hold.is_let_go() {
+        // Sharers are not noted: a waiter may get in beside them, so they prove no circle.
+        if self.backend.knows_holders() || hold.is_let_go() || hold.kind().is_shared() {
             return;
         }
         let mut graph = self.graph();

@@ -1,15 +1,20 @@
 mod grants;
+mod queue;
 mod tree;
 
 use std::{
-    collections::{HashMap, VecDeque, hash_map::Entry},
+    collections::{HashMap, hash_map::Entry},
     fmt,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 use tokio::sync::oneshot;
 
-use self::{grants::Grants, tree::Tree};
+use self::{
+    grants::Grants,
+    queue::{Holder, Queue, Waiter},
+    tree::Tree,
+};
 use super::{Backend, BoxFuture, Deletes, QueueEntry, Request, Taken};
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
@@ -17,6 +22,7 @@ use crate::{
     clock::Tick,
     error::Error,
     hold::{Hold, Overseer, Register},
+    kind::{Kind, other_permits},
     options::LockOptions,
     path::LockPath,
     timers::Timers,
@@ -36,32 +42,12 @@ struct Table {
 
 struct State {
     queues: HashMap<LockPath, Queue>,
+    /// What `set_permits` has stored.
+    permits: HashMap<LockPath, u32>,
     tree: Tree,
     grants: Grants,
     last_waiter: u64,
     closed: bool,
-}
-
-/// One path. It exists while somebody holds or waits.
-struct Queue {
-    fair: bool,
-    holder: Option<Holder>,
-    waiters: VecDeque<Waiter>,
-}
-
-struct Holder {
-    id: u64,
-    /// Of its token, which all else is the same for.
-    number: u64,
-    function: &'static str,
-    since: Tick,
-}
-
-struct Waiter {
-    id: u64,
-    request: Arc<Request>,
-    since: Tick,
-    turn: oneshot::Sender<Arc<Hold>>,
 }
 
 enum Tried {
@@ -74,6 +60,7 @@ impl Memory {
     pub(crate) fn new(identity: Arc<str>, timers: Arc<Timers>) -> Self {
         let state = State {
             queues: HashMap::new(),
+            permits: HashMap::new(),
             tree: Tree::default(),
             grants: Grants::new(),
             last_waiter: 0,
@@ -85,6 +72,20 @@ impl Memory {
 }
 
 impl Backend for Memory {
+    fn supports(&self, kind: Kind) -> bool {
+        !matches!(kind, Kind::Ttl(_))
+    }
+
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+        let mut state = self.table.lock();
+        match permits {
+            Some(permits) => state.permits.insert(path.clone(), permits),
+            None => state.permits.remove(path),
+        };
+        self.table.change(state, path, |_| {});
+        Box::pin(async { Ok(()) })
+    }
+
     fn take(&self, path: LockPath, options: LockOptions, now: Tick) -> Result<Taken, Error> {
         self.table.take(&mut self.table.lock(), path, options, now)
     }
@@ -99,7 +100,7 @@ impl Backend for Memory {
     }
 
     fn holder(&self, path: &LockPath) -> Option<u64> {
-        self.table.lock().queues.get(path)?.holder.as_ref().map(|holder| holder.id)
+        self.table.lock().queues.get(path)?.sole_holder()
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
@@ -185,21 +186,27 @@ impl Table {
         if state.closed {
             return Err(Error::Closed);
         }
-        let State { queues, tree, grants, .. } = state;
-        if !options.fair {
+        let State { queues, permits, tree, grants, .. } = state;
+        if !options.kind.is_fair() {
             tree.watch_over(|| queues.keys());
         }
         let queue = match queues.entry(path.clone()) {
             Entry::Occupied(queue) => queue.into_mut(),
             Entry::Vacant(place) => {
-                tree.add(&path, options.fair)?;
-                place.insert(Queue { fair: options.fair, holder: None, waiters: VecDeque::new() })
+                tree.add(&path, options.kind.is_fair())?;
+                place.insert(Queue::new(options.kind.is_fair()))
             }
         };
-        if queue.fair != options.fair {
-            return Err(Error::WrongKind { path, found: kind(queue.fair).to_owned() });
+        if queue.fair != options.kind.is_fair() {
+            return Err(Error::WrongKind { path, found: Kind::mutex(queue.fair).to_string() });
         }
-        if queue.holder.is_some() || !queue.waiters.is_empty() {
+        let stored = permits.get(&path).copied();
+        if let (Kind::Permit(own), None) = (options.kind, stored)
+            && let Some(theirs) = queue.declared_permits().filter(|theirs| *theirs != own)
+        {
+            return Err(other_permits(&path, theirs));
+        }
+        if !queue.waiters.is_empty() || !queue.admits(options.kind.with_permits(stored)) {
             return Ok(Taken::NotYet(path));
         }
         Ok(Taken::Granted(self.grant(queue, grants, path, options, now)))
@@ -216,36 +223,38 @@ impl Table {
     ) -> Arc<Hold> {
         let (grant, number) = grants.next(now, path, options);
         let hold = Hold::registered(now, grant, self.clone());
-        queue.holder = Some(Holder { id: hold.id(), number, function: options.function, since: now });
+        queue.add(Holder {
+            id: hold.id(),
+            kind: options.kind,
+            number,
+            function: options.function,
+            since: now,
+        });
         hold
     }
 
-    /// Gives a free lock to whoever waits, and forgets the path when nobody does.
-    fn next(
+    /// Changes the queue of a path, grants the lock to all whose turn it is then, and forgets the path when nobody is left.
+    fn change(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, State>,
         path: &LockPath,
-        is_gone: impl Fn(&Holder) -> bool,
+        change: impl FnOnce(&mut Queue),
     ) {
-        let State { queues, tree, grants, .. } = &mut *state;
+        let State { queues, permits, tree, grants, .. } = &mut *state;
         let Entry::Occupied(mut place) = queues.entry(path.clone()) else { return };
         let queue = place.get_mut();
-        queue.holder.take_if(|holder| is_gone(holder));
+        change(queue);
         // A grant that its waiter no longer takes is given back by its drop, which comes here again: it must not
         // happen with the table locked.
-        let mut untaken = None;
-        while queue.holder.is_none() {
-            let Some(waiter) = queue.waiters.pop_front() else {
-                place.remove();
-                tree.remove(path);
-                break;
-            };
-            if waiter.turn.is_closed() {
-                continue;
-            }
+        let mut untaken = Vec::new();
+        while let Some(waiter) = queue.pop_admitted(permits.get(path).copied()) {
             let hold = self.grant(queue, grants, path.clone(), waiter.request.options, Tick::now());
             waiter.request.granted(&hold);
-            untaken = waiter.turn.send(hold).err();
+            untaken.extend(waiter.turn.send(hold).err());
+        }
+        if queue.is_empty() {
+            place.remove();
+            tree.remove(path);
         }
         drop(state);
         drop(untaken);
@@ -266,8 +275,7 @@ impl Table {
             name,
         };
         let holder = queue
-            .holder
-            .iter()
+            .holders()
             .map(|h| entry(true, h.function, h.since, format!("token {}", grants::token(h.number))));
         let waiters = queue
             .waiters
@@ -279,29 +287,6 @@ impl Table {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl State {
-    fn forget(&mut self, path: &LockPath) {
-        if self.queues.remove(path).is_some() {
-            self.tree.remove(path);
-        }
-    }
-}
-
-impl Queue {
-    fn leave(&mut self, waiter: u64) {
-        if let Ok(place) = self.waiters.binary_search_by_key(&waiter, |each| each.id) {
-            self.waiters.remove(place);
-        }
-    }
-
-    fn describe_holder(&self, identity: &str) -> String {
-        match &self.holder {
-            Some(holder) => format!("{identity} in {}", holder.function),
-            None => "others in the queue".to_owned(),
-        }
     }
 }
 
@@ -326,16 +311,12 @@ impl Waiting {
     /// Leaves the queue, unless the turn has come at this very moment.
     fn give_up(&mut self) -> Option<Arc<Hold>> {
         let mut turn = self.turn.take()?;
-        let mut state = self.table.lock();
+        let state = self.table.lock();
         turn.close();
         let came = turn.try_recv().ok();
-        if came.is_none()
-            && let Some(queue) = state.queues.get_mut(&self.request.path)
-        {
-            queue.leave(self.id);
-            if queue.holder.is_none() && queue.waiters.is_empty() {
-                state.forget(&self.request.path);
-            }
+        if came.is_none() {
+            // Readers behind a writer that gives up may hold now.
+            self.table.change(state, &self.request.path, |queue| queue.leave(self.id));
         }
         came
     }
@@ -355,12 +336,12 @@ impl Register for Table {
 
     /// The holder is gone: the next one's turn.
     fn take_out(self: Arc<Self>, hold: &Hold) {
-        self.next(self.lock(), hold.path(), |holder| holder.id == hold.id());
+        self.change(self.lock(), hold.path(), |queue| queue.release(hold.id()));
     }
-}
 
-fn kind(fair: bool) -> &'static str {
-    if fair { "a fair lock" } else { "an unfair lock (`fair = false`)" }
+    fn downgrade(self: Arc<Self>, hold: &Hold) {
+        self.change(self.lock(), hold.path(), |queue| queue.downgrade(hold.id()));
+    }
 }
 
 fn busy(request: &Request, asked: Tick, holder: Option<String>) -> Error {

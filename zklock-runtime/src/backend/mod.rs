@@ -8,11 +8,14 @@ use crate::{
     clock::Tick,
     error::Error,
     hold::{Hold, Overseer},
+    kind::Kind,
     options::LockOptions,
     path::LockPath,
 };
 
 pub(crate) mod memory;
+#[cfg(any(feature = "sqlx", feature = "redis"))]
+pub(crate) mod queued;
 #[cfg(feature = "sqlx")]
 pub(crate) mod sql;
 #[cfg(feature = "zookeeper")]
@@ -25,6 +28,16 @@ pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// The futures are `'static` and may be polled from any thread and any runtime, or none: timers and I/O are the
 /// backend's own, on the thread of its `Locks`.
 pub(crate) trait Backend: fmt::Debug + Send + Sync {
+    /// Whether it keeps locks of this kind. It is asked for no others.
+    fn supports(&self, kind: Kind) -> bool {
+        matches!(kind, Kind::Fair | Kind::Unfair)
+    }
+
+    /// Stores the number of permits that counts for a path, or removes it.
+    fn set_permits(&self, _path: &LockPath, _permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+        Box::pin(async { Err(Error::Config { reason: "this store has no permits".to_owned() }) })
+    }
+
     /// Grants a lock that is free, where that can be known without a server. Whoever calls it takes what is granted in the
     /// same breath, so the overseer is not told.
     ///

@@ -30,7 +30,7 @@ impl Contender for Nobody {
 fn unwatched(timeout: Option<Duration>, validity: Arc<Validity>) -> Guard {
     let grant = Grant {
         path: LockPath::new("/a").unwrap(),
-        options: LockOptions { fair: true, timeout, wait: None, function: "test" },
+        options: LockOptions { kind: crate::kind::Kind::Fair, timeout, wait: None, function: "test" },
         token: FencingToken::new(Ensemble::MEMORY, 1, 0, 0),
         attempt: Uuid::new_v4(),
         validity,
@@ -111,7 +111,7 @@ fn a_guard_has_a_body_for_as_long_as_one_is_run() {
 #[test]
 fn g07_a_body_does_not_wait_for_a_commit_inside_once_its_lock_is_given_away() {
     let guard = unwatched(None, Validity::unlimited());
-    let options = LockOptions { fair: true, timeout: None, wait: None, function: "test" };
+    let options = LockOptions { kind: crate::kind::Kind::Fair, timeout: None, wait: None, function: "test" };
     let inner = Hold::nested(guard.hold(), options);
     inner.start_commit().unwrap();
     let meanwhile = || {

@@ -2,6 +2,7 @@
 
 mod change;
 mod commit;
+mod downgrade;
 mod place;
 mod several;
 mod state;
@@ -41,6 +42,7 @@ use self::{
 use crate::{
     clock::Tick,
     error::{Error, LostReason},
+    kind::Kind,
     options::LockOptions,
     path::LockPath,
     token::FencingToken,
@@ -53,7 +55,9 @@ use crate::{
 pub(crate) struct Hold {
     id: u64,
     path: LockPath,
-    fair: bool,
+    /// As it was granted.
+    kind: Kind,
+    is_downgraded: AtomicBool,
     function: &'static str,
     token: FencingToken,
     attempt: Uuid,
@@ -114,7 +118,7 @@ struct Slot {
 impl Hold {
     /// A hold whose contender is `contender`.
     #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx")),
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has read the clock already")
     )]
     pub(crate) fn new(grant: Grant, contender: Box<dyn Contender>) -> Arc<Self> {
@@ -170,7 +174,8 @@ impl Hold {
         Self {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             path,
-            fair: options.fair,
+            kind: options.kind,
+            is_downgraded: AtomicBool::new(false),
             function: options.function,
             token,
             attempt,
@@ -256,8 +261,8 @@ impl Hold {
         self.function
     }
 
-    pub(crate) fn is_fair(&self) -> bool {
-        self.fair
+    pub(crate) fn kind(&self) -> Kind {
+        if self.is_downgraded.load(Ordering::SeqCst) { Kind::Read } else { self.kind }
     }
 
     pub(crate) fn token(&self) -> FencingToken {
@@ -365,6 +370,9 @@ impl Hold {
     fn over_by_itself(&self) -> Option<LostReason> {
         if let State::Ended(reason) = self.state() {
             return Some(reason);
+        }
+        if self.is_writer_in_reader() {
+            return Some(LostReason::Released);
         }
         let now = Tick::now();
         let late = || (now >= self.deadline()).then_some(LostReason::Overrun);

@@ -4,16 +4,24 @@
 use std::any::{Any, TypeId};
 use std::{
     fmt,
+    pin::Pin,
     sync::{Arc, atomic::Ordering},
 };
 
 use super::{Hold, Overseer, Slot};
+use crate::error::Error;
 
 /// What stands in the queue for a hold.
 pub(crate) trait Contender: Send + fmt::Debug {
     /// Starts to take the contender away, and sees it through without the caller. `done` is dropped when it is gone,
     /// or can block nobody any more.
     fn release(self: Box<Self>, done: Done);
+
+    /// Turns a writer into a reader at the same place in the line. Called with the hold locked, so the work belongs in the future;
+    /// `release` may come at any moment of it. Contenders that are never writers keep the default.
+    fn downgrade(&mut self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+        Box::pin(async { Err(Error::Config { reason: "only a write lock can be downgraded".to_owned() }) })
+    }
 
     /// The connection of the transaction that took the lock, for whoever goes on with it, if it is of that type.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -27,6 +35,8 @@ pub(crate) trait Register: Send + Sync {
     fn overseer(&self) -> Option<&Arc<dyn Overseer>>;
     /// Takes the hold out: it is gone when this returns.
     fn take_out(self: Arc<Self>, hold: &Hold);
+    /// Turns a writer into a reader.
+    fn downgrade(self: Arc<Self>, hold: &Hold);
 }
 
 /// How a hold stands in the queue.

@@ -34,7 +34,7 @@ impl Hold {
         if parts.len() == 1 {
             return first.clone();
         }
-        let options = LockOptions { fair: first.fair, timeout: None, wait: None, function: first.function };
+        let options = LockOptions { kind: first.kind(), timeout: None, wait: None, function: first.function };
         let grant = Grant {
             path: first.path.clone(),
             options,

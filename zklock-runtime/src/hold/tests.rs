@@ -24,7 +24,7 @@ impl Stop for Quiet {
 }
 
 fn options() -> LockOptions {
-    LockOptions { fair: true, timeout: None, wait: None, function: "test" }
+    LockOptions { kind: crate::kind::Kind::Fair, timeout: None, wait: None, function: "test" }
 }
 
 fn hold(path: &str) -> (Arc<Hold>, Arc<AtomicUsize>) {

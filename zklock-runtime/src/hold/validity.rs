@@ -28,7 +28,7 @@ impl Validity {
     }
 
     #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx")),
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has no sessions")
     )]
     pub(crate) fn until(until: Tick, chroot: &str) -> Arc<Self> {
@@ -42,7 +42,7 @@ impl Validity {
 
     /// The server confirmed the session: it stands until then, if not longer already.
     #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx")),
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has no sessions")
     )]
     pub(crate) fn confirm(&self, until: Tick) {
@@ -50,7 +50,7 @@ impl Validity {
     }
 
     #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx")),
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has no sessions")
     )]
     pub(crate) fn connected(&self, connected: bool) {
@@ -59,7 +59,7 @@ impl Validity {
 
     /// The session is over for good.
     #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx")),
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has no sessions")
     )]
     pub(crate) fn end(&self) {
@@ -67,7 +67,7 @@ impl Validity {
     }
 
     #[cfg_attr(
-        not(any(feature = "zookeeper", feature = "sqlx")),
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has no sessions")
     )]
     pub(crate) fn valid_until(&self) -> Tick {

@@ -73,7 +73,7 @@ fn keep<DB: Database>(call: &Call, connection: &DB::Connection) -> Option<Kept> 
     call.frame.with_transaction_on(connection, |_, _| ())?;
     let hold = call.guard.hold();
     // The call's own guard goes when it returns; this one is of the same grant.
-    let options = LockOptions { fair: hold.is_fair(), timeout: None, wait: None, function: hold.function() };
+    let options = LockOptions { kind: hold.kind(), timeout: None, wait: None, function: hold.function() };
     let guard = Guard::new(Hold::nested(hold, options), call.guard.locks().clone(), Span::none());
     Some(Kept { frame: call.frame.clone(), connection, guard: Some(guard) })
 }

@@ -44,6 +44,7 @@ use crate::{
 };
 pub use crate::{
     guard::{Interrupted, Run},
+    kind::Kind,
     locks::Locks,
     outcome::{Commits, FromLockError},
     path::IntoLockPath,
@@ -160,13 +161,24 @@ pub fn enter<'a>(spec: &'a Spec, locks: Option<&'a Locks>, path: Result<LockPath
 }
 
 /// Takes the locks of several paths, or none.
-pub async fn enter_all(
+pub fn enter_all(
     spec: &Spec,
     locks: Option<&Locks>,
     paths: Result<Paths, Error>,
+) -> impl Future<Output = Result<Call, Error>> {
+    enter_as(Kind::mutex(spec.fair), spec, locks, paths)
+}
+
+/// Takes locks of any kind, on one path or several.
+pub async fn enter_as(
+    kind: Kind,
+    spec: &Spec,
+    locks: Option<&Locks>,
+    paths: Result<impl Into<Paths>, Error>,
 ) -> Result<Call, Error> {
-    let paths = paths?;
+    let paths = paths?.into();
     let (locks, options) = options(spec, locks)?;
+    let options = LockOptions { kind, ..options };
     let (guard, just_now) = match acquire::ask_all(locks, paths, options, spec.has_default_wait()) {
         Asked::Answered(answer) => (answer?, true),
         Asked::Waits(waits) => (waits.await?, false),
@@ -248,7 +260,7 @@ fn options(spec: &Spec, locks: Option<&Locks>) -> Result<(Locks, LockOptions), E
     let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok)?;
     let defaults = locks.defaults();
     let options = LockOptions {
-        fair: spec.fair,
+        kind: Kind::mutex(spec.fair),
         timeout: spec.timeout.or(defaults.timeout),
         wait: spec.wait.or(defaults.wait),
         function: spec.function,

@@ -1,6 +1,6 @@
 use std::collections::{HashMap, HashSet};
 
-use crate::{error::Error, path::LockPath};
+use crate::{error::Error, kind::Kind, path::LockPath};
 
 /// What stands on which path, as the nodes of a server would: one that is an unfair lock cannot have others below it.
 ///
@@ -41,7 +41,7 @@ impl Nodes {
     fn add(&mut self, path: &LockPath, fair: bool) -> Result<(), Error> {
         let wrong = |found| Err(Error::WrongKind { path: path.clone(), found });
         if let Some(above) = above(path).find(|above| self.unfair.contains(*above)) {
-            return wrong(format!("\"{above}\" above it is {}", super::kind(false)));
+            return wrong(format!("\"{above}\" above it is {}", Kind::Unfair));
         }
         if !fair && self.below.contains_key(path.as_str()) {
             return wrong("there are locks below it".to_owned());

@@ -1,16 +1,12 @@
 //! The databases that locks can live in.
 
-use std::{sync::Arc, time::Duration};
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+use std::sync::Arc;
 
 use sqlx::Pool;
 
-use super::{Sql, server::Server};
-use crate::{
-    backend::{Backend, BoxFuture},
-    engine::Engine,
-    error::Error,
-    transaction::Database,
-};
+pub(super) use crate::backend::queued::Connect;
+use crate::{error::Error, transaction::Database};
 
 /// A database that locks can live in: `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, each with the feature of its name. Nobody
 /// else can implement it.
@@ -35,12 +31,6 @@ pub trait Home: sqlx::Database {
 pub const fn lock_tables_sql<DB: LockDatabase>() -> &'static str {
     DB::LOCK_TABLES
 }
-
-/// Opens the locks of a database, once.
-pub struct Connect(Box<Open>);
-
-type Open = dyn FnOnce(Arc<Engine>, Settings) -> BoxFuture<Connected> + Send + Sync;
-type Connected = Result<Arc<dyn Backend>, Error>;
 
 /// The locks at an address, if it is one of a database.
 pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
@@ -93,38 +83,5 @@ impl<DB: sqlx::Database> std::fmt::Debug for Options<DB> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // They hold the password.
         f.debug_struct("Options").finish_non_exhaustive()
-    }
-}
-
-/// What the builder says.
-#[derive(Debug)]
-pub(crate) struct Settings {
-    pub(crate) lease: Duration,
-    pub(crate) connect_timeout: Duration,
-    pub(crate) identity: Arc<str>,
-    /// Whether missing tables are created.
-    pub(crate) migrate: bool,
-}
-
-impl Connect {
-    /// `server` is told whether to create missing tables.
-    pub(super) fn to<S: Server>(server: impl FnOnce(bool) -> S + Send + Sync + 'static) -> Self {
-        Self(Box::new(|engine, settings| {
-            let server = server(settings.migrate);
-            Box::pin(async move {
-                let locks = Sql::connect(server, engine, settings).await?;
-                Ok(Arc::new(locks) as Arc<dyn Backend>)
-            })
-        }))
-    }
-
-    pub(crate) fn run(self, engine: Arc<Engine>, settings: Settings) -> BoxFuture<Connected> {
-        self.0(engine, settings)
-    }
-}
-
-impl std::fmt::Debug for Connect {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Connect").finish_non_exhaustive()
     }
 }

@@ -17,12 +17,14 @@ use uuid::Uuid;
 
 use super::{
     home::{Connect, Home, Options},
-    server::{Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
+    kinds,
+    server::{Amendment, Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
 };
 use crate::{
     backend::QueueEntry,
     clock::Tick,
     error::{Cause, Error},
+    kind::Kind,
     path::LockPath,
     token::Ensemble,
 };
@@ -69,11 +71,16 @@ CREATE TABLE IF NOT EXISTS zklock_line (
     ticket bigint NOT NULL,
     session binary(16) NOT NULL,
     place bigint NOT NULL,
+    kind bigint NOT NULL DEFAULT 0,
     caller varchar(255) CHARACTER SET utf8mb4 NOT NULL,
     since timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6),
     PRIMARY KEY (path, ticket),
     UNIQUE KEY place (session, place),
     FOREIGN KEY (session) REFERENCES zklock_session (id) ON DELETE CASCADE
+) ENGINE = InnoDB;
+CREATE TABLE IF NOT EXISTS zklock_permits (
+    path varbinary(512) NOT NULL PRIMARY KEY,
+    permits bigint NOT NULL
 ) ENGINE = InnoDB;
 CREATE TABLE IF NOT EXISTS zklock_path (
     path varbinary(512) NOT NULL PRIMARY KEY
@@ -90,6 +97,7 @@ pub(super) struct MySql {
 
 impl Server for MySql {
     type Link = MySqlConnection;
+    type Error = sqlx::Error;
 
     fn takes() -> Option<TypeId> {
         Some(TypeId::of::<Db>())
@@ -199,7 +207,7 @@ impl Server for MySql {
             match row.try_get::<i64, _>(0)? {
                 text::ALIVE => answer.is_over = false,
                 text::RUN => tokens.run = Some((row.try_get(1)?, row.try_get(2)?)),
-                text::STANDING => answer.standings.push(standing(row, &taken, &mut tokens)?),
+                text::STANDING => answer.standings.push(standing(row, exchange, &taken, &mut tokens)?),
                 text::PLACE => answer.places.push(row.try_get(1)?),
                 text::BEAT => answer.beats.push(Beat {
                     session: uuid(row)?,
@@ -213,11 +221,14 @@ impl Server for MySql {
             // The server was started again since, or is another one behind the same address.
             begin_run(link).await?;
         }
-        let once: HashSet<i64> =
-            exchange.joins.iter().filter(|join| join.once).map(|join| join.place).collect();
-        let is_behind = |standing: &&Standing| matches!(standing.turn, Turn::Behind { .. });
-        let behind = answer.standings.iter().filter(is_behind).map(|standing| standing.place);
-        let behind: Vec<i64> = behind.filter(|place| once.contains(place)).collect();
+        let tries = kinds::tries(&exchange.joins);
+        let is_refused = |standing: &&Standing| match standing.turn {
+            Turn::Behind { .. } => tries.contains(&standing.place),
+            Turn::Disagrees(_) => true,
+            Turn::Granted(_) | Turn::Blocked => false,
+        };
+        let behind: Vec<i64> =
+            answer.standings.iter().filter(is_refused).map(|standing| standing.place).collect();
         if !behind.is_empty() {
             // Before anybody is told, and by itself: a DELETE that looks for others in the line would wait for them.
             let mut text = text::begin();
@@ -239,7 +250,22 @@ impl Server for MySql {
         run(link, text).await.map(drop)
     }
 
-    async fn inspect(&self, link: &mut MySqlConnection, path: &LockPath) -> sqlx::Result<Vec<QueueEntry>> {
+    async fn amend(
+        &self,
+        link: &mut MySqlConnection,
+        session: Uuid,
+        amendment: &Amendment,
+    ) -> sqlx::Result<()> {
+        let mut text = text::begin();
+        text::amend(&mut text, session, amendment);
+        run(link, text).await.map(drop)
+    }
+
+    async fn inspect(
+        &self,
+        link: &mut MySqlConnection,
+        path: &LockPath,
+    ) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
         let mut text = text::begin();
         text::inspect(&mut text, path);
         let rows = run(link, text).await?;
@@ -248,26 +274,28 @@ impl Server for MySql {
             rows.iter().filter(|row| matches!(row.try_get::<i64, _>(0), Ok(found) if found == kind)).count()
         };
         if count(text::PATH) > count(text::FREE_PATH) {
-            entries.push(QueueEntry {
+            let entry = QueueEntry {
                 is_holder: true,
                 identity: Some("a transaction".to_owned()),
                 function: None,
                 since: None,
                 name: "transaction".to_owned(),
-            });
+            };
+            entries.push((Kind::Fair, entry));
         }
         for row in &rows {
             if row.try_get::<i64, _>(0)? != text::NOTHING {
                 continue;
             }
             let since: i64 = row.try_get(4)?;
-            entries.push(QueueEntry {
-                is_holder: entries.is_empty(),
+            let entry = QueueEntry {
+                is_holder: false,
                 identity: row.try_get(1)?,
                 function: row.try_get(2)?,
                 since: Some(SystemTime::UNIX_EPOCH + Duration::from_micros(since.unsigned_abs())),
                 name: row.try_get(3)?,
-            });
+            };
+            entries.push((Kind::of_code(row.try_get(5)?), entry));
         }
         Ok(entries)
     }
@@ -364,7 +392,12 @@ impl Tokens {
 }
 
 /// `taken`: places on paths that a transaction has.
-fn standing(row: &MySqlRow, taken: &HashSet<i64>, tokens: &mut Tokens) -> sqlx::Result<Standing> {
+fn standing(
+    row: &MySqlRow,
+    exchange: &Exchange,
+    taken: &HashSet<i64>,
+    tokens: &mut Tokens,
+) -> sqlx::Result<Standing> {
     let place = row.try_get(1)?;
     let turn = match (row.try_get(3)?, row.try_get::<Option<u64>, _>(5)?) {
         (Some(ahead), _) => {
@@ -373,6 +406,7 @@ fn standing(row: &MySqlRow, taken: &HashSet<i64>, tokens: &mut Tokens) -> sqlx::
         (None, Some(id)) if !taken.contains(&place) => tokens.token(id)?.map_or(Turn::Blocked, Turn::Granted),
         (None, _) => Turn::Blocked,
     };
+    let turn = kinds::disagreement(exchange, place, row.try_get(6)?).unwrap_or(turn);
     Ok(Standing { place, ticket: row.try_get(2)?, turn })
 }
 

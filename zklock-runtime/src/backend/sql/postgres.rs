@@ -19,7 +19,8 @@ use uuid::Uuid;
 
 use super::{
     home::{Connect, Home, Options},
-    server::{Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
+    kinds,
+    server::{Amendment, Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
     table::Expected,
     within::{Opening, Takes, Tried},
 };
@@ -27,6 +28,7 @@ use crate::{
     backend::QueueEntry,
     clock::Tick,
     error::{Cause, Error},
+    kind::Kind,
     path::LockPath,
     token::Ensemble,
 };
@@ -69,10 +71,15 @@ CREATE TABLE IF NOT EXISTS zklock_line (
     ticket bigint NOT NULL,
     session uuid NOT NULL REFERENCES zklock_session ON DELETE CASCADE,
     place bigint NOT NULL,
+    kind bigint NOT NULL DEFAULT 0,
     function text NOT NULL,
     since timestamptz NOT NULL DEFAULT now(),
     PRIMARY KEY (path, ticket),
     UNIQUE (session, place)
+);
+CREATE TABLE IF NOT EXISTS zklock_permits (
+    path text COLLATE "C" PRIMARY KEY,
+    permits bigint NOT NULL
 );
 CREATE SEQUENCE IF NOT EXISTS zklock_ticket;"#;
 
@@ -128,6 +135,7 @@ pub(super) struct Link {
 
 impl Server for Postgres {
     type Link = Link;
+    type Error = sqlx::Error;
 
     fn takes() -> Option<TypeId> {
         Some(TypeId::of::<Db>())
@@ -201,7 +209,14 @@ impl Server for Postgres {
         for row in rows {
             match row.try_get::<i32, _>(0)? {
                 text::ALIVE => answer.is_over = false,
-                text::STANDING => answer.standings.push(standing(&row, &mut has_run)?),
+                text::STANDING => answer.standings.push(standing(&row, exchange, &mut has_run)?),
+                text::REMOVED => {
+                    // The stored number of permits may have changed since the look. A place without a row holds nothing.
+                    let place: i64 = row.try_get(1)?;
+                    answer.standings.retain(|standing| {
+                        standing.place != place || !matches!(standing.turn, Turn::Granted(_))
+                    });
+                }
                 text::PLACE => answer.places.push(row.try_get(1)?),
                 text::BEAT => answer.beats.push(Beat {
                     session: uuid(&row)?,
@@ -230,28 +245,39 @@ impl Server for Postgres {
         link.run(text).await.map(drop)
     }
 
-    async fn inspect(&self, link: &mut Link, path: &LockPath) -> sqlx::Result<Vec<QueueEntry>> {
+    async fn amend(&self, link: &mut Link, session: Uuid, amendment: &Amendment) -> sqlx::Result<()> {
+        let mut text = text::begin();
+        text::amend(&mut text, session, amendment);
+        link.run(text).await.map(drop)
+    }
+
+    async fn inspect(&self, link: &mut Link, path: &LockPath) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
         let mut text = text::begin();
         text::inspect(&mut text, path);
         let rows = link.run(text).await?;
         let mut entries = Vec::new();
         for row in rows {
             let since: Option<i64> = row.try_get(4)?;
-            entries.push(QueueEntry {
-                is_holder: entries.is_empty(),
+            let entry = QueueEntry {
+                is_holder: false,
                 identity: row.try_get(1)?,
                 function: row.try_get(2)?,
                 since: since
                     .map(|since| SystemTime::UNIX_EPOCH + Duration::from_micros(since.unsigned_abs())),
                 name: row.try_get(3)?,
-            });
+            };
+            entries.push((Kind::of_code(row.try_get(5)?), entry));
         }
         Ok(entries)
     }
 
-    async fn woken(&self, link: &mut Link, _: bool) -> sqlx::Result<()> {
+    async fn woken(&self, link: &mut Link, _: bool) -> sqlx::Result<Option<Standing>> {
         match link.listener.try_recv().await? {
-            Some(_) => Ok(()),
+            Some(_) => {
+                // One look answers them all.
+                while link.listener.next_buffered().is_some() {}
+                Ok(None)
+            }
             None => Err(io::Error::from(io::ErrorKind::ConnectionAborted).into()),
         }
     }
@@ -346,7 +372,7 @@ fn uuid(row: &PgRow) -> sqlx::Result<Uuid> {
     row.try_get::<&str, _>(1)?.parse().map_err(|error: uuid::Error| sqlx::Error::Decode(error.into()))
 }
 
-fn standing(row: &PgRow, has_run: &mut bool) -> sqlx::Result<Standing> {
+fn standing(row: &PgRow, exchange: &Exchange, has_run: &mut bool) -> sqlx::Result<Standing> {
     let run: Option<i64> = row.try_get(6)?;
     *has_run &= run.is_some();
     let turn = match (row.try_get(3)?, row.try_get::<Option<i64>, _>(5)?, run) {
@@ -356,7 +382,9 @@ fn standing(row: &PgRow, has_run: &mut bool) -> sqlx::Result<Standing> {
         (None, Some(number), Some(run)) => Turn::Granted(token(run, number)?),
         (None, _, _) => Turn::Blocked,
     };
-    Ok(Standing { place: row.try_get(1)?, ticket: row.try_get(2)?, turn })
+    let place = row.try_get(1)?;
+    let turn = kinds::disagreement(exchange, place, row.try_get(7)?).unwrap_or(turn);
+    Ok(Standing { place, ticket: row.try_get(2)?, turn })
 }
 
 fn token(run: i64, number: i64) -> sqlx::Result<Token> {

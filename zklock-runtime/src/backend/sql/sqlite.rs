@@ -19,12 +19,14 @@ use self::{
 };
 use super::{
     home::{Connect, Home},
-    server::{Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
+    kinds,
+    server::{Amendment, Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
 };
 use crate::{
     backend::QueueEntry,
     clock::Tick,
     error::{Cause, Error},
+    kind::Kind,
     path::LockPath,
     token::Ensemble,
 };
@@ -73,10 +75,15 @@ CREATE TABLE IF NOT EXISTS zklock_line (
     ticket integer NOT NULL,
     session text NOT NULL,
     place integer NOT NULL,
+    kind integer NOT NULL DEFAULT 0,
     function text NOT NULL,
     since integer NOT NULL DEFAULT (CAST((julianday('now') - 2440587.5) * 86400000 AS integer)),
     PRIMARY KEY (path, ticket),
     UNIQUE (session, place)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS zklock_permits (
+    path text NOT NULL PRIMARY KEY,
+    permits integer NOT NULL
 ) WITHOUT ROWID;
 CREATE TRIGGER IF NOT EXISTS zklock_session_ends AFTER DELETE ON zklock_session BEGIN
     DELETE FROM zklock_line WHERE session = old.id;
@@ -100,6 +107,7 @@ struct Sqlite {
 
 impl Server for Sqlite {
     type Link = Link;
+    type Error = sqlx::Error;
 
     fn address(&self) -> String {
         match &self.place {
@@ -157,7 +165,7 @@ impl Server for Sqlite {
             match row.try_get::<i64, _>(0)? {
                 text::VERSION => link.version = row.try_get(1)?,
                 text::ALIVE => answer.is_over = false,
-                text::STANDING => answer.standings.push(standing(&row)?),
+                text::STANDING => answer.standings.push(standing(&row, exchange)?),
                 text::PLACE => answer.places.push(row.try_get(1)?),
                 text::BEAT => {
                     let lease = Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs());
@@ -182,24 +190,29 @@ impl Server for Sqlite {
         link.run(|| text::close(session)).await.map(drop)
     }
 
-    async fn inspect(&self, link: &mut Link, path: &LockPath) -> sqlx::Result<Vec<QueueEntry>> {
+    async fn amend(&self, link: &mut Link, session: Uuid, amendment: &Amendment) -> sqlx::Result<()> {
+        link.run(|| text::amend(session, amendment)).await.map(drop)
+    }
+
+    async fn inspect(&self, link: &mut Link, path: &LockPath) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
         let rows = link.run(|| text::inspect(path)).await?;
         let mut entries = Vec::new();
         for row in rows {
             let since = Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs());
-            entries.push(QueueEntry {
-                is_holder: entries.is_empty(),
+            let entry = QueueEntry {
+                is_holder: false,
                 identity: row.try_get(0)?,
                 function: row.try_get(1)?,
                 since: SystemTime::UNIX_EPOCH.checked_add(since),
                 name: row.try_get(2)?,
-            });
+            };
+            entries.push((Kind::of_code(row.try_get(4)?), entry));
         }
         Ok(entries)
     }
 
     /// SQLite wakes nobody. Whether there is news at all is asked often, since it costs next to nothing.
-    async fn woken(&self, link: &mut Link, is_waiting: bool) -> sqlx::Result<()> {
+    async fn woken(&self, link: &mut Link, is_waiting: bool) -> sqlx::Result<Option<Standing>> {
         if !is_waiting {
             return std::future::pending().await;
         }
@@ -208,7 +221,7 @@ impl Server for Sqlite {
         loop {
             sleep((asked.elapsed() / 8).clamp(soon, later)).await;
             if link.has_news().await? {
-                return Ok(());
+                return Ok(None);
             }
         }
     }
@@ -234,7 +247,7 @@ fn uuid(text: &str) -> sqlx::Result<Uuid> {
     text.parse().map_err(|error: uuid::Error| sqlx::Error::Decode(error.into()))
 }
 
-fn standing(row: &SqliteRow) -> sqlx::Result<Standing> {
+fn standing(row: &SqliteRow, exchange: &Exchange) -> sqlx::Result<Standing> {
     let ticket: i64 = row.try_get(2)?;
     let turn = if let Some(ahead) = row.try_get(3)? {
         Turn::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
@@ -243,5 +256,7 @@ fn standing(row: &SqliteRow) -> sqlx::Result<Standing> {
         let run = run.map_err(|error| sqlx::Error::Decode(error.into()))?;
         Turn::Granted(Token { run, number: ticket.unsigned_abs() })
     };
-    Ok(Standing { place: row.try_get(1)?, ticket, turn })
+    let place = row.try_get(1)?;
+    let turn = kinds::disagreement(exchange, place, row.try_get(6)?).unwrap_or(turn);
+    Ok(Standing { place, ticket, turn })
 }

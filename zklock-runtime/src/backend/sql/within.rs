@@ -74,7 +74,7 @@ pub(crate) enum Tried {
 }
 
 impl Within {
-    pub(super) fn new(table: &Arc<Table>, path: &LockPath) -> Option<Self> {
+    pub(crate) fn new(table: &Arc<Table>, path: &LockPath) -> Option<Self> {
         let expected = table.reserve(path)?;
         Some(Self { table: table.clone(), path: path.clone(), expected })
     }

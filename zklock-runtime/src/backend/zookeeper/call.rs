@@ -108,7 +108,7 @@ impl Call {
         let Some(session) = session else { return self.takes_task(None) };
         // First: afterwards there may be a task already, which has timers of its own.
         self.is_due_at(self.until().min(self.started + UNATTENDED));
-        if self.request.options.fair {
+        if self.request.options.kind.is_fair() {
             fair::start(self, &session);
         } else {
             plain::start(self, &session);
@@ -255,7 +255,7 @@ impl Call {
                 None => (self.session(last.as_ref()).await?, None),
             };
             let attempt = Attempt { session: &session, call: self };
-            let tried = if self.request.options.fair {
+            let tried = if self.request.options.kind.is_fair() {
                 fair::acquire(&attempt, first).await
             } else {
                 plain::acquire(&attempt, first).await

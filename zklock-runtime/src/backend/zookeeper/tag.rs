@@ -30,7 +30,7 @@ impl Tag {
             identity: Some(shortened(identity)),
             function: Some(shortened(options.function)),
             limit: options.timeout.and_then(|limit| u64::try_from(limit.as_millis()).ok()),
-            attempt: (!options.fair).then(|| attempt.to_string()),
+            attempt: (!options.kind.is_fair()).then(|| attempt.to_string()),
         }
     }
 
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_tag_is_read_leniently() {
         let options = LockOptions {
-            fair: false,
+            kind: crate::kind::Kind::Unfair,
             timeout: Some(Duration::from_secs(5)),
             wait: None,
             function: "shop::pay",
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn long_texts_are_cut_between_characters() {
-        let options = LockOptions { fair: true, timeout: None, wait: None, function: "f" };
+        let options = LockOptions { kind: crate::kind::Kind::Fair, timeout: None, wait: None, function: "f" };
         let tag = Tag::new(&"\u{20ac}".repeat(1000), &options, Uuid::new_v4());
         assert!(tag.to_bytes().len() < 400);
         assert_eq!(tag.identity.unwrap().len(), 198);

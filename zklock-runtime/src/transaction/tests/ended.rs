@@ -334,7 +334,7 @@ async fn a_nested_hold_keeps_the_outer_lock<DB: Bench>() {
 
 fn options() -> crate::options::LockOptions {
     crate::options::LockOptions {
-        fair: true,
+        kind: crate::kind::Kind::Fair,
         timeout: Some(Duration::from_secs(10)),
         wait: None,
         function: "tests::inner",

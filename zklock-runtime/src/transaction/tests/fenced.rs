@@ -76,8 +76,12 @@ async fn the_same_grant_passes_twice<DB: Bench>() {
     let (hold, _) = lab.hold("/a");
     for id in [1, 2] {
         // The same grant, entered again: a hold of its own, with the token and the attempt of the outer one.
-        let options =
-            crate::options::LockOptions { fair: true, timeout: None, wait: None, function: "tests::inner" };
+        let options = crate::options::LockOptions {
+            kind: crate::kind::Kind::Fair,
+            timeout: None,
+            wait: None,
+            function: "tests::inner",
+        };
         let again = Hold::nested(&hold, options);
         let mut tx = lab.begin(&again).await.unwrap();
         DB::insert(connection(&mut tx), id).await.unwrap();

@@ -78,7 +78,8 @@ impl<DB: Bench> Lab<DB> {
         validity: Arc<Validity>,
     ) -> (Arc<Hold>, Released) {
         let token = FencingToken::new(ensemble, self.tokens.fetch_add(1, Ordering::Relaxed), 0, 0);
-        let options = LockOptions { fair: true, timeout, wait: None, function: "tests::body" };
+        let options =
+            LockOptions { kind: crate::kind::Kind::Fair, timeout, wait: None, function: "tests::body" };
         let grant =
             Grant { path: LockPath::new(path).unwrap(), options, token, attempt: Uuid::new_v4(), validity };
         let (contender, released) = watch::channel(false);

@@ -296,8 +296,12 @@ async fn a_newer_grant_hides_the_trace<DB: Bench>() {
 async fn a_second_transaction_of_one_grant_hides_the_trace<DB: Bench>() {
     let (lab, direct, proxy) = behind::<DB>().await;
     let (outer, _) = lab.hold("/a");
-    let options =
-        crate::options::LockOptions { fair: true, timeout: None, wait: None, function: "tests::inner" };
+    let options = crate::options::LockOptions {
+        kind: crate::kind::Kind::Fair,
+        timeout: None,
+        wait: None,
+        function: "tests::inner",
+    };
     let hold = Hold::nested(&outer, options);
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();

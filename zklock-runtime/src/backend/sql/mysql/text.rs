@@ -9,7 +9,8 @@ use uuid::Uuid;
 
 use crate::{
     backend::sql::{
-        server::{Beat, Exchange, Join, Session},
+        kinds::{KIND, Rule},
+        server::{Amendment, Beat, Exchange, Join, Session},
         text::{list, numbers},
     },
     path::LockPath,
@@ -64,7 +65,7 @@ pub(super) fn open(text: &mut String, session: &Session) {
 
 /// With these `leaves`, which may be fewer than are wanted.
 pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange, leaves: &[i64]) {
-    let Exchange { beat, joins, looks, oldest, .. } = exchange;
+    let Exchange { beat, joins, looks, census, .. } = exchange;
     let id = Hex(session.as_bytes());
     if let Some(beat) = beat {
         let _ = write!(
@@ -89,10 +90,11 @@ pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange, le
     }
     let standing = joins.iter().map(|join| (join.place, &join.path));
     let standing: Vec<_> = standing.chain(looks.iter().map(|look| (look.place, &look.path))).collect();
+    let rule = Rule::of(exchange);
     if !standing.is_empty() {
-        look(text, session, &standing);
+        look(text, session, &standing, &rule);
     }
-    if beat.is_some() {
+    if let Some(oldest) = census {
         let _ = write!(
             text,
             "SELECT {PLACE}, place FROM zklock_line WHERE session = {id} AND place >= {oldest}; \
@@ -129,18 +131,19 @@ fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
     let _ = write!(
         text,
         "INSERT INTO zklock_ticket (bucket, last) VALUES {} ON DUPLICATE KEY UPDATE last = last + {count}; \
-         INSERT INTO zklock_line (path, ticket, session, place, caller) ",
+         INSERT INTO zklock_line (path, ticket, session, place, kind, caller) ",
         list(&buckets, |text, bucket| write!(text, "({bucket}, {count})")),
     );
     for (index, join) in joins.iter().enumerate() {
         let _ = write!(
             text,
-            "{}SELECT {}, t.last - {}, s.id, {}, {} FROM zklock_ticket t JOIN zklock_session s \
+            "{}SELECT {}, t.last - {}, s.id, {}, {}, {} FROM zklock_ticket t JOIN zklock_session s \
              WHERE t.bucket = {} AND s.id = {} AND s.beat = {beat}",
             if index == 0 { "" } else { " UNION ALL " },
             Hex(join.path.as_str().as_bytes()),
             count - 1 - index,
             join.place,
+            join.kind.code(),
             Words(join.function),
             bucket(&join.path),
             Hex(session.as_bytes()),
@@ -152,13 +155,14 @@ fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
 /// It is the turn of the first, if no transaction has the path. None can take it until this one has ended: whoever does so then
 /// finds the place in the line. Short ids grow as long as a server runs, whatever is rolled back: their lower part is the
 /// token's number, and their upper part tells one start of the server from others.
-fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)]) {
+fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &Rule) {
+    let Rule { waits_for, disagrees } = rule;
     let _ = write!(
         text,
         "SELECT {RUN}, run, started FROM zklock_server WHERE server = {SERVER}; \
-         SELECT {STANDING}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END FROM (\
-         SELECT l.place, l.ticket, l.path, (SELECT a.ticket FROM zklock_line a WHERE a.path = l.path AND a.ticket < l.ticket \
-         ORDER BY a.ticket DESC LIMIT 1) ahead, \
+         SELECT {STANDING}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
+         theirs FROM (\
+         SELECT l.place, l.ticket, l.path, {waits_for} ahead, {disagrees} theirs, \
          (SELECT CONCAT(s.identity, ' in ', f.caller) FROM zklock_line f JOIN zklock_session s ON s.id = f.session \
          WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1) holder \
          FROM {PLACES} WHERE l.session = {} AND l.place IN ({places})) standing; \
@@ -190,6 +194,23 @@ pub(super) fn close(text: &mut String, session: Uuid) {
     let _ = write!(text, "DELETE FROM zklock_session WHERE id = {}; ", Hex(session.as_bytes()));
 }
 
+pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
+    let _ = match amendment {
+        Amendment::Downgrade { place } => {
+            let id = Hex(session.as_bytes());
+            write!(text, "UPDATE {PLACES} SET kind = -1 WHERE session = {id} AND place = {place}; ")
+        }
+        Amendment::Permits { path, permits: Some(permits) } => write!(
+            text,
+            "INSERT INTO zklock_permits VALUES ({}, {permits}) ON DUPLICATE KEY UPDATE permits = {permits}; ",
+            Hex(path.as_str().as_bytes())
+        ),
+        Amendment::Permits { path, permits: None } => {
+            write!(text, "DELETE FROM zklock_permits WHERE path = {}; ", Hex(path.as_str().as_bytes()))
+        }
+    };
+}
+
 /// First the transaction that has the path. Whose it is cannot be seen.
 pub(super) fn inspect(text: &mut String, path: &LockPath) {
     let _ = write!(
@@ -197,7 +218,7 @@ pub(super) fn inspect(text: &mut String, path: &LockPath) {
         "SELECT {PATH}, path FROM zklock_path WHERE path = {0}; \
          SELECT {FREE_PATH}, path FROM zklock_path WHERE path = {0} FOR UPDATE SKIP LOCKED; \
          SELECT {NOTHING}, s.identity, l.caller, CONCAT('ticket ', l.ticket), \
-         CAST(UNIX_TIMESTAMP(l.since) * 1000000 AS SIGNED) \
+         CAST(UNIX_TIMESTAMP(l.since) * 1000000 AS SIGNED), {KIND} \
          FROM zklock_line l JOIN zklock_session s ON s.id = l.session WHERE l.path = {0} \
          ORDER BY l.ticket LIMIT 1000; ",
         Hex(path.as_str().as_bytes())

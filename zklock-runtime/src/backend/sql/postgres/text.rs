@@ -9,7 +9,8 @@ use uuid::Uuid;
 use super::Keys;
 use crate::{
     backend::sql::{
-        server::{Beat, Exchange, Join, Session},
+        kinds::{self, KIND, Rule},
+        server::{Amendment, Beat, Exchange, Join, Session},
         table::Expected,
         text::{list, numbers},
     },
@@ -21,6 +22,7 @@ pub(super) const ALIVE: i32 = 1;
 pub(super) const STANDING: i32 = 2;
 pub(super) const PLACE: i32 = 3;
 pub(super) const BEAT: i32 = 4;
+pub(super) const REMOVED: i32 = 5;
 
 /// When the server was started: another number for each one that can be behind an address, and after each start.
 const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
@@ -89,7 +91,7 @@ pub(super) fn listen(text: &mut String, session: Uuid) {
 }
 
 pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange) {
-    let Exchange { beat, leaves, joins, looks, oldest } = exchange;
+    let Exchange { beat, leaves, joins, looks, census } = exchange;
     if let Some(beat) = beat {
         let _ = write!(
             text,
@@ -100,7 +102,7 @@ pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange) {
         let gone = format!(
             "WITH free AS (SELECT path, ticket FROM zklock_line WHERE session = '{session}' AND place IN ({}) \
              FOR UPDATE SKIP LOCKED), gone AS (DELETE FROM zklock_line l USING free \
-             WHERE l.path = free.path AND l.ticket = free.ticket RETURNING l.path, l.ticket)",
+             WHERE l.path = free.path AND l.ticket = free.ticket RETURNING l.path, l.ticket, l.kind)",
             numbers(leaves)
         );
         leave(text, &gone, Some(session));
@@ -112,19 +114,23 @@ pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange) {
     }
     let standing = joins.iter().map(|join| (join.place, &join.path));
     let standing: Vec<_> = standing.chain(looks.iter().map(|look| (look.place, &look.path))).collect();
+    let rule = Rule::of(exchange);
     if !standing.is_empty() {
-        look(text, session, &standing);
+        look(text, session, &standing, &rule);
     }
-    let once: Vec<i64> = joins.iter().filter(|join| join.once).map(|join| join.place).collect();
-    if !once.is_empty() {
-        let _ = write!(
-            text,
-            "DELETE FROM zklock_line l WHERE session = '{session}' AND place IN ({}) \
-             AND EXISTS (SELECT FROM zklock_line a WHERE a.path = l.path AND a.ticket < l.ticket); ",
-            numbers(&once)
-        );
+    for (places, refused) in
+        [(kinds::tries(joins), &rule.waits_for), (kinds::permits(joins), &rule.disagrees)]
+    {
+        if !places.is_empty() {
+            let _ = write!(
+                text,
+                "DELETE FROM zklock_line l WHERE session = '{session}' AND place IN ({}) AND {refused} IS NOT NULL \
+                 RETURNING {REMOVED}, place; ",
+                numbers(&places)
+            );
+        }
     }
-    if beat.is_some() {
+    if let Some(oldest) = census {
         let _ = write!(
             text,
             "SELECT {PLACE}, place FROM zklock_line WHERE session = '{session}' AND place >= {oldest}; \
@@ -144,30 +150,30 @@ fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
     let _ = write!(
         text,
         "SELECT {NOTHING}, pg_advisory_xact_lock(key) FROM (VALUES {}) v(key); \
-         INSERT INTO zklock_line (path, ticket, session, place, function) \
+         INSERT INTO zklock_line (path, ticket, session, place, kind, function) \
          SELECT path, greatest(nextval('zklock_ticket'), place - {before} + coalesce((SELECT max(ticket) \
-         FROM zklock_line l WHERE l.path = v.path), 0)), '{session}', place, function FROM (\
-         SELECT * FROM (VALUES {}) v(path, place, function) \
+         FROM zklock_line l WHERE l.path = v.path), 0)), '{session}', place, kind, function FROM (\
+         SELECT * FROM (VALUES {}) v(path, place, kind, function) \
          WHERE EXISTS (SELECT FROM zklock_session WHERE id = '{session}' AND beat = {beat}) ORDER BY place) v; ",
         list(&keys, |text, key| write!(text, "({key}::int8)")),
-        list(joins, |text, join| {
-            write!(text, "({}, {}::int8, {})", Quoted(join.path.as_str()), join.place, Quoted(join.function))
+        list(joins, |text, Join { path, place, kind, function, .. }| {
+            write!(text, "({}, {place}::int8, {}, {})", Quoted(path.as_str()), kind.code(), Quoted(function))
         })
     );
 }
 
 /// It is the turn of the first, if no transaction has the path. Its lock is tried, and kept until the end of this one: whoever
 /// takes it next finds the place in the line.
-fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)]) {
+fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &Rule) {
+    let Rule { waits_for, disagrees } = rule;
     let _ = write!(
         text,
         "SELECT {STANDING}, l.place, l.ticket, a.ticket, f.holder, \
-         CASE WHEN a.ticket IS NULL THEN CASE WHEN pg_try_advisory_xact_lock(v.key) \
+         CASE WHEN a.ticket IS NULL THEN CASE WHEN pg_try_advisory_xact_lock_shared(v.key) \
          THEN nextval('zklock_ticket') END END, \
-         {run} \
+         {run}, ({disagrees})::int8 \
          FROM (VALUES {}) v(place, key) JOIN zklock_line l ON l.session = '{session}' AND l.place = v.place \
-         LEFT JOIN LATERAL (SELECT a.ticket FROM zklock_line a WHERE a.path = l.path AND a.ticket < l.ticket \
-         ORDER BY a.ticket DESC LIMIT 1) a ON true \
+         LEFT JOIN LATERAL (SELECT {waits_for} AS ticket OFFSET 0) a ON true \
          LEFT JOIN LATERAL (SELECT s.identity || ' in ' || f.function AS holder FROM zklock_line f \
          JOIN zklock_session s ON s.id = f.session WHERE f.path = l.path AND f.ticket < l.ticket \
          ORDER BY f.ticket LIMIT 1) f ON true; ",
@@ -207,7 +213,7 @@ pub(super) fn take(text: &mut String, expected: &Expected, path: &LockPath, time
     );
 }
 
-/// Wakes who is next behind places that are `gone`. `own` needs no waking.
+/// Wakes who is next behind places that are `gone`; behind a permit so many as there are permits. `own` needs no waking.
 fn leave(text: &mut String, gone: &str, own: Option<Uuid>) {
     let own = own.map(|own| format!("WHERE next.session <> '{own}'")).unwrap_or_default();
     let _ = write!(
@@ -215,7 +221,7 @@ fn leave(text: &mut String, gone: &str, own: Option<Uuid>) {
         "{gone} SELECT {NOTHING}, pg_notify('zklock_' || replace(next.session::text, '-', ''), '') FROM (\
          SELECT DISTINCT next.session FROM gone CROSS JOIN LATERAL (\
          SELECT l.session FROM zklock_line l WHERE l.path = gone.path AND l.ticket > gone.ticket \
-         ORDER BY l.ticket LIMIT 1) next {own}) next; "
+         ORDER BY l.ticket LIMIT CASE WHEN gone.kind > 0 THEN gone.kind ELSE 1 END) next {own}) next; "
     );
 }
 
@@ -227,7 +233,7 @@ pub(super) fn bury(text: &mut String, dead: &[Beat]) {
     let gone = format!(
         "WITH dead AS (SELECT id FROM zklock_session WHERE (id, beat) IN ({dead}) FOR UPDATE SKIP LOCKED), \
          ended AS (DELETE FROM zklock_session s USING dead WHERE s.id = dead.id), \
-         gone AS (DELETE FROM zklock_line l USING dead WHERE l.session = dead.id RETURNING l.path, l.ticket)"
+         gone AS (DELETE FROM zklock_line l USING dead WHERE l.session = dead.id RETURNING l.path, l.ticket, l.kind)"
     );
     leave(text, &gone, None);
 }
@@ -235,9 +241,25 @@ pub(super) fn bury(text: &mut String, dead: &[Beat]) {
 pub(super) fn close(text: &mut String, session: Uuid) {
     let gone = format!(
         "WITH ended AS (DELETE FROM zklock_session WHERE id = '{session}'), \
-         gone AS (DELETE FROM zklock_line WHERE session = '{session}' RETURNING path, ticket)"
+         gone AS (DELETE FROM zklock_line WHERE session = '{session}' RETURNING path, ticket, kind)"
     );
     leave(text, &gone, Some(session));
+}
+
+pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
+    let _ = match amendment {
+        Amendment::Downgrade { place } => {
+            write!(text, "UPDATE zklock_line SET kind = -1 WHERE session = '{session}' AND place = {place}; ")
+        }
+        Amendment::Permits { path, permits: Some(permits) } => write!(
+            text,
+            "INSERT INTO zklock_permits VALUES ({}, {permits}) ON CONFLICT (path) DO UPDATE SET permits = {permits}; ",
+            Quoted(path.as_str())
+        ),
+        Amendment::Permits { path, permits: None } => {
+            write!(text, "DELETE FROM zklock_permits WHERE path = {}; ", Quoted(path.as_str()))
+        }
+    };
 }
 
 /// First the transaction that has the path, as far as we may see whose it is. One that only tries is gone in no time.
@@ -247,12 +269,12 @@ pub(super) fn inspect(text: &mut String, path: &LockPath) {
     let _ = write!(
         text,
         "SELECT {NOTHING}, coalesce(nullif(application_name, ''), 'process ' || pid), NULL, 'transaction', \
-         (date_part('epoch', xact_start) * 1000000)::int8 FROM pg_locks LEFT JOIN pg_stat_activity USING (pid) \
-         WHERE locktype = 'advisory' AND granted AND pid <> pg_backend_pid() \
+         (date_part('epoch', xact_start) * 1000000)::int8, 0::int8 FROM pg_locks LEFT JOIN pg_stat_activity USING (pid) \
+         WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted AND pid <> pg_backend_pid() \
          AND classid::int8 = {class} AND objid::int8 = {object} AND objsubid = 1 \
          AND database = (SELECT oid FROM pg_database WHERE datname = current_database()); \
          SELECT {NOTHING}, s.identity, l.function, 'ticket ' || l.ticket, \
-         (date_part('epoch', l.since) * 1000000)::int8 \
+         (date_part('epoch', l.since) * 1000000)::int8, {KIND} \
          FROM zklock_line l JOIN zklock_session s ON s.id = l.session WHERE l.path = {path} \
          ORDER BY l.ticket LIMIT 1000; "
     );

@@ -11,7 +11,10 @@ use uuid::Uuid;
 
 use super::process;
 use crate::{
-    backend::sql::server::{Beat, Exchange, Session},
+    backend::sql::{
+        kinds::{self, KIND, Rule},
+        server::{Amendment, Beat, Exchange, Session},
+    },
     path::LockPath,
 };
 
@@ -32,23 +35,34 @@ const HEARTBEAT: &str = "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND b
 const LEAVE: &str =
     "DELETE FROM zklock_line WHERE session = $1 AND place IN (SELECT value FROM json_each($3)); ";
 
-const JOIN: &str = "INSERT INTO zklock_line (path, ticket, session, place, function) \
+const JOIN: &str = "INSERT INTO zklock_line (path, ticket, session, place, function, kind) \
      SELECT json_extract(new.value, '$[0]'), ticket + 1 + new.key, $1, json_extract(new.value, '$[1]'), \
-     json_extract(new.value, '$[2]') FROM json_each($4) new, zklock_server \
+     json_extract(new.value, '$[2]'), json_extract(new.value, '$[3]') FROM json_each($4) new, zklock_server \
      WHERE EXISTS (SELECT 1 FROM zklock_session WHERE id = $1 AND beat = $2); \
      UPDATE zklock_server SET ticket = ticket + json_array_length($4); ";
 
 /// The second is one statement, so that it sees one state of the file, also where no transaction is around it. The version was read before
 /// that, so that no later change is missed.
-const LOOK: &str = "SELECT 5, data_version FROM pragma_data_version; SELECT 2, l.place, l.ticket, \
-     (SELECT max(a.ticket) FROM zklock_line a WHERE a.path = l.path AND a.ticket < l.ticket), \
-     (SELECT s.identity || ' in ' || f.function FROM zklock_line f JOIN zklock_session s ON s.id = f.session \
-     WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1), \
-     (SELECT run FROM zklock_server) \
-     FROM json_each($5) looked CROSS JOIN zklock_line l ON l.session = $1 AND l.place = looked.value; ";
+fn look(Rule { waits_for, disagrees }: &Rule) -> String {
+    format!(
+        "SELECT 5, data_version FROM pragma_data_version; SELECT 2, l.place, l.ticket, \
+         {waits_for}, \
+         (SELECT s.identity || ' in ' || f.function FROM zklock_line f JOIN zklock_session s ON s.id = f.session \
+         WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1), \
+         (SELECT run FROM zklock_server), {disagrees} \
+         FROM json_each($5) looked CROSS JOIN zklock_line l ON l.session = $1 AND l.place = looked.value; "
+    )
+}
 
-const ONCE: &str = "DELETE FROM zklock_line AS l WHERE session = $1 AND place IN (SELECT value FROM json_each($6)) \
-     AND EXISTS (SELECT 1 FROM zklock_line a WHERE a.path = l.path AND a.ticket < l.ticket); ";
+/// Removes tries that would have to wait, and permits that disagree.
+fn refuse(Rule { waits_for, disagrees }: &Rule) -> String {
+    format!(
+        "DELETE FROM zklock_line AS l WHERE session = $1 AND place IN (SELECT value FROM json_each($6)) \
+         AND {waits_for} IS NOT NULL; \
+         DELETE FROM zklock_line AS l WHERE session = $1 AND place IN (SELECT value FROM json_each($8)) \
+         AND {disagrees} IS NOT NULL; "
+    )
+}
 
 const ALL: &str = "SELECT 3, place FROM zklock_line WHERE session = $1 AND place >= $7; \
      SELECT 4, id, beat, lease, process FROM zklock_session; ";
@@ -56,20 +70,21 @@ const ALL: &str = "SELECT 3, place FROM zklock_line WHERE session = $1 AND place
 const COMMIT: &str = "COMMIT";
 
 pub(super) fn exchange(session: Uuid, exchange: &Exchange) -> Text {
-    let Exchange { beat, leaves, joins, looks, oldest } = exchange;
+    let Exchange { beat, leaves, joins, looks, census } = exchange;
     let standing: Vec<i64> =
         joins.iter().map(|join| join.place).chain(looks.iter().map(|look| look.place)).collect();
-    let once: Vec<i64> = joins.iter().filter(|join| join.once).map(|join| join.place).collect();
-    let joins: Vec<_> = joins.iter().map(|join| (join.path.as_str(), join.place, join.function)).collect();
+    let (once, permits, rule) = (kinds::tries(joins), kinds::permits(joins), Rule::of(exchange));
+    let joins: Vec<_> =
+        joins.iter().map(|join| (join.path.as_str(), join.place, join.function, join.kind.code())).collect();
     let writes = beat.is_some() || !leaves.is_empty();
     let parts = [
         (writes, BEGIN),
         (beat.is_some(), HEARTBEAT),
         (!leaves.is_empty(), LEAVE),
         (beat.is_some() && !joins.is_empty(), JOIN),
-        (!standing.is_empty(), LOOK),
-        (!once.is_empty(), ONCE),
-        (beat.is_some(), ALL),
+        (!standing.is_empty(), &look(&rule)),
+        (!once.is_empty() || !permits.is_empty(), &refuse(&rule)),
+        (census.is_some(), ALL),
         (writes, COMMIT),
     ];
     let text: String = parts.iter().filter(|(is_asked, _)| *is_asked).map(|(_, text)| *text).collect();
@@ -80,7 +95,8 @@ pub(super) fn exchange(session: Uuid, exchange: &Exchange) -> Text {
         .bind(json(&joins))
         .bind(json(&standing))
         .bind(json(&once))
-        .bind(*oldest)
+        .bind(*census)
+        .bind(json(&permits))
 }
 
 fn json(items: &[impl Serialize]) -> Cow<'static, str> {
@@ -132,11 +148,27 @@ pub(super) fn close(session: Uuid) -> Text {
     query("DELETE FROM zklock_session WHERE id = $1").bind(session.to_string())
 }
 
+pub(super) fn amend(session: Uuid, amendment: &Amendment) -> Text {
+    match amendment {
+        Amendment::Downgrade { place } => {
+            query("UPDATE zklock_line SET kind = -1 WHERE session = $1 AND place = $2")
+                .bind(session.to_string())
+                .bind(*place)
+        }
+        Amendment::Permits { path, permits: Some(permits) } => {
+            query("REPLACE INTO zklock_permits VALUES ($1, $2)").bind(path.as_str().to_owned()).bind(*permits)
+        }
+        Amendment::Permits { path, permits: None } => {
+            query("DELETE FROM zklock_permits WHERE path = $1").bind(path.as_str().to_owned())
+        }
+    }
+}
+
 pub(super) fn inspect(path: &LockPath) -> Text {
-    query(
-        "SELECT s.identity, l.function, 'ticket ' || l.ticket, l.since \
+    query(AssertSqlSafe(format!(
+        "SELECT s.identity, l.function, 'ticket ' || l.ticket, l.since, {KIND} \
          FROM zklock_line l JOIN zklock_session s ON s.id = l.session WHERE l.path = $1 \
          ORDER BY l.ticket LIMIT 1000",
-    )
+    )))
     .bind(path.as_str().to_owned())
 }

@@ -53,7 +53,7 @@ async fn cancelled(peer: &Peer, request: Request, polls: u32) -> Option<Result<A
     let task = tasks.run(async move {
         let attempt = Attempt { session: &session, call: &call };
         let work = async {
-            if call.request.options.fair {
+            if call.request.options.kind.is_fair() {
                 fair_lock::acquire(&attempt, None).await
             } else {
                 plain_lock::acquire(&attempt, None).await
@@ -278,7 +278,7 @@ async fn nothing_keeps_a_call_whose_caller_has_left() {
 
 /// What the caller's thread does first, without the timer.
 fn started(call: &Arc<Call>, session: &Arc<Session>) {
-    if call.request.options.fair {
+    if call.request.options.kind.is_fair() {
         fair_lock::start(call, session);
     } else {
         plain_lock::start(call, session);

@@ -122,7 +122,12 @@ pub(super) fn plain(path: &str, wait: Duration) -> Request {
 }
 
 pub(super) fn request(path: &str, fair: bool, wait: Duration) -> Request {
-    let options = LockOptions { fair, timeout: None, wait: Some(wait), function: "tests::f" };
+    let options = LockOptions {
+        kind: crate::kind::Kind::mutex(fair),
+        timeout: None,
+        wait: Some(wait),
+        function: "tests::f",
+    };
     Request { path: LockPath::new(path).unwrap(), options, wait_until: Tick::now() + wait, overseer: None }
 }
 

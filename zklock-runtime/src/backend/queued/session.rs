@@ -8,13 +8,15 @@ use uuid::Uuid;
 
 use super::{
     others::Others,
-    server::{self, Exchange, Server},
-    table::{Errand, Table},
+    server::{self, Answer, Exchange, Failure, Server},
+    table::{Errand, Question, Table},
 };
 use crate::{
+    backend::QueueEntry,
     clock::Tick,
     error::{Cause, Error, LostReason},
     hold::Validity,
+    kind::Kind,
     observe::tell,
     token::Ensemble,
 };
@@ -22,7 +24,8 @@ use crate::{
 /// The paths of those who join in one transaction are locked until it ends.
 const MOST_JOINS: usize = 200;
 
-/// How often those who wait are looked at: where the server wakes us, and where it does not.
+/// How often those who wait are looked at: where the server wakes us, and where it does not. Of several who get in
+/// together it may wake only some.
 const LOOK: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(25)];
 
 /// The same where the first waits for a transaction, which tells nobody when it ends: soon at first, then less often.
@@ -77,17 +80,17 @@ impl<S: Server> Session<S> {
 }
 
 /// What an error of the server means to those who asked.
-fn refusal<S: Server>(error: sqlx::Error, server: &S) -> Error {
-    match error {
-        sqlx::Error::Database(_) if S::is_refusal(&error) => {
-            Error::Refused { path: None, reason: error.to_string() }
-        }
-        sqlx::Error::Database(_) => Error::Backend { path: None, source: Cause::new(error) },
-        error => Error::Unavailable {
+fn refusal<S: Server>(error: S::Error, server: &S) -> Error {
+    if S::is_refusal(&error) {
+        Error::Refused { path: None, reason: error.to_string() }
+    } else if error.is_answer() {
+        Error::Backend { path: None, source: Cause::new(error) }
+    } else {
+        Error::Unavailable {
             servers: server.address(),
             waited: Duration::ZERO,
             source: Some(Cause::new(error)),
-        },
+        }
     }
 }
 
@@ -97,13 +100,14 @@ pub(super) struct Keeper<S: Server> {
     table: Arc<Table>,
     lease: Duration,
     others: Others,
-    last_beat: Tick,
+    last_census: Tick,
     last_look: Tick,
     /// Since when the first in some line waits for a transaction.
     blocked_since: Option<Tick>,
     /// The server tells us when it is our turn. It may say that it will, and a pooler in between keep it from us.
     is_woken: bool,
-    /// So many new places are asked for at once: one after a refusal, to find out whose it is, and twice as many after each answer.
+    /// So many new places are asked for at once. After a refusal none, so that beats and leaves get through; then one, to find out
+    /// whose it is, and twice as many after each answer.
     joins: usize,
     /// The last exchange had to wait too long for others.
     is_held_up: bool,
@@ -125,7 +129,7 @@ impl<S: Server> Keeper<S> {
             table,
             lease,
             others: Others::default(),
-            last_beat: now,
+            last_census: now,
             last_look: now,
             blocked_since: None,
             is_woken: false,
@@ -143,12 +147,16 @@ impl<S: Server> Keeper<S> {
                 match end {
                     End::Closed => break,
                     End::Over => {
+                        // At once: a new session may be long in coming.
+                        session.validity.end();
+                        self.table.revoke(LostReason::SessionExpired);
+                        self.table.unanswered();
                         tell(
                             || warn!(target: "zklock", "the session was ended by others, opening a new one"),
                         );
                     }
                     End::Broken(error) => {
-                        tell(|| warn!(target: "zklock", %error, "the connection to the lock tables is gone"));
+                        tell(|| warn!(target: "zklock", %error, "the connection to the lock server is gone"));
                         self.table.unanswered();
                         self.table.cut_off(error);
                     }
@@ -186,20 +194,26 @@ impl<S: Server> Keeper<S> {
                 }
             }
             let mut looks = false;
-            let next_beat = self.last_beat + self.lease / if self.table.is_in_use() { 12 } else { 4 };
+            let next_beat = self.last_census + self.lease / if self.table.is_in_use() { 12 } else { 4 };
             let next_look = self.next_look();
-            if !beats && !self.table.has_news() {
-                tokio::select! {
-                    () = self.table.news.notified() => {}
-                    () = sleep(next_beat.min(next_look).remaining().min(self.lease)) => {}
-                    woken = self.server.woken(&mut session.link, self.table.is_waiting()) => {
-                        if let Err(error) = woken {
-                            return End::Broken(refusal(error, &self.server));
+            let has_work = beats || self.table.has_news();
+            tokio::select! {
+                // A process that always has something to ask hears of its turn too.
+                biased;
+                woken = self.server.woken(&mut session.link, self.table.is_waiting()) => {
+                    match woken {
+                        Ok(Some(granted)) => {
+                            let answer = Answer { standings: vec![granted], ..Answer::default() };
+                            self.table.answered(&Exchange::default(), answer);
                         }
-                        self.is_woken = true;
-                        looks = true;
+                        Ok(None) => looks = true,
+                        Err(error) => return End::Broken(refusal(error, &self.server)),
                     }
+                    self.is_woken = true;
                 }
+                () = std::future::ready(()), if has_work => {}
+                () = self.table.news.notified() => {}
+                () = sleep(next_beat.min(next_look).remaining().min(self.lease)) => {}
             }
             if self.table.is_closed() {
                 return End::Closed;
@@ -209,7 +223,9 @@ impl<S: Server> Keeper<S> {
             looks |= self.table.take_freed();
             looks |= now >= next_look;
             beats |= now >= next_beat;
-            let exchange = self.table.exchange(self.joins, looks);
+            let exchange = self.table.exchange(self.joins, looks, beats);
+            self.joins = self.joins.max(1);
+            beats = exchange.census.is_some();
             let Exchange { joins, leaves, looks: looked, .. } = &exchange;
             if beats || !(joins.is_empty() && leaves.is_empty() && looked.is_empty()) {
                 if looks {
@@ -220,10 +236,10 @@ impl<S: Server> Keeper<S> {
                 }
                 beats = false;
             }
-            for errand in self.table.errands() {
-                if let Err(end) = self.run_errand(session, errand).await {
-                    return end;
-                }
+            if let Some(errand) = self.table.next_errand()
+                && let Err(end) = self.run_errand(session, errand).await
+            {
+                return end;
             }
         }
     }
@@ -234,7 +250,7 @@ impl<S: Server> Keeper<S> {
         }
         if !self.table.is_blocked() {
             self.blocked_since = None;
-            return self.last_look + LOOK[usize::from(!self.is_woken)];
+            return self.last_look + LOOK[usize::from(!self.is_woken || self.table.has_waiting_sharer())];
         }
         let [soon, later] = BLOCKED;
         let since = *self.blocked_since.get_or_insert_with(Tick::now);
@@ -258,19 +274,19 @@ impl<S: Server> Keeper<S> {
         let answer = match timeout(patience(self.lease), answer).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) if S::is_passing(&error) => {
-                tell(|| info!(target: "zklock", %error, "asking the lock tables again"));
+                tell(|| info!(target: "zklock", %error, "asking the lock server again"));
                 self.table.unanswered();
                 self.is_held_up = true;
                 sleep(RETRY).await;
                 return Ok(());
             }
-            Ok(Err(error @ sqlx::Error::Database(_))) if !exchange.joins.is_empty() => {
+            Ok(Err(error)) if error.is_answer() && !exchange.joins.is_empty() => {
                 if exchange.joins.len() == 1 {
                     self.table.refused(&exchange, &refusal(error, &self.server));
                 } else {
                     self.table.unanswered();
                 }
-                self.joins = 1;
+                self.joins = 0;
                 return Ok(());
             }
             Ok(Err(error)) => return Err(End::Broken(refusal(error, &self.server))),
@@ -285,12 +301,14 @@ impl<S: Server> Keeper<S> {
         }
         let mut dead = Vec::new();
         if exchange.beat.is_some() {
-            if sent.since(self.last_beat) > self.lease / 2 {
-                self.others.forget();
-            }
-            self.last_beat = sent;
             session.validity.confirm(sent + valid_for(self.lease));
             session.validity.connected(true);
+        }
+        if exchange.census.is_some() {
+            if sent.since(self.last_census) > self.lease / 2 {
+                self.others.forget();
+            }
+            self.last_census = sent;
             dead = self.others.heard(answer.beats.clone(), session.id, sent, answered);
         }
         if self.table.answered(&exchange, answer) && !was_told {
@@ -311,10 +329,25 @@ impl<S: Server> Keeper<S> {
 
     async fn run_errand(&mut self, session: &mut Session<S>, errand: Errand) -> Result<(), End> {
         let asked = Tick::now();
-        let answer = self.server.inspect(&mut session.link, &errand.path);
+        if errand.answer.is_closed() {
+            return Ok(());
+        }
+        let answer = async {
+            match &errand.question {
+                Question::Line(path) => self.server.inspect(&mut session.link, path).await.map(mark_holders),
+                Question::Amend(amendment) => {
+                    self.last_look = Tick::from_nanos(0);
+                    self.server.amend(&mut session.link, session.id, amendment).await.map(|()| Vec::new())
+                }
+            }
+        };
         let error = match timeout(patience(self.lease), answer).await {
             Ok(Ok(line)) => {
                 let _ = errand.answer.send(Ok(line));
+                return Ok(());
+            }
+            Ok(Err(error)) if error.is_answer() => {
+                let _ = errand.answer.send(Err(refusal(error, &self.server)));
                 return Ok(());
             }
             Ok(Err(error)) => refusal(error, &self.server),
@@ -350,18 +383,19 @@ impl<S: Server> Keeper<S> {
     async fn connect(&mut self, session: &mut Session<S>) -> Result<(), Error> {
         let (mut link, ensemble) = self.server.connect().await?;
         // Whether it still stands: an exchange that asks for nothing, on a connection of its own.
-        let beat = Exchange { beat: Some(session.beat + 1), oldest: i64::MAX, ..Exchange::default() };
+        let beat = Exchange { beat: Some(session.beat + 1), ..Exchange::default() };
         session.beat += 1;
         let answer = self.server.exchange(&mut link, session.id, &beat).await;
         let answer = answer.map_err(|error| refusal(error, &self.server))?;
-        if !answer.is_over && ensemble == session.ensemble {
+        let has_ended = session.validity.verdict(Tick::now()) == Some(LostReason::SessionExpired);
+        if !answer.is_over && !has_ended && ensemble == session.ensemble {
             session.link = link;
             return Ok(());
         }
         let identity = &self.table.identity;
         *session = Session::open_on(link, ensemble, &self.server, identity, self.lease).await?;
         self.others.forget();
-        self.last_beat = Tick::now();
+        self.last_census = Tick::now();
         self.table.start_anew(session.id, session.validity.clone(), ensemble);
         Ok(())
     }
@@ -369,6 +403,16 @@ impl<S: Server> Keeper<S> {
     fn unavailable(&self, asked: Tick) -> Error {
         Error::Unavailable { servers: self.server.address(), waited: asked.elapsed(), source: None }
     }
+}
+
+fn mark_holders(line: Vec<(Kind, QueueEntry)>) -> Vec<QueueEntry> {
+    let Some(&(first, _)) = line.first() else { return Vec::new() };
+    let mut all_share = true;
+    let mark = |(ahead, (kind, entry)): (usize, (Kind, QueueEntry))| {
+        all_share &= kind.shares_with(first);
+        QueueEntry { is_holder: kind.may_hold(ahead, all_share), ..entry }
+    };
+    line.into_iter().enumerate().map(mark).collect()
 }
 
 /// Ends the holds when the session is in doubt, whatever the connection does meanwhile.

@@ -1,20 +1,21 @@
-use std::{any::TypeId, fmt, future::Future, time::Duration};
+use std::{fmt, future::Future, time::Duration};
 
 use uuid::Uuid;
 
 use crate::{
     backend::QueueEntry,
     error::Error,
+    kind::Kind,
     path::LockPath,
     token::{Ensemble, FencingToken},
 };
 
-/// What a database server must do to keep locks in its rows. Everything else (who waits in this process, what is handed over
+/// What a server must do to keep locks. Everything else (who waits in this process, what is handed over
 /// in memory, how long a session counts, who is dead) is decided above, for all servers alike.
 ///
 /// There are two tables. One has a row for each **session**, which is one process. The other has a row for each **place**
-/// in the line of a path: the session, its number there, and a **ticket**, which gives the order. Who has the lowest ticket of
-/// a path holds its lock, unless a transaction has it.
+/// in the line of a path: the session, its number there, and a **ticket**, which gives the order. Who holds the lock follows
+/// from those ahead by [`Kind::may_hold`], unless a transaction has it.
 ///
 /// # What must be true
 ///
@@ -27,9 +28,11 @@ use crate::{
 pub(crate) trait Server: fmt::Debug + Clone + Send + Sync + 'static {
     /// A connection of our own. The service's pool may be used up by those who wait for us.
     type Link: Send;
+    type Error: Failure;
 
     /// The type of database whose transactions can take these locks by themselves, if there is one.
-    fn takes() -> Option<TypeId> {
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    fn takes() -> Option<std::any::TypeId> {
         None
     }
 
@@ -44,8 +47,11 @@ pub(crate) trait Server: fmt::Debug + Clone + Send + Sync + 'static {
     fn connect(&self) -> impl Future<Output = Result<(Self::Link, Ensemble), Error>> + Send;
 
     /// Adds the row of a session, which starts at beat zero.
-    fn open(&self, link: &mut Self::Link, session: &Session)
-    -> impl Future<Output = sqlx::Result<()>> + Send;
+    fn open(
+        &self,
+        link: &mut Self::Link,
+        session: &Session,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Does all that an [`Exchange`] asks for, in the order of its fields.
     fn exchange(
@@ -53,39 +59,72 @@ pub(crate) trait Server: fmt::Debug + Clone + Send + Sync + 'static {
         link: &mut Self::Link,
         session: Uuid,
         exchange: &Exchange,
-    ) -> impl Future<Output = sqlx::Result<Answer>> + Send;
+    ) -> impl Future<Output = Result<Answer, Self::Error>> + Send;
 
     /// Removes sessions, and all their places, whose beats are still as they were seen. One that is beating at this very
     /// moment is left alone, and not waited for.
-    fn bury(&self, link: &mut Self::Link, dead: &[Beat]) -> impl Future<Output = sqlx::Result<()>> + Send;
+    fn bury(
+        &self,
+        link: &mut Self::Link,
+        dead: &[Beat],
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Removes the session and all its places, whatever its beat.
-    fn close(&self, link: &mut Self::Link, session: Uuid) -> impl Future<Output = sqlx::Result<()>> + Send;
+    fn close(
+        &self,
+        link: &mut Self::Link,
+        session: Uuid,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// The line of a path, the holder first; the first 1000.
+    /// Changes who may hold a path.
+    fn amend(
+        &self,
+        link: &mut Self::Link,
+        session: Uuid,
+        amendment: &Amendment,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// The first 1000 of the line of a path, each with the number of permits that counts. Who holds is worked out by the caller.
     fn inspect(
         &self,
         link: &mut Self::Link,
         path: &LockPath,
-    ) -> impl Future<Output = sqlx::Result<Vec<QueueEntry>>> + Send;
+    ) -> impl Future<Output = Result<Vec<(Kind, QueueEntry)>, Self::Error>> + Send;
 
     /// Resolves when the server says that a place of this session may have become the first, and when the link breaks. Where it
     /// cannot say so, it never does: then places are looked at more often. `is_waiting`: there is such a place. Cancel-safe.
+    ///
+    /// A server that names the place and its grant saves the look.
     fn woken(
         &self,
         link: &mut Self::Link,
         is_waiting: bool,
-    ) -> impl Future<Output = sqlx::Result<()>> + Send {
+    ) -> impl Future<Output = Result<Option<Standing>, Self::Error>> + Send {
         let _ = (link, is_waiting);
         std::future::pending()
     }
 
     /// The server failed as it may do at any time (a deadlock, a lock that was waited for too long): the same may be asked
-    /// again on the same link. All else but errors of the database closes the link.
-    fn is_passing(error: &sqlx::Error) -> bool;
+    /// again on the same link.
+    fn is_passing(error: &Self::Error) -> bool;
 
     /// The server refuses for lack of a right.
-    fn is_refusal(error: &sqlx::Error) -> bool;
+    fn is_refusal(error: &Self::Error) -> bool;
+}
+
+/// An error of a server's driver.
+pub(crate) trait Failure: std::error::Error + Send + Sync + 'static {
+    /// The server has said no, and the link can be used further. All else closes it.
+    fn is_answer(&self) -> bool;
+}
+
+/// A change of who may hold a path.
+#[derive(Debug)]
+pub(crate) enum Amendment {
+    /// The writer at this place becomes a reader.
+    Downgrade { place: i64 },
+    /// Stores the number of permits, or removes it.
+    Permits { path: LockPath, permits: Option<u32> },
 }
 
 /// A process, as the others see it.
@@ -105,14 +144,14 @@ pub(crate) struct Exchange {
     /// that only looks.
     pub(crate) beat: Option<i64>,
     /// Places to be removed. Some may be gone already. One whose row somebody has locked is passed over: it shows among the places of
-    /// the next beat. Who is next behind one of them is to be woken, where there is a way.
+    /// the next census. Who is next behind one of them is to be woken, where there is a way.
     pub(crate) leaves: Vec<i64>,
     /// New places, each with a ticket above all that its path has had, in this order.
     pub(crate) joins: Vec<Join>,
     /// Places to be looked at, beside those that have just joined.
     pub(crate) looks: Vec<Look>,
-    /// This session has no place with a lower number.
-    pub(crate) oldest: i64,
+    /// Asks for the beats of all sessions, and for the places of this one, which has none below this number. Only with a beat.
+    pub(crate) census: Option<i64>,
 }
 
 /// A new place in the line of a path.
@@ -121,6 +160,7 @@ pub(crate) struct Join {
     pub(crate) path: LockPath,
     /// Its number within the session, which is never used again.
     pub(crate) place: i64,
+    pub(crate) kind: Kind,
     pub(crate) function: &'static str,
     /// Only if it gets the lock at once: behind others it is not left in the line.
     pub(crate) once: bool,
@@ -128,8 +168,13 @@ pub(crate) struct Join {
 
 /// A place that has joined before.
 #[derive(Clone, Debug)]
+#[cfg_attr(
+    not(any(feature = "postgres", feature = "mysql")),
+    allow(dead_code, reason = "others go by the place")
+)]
 pub(crate) struct Look {
     pub(crate) path: LockPath,
+    pub(crate) kind: Kind,
     pub(crate) place: i64,
 }
 
@@ -140,9 +185,9 @@ pub(crate) struct Answer {
     pub(crate) is_over: bool,
     /// How those stand that have joined or were looked at. One that is missing here is not in the line.
     pub(crate) standings: Vec<Standing>,
-    /// All places of this session after the exchange, from the oldest on, where it had a beat.
+    /// All places of this session after the exchange, where it had a census.
     pub(crate) places: Vec<i64>,
-    /// The beats of all sessions, where it had a beat.
+    /// The beats of all sessions, where it had a census.
     pub(crate) beats: Vec<Beat>,
 }
 
@@ -157,10 +202,12 @@ pub(crate) struct Standing {
 /// Whether it is a place's turn.
 #[derive(Debug)]
 pub(crate) enum Turn {
-    /// It is the first, and no transaction has the path: it holds the lock.
+    /// Those ahead let it in, and no transaction has the path: it holds the lock.
     Granted(Token),
-    /// It is the first, and a transaction has the path, or has just looked at it.
+    /// Those ahead let it in, and a transaction has the path, or has just looked at it.
     Blocked,
+    /// It has just joined, and others in the line declare this number of permits. It is not left there.
+    Disagrees(u32),
     /// Others are before it.
     Behind {
         /// The ticket right before it.
@@ -177,6 +224,25 @@ pub(crate) struct Beat {
     pub(crate) number: i64,
     /// For how long it may stand still. Zero: the process is known to have ended.
     pub(crate) lease: Duration,
+}
+
+impl Kind {
+    /// As servers store it: 0 for one who holds alone, -1 for a reader, else the number of permits.
+    pub(crate) fn code(self) -> i64 {
+        match self {
+            Self::Read => -1,
+            Self::Permit(permits) => permits.into(),
+            Self::Fair | Self::Unfair | Self::Write | Self::Ttl(_) => 0,
+        }
+    }
+
+    pub(crate) fn of_code(code: i64) -> Self {
+        match u32::try_from(code) {
+            Ok(0) => Self::Fair,
+            Ok(permits) => Self::Permit(permits),
+            Err(_) => Self::Read,
+        }
+    }
 }
 
 /// Tells the order of grants, whatever became of the server in between.

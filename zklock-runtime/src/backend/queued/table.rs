@@ -1,7 +1,7 @@
 //! What the callers, the holds and the session of one process share.
 
 use std::{
-    collections::HashSet,
+    collections::{HashSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
@@ -10,14 +10,15 @@ use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 
 use super::{
-    line::{self, Granted, Lines},
-    server::{Answer, Exchange, Turn},
+    line::{self, Granted, Lines, Refusal},
+    server::{Amendment, Answer, Exchange, Turn},
 };
 use crate::{
-    backend::{QueueEntry, Request},
+    backend::{BoxFuture, QueueEntry, Request},
     clock::Tick,
-    error::{Error, LostReason},
+    error::{Cause, Error, LostReason},
     hold::{Contender, Done, Grant, Hold, Validity},
+    kind::other_permits,
     path::LockPath,
     token::Ensemble,
 };
@@ -27,7 +28,7 @@ use crate::{
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct Table {
+pub(crate) struct Table {
     state: Mutex<State>,
     /// There is something to ask the server.
     pub(super) news: Notify,
@@ -37,8 +38,8 @@ pub(super) struct Table {
 
 #[derive(Debug)]
 struct State {
-    lines: Lines<Waiter, Weak<Hold>, Done>,
-    errands: Vec<Errand>,
+    lines: Lines<Waiter, Holder, Done>,
+    errands: VecDeque<Errand>,
     validity: Arc<Validity>,
     ensemble: Ensemble,
     answered: Tick,
@@ -47,6 +48,10 @@ struct State {
     /// The id of the session, as transactions look for it.
     session: Uuid,
     /// The paths whose locks transactions of this process have taken by themselves, or try to.
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "mysql")),
+        allow(dead_code, reason = "no transaction takes locks")
+    )]
     within: HashSet<LockPath>,
     /// Transactions cannot take locks by themselves.
     is_unfit: bool,
@@ -62,18 +67,33 @@ struct Waiter {
 
 /// What a transaction finds in the database that has the locks.
 #[derive(Debug)]
+#[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) struct Expected {
-    pub(super) session: Uuid,
-    pub(super) ensemble: Ensemble,
+    pub(crate) session: Uuid,
+    pub(crate) ensemble: Ensemble,
     /// Places of the session that do not count any more.
-    pub(super) leaving: Vec<i64>,
+    pub(crate) leaving: Vec<i64>,
 }
 
 /// A question of somebody who waits for no lock.
 #[derive(Debug)]
 pub(super) struct Errand {
-    pub(super) path: LockPath,
+    pub(super) question: Question,
     pub(super) answer: oneshot::Sender<Result<Vec<QueueEntry>, Error>>,
+}
+
+#[derive(Debug)]
+pub(super) enum Question {
+    Line(LockPath),
+    /// Its answer is empty.
+    Amend(Amendment),
+}
+
+/// A hold, as its place knows it. It is not upgraded with the table locked: its drop comes back here.
+#[derive(Clone, Debug)]
+struct Holder {
+    hold: Weak<Hold>,
+    function: &'static str,
 }
 
 impl Table {
@@ -86,7 +106,7 @@ impl Table {
     ) -> Arc<Self> {
         let state = State {
             lines: Lines::new(),
-            errands: Vec::new(),
+            errands: VecDeque::new(),
             validity,
             ensemble,
             answered: Tick::now(),
@@ -113,37 +133,45 @@ impl Table {
             return Err(Error::Closed);
         }
         let path = &request.path;
-        if once && state.lines.is_wanted(path) {
+        if once && !request.options.kind.is_shared() && state.lines.is_wanted(path) {
             let holder = state.holder(&self.identity, path);
             return Err(Error::Busy { path: path.clone(), waited: Duration::ZERO, holder });
         }
         let (sender, turn) = oneshot::channel();
         let waiter = Waiter { request: request.clone(), turn: sender };
         let options = request.options;
-        let id = state.lines.wait(path, options.fair, once, options.function, waiter);
+        let id = state.lines.wait(path, options.kind, once, options.function, waiter);
         drop(state);
         self.news.notify_one();
         Ok(Waiting { table: self.clone(), request, asked, once, id, turn: Some(turn) })
     }
 
-    /// Asks for the line of a path.
-    pub(super) fn inspect(&self, path: &LockPath) -> oneshot::Receiver<Result<Vec<QueueEntry>, Error>> {
+    pub(super) fn ask(&self, question: Question) -> oneshot::Receiver<Result<Vec<QueueEntry>, Error>> {
         let (answer, answered) = oneshot::channel();
         let mut state = self.lock();
         if state.is_closed {
             let _ = answer.send(Err(Error::Closed));
             return answered;
         }
-        state.errands.push(Errand { path: path.clone(), answer });
+        state.errands.push_back(Errand { question, answer });
         drop(state);
         self.news.notify_one();
         answered
     }
 
-    pub(super) fn errands(&self) -> Vec<Errand> {
-        std::mem::take(&mut self.lock().errands)
+    pub(super) fn next_errand(&self) -> Option<Errand> {
+        self.lock().errands.pop_front()
     }
 
+    pub(super) fn last_answer(&self) -> Tick {
+        self.lock().answered
+    }
+
+    pub(super) fn unavailable(&self, waited: Duration) -> Error {
+        self.lock().unavailable(&self.server, waited)
+    }
+
+    #[cfg(feature = "sqlx")]
     pub(super) fn ensemble(&self) -> Result<Ensemble, Error> {
         let state = self.lock();
         if state.is_closed { Err(Error::Closed) } else { Ok(state.ensemble) }
@@ -155,7 +183,8 @@ impl Table {
 
     /// Lets a transaction try to take the lock of a path by itself, if nobody of this process has it or waits for it. Gives what it
     /// is to find in the database.
-    pub(super) fn reserve(&self, path: &LockPath) -> Option<Expected> {
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn reserve(&self, path: &LockPath) -> Option<Expected> {
         let mut state = self.lock();
         let may_try = !state.is_closed && !state.is_unfit && !state.lines.is_wanted(path);
         (may_try && state.within.insert(path.clone())).then(|| Expected {
@@ -166,7 +195,8 @@ impl Table {
     }
 
     /// The transaction has ended, or has not got the lock.
-    pub(super) fn unreserve(&self, path: &LockPath) {
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn unreserve(&self, path: &LockPath) {
         let mut state = self.lock();
         state.within.remove(path);
         if state.lines.is_wanted(path) {
@@ -176,7 +206,8 @@ impl Table {
     }
 
     /// A transaction that looked for `session` has found another database, or cannot be told from one that has.
-    pub(super) fn mark_unfit(&self, session: Uuid) {
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn mark_unfit(&self, session: Uuid) {
         let mut state = self.lock();
         state.is_unfit |= state.session == session;
     }
@@ -196,6 +227,10 @@ impl Table {
         state.has_freed || state.lines.has_news() || !state.errands.is_empty()
     }
 
+    pub(super) fn has_waiting_sharer(&self) -> bool {
+        self.lock().lines.has_waiting_sharer()
+    }
+
     /// Whether somebody waits behind others.
     pub(super) fn is_waiting(&self) -> bool {
         self.lock().lines.is_waiting()
@@ -207,8 +242,8 @@ impl Table {
     }
 
     /// See [`Lines::exchange`].
-    pub(super) fn exchange(&self, joins: usize, looks: bool) -> Exchange {
-        self.lock().lines.exchange(joins, looks)
+    pub(super) fn exchange(&self, joins: usize, looks: bool, census: bool) -> Exchange {
+        self.lock().lines.exchange(joins, looks, census)
     }
 
     /// Takes an answer in. True if a place that had waited has its turn.
@@ -232,8 +267,13 @@ impl Table {
         drop(state);
         let line::Outcome { left, refused, lost, has_turn } = outcome;
         drop((left, untaken));
-        for (Waiter { request, turn }, holder) in refused {
-            let error = Error::Busy { path: request.path.clone(), waited: Duration::ZERO, holder };
+        for (Waiter { request, turn }, refusal) in refused {
+            let error = match refusal {
+                Refusal::Busy(holder) => {
+                    Error::Busy { path: request.path.clone(), waited: Duration::ZERO, holder: Some(holder) }
+                }
+                Refusal::Disagrees(theirs) => other_permits(&request.path, theirs),
+            };
             let _ = turn.send(Err(error));
         }
         end(&lost, LostReason::NodeGone);
@@ -323,7 +363,7 @@ impl Table {
         validity: &'a Arc<Validity>,
         ensemble: Ensemble,
         untaken: &'a mut Vec<Arc<Hold>>,
-    ) -> impl line::Grant<Waiter, Weak<Hold>> + 'a {
+    ) -> impl line::Grant<Waiter, Holder> + 'a {
         move |path: &LockPath, granted: Granted, waiter: Waiter| {
             let Waiter { request, turn } = waiter;
             if turn.is_closed() {
@@ -338,7 +378,7 @@ impl Table {
             };
             let hold = Hold::new(grant, Box::new(Place { table: self.clone(), number: granted.place }));
             request.granted(&hold);
-            let noted = Arc::downgrade(&hold);
+            let noted = Holder { hold: Arc::downgrade(&hold), function: request.options.function };
             if let Err(Ok(hold)) = turn.send(Ok(hold)) {
                 untaken.push(hold);
             }
@@ -365,16 +405,24 @@ impl Table {
 }
 
 /// They call the wakers of others.
-fn end(holds: &[Weak<Hold>], reason: LostReason) {
-    for hold in holds.iter().filter_map(Weak::upgrade) {
+fn end(holds: &[Holder], reason: LostReason) {
+    for hold in holds.iter().filter_map(|holder| holder.hold.upgrade()) {
         hold.end(reason);
     }
 }
 
 impl State {
+    fn unavailable(&self, server: &str, waited: Duration) -> Error {
+        let source = match &self.trouble {
+            Some(Error::Unavailable { source, .. }) => source.clone(),
+            trouble => trouble.clone().map(Cause::new),
+        };
+        Error::Unavailable { servers: server.to_owned(), waited, source }
+    }
+
     fn holder(&self, identity: &str, path: &LockPath) -> Option<String> {
-        let own = self.lines.hold(path).and_then(Weak::upgrade);
-        own.map(|hold| format!("{identity} in {}", hold.function())).or_else(|| self.lines.other_holder(path))
+        let own = self.lines.hold(path);
+        own.map(|hold| format!("{identity} in {}", hold.function)).or_else(|| self.lines.other_holder(path))
     }
 }
 
@@ -388,6 +436,15 @@ struct Place {
 impl Contender for Place {
     fn release(self: Box<Self>, done: Done) {
         self.table.release(self.number, done);
+    }
+
+    fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {
+        let (table, place) = (self.table.clone(), self.number);
+        Box::pin(async move {
+            table.lock().lines.downgrade(place);
+            let answer = table.ask(Question::Amend(Amendment::Downgrade { place })).await;
+            answer.unwrap_or(Err(Error::Closed)).map(drop)
+        })
     }
 }
 
@@ -428,11 +485,7 @@ impl Waiting {
         // For one try, that others wait too long for the lock cannot be the reason: nobody is known to have it.
         let is_silent = self.once || state.answered < self.asked && waited >= SILENCE;
         let error = if !state.lines.is_in_line(self.id) && (is_silent || state.trouble.is_some()) {
-            let source = match &state.trouble {
-                Some(Error::Unavailable { source, .. }) => source.clone(),
-                _ => None,
-            };
-            Error::Unavailable { servers: self.table.server.clone(), waited, source }
+            state.unavailable(&self.table.server, waited)
         } else {
             Error::Busy { path, waited, holder: state.holder(&self.table.identity, &self.request.path) }
         };
@@ -461,7 +514,8 @@ mod tests {
         let table =
             Table::new("a tester".into(), "a server".to_owned(), Uuid::nil(), validity, Ensemble::MEMORY);
         let path = LockPath::new("/a").unwrap();
-        let options = LockOptions { fair: true, timeout: None, wait: None, function: "test" };
+        let options =
+            LockOptions { kind: crate::kind::Kind::Fair, timeout: None, wait: None, function: "test" };
         let request = Request { path, options, wait_until: Tick::now(), overseer: None };
         let waiting = table.wait(request, true).unwrap();
         // It has answered, and to something else.

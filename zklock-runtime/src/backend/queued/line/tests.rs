@@ -1,11 +1,13 @@
 use std::collections::HashSet;
 
 use super::{
-    super::server::{Beat, Standing},
+    super::server::{Answer, Beat, Exchange, Join, Standing, Turn},
+    exchange::MOST_LOOKS,
+    handover::STAY,
     *,
 };
 
-/// One server and the lines of several processes: what [`Server`](crate::backend::sql::server::Server) promises, in memory.
+/// One server and the lines of several processes: what [`Server`](crate::backend::queued::server::Server) promises, in memory.
 #[derive(Default)]
 struct World {
     /// Path, ticket, session, place.
@@ -28,11 +30,11 @@ impl Process {
     }
 
     fn wait(&mut self, waiter: u32, fair: bool) -> u64 {
-        self.lines.wait(&path(), fair, false, "test", waiter)
+        self.lines.wait(&path(), Kind::mutex(fair), false, "test", waiter)
     }
 
     fn exchange(&mut self, world: &mut World) -> Outcome<u32, u32, &'static str> {
-        let mut exchange = self.lines.exchange(100, true);
+        let mut exchange = self.lines.exchange(100, true, true);
         exchange.beat = Some(1);
         let answer = world.answer(self.session, &exchange);
         self.answered(&exchange, answer)
@@ -91,7 +93,8 @@ impl World {
             }
             answer.standings.push(Standing { place, ticket, turn });
         }
-        let there = self.rows.iter().filter(|row| row.2 == session && row.3 >= exchange.oldest);
+        let there =
+            self.rows.iter().filter(|row| row.2 == session && row.3 >= exchange.census.unwrap_or(i64::MAX));
         answer.places = there.map(|row| row.3).collect();
         answer.beats = Vec::<Beat>::new();
         answer
@@ -160,13 +163,13 @@ fn g09_a_place_that_is_asked_for_while_the_lock_is_released_gets_its_turn() {
     one.wait(1, true);
     one.exchange(&mut world);
     one.wait(2, true);
-    let exchange = one.lines.exchange(100, false);
+    let exchange = one.lines.exchange(100, false, false);
     let answer = world.answer(1, &exchange);
     one.release();
     one.answered(&exchange, answer);
     assert_eq!(one.holders(), [1]);
     // It removes the first place, and looks at the second, though nobody has asked for a look.
-    let exchange = one.lines.exchange(100, false);
+    let exchange = one.lines.exchange(100, false, false);
     let answer = world.answer(1, &exchange);
     one.answered(&exchange, answer);
     assert_eq!(one.holders(), [1, 2]);
@@ -208,7 +211,7 @@ fn g08_an_exchange_without_an_answer_leaves_nothing_behind() {
         let (mut world, mut one) = (World::default(), Process::new(1));
         one.wait(1, true);
         let given_up = one.wait(2, true);
-        let exchange = one.lines.exchange(100, false);
+        let exchange = one.lines.exchange(100, false, false);
         if has_arrived {
             world.answer(1, &exchange);
         }
@@ -259,9 +262,9 @@ fn g03_one_try_does_not_stay_in_line() {
     let (mut world, mut one, mut other) = (World::default(), Process::new(1), Process::new(2));
     one.wait(1, true);
     one.exchange(&mut world);
-    other.lines.wait(&path(), true, true, "test", 2);
+    other.lines.wait(&path(), Kind::Fair, true, "test", 2);
     let refused = other.exchange(&mut world).refused;
-    assert_eq!(refused, [(2, Some("somebody".to_owned()))]);
+    assert_eq!(refused, [(2, Refusal::Busy("somebody".to_owned()))]);
     assert_eq!(world.rows.len(), 1);
 }
 
@@ -272,7 +275,7 @@ fn g08_locks_that_become_free_at_once_are_given_out_little_by_little() {
     let (mut world, mut one, mut other) = (World::default(), Process::new(1), Process::new(2));
     for process in [&mut one, &mut other] {
         for number in 0..PATHS {
-            process.lines.wait(&LockPath::new(&format!("/{number}")).unwrap(), true, false, "test", 1);
+            process.lines.wait(&LockPath::new(&format!("/{number}")).unwrap(), Kind::Fair, false, "test", 1);
         }
         for _ in 0..=PATHS / 100 {
             process.exchange(&mut world);
@@ -282,7 +285,7 @@ fn g08_locks_that_become_free_at_once_are_given_out_little_by_little() {
     world.rows.retain(|row| row.2 == 2);
     let mut looks = true;
     for given in [MOST_LOOKS, 2 * MOST_LOOKS, PATHS] {
-        let exchange = other.lines.exchange(100, looks);
+        let exchange = other.lines.exchange(100, looks, false);
         assert!(exchange.looks.len() <= MOST_LOOKS);
         let answer = world.answer(2, &exchange);
         other.answered(&exchange, answer);
@@ -290,4 +293,22 @@ fn g08_locks_that_become_free_at_once_are_given_out_little_by_little() {
         assert_eq!(other.lines.has_news(), given < PATHS, "it goes on at once");
         looks = false;
     }
+}
+
+#[test]
+fn g08_a_place_that_comes_back_with_an_older_copy_of_the_server_is_removed() {
+    let (mut world, mut one) = (World::default(), Process::new(1));
+    one.wait(1, true);
+    one.exchange(&mut world);
+    let copy = world.rows.clone();
+    one.release();
+    one.wait(2, true);
+    one.exchange(&mut world);
+    one.release();
+    one.exchange(&mut world);
+    world.rows = copy;
+    one.lines.unanswered();
+    one.exchange(&mut world);
+    one.exchange(&mut world);
+    assert_eq!(world.rows, []);
 }

@@ -1,0 +1,237 @@
+//! Readers, writers and permits.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use tokio::task::{JoinHandle, JoinSet};
+use zklock::{Error, Guard, Lock, Locks, lock};
+
+use crate::support::{Outcome, World, queued, soon};
+
+const PATH: &str = "/prices";
+
+type Waiter = JoinHandle<Result<Guard, Error>>;
+
+async fn hold(lock: Lock) -> Outcome<Guard> {
+    Ok(soon("a lock that is free", lock.timeout(None).acquire()).await?)
+}
+
+/// Gets in line as the contender with this number.
+async fn join(locks: &Locks, lock: Lock, number: usize) -> Outcome<Waiter> {
+    let waiter = tokio::spawn(lock.timeout(None).acquire());
+    queued(locks, PATH, number).await?;
+    Ok(waiter)
+}
+
+async fn granted(waiter: Waiter) -> Outcome<Guard> {
+    Ok(soon("a waiter's turn", waiter).await??)
+}
+
+/// It has left the line again when this returns.
+async fn is_busy(locks: &Locks, lock: Lock) -> Outcome<bool> {
+    let before = locks.inspect(PATH).await?.len();
+    let is_busy = lock.try_acquire().await?.is_none();
+    queued(locks, PATH, before).await?;
+    Ok(is_busy)
+}
+
+async fn holders(locks: &Locks) -> Outcome<Vec<bool>> {
+    Ok(locks.inspect(PATH).await?.iter().map(|entry| entry.is_holder).collect())
+}
+
+pub(crate) async fn g01_only_readers_and_permits_share_and_only_among_themselves(world: World) -> Outcome {
+    let (one, other) = (world.locks().await?, world.locks().await?);
+    let kinds =
+        |locks: &Locks| [locks.read(PATH), locks.semaphore(PATH, 2), locks.write(PATH), locks.mutex(PATH)];
+    for (held, lock) in kinds(&one).into_iter().enumerate() {
+        let guard = hold(lock).await?;
+        for locks in [&one, &other] {
+            for (asked, lock) in kinds(locks).into_iter().enumerate() {
+                let shares = held == asked && held < 2;
+                assert_eq!(is_busy(locks, lock).await?, !shares, "kind {asked} beside kind {held}");
+            }
+        }
+        guard.release().await?;
+        queued(&one, PATH, 0).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn g09_a_writer_waits_for_earlier_readers_only(world: World) -> Outcome {
+    let (one, other) = (world.locks().await?, world.locks().await?);
+    let (first, second) = (hold(other.read(PATH)).await?, hold(one.read(PATH)).await?);
+    let read = first.fencing_token().max(second.fencing_token());
+    let writer = join(&one, one.write(PATH), 3).await?;
+    let mut late = Vec::new();
+    for (number, locks) in [&other, &one, &one, &other, &one].into_iter().enumerate() {
+        late.push(join(locks, locks.read(PATH), 4 + number).await?);
+    }
+    // The reader right before the writer is not the last one to hold.
+    second.release().await?;
+    queued(&one, PATH, 7).await?;
+    assert_eq!(holders(&one).await?[..3], [true, false, false]);
+    assert!(!writer.is_finished());
+    first.release().await?;
+    let writer = granted(writer).await?;
+    let written = writer.fencing_token();
+    assert!(written > read && !late.iter().any(JoinHandle::is_finished));
+    writer.release().await?;
+    let mut readers = Vec::new();
+    for reader in late {
+        readers.push(granted(reader).await?);
+    }
+    assert!(readers.iter().all(|reader| reader.is_held() && reader.fencing_token() > written));
+    Ok(())
+}
+
+pub(crate) async fn g09_readers_behind_a_writer_that_gives_up_get_in(world: World) -> Outcome {
+    let (one, other) = (world.locks().await?, world.locks().await?);
+    let first = hold(one.read(PATH)).await?;
+    let writer = join(&other, other.write(PATH), 2).await?;
+    let second = join(&one, one.read(PATH), 3).await?;
+    writer.abort();
+    assert!(granted(second).await?.is_held() && first.is_held());
+    Ok(())
+}
+
+pub(crate) async fn a_writer_goes_on_as_a_reader_before_the_next_writer(world: World) -> Outcome {
+    let (one, other) = (world.locks().await?, world.locks().await?);
+    let writer = hold(one.write(PATH)).await?;
+    let inner = writer.run(hold(one.write(PATH))).await??;
+    let readers = [join(&one, one.read(PATH), 2).await?, join(&other, other.read(PATH), 3).await?];
+    let next = join(&one, one.write(PATH), 4).await?;
+    let downgraded = writer.downgrade().await?;
+    assert!(!inner.is_held(), "a writer is left beside readers");
+    for reader in readers {
+        granted(reader).await?.release().await?;
+    }
+    queued(&one, PATH, 2).await?;
+    assert!(downgraded.is_held() && !next.is_finished());
+    downgraded.release().await?;
+    let again = granted(next).await?.downgrade().await?.downgrade().await;
+    assert!(matches!(again, Err(Error::Config { .. })), "{again:?}");
+    queued(&one, PATH, 0).await
+}
+
+#[lock(path = "/prices", read, locks = locks, timeout = "none")]
+async fn reading<T>(locks: &Locks, inside: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    inside.await
+}
+
+#[lock(path = ["/prices", "/stock"], write, locks = locks, timeout = "none")]
+async fn writing<T>(locks: &Locks, inside: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    inside.await
+}
+
+#[lock(path = "/prices", permits = permits, locks = locks, timeout = "none")]
+async fn permitted(locks: &Locks, permits: u32) -> Result<(), Error> {
+    Ok(())
+}
+
+pub(crate) async fn g10_a_writer_may_read_and_a_reader_cannot_upgrade(world: World) -> Outcome {
+    let locks = world.locks().await?;
+    let answer = || async { Ok(42) };
+    assert_eq!(writing(&locks, reading(&locks, reading(&locks, answer()))).await?, 42);
+    let error = reading(&locks, writing(&locks, answer())).await.unwrap_err();
+    assert!(matches!(error, Error::WrongKind { .. }) && error.to_string().contains("upgraded"), "{error}");
+    Ok(())
+}
+
+pub(crate) async fn g09_whichever_permit_is_freed_goes_to_the_first_waiter(world: World) -> Outcome {
+    let handles = world.handles(3).await?;
+    let mut held = Vec::new();
+    for locks in &handles {
+        held.push(hold(locks.semaphore(PATH, 3)).await?);
+    }
+    let mut waiters = Vec::new();
+    for (number, locks) in handles.iter().enumerate() {
+        waiters.push(join(locks, locks.semaphore(PATH, 3), 4 + number).await?);
+    }
+    assert_eq!(holders(&handles[0]).await?, [true, true, true, false, false, false]);
+    for freed in [1, 0, 2] {
+        assert!(!waiters.iter().any(JoinHandle::is_finished));
+        held.remove(freed).release().await?;
+        held.push(granted(waiters.remove(0)).await?);
+    }
+    Ok(())
+}
+
+pub(crate) async fn the_number_of_permits_is_agreed_or_stored(world: World) -> Outcome {
+    let (one, other) = (world.locks().await?, world.locks().await?);
+    let first = hold(one.semaphore(PATH, 1)).await?;
+    let error = permitted(&other, 2).await.unwrap_err();
+    assert!(matches!(error, Error::WrongKind { .. }) && error.to_string().contains("permits = 1"), "{error}");
+    queued(&one, PATH, 1).await?;
+    let second = join(&one, one.semaphore(PATH, 1), 2).await?;
+    other.set_permits(PATH, 2).await?;
+    let second = granted(second).await?;
+    assert!(is_busy(&other, other.semaphore(PATH, 9)).await?);
+    other.set_permits(PATH, 1).await?;
+    first.release().await?;
+    queued(&one, PATH, 1).await?;
+    assert!(is_busy(&other, other.semaphore(PATH, 9)).await?);
+    second.release().await?;
+    queued(&one, PATH, 0).await?;
+    // The number outlasts an empty line.
+    let third = hold(one.semaphore(PATH, 9)).await?;
+    assert!(is_busy(&other, other.semaphore(PATH, 9)).await?);
+    one.set_permits(PATH, None).await?;
+    soon("the declared number to count", permitted(&other, 9)).await?;
+    Ok(third.release().await?)
+}
+
+pub(crate) async fn g01_a_crowd_of_all_kinds_keeps_to_the_rule(world: World) -> Outcome {
+    // Readers, permits, and those who hold alone.
+    let inside = Arc::new([0, 0, 0].map(AtomicU32::new));
+    let mut tasks = JoinSet::new();
+    for (task, locks) in world.handles(3).await?.into_iter().cycle().take(12).enumerate() {
+        let inside = inside.clone();
+        tasks.spawn(async move {
+            for round in 0..16 {
+                let (group, most, lock) = match (round / 2 + task / 6) % 4 {
+                    0 => (0, 12, locks.read(PATH)),
+                    1 | 2 => (1, 3, locks.semaphore(PATH, 3)),
+                    _ if task % 2 == 0 => (2, 1, locks.write(PATH)),
+                    _ => (2, 1, locks.mutex(PATH)),
+                };
+                let _guard = hold(lock).await?;
+                assert!(inside[group].fetch_add(1, SeqCst) < most);
+                // The work.
+                tokio::time::sleep(Duration::from_millis(2)).await;
+                assert!((0..3).all(|other| other == group || inside[other].load(SeqCst) == 0));
+                inside[group].fetch_sub(1, SeqCst);
+            }
+            Outcome::Ok(())
+        });
+    }
+    tasks.join_all().await.into_iter().collect()
+}
+
+pub(crate) async fn g15_what_cannot_be_had_is_refused(world: World) -> Outcome {
+    let locks = world.locks().await?;
+    let ttl = Duration::from_secs(30);
+    let mut refused = vec![
+        (locks.semaphore(PATH, 0), "1 to 10000"),
+        (locks.semaphore(PATH, 10_001), "1 to 10000"),
+        (locks.read(PATH).fair(false), "always fair"),
+        (locks.write(PATH).ttl(ttl), "only a fair mutex"),
+        (locks.mutex(PATH).ttl(Duration::MAX), "30 days"),
+    ];
+    if world.has_ttl() {
+        let _guard = hold(locks.mutex(PATH).ttl(ttl)).await?;
+        assert!(is_busy(&locks, locks.mutex(PATH)).await?);
+    } else {
+        refused.push((locks.mutex(PATH).ttl(ttl), "only ZooKeeper"));
+    }
+    for (lock, why) in refused {
+        let error = lock.acquire().await.unwrap_err();
+        assert!(matches!(&error, Error::Config { reason } if reason.contains(why)), "{error}");
+    }
+    assert!(matches!(locks.set_permits(PATH, 0).await, Err(Error::Config { .. })));
+    Ok(())
+}

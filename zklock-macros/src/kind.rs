@@ -1,0 +1,104 @@
+//! `read`, `write`, `permits` and `ttl`: the kinds of lock beside the mutex.
+
+use proc_macro2::{Ident, TokenStream};
+use quote::quote;
+use syn::{Expr, ExprLit, Lit, Token, parse::ParseStream};
+
+use crate::{
+    args::{Limit, Transactional, limit, value},
+    errors::Errors,
+};
+
+pub(crate) struct KindArg {
+    key: Ident,
+    kind: Kind,
+}
+
+enum Kind {
+    Read,
+    Write,
+    Permits(Box<Expr>),
+    Ttl(u32),
+    TtlExpression(Box<Expr>),
+}
+
+impl KindArg {
+    /// `earlier`: the kind that the annotation has named already.
+    pub(crate) fn parse(key: &Ident, input: ParseStream<'_>, earlier: Option<&Self>) -> syn::Result<Self> {
+        if let Some(Self { key: earlier, .. }) = earlier.filter(|earlier| earlier.key != *key) {
+            let message = format!("`{earlier}` and `{key}` are two kinds of lock: choose one");
+            return Err(syn::Error::new(key.span(), message));
+        }
+        let kind = match key.to_string().as_str() {
+            "permits" => permits(key, input)?,
+            "ttl" => ttl(key, input)?,
+            _ if input.peek(Token![=]) => return Err(input.error(format!("`{key}` takes no value"))),
+            "read" => Kind::Read,
+            _ => Kind::Write,
+        };
+        Ok(Self { key: key.clone(), kind })
+    }
+
+    /// Reports the other arguments that do not go with it.
+    pub(crate) fn check(
+        &self,
+        fair: Option<bool>,
+        transactional: Option<&Transactional>,
+        errors: &mut Errors,
+    ) {
+        let key = &self.key;
+        if fair == Some(false) {
+            errors.at(key, format!("a lock with `{key}` is always fair: leave out `fair = false`"));
+        }
+        if matches!(self.kind, Kind::Read | Kind::Permits(_))
+            && let Some(transactional) = transactional.filter(|transactional| !transactional.unfenced)
+        {
+            errors.on(
+                transactional.span,
+                format!(
+                    "with `{key}` several hold the lock at once, and the fence lets one transaction in at a time: write \
+                     `transactional(unfenced)`"
+                ),
+            );
+        }
+    }
+
+    /// The runtime's `Kind`.
+    pub(crate) fn expand(&self, rt: &TokenStream) -> TokenStream {
+        match &self.kind {
+            Kind::Read => quote!(#rt::Kind::Read),
+            Kind::Write => quote!(#rt::Kind::Write),
+            Kind::Permits(permits) => quote!(#rt::Kind::Permit(#permits)),
+            Kind::Ttl(millis) => quote!(#rt::Kind::Ttl(#millis)),
+            Kind::TtlExpression(ttl) => quote!(#rt::Kind::ttl(#ttl)),
+        }
+    }
+}
+
+fn permits(key: &Ident, input: ParseStream<'_>) -> syn::Result<Kind> {
+    const WHAT: &str = "a number from 1 to 10000, or an expression of type `u32`";
+    let expr = value(key, input, WHAT)?;
+    let is_right = match &expr {
+        Expr::Lit(ExprLit { lit: Lit::Int(number), .. }) => {
+            matches!(number.base10_parse::<u32>(), Ok(1..=10_000))
+        }
+        expr => !matches!(expr, Expr::Lit(_)),
+    };
+    if !is_right {
+        return Err(syn::Error::new_spanned(expr, format!("`permits` takes {WHAT}")));
+    }
+    Ok(Kind::Permits(Box::new(expr)))
+}
+
+fn ttl(key: &Ident, input: ParseStream<'_>) -> syn::Result<Kind> {
+    const LONGEST: u32 = 30 * 24 * 60 * 60 * 1000;
+    let millis = match limit(key, input)? {
+        Limit::Expression(ttl) => return Ok(Kind::TtlExpression(ttl)),
+        Limit::Some(ttl) => u32::try_from(ttl.as_millis()).ok(),
+        Limit::Default | Limit::None => None,
+    };
+    match millis {
+        Some(millis @ 1000..=LONGEST) => Ok(Kind::Ttl(millis)),
+        _ => Err(syn::Error::new(key.span(), "`ttl` takes a duration from `\"1s\"` to `\"30d\"`")),
+    }
+}

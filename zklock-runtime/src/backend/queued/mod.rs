@@ -1,0 +1,223 @@
+//! Locks on a server that keeps a line for each path and a heartbeat for each process: a database, or Redis.
+//!
+//! Waiting, hand-over in memory, leases and the removal of dead processes are here, once. A store implements [`Server`].
+//!
+//! One connection a process carries everything: heartbeats, and what all of its tasks want. What they want while a request is on
+//! its way travels in the next one.
+
+mod line;
+mod others;
+pub(super) mod server;
+mod session;
+pub(super) mod table;
+
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+use std::any::TypeId;
+use std::{fmt, sync::Arc, time::Duration};
+
+use tokio::sync::watch;
+
+use self::{
+    server::{Amendment, Server},
+    session::{Keeper, Session},
+    table::{Question, SILENCE, Table},
+};
+use super::{Backend, BoxFuture, Deletes, QueueEntry, Request};
+use crate::{
+    clock::Tick, engine::Engine, error::Error, hold::Hold, kind::Kind, path::LockPath, timers::Timers,
+};
+
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+use super::sql::Within;
+#[cfg(feature = "sqlx")]
+use crate::token::Ensemble;
+
+/// How long the answer to an errand is waited for.
+const ERRAND: Duration = Duration::from_secs(10);
+
+/// The locks of one process on such a server.
+struct Queued {
+    table: Arc<Table>,
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    takes: Option<TypeId>,
+    timers: Arc<Timers>,
+    lease: Duration,
+    outage_wait: Option<Duration>,
+    /// Its other end is dropped when the session is closed.
+    running: watch::Receiver<()>,
+}
+
+impl Queued {
+    async fn connect<S: Server>(server: S, engine: Arc<Engine>, settings: Settings) -> Result<Self, Error> {
+        let Settings { lease, connect_timeout, identity, outage_wait, .. } = settings;
+        let (started, opened) = tokio::sync::oneshot::channel();
+        let (alive, running) = watch::channel(());
+        let timers = engine.timers().clone();
+        // All of it on our own thread: a connection dies with the runtime that it was made on.
+        engine.handle().spawn(async move {
+            let asked = Tick::now();
+            let opening = tokio::time::timeout(connect_timeout, Session::open(&server, &identity, lease));
+            let session = match opening.await {
+                Ok(Ok(session)) => session,
+                Ok(Err(error)) => return drop(started.send(Err(error))),
+                Err(_) => {
+                    let (servers, waited) = (server.address(), asked.elapsed());
+                    return drop(started.send(Err(Error::Unavailable { servers, waited, source: None })));
+                }
+            };
+            let Session { id, validity, ensemble, .. } = &session;
+            let table = Table::new(identity, server.address(), *id, validity.clone(), *ensemble);
+            if started.send(Ok(table.clone())).is_err() {
+                // Whoever wanted it went away: the session is closed at once.
+                table.close();
+            }
+            Keeper::new(server, table, lease).run(session).await;
+            drop(alive);
+        });
+        let table = opened.await.unwrap_or(Err(Error::Closed))?;
+        Ok(Self {
+            table,
+            #[cfg(any(feature = "postgres", feature = "mysql"))]
+            takes: S::takes(),
+            timers,
+            lease,
+            outage_wait,
+            running,
+        })
+    }
+
+    fn ask(&self, question: Question) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+        let (answer, timers) = (self.table.ask(question), self.timers.clone());
+        let servers = self.table.server().to_owned();
+        Box::pin(async move {
+            tokio::select! {
+                line = answer => line.unwrap_or(Err(Error::Closed)),
+                () = timers.sleep_until(Tick::now() + ERRAND) => {
+                    Err(Error::Unavailable { servers, waited: ERRAND, source: None })
+                }
+            }
+        })
+    }
+}
+
+impl Backend for Queued {
+    fn supports(&self, kind: Kind) -> bool {
+        !matches!(kind, Kind::Ttl(_))
+    }
+
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+        let answer = self.ask(Question::Amend(Amendment::Permits { path: path.clone(), permits }));
+        Box::pin(async { answer.await.map(drop) })
+    }
+
+    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
+        let (table, timers) = (self.table.clone(), self.timers.clone());
+        let (lease, outage_wait) = (self.lease, self.outage_wait);
+        Box::pin(async move {
+            let now = Tick::now();
+            let once = request.wait_until <= now;
+            // The answer to one try is waited for.
+            let until = if once { now + SILENCE } else { request.wait_until };
+            let mut waiting = table.wait(request, once)?;
+            let outage =
+                || outage_wait.map_or(Tick::NEVER, |wait| (now + wait).max(table.last_answer() + lease));
+            loop {
+                tokio::select! {
+                    biased;
+                    hold = waiting.turn() => return hold,
+                    () = timers.sleep_until(until.min(outage())) => {}
+                }
+                if Tick::now() >= outage() {
+                    return Err(table.unavailable(now.elapsed()));
+                }
+                if Tick::now() >= until || table.is_closed() {
+                    return waiting.time_is_over();
+                }
+            }
+        })
+    }
+
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    fn takes(&self) -> Option<TypeId> {
+        self.takes
+    }
+
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    fn within(&self, path: &LockPath) -> Option<Within> {
+        Within::new(&self.table, path)
+    }
+
+    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+        self.ask(Question::Line(path.clone()))
+    }
+
+    #[cfg(feature = "sqlx")]
+    fn ensemble(&self, _: Tick) -> BoxFuture<Result<Ensemble, Error>> {
+        let ensemble = self.table.ensemble();
+        Box::pin(async { ensemble })
+    }
+
+    #[cfg(feature = "sqlx")]
+    fn fence_key(&self, path: &LockPath) -> String {
+        path.as_str().to_owned()
+    }
+
+    fn deletes(&self) -> Deletes {
+        Deletes { pending: self.table.leaving(), ..Deletes::default() }
+    }
+
+    fn close(&self) -> BoxFuture<()> {
+        self.table.close();
+        let mut running = self.running.clone();
+        Box::pin(async move {
+            // Nothing is ever sent.
+            while running.changed().await.is_ok() {}
+        })
+    }
+}
+
+impl fmt::Debug for Queued {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Queued").field("server", &self.table.server()).finish_non_exhaustive()
+    }
+}
+
+/// Opens the locks of a store, once.
+pub struct Connect(Box<Open>);
+
+type Open = dyn FnOnce(Arc<Engine>, Settings) -> BoxFuture<Connected> + Send + Sync;
+type Connected = Result<Arc<dyn Backend>, Error>;
+
+/// What the builder says.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) lease: Duration,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) identity: Arc<str>,
+    pub(crate) outage_wait: Option<Duration>,
+    /// Whether missing tables are created.
+    pub(crate) migrate: bool,
+}
+
+impl Connect {
+    /// `server` is told whether to create missing tables.
+    pub(crate) fn to<S: Server>(server: impl FnOnce(bool) -> S + Send + Sync + 'static) -> Self {
+        Self(Box::new(|engine, settings| {
+            let server = server(settings.migrate);
+            Box::pin(async move {
+                let locks = Queued::connect(server, engine, settings).await?;
+                Ok(Arc::new(locks) as Arc<dyn Backend>)
+            })
+        }))
+    }
+
+    pub(crate) fn run(self, engine: Arc<Engine>, settings: Settings) -> BoxFuture<Connected> {
+        self.0(engine, settings)
+    }
+}
+
+impl std::fmt::Debug for Connect {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Connect").finish_non_exhaustive()
+    }
+}
