@@ -123,7 +123,7 @@ pub use zklock_runtime::{
 };
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{
-    Database, LockDatabase, OnceCall, Replay, TxParam, fence_table_sql, lock_tables_sql, once_table_sql,
+    Database, LockDatabase, OnceCall, Replay, TestTransaction, TxParam, fence_table_sql, lock_tables_sql, once_table_sql,
 };
 
 /// The examples of the README compile.

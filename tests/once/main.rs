@@ -14,4 +14,5 @@ mod idempotency_key;
 mod mariadb;
 mod postgres;
 mod roles;
+mod scheduled_job;
 mod sqlite;

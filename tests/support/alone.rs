@@ -9,11 +9,21 @@ const ALONE: &str = "ZKLOCK_TEST_ALONE";
 ///
 /// If the test fails there.
 pub(crate) fn alone(name: &str) -> bool {
-    if env::var(ALONE).is_ok_and(|alone| alone == name) {
-        return true;
+    if !is_alone(name) {
+        run_alone(name, &[]);
     }
+    is_alone(name)
+}
+
+/// Whether this is the process that was started for the test `name`.
+pub(crate) fn is_alone(name: &str) -> bool {
+    env::var(ALONE).is_ok_and(|alone| alone == name)
+}
+
+/// Starts that process with further environment variables, and panics if the test fails there.
+pub(crate) fn run_alone(name: &str, variables: &[(&str, &str)]) {
     let program = env::current_exe().expect("a test is a program");
-    let run = Command::new(program).args(["--exact", name, "--nocapture"]).env(ALONE, name).output();
+    let run = Command::new(program).args(["--exact", name, "--nocapture"]).env(ALONE, name).envs(variables.iter().copied()).output();
     let run = run.expect("the program that is running can be run");
     let output = String::from_utf8_lossy(&run.stdout);
     assert!(
@@ -22,5 +32,4 @@ pub(crate) fn alone(name: &str) -> bool {
         run.status,
         String::from_utf8_lossy(&run.stderr)
     );
-    false
 }

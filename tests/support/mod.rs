@@ -18,7 +18,7 @@ pub(crate) use self::problem::Problem;
 #[cfg(feature = "zookeeper")]
 pub(crate) use self::servers::{chroot, patient};
 pub(crate) use self::{
-    alone::alone,
+    alone::{alone, is_alone, run_alone},
     deadline::{SOON, queued, soon, until},
     fuzz::{DropAt, Random, poll_times},
     pause::{Pause, Paused, pause},

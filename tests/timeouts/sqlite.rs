@@ -49,7 +49,7 @@ async fn create() -> Outcome<Options> {
     static FILES: AtomicUsize = AtomicUsize::new(0);
     let name = format!("timeouts-{}-{}.db", process::id(), FILES.fetch_add(1, Ordering::Relaxed));
     let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    for suffix in ["", "-wal", "-shm"] {
+    for suffix in ["", "-wal", "-shm", "-locks", "-locks-wal", "-locks-shm"] {
         // Of an earlier process with this number.
         let _ = fs::remove_file(format!("{}{suffix}", file.display()));
     }

@@ -98,6 +98,17 @@ impl LocksBuilder {
         self
     }
 
+    /// For tests: transactional calls on the database of `transaction` run in it, and are rolled back with it. Its pool becomes
+    /// the [`pool`](Self::pool). With an address other than `memory:`, [`connect`](Self::connect) gives [`Error::Config`].
+    #[cfg(feature = "sqlx")]
+    pub fn test_transaction<DB: crate::transaction::Database>(
+        mut self,
+        transaction: &crate::transaction::TestTransaction<DB>,
+    ) -> Self {
+        self.databases.add_lent(transaction.lend());
+        self
+    }
+
     /// Whether the tables of zklock are created where they are missing. Else the first transaction without `zklock_fence`, and
     /// [`connect`](Self::connect) to a database without the tables of the locks, are refused with the SQL to run. Default:
     /// true. Needs the feature `postgres`, `mysql` or `sqlite`.
@@ -168,6 +179,10 @@ impl LocksBuilder {
     pub async fn connect(mut self) -> Result<Locks, Error> {
         if self.url == "memory:" {
             return self.memory();
+        }
+        #[cfg(feature = "sqlx")]
+        if self.databases.has_lent() {
+            return Err(only_in_memory("test_transaction"));
         }
         #[cfg(feature = "zookeeper")]
         if self.url.starts_with("zk://") {
@@ -260,6 +275,11 @@ impl LocksBuilder {
             self.databases,
         )
     }
+}
+
+#[cfg(feature = "sqlx")]
+fn only_in_memory(option: &str) -> Error {
+    Error::Config { reason: format!("`{option}` needs locks in memory; write `Locks::builder(\"memory:\")`") }
 }
 
 /// The addresses that there are, and how to have more.

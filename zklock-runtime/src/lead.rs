@@ -19,7 +19,7 @@ use crate::{
     clock::Tick,
     error::{Error, LostReason},
     guard::Guard,
-    hold::{Hold, Stop},
+    hold::{Hold, Stop, Unstoppable},
     kind::Kind,
     locks::Locks,
     observe::tell,
@@ -138,7 +138,7 @@ impl Term {
     pub fn run<F: Future>(&self, future: F) -> impl Future<Output = Result<F::Output, Error>> + use<F> {
         let Self { hold, locks } = self.clone();
         // The lock is kept for it as it is for a transaction: until it has stopped, or the grace time is over.
-        let kept = hold.attach(&(Arc::new(Task) as Arc<dyn Stop>));
+        let kept = hold.attach(&(Arc::new(Unstoppable) as Arc<dyn Stop>));
         async move {
             let guard = enter_again(&hold, &locks)?;
             let output = guard.run(future).await;
@@ -146,15 +146,6 @@ impl Term {
             drop(kept);
             output
         }
-    }
-}
-
-/// A task of a term. It can be stopped at an await only, and is told that otherwise.
-struct Task;
-
-impl Stop for Task {
-    fn stop(&self) -> BoxFuture<Result<(), Error>> {
-        Box::pin(std::future::ready(Ok(())))
     }
 }
 

@@ -52,4 +52,4 @@ pub use outcome::{Commits, FromLockError};
 pub use path::LockPath;
 pub use token::{Ensemble, FencingToken};
 #[cfg(feature = "sqlx")]
-pub use transaction::{Database, Replay, TxParam, fence_table_sql, once_table_sql};
+pub use transaction::{Database, Replay, TestTransaction, TxParam, fence_table_sql, once_table_sql};

@@ -28,7 +28,7 @@ fn size() -> Outcome<(usize, usize)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn g14_killed_processes_without_a_common_lock_have_one_effect_for_each_key() -> Outcome {
     for is_fenced in [true, false] {
-        kill("memory:", is_fenced).await?;
+        kill(Some("memory:"), is_fenced).await?;
     }
     Ok(())
 }
@@ -37,18 +37,25 @@ async fn g14_killed_processes_without_a_common_lock_have_one_effect_for_each_key
 async fn g14_killed_processes_with_locks_on_zookeeper_have_one_effect_for_each_key() -> Outcome {
     let chroot = ZooKeeper::shared().await?.chroot("once").await?;
     for is_fenced in [true, false] {
-        kill(&chroot.url(), is_fenced).await?;
+        kill(Some(&chroot.url()), is_fenced).await?;
     }
     Ok(())
 }
 
-/// So many processes ask for every key once, and as many more are killed on their way.
-async fn kill(locks: &str, is_fenced: bool) -> Outcome {
+#[tokio::test(flavor = "multi_thread")]
+async fn g14_killed_processes_with_locks_in_the_database_have_one_effect_for_each_key() -> Outcome {
+    tokio::try_join!(kill(None, true), kill(None, false)).map(drop)
+}
+
+/// So many processes ask for every key once, and as many more are killed on their way. `locks`: their address, unless they
+/// are in the database of the transactions.
+async fn kill(locks: Option<&str>, is_fenced: bool) -> Outcome {
     let (processes, keys) = size()?;
     let processes = processes.max(3);
     let bank = Bank::open().await?;
     bank.run("CREATE TABLE effects (name VARCHAR(100) NOT NULL, number BIGINT NOT NULL)").await?;
     let (number, fenced) = (keys.to_string(), is_fenced.to_string());
+    let locks = locks.unwrap_or(&bank.url);
     let settings = [(LOCKS, locks), (DATABASE, &bank.url), (KEYS, &number), (FENCED, &fenced)];
     let start = || Child::start(super::ROLE, &settings);
     let survivors = (0..processes).map(|_| start()).collect::<Outcome<Vec<_>>>()?;
@@ -123,9 +130,11 @@ pub(crate) async fn child() -> Outcome {
     let keys: usize = env::var(KEYS)?.parse()?;
     let is_fenced: bool = env::var(FENCED)?.parse()?;
     let pool: sqlx::Pool<Database> = pool(&env::var(DATABASE)?, 4).await?;
-    let locks = Locks::builder(&env::var(LOCKS)?).session_timeout(Duration::from_secs(3)).default_wait(None);
+    let url = env::var(LOCKS)?;
+    let locks = if url == env::var(DATABASE)? { Locks::database(pool) } else { Locks::builder(&url).pool(pool) };
+    let locks = locks.session_timeout(Duration::from_secs(3)).default_wait(None);
     let mut random = Random::new();
-    let payer = Arc::new(Payer { locks: locks.pool(pool).connect().await?, random: random.seed });
+    let payer = Arc::new(Payer { locks: locks.connect().await?, random: random.seed });
     let mut order: Vec<usize> = (0..keys).collect();
     for index in (1..keys).rev() {
         order.swap(index, usize::try_from(random.below(index as u64 + 1))?);

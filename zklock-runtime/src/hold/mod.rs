@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 #[cfg(feature = "sqlx")]
 pub(crate) use self::work::Attached;
-pub(crate) use self::work::Stop;
+pub(crate) use self::work::{Stop, Unstoppable};
 pub(crate) use self::{
     change::Change,
     place::{Contender, Done, Register},

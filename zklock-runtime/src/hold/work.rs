@@ -19,6 +19,15 @@ pub(crate) trait Stop: Send + Sync {
     fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 }
 
+/// Work that a lock is kept for, and that cannot be ended from outside.
+pub(crate) struct Unstoppable;
+
+impl Stop for Unstoppable {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+}
+
 /// What goes on in transactions under a hold.
 #[derive(Default)]
 pub(super) struct Work {

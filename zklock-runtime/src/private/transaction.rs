@@ -11,7 +11,7 @@ use crate::{
     error::{Cause, Error},
     guard::Guard,
     observe,
-    transaction::{self, Database, Once, Origin, Running, TABLE},
+    transaction::{self, Database, Lent, Once, Origin, Outer, Running, TABLE},
 };
 
 /// A bare `transactional`: the pool that the `Locks` was given for the type of database.
@@ -56,10 +56,18 @@ where
         let locks = call.guard.locks();
         let hold = call.guard.hold();
         let fence = locks.databases().fence();
+        if let Origin::Pool(pool) = &origin
+            && let Some(lent) = locks.databases().lent(pool)
+        {
+            return Box::pin(begin_lent(call, spec, lent, once)).await;
+        }
         let begun = match origin {
+            Origin::Outer(outer) if is_lent::<DB>(call, outer) => {
+                Tx::join(Outer::Given(outer), hold, UNFENCED, fence, TABLE.into(), once)
+            }
             Origin::Outer(outer) => {
                 let table = fence_table::<DB>(call, transaction::connection_id::<DB>(outer)).await;
-                Tx::join(outer, hold, spec, fence, table, once)
+                Tx::join(Outer::Given(outer), hold, spec, fence, table, once)
             }
             origin => Tx::begin_once(origin, hold, spec, locks.engine(), fence, locks.grace(), once),
         };
@@ -74,6 +82,38 @@ where
         }
         Ok(tx)
     })
+}
+
+/// How calls run in a test's transaction. A fence row would stay locked until the test ends, and block other tests.
+const UNFENCED: TxSpec = TxSpec { isolation: None, unfenced: true, requires_new: false };
+
+/// Begins in a savepoint of a test's transaction. The calls inside see it as a transaction of this call's own.
+async fn begin_lent<'a, DB: Database>(
+    call: &Call,
+    spec: TxSpec,
+    lent: Arc<Lent<DB>>,
+    once: Option<Arc<Once>>,
+) -> Result<Tx<'a, DB>, Error> {
+    let (hold, fence) = (call.guard.hold(), call.guard.locks().databases().fence());
+    let around = call.frame.find_transaction(|_, open| {
+        std::ptr::addr_eq(Arc::as_ptr(&open.running), Arc::as_ptr(&lent)).then_some(open.function)
+    });
+    if let Some(outer) = around {
+        let reason =
+            if spec.requires_new { "a `TestTransaction` has no second connection for `requires_new`" } else { UNSEEN };
+        return Err(Error::NestedTransaction { path: hold.path().clone(), outer, reason });
+    }
+    let outer = lent.borrow(hold).await.map_err(before_the_body)?;
+    let connection = transaction::connection_id::<DB>(&outer);
+    let tx = Tx::join(outer, hold, UNFENCED, fence, TABLE.into(), once).await.map_err(before_the_body)?;
+    let (function, joined, inside) = (hold.function(), Vec::new(), call.frame.inside());
+    call.frame.set_transaction(OpenTransaction { running: lent, connection, function, joined, inside });
+    Ok(tx)
+}
+
+fn is_lent<DB: Database>(call: &Call, connection: &DB::Connection) -> bool {
+    let connection = transaction::connection_id::<DB>(connection);
+    call.frame.with_transaction_on(connection, |_, open| open.running.is::<Lent<DB>>()) == Some(true)
 }
 
 /// The fence table of a transaction that is joined: that of the pool which it came from, where that is known.

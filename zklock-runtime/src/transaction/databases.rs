@@ -7,13 +7,15 @@ use std::{
 
 use sqlx::Pool;
 
-use super::{Database, Fence};
+use super::{Database, Fence, Lent};
 
 /// What a `Locks` knows of databases: the pools that a bare `transactional` uses, and the state of the fence.
 #[derive(Clone, Default)]
 pub(crate) struct Databases {
     /// One for each type of database.
     pools: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
+    /// The transactions of a test, each a [`Lent`].
+    lent: Vec<Arc<dyn Any + Send + Sync>>,
     fence: Arc<Fence>,
 }
 
@@ -21,6 +23,21 @@ impl Databases {
     /// Takes the place of an earlier pool of the same type of database.
     pub(crate) fn add<DB: Database>(&mut self, pool: Pool<DB>) {
         self.pools.insert(TypeId::of::<DB>(), Arc::new(pool));
+    }
+
+    pub(crate) fn add_lent<DB: Database>(&mut self, lent: Lent<DB>) {
+        self.add(lent.pool.clone());
+        self.lent.push(Arc::new(lent));
+    }
+
+    pub(crate) fn has_lent(&self) -> bool {
+        !self.lent.is_empty()
+    }
+
+    /// The test's transaction that calls use in place of `pool`.
+    pub(crate) fn lent<DB: Database>(&self, pool: &Pool<DB>) -> Option<Arc<Lent<DB>>> {
+        let mut all = self.lent.iter().filter_map(|lent| lent.clone().downcast::<Lent<DB>>().ok());
+        all.rfind(|lent| lent.replaces(pool))
     }
 
     /// Whether the fence table is created where it is missing; it is, by default.

@@ -10,6 +10,7 @@ use super::{
     commit::{Standing, Swallowed, ended, not_committed, returned, standing, undone},
     database::{Database, Reads, Sight, unwind},
     fence::{self, Fence, NotReady, Row, Within},
+    lent::Outer,
     once::{self, Claim, Once},
     session,
 };
@@ -20,7 +21,7 @@ use crate::{error::Error, hold::Hold};
 /// Its fence row stays locked to the end of that transaction: should the lock be gone before, it is what keeps the next
 /// holder's transaction waiting.
 pub(crate) struct Joined<'a, DB: Database> {
-    connection: &'a mut DB::Connection,
+    connection: Outer<'a, DB>,
     hold: Arc<Hold>,
     /// How many levels of the driver's are around it.
     around: usize,
@@ -34,7 +35,7 @@ pub(crate) struct Joined<'a, DB: Database> {
 
 impl<'a, DB: Database> Joined<'a, DB> {
     pub(crate) async fn begin(
-        connection: &'a mut DB::Connection,
+        mut connection: Outer<'a, DB>,
         hold: &Arc<Hold>,
         spec: TxSpec,
         fence: &Fence,
@@ -43,9 +44,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
     ) -> Result<Self, Error> {
         if !DB::COUNTS_AT_ONCE {
             // A level that was given up just before is still counted until then.
-            DB::settle(connection).await.map_err(|error| failed(hold, error))?;
+            DB::settle(&mut connection).await.map_err(|error| failed(hold, error))?;
         }
-        let around = DB::TransactionManager::get_transaction_depth(connection);
+        let around = DB::TransactionManager::get_transaction_depth(&connection);
         if around == 0 {
             return Err(failed(
                 hold,
@@ -55,7 +56,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         hold.check().map_err(|reason| hold.error(reason))?;
         tokio::select! {
             biased;
-            set = DB::savepoint(connection) => set.map_err(|error| failed(hold, error))?,
+            set = DB::savepoint(&mut connection) => set.map_err(|error| failed(hold, error))?,
             reason = session::over(hold) => return Err(hold.error(reason)),
         }
         let mut joined =
@@ -87,7 +88,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         may_create: bool,
         fence_table: Option<&str>,
     ) -> Result<bool, Error> {
-        match once::claim::<DB>(self.connection, None, None, once).await {
+        match once::claim::<DB>(&mut self.connection, None, None, once).await {
             Ok(claim) => {
                 self.claim = claim;
                 Ok(true)
@@ -99,11 +100,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 self.go_back().await?;
                 // That has undone the fence table too, if it was made just now, and to make it later would undo this one.
                 if let Some(table) = fence_table
-                    && let Err(sqlx::Error::Database(_)) = DB::create_table(self.connection, table).await
+                    && let Err(sqlx::Error::Database(_)) = DB::create_table(&mut self.connection, table).await
                 {
                     self.go_back().await?;
                 }
-                match DB::create_once_table(self.connection).await {
+                match DB::create_once_table(&mut self.connection).await {
                     Ok(()) => Ok(false),
                     Err(error) if DB::is_forbidden(&error) => {
                         Err(once::no_table::<DB>(&self.hold, Some(&error)))
@@ -120,7 +121,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// To the savepoint: a statement that has failed may have failed the transaction with it.
     async fn go_back(&mut self) -> Result<(), Error> {
         let savepoint = self.savepoint();
-        DB::return_to(self.connection, &savepoint).await.map_err(|error| self.judge(error))
+        DB::return_to(&mut self.connection, &savepoint).await.map_err(|error| self.judge(error))
     }
 
     /// Raises the rows of all paths that are locked.
@@ -144,7 +145,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let row = Row::new(hold, Uuid::new_v4(), table);
         // Nothing is read before: a snapshot taken now would hide from the body what is committed while the row is waited for.
         for tries in 0.. {
-            match DB::raise_within(self.connection, &row).await {
+            match DB::raise_within(&mut self.connection, &row).await {
                 Ok(Some(Sight::Current)) => return Ok(false),
                 Ok(Some(Sight::Behind(reads))) => {
                     self.behind = Some(reads);
@@ -162,12 +163,12 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 }
                 Err(error) => return Err(self.judge(error)),
             }
-            let stored = DB::look(self.connection, &row.table, &row.key).await;
+            let stored = DB::look(&mut self.connection, &row.table, &row.key).await;
             let stored = stored.map_err(|error| self.judge(error))?;
             refused(hold, &row, stored.as_ref(), tries > 2)?;
             if stored.is_none() {
                 // Inside of the outer transaction, since there is no other connection.
-                let ready = fence::create::<DB>(self.connection, &row, Within::Outer).await;
+                let ready = fence::create::<DB>(&mut self.connection, &row, Within::Outer).await;
                 ready.map_err(|error| match error {
                     NotReady::Failed(error) => self.judge(error),
                     error @ NotReady::NoTable(_) => not_ready::<DB>(hold, error),
@@ -183,14 +184,14 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let savepoint = self.savepoint();
         // The statement that has missed it may have failed the transaction, back to the savepoint. So may two that create it at
         // once: the next look tells.
-        let back = DB::return_to(self.connection, &savepoint).await;
+        let back = DB::return_to(&mut self.connection, &savepoint).await;
         back.map_err(|error| self.judge(error))?;
-        match DB::create_table(self.connection, &row.table).await {
+        match DB::create_table(&mut self.connection, &row.table).await {
             Err(error) if DB::is_forbidden(&error) => {
                 Err(not_ready::<DB>(&self.hold, NotReady::NoTable(Some(error))))
             }
             Err(sqlx::Error::Database(_)) => {
-                let back = DB::return_to(self.connection, &savepoint).await;
+                let back = DB::return_to(&mut self.connection, &savepoint).await;
                 back.map_err(|error| self.judge(error))
             }
             created => created.map_err(|error| self.judge(error)),
@@ -208,18 +209,18 @@ impl<'a, DB: Database> Joined<'a, DB> {
     }
 
     pub(crate) fn connection(&mut self) -> &mut DB::Connection {
-        self.connection
+        &mut self.connection
     }
 
     /// The driver's own kind of transaction, nested in this one.
     pub(crate) async fn nested(&mut self) -> sqlx::Result<Transaction<'_, DB>> {
         if !DB::IN_PROCESS {
-            return DB::nested(self.connection).await;
+            return DB::nested(&mut self.connection).await;
         }
         // Where it fails or is cut short, its driver undoes a level too many. That is ours, and the drop must not go on to
         // those around it.
         self.open = false;
-        let nested = DB::nested(self.connection).await?;
+        let nested = DB::nested(&mut self.connection).await?;
         self.open = true;
         Ok(nested)
     }
@@ -227,6 +228,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// As the driver names it.
     pub(crate) fn savepoint(&self) -> String {
         format!("_sqlx_savepoint_{}", self.around)
+    }
+
+    pub(crate) fn is_lent(&self) -> bool {
+        matches!(self.connection, Outer::Lent { .. })
     }
 
     pub(crate) fn hold(&self) -> &Arc<Hold> {
@@ -262,11 +267,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let savepoint = self.savepoint();
         let standing = tokio::select! {
             biased;
-            standing = standing::<DB>(self.connection, &savepoint, failed) => standing,
+            standing = standing::<DB>(&mut self.connection, &savepoint, failed) => standing,
             _ = session::over(&hold) => Standing::Unknown,
         };
         match standing {
-            Standing::Intact => Err(undone::<DB>(self.connection, &hold, error).await),
+            Standing::Intact => Err(undone::<DB>(&mut self.connection, &hold, error).await),
             Standing::Gone | Standing::Unknown => Err(match error {
                 Swallowed::Error(error) => ended(&hold, error),
                 error @ Swallowed::Depth => ended(&hold, error),
@@ -280,7 +285,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let hold = self.hold.clone();
         let has_read = tokio::select! {
             biased;
-            has_read = DB::has_read(self.connection, since) => has_read,
+            has_read = DB::has_read(&mut self.connection, since) => has_read,
             reason = session::over(&hold) => return Some(hold.error(reason)),
         };
         match has_read {
@@ -302,11 +307,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let undo = async {
             let levels = self.levels().await?.min(1);
             // What is left deeper, the drop sees to.
-            is_undone = unwind::<DB>(self.connection, self.around + 1)
-                && returned::<DB>(self.connection, &savepoint).await == Standing::Intact
-                && DB::has_undone_all(self.connection).await?;
+            is_undone = unwind::<DB>(&mut self.connection, self.around + 1)
+                && returned::<DB>(&mut self.connection, &savepoint).await == Standing::Intact
+                && DB::has_undone_all(&mut self.connection).await?;
             if is_undone && levels == 1 {
-                DB::tidy(self.connection, &savepoint).await?;
+                DB::tidy(&mut self.connection, &savepoint).await?;
             }
             Ok::<_, sqlx::Error>(())
         };
@@ -320,16 +325,17 @@ impl<'a, DB: Database> Joined<'a, DB> {
         if self.levels().await.map_err(Swallowed::Error)? != 1 {
             return Err(Swallowed::Depth);
         }
-        DB::release(self.connection, &self.savepoint()).await.map_err(Swallowed::Error)?;
+        let savepoint = self.savepoint();
+        DB::release(&mut self.connection, &savepoint).await.map_err(Swallowed::Error)?;
         // Else there is still a level to be counted down.
         self.open = DB::COUNTS_AT_ONCE;
-        Ok(DB::tidy(self.connection, &self.savepoint()).await)
+        Ok(DB::tidy(&mut self.connection, &savepoint).await)
     }
 
     /// How many levels are open, from its own on.
     async fn levels(&mut self) -> sqlx::Result<usize> {
-        DB::settle(self.connection).await?;
-        let depth = DB::TransactionManager::get_transaction_depth(self.connection);
+        DB::settle(&mut self.connection).await?;
+        let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
         let levels = depth.saturating_sub(self.around);
         // None: a BEGIN inside was cut short, and the driver has undone a level too many.
         self.open &= levels > 0;
@@ -350,10 +356,10 @@ impl<DB: Database> Drop for Joined<'_, DB> {
             return;
         }
         // One that was begun inside and forgotten is still counted; where the count lags behind, it cannot be used.
-        let depth = DB::TransactionManager::get_transaction_depth(self.connection);
+        let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
         let levels = if DB::COUNTS_AT_ONCE { depth.saturating_sub(self.around) } else { 1 };
         for _ in 0..levels {
-            DB::TransactionManager::start_rollback(self.connection);
+            DB::TransactionManager::start_rollback(&mut self.connection);
         }
     }
 }

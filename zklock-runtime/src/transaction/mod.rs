@@ -16,6 +16,7 @@ mod database;
 mod databases;
 mod fence;
 mod joined;
+mod lent;
 #[cfg(feature = "mysql")]
 mod mysql;
 mod once;
@@ -42,6 +43,7 @@ pub(crate) use self::{
     commit::reconnected,
     databases::Databases,
     fence::{Fence, TABLE, adopt, clean_up},
+    lent::{Lent, Outer},
     once::{Claim, NOTHING, Record, State, Unkept, keep, replay},
     param::{close, open, param},
     source::Origin,
@@ -49,6 +51,7 @@ pub(crate) use self::{
 };
 pub use self::{
     database::Database,
+    lent::TestTransaction,
     once::{Once, Replay},
     param::TxParam,
     source::Source,
@@ -129,7 +132,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
             Origin::Installed => {
                 Box::pin(std::future::ready(Err(begin::failed(hold, "no pool was looked up"))))
             }
-            Origin::Outer(connection) => Self::join(connection, hold, spec, fence, TABLE.into(), once),
+            Origin::Outer(connection) => Self::join(Outer::Given(connection), hold, spec, fence, TABLE.into(), once),
         }
     }
 
@@ -151,7 +154,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
 
     /// Begins within a transaction of the caller. `table`: the fence table that it uses.
     pub(crate) fn join<'f>(
-        connection: &'a mut DB::Connection,
+        connection: Outer<'a, DB>,
         hold: &'f Arc<Hold>,
         spec: TxSpec,
         fence: &'f Arc<Fence>,
@@ -223,9 +226,10 @@ impl<'a, DB: Database> Tx<'a, DB> {
         Ok(DB::note(self.connection()?, once, answer).await)
     }
 
-    /// Whether it is a part of a transaction of the caller's, which decides whether it takes effect.
+    /// Whether it is a part of a transaction of the caller's, which decides whether it takes effect. A savepoint in a
+    /// test's transaction counts as the call's own.
     pub(crate) fn is_joined(&self) -> bool {
-        matches!(self.0, Inner::Joined(_))
+        matches!(&self.0, Inner::Joined(joined) if !joined.is_lent())
     }
 
     /// What is known of it from outside, when it is one of its own.

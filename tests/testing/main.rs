@@ -1,0 +1,10 @@
+//! What users test their own services with.
+
+#![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod mariadb;
+mod postgres;
+mod sqlite;

@@ -1,0 +1,142 @@
+//! Transactional functions on the test's own transaction.
+
+use std::time::Duration;
+
+use sqlx::{AssertSqlSafe, Pool, pool::PoolOptions};
+use zklock::{Error, Locks, TestTransaction, zk_lock};
+
+use super::{Database, create};
+use crate::support::{Outcome, Pause, Problem, is_alone, pause, run_alone, soon};
+
+type Connection = <Database as sqlx::Database>::Connection;
+
+#[zk_lock(path = "/orders/{id}", transactional)]
+async fn order(id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    insert(tx, id).await?;
+    if id < 0 { Err(Problem::Own("no such order")) } else { Ok(()) }
+}
+
+#[zk_lock(path = "/orders/{id}", transactional(pool = pool, requires_new))]
+async fn order_on(pool: &Pool<Database>, id: i64, #[tx] tx: &mut sqlx::Transaction<'_, Database>) -> Result<(), Problem> {
+    insert(tx, id).await
+}
+
+#[zk_lock(path = "/orders/{id}", once, transactional)]
+async fn order_once(id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    insert(tx, id).await
+}
+
+#[zk_lock(path = "/stock", transactional(pool = outer))]
+async fn reserve(outer: &mut Connection, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    insert(tx, id).await
+}
+
+#[zk_lock(path = "/orders/{id}", transactional)]
+async fn reserve_and_wait(id: i64, at: Pause, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    reserve(tx, id).await?;
+    at.here().await;
+    Ok(())
+}
+
+#[zk_lock(path = "/outer", transactional)]
+async fn nest(pool: Option<&Pool<Database>>, #[tx] _tx: &mut Connection) -> Result<(), Problem> {
+    match pool {
+        Some(pool) => order_on(pool, 1).await,
+        None => order(1).await,
+    }
+}
+
+#[tokio::test]
+async fn calls_are_rolled_back_with_the_test() -> Outcome {
+    let (url, _place) = create().await?;
+    rolled_back(PoolOptions::new().max_connections(1).connect(&url).await?).await
+}
+
+/// In a process of its own, since the attribute reads the server's address from the environment.
+#[test]
+#[allow(unnameable_test_items, reason = "the inner test is called by the outer one")]
+fn the_same_under_sqlx_test() -> Outcome {
+    #[sqlx::test]
+    async fn test(pool: Pool<Database>) -> Outcome {
+        rolled_back(pool).await
+    }
+
+    let name = concat!(module_path!(), "::the_same_under_sqlx_test").trim_start_matches("testing::");
+    if is_alone(name) {
+        return test();
+    }
+    let (url, _place) = tokio::runtime::Runtime::new()?.block_on(create())?;
+    run_alone(name, &[("DATABASE_URL", &url)]);
+    Ok(())
+}
+
+async fn rolled_back(pool: Pool<Database>) -> Outcome {
+    let (test, locks) = begin(&pool).await?;
+    insert(&mut *test.connection().await, 1).await?;
+    let calls = async { tokio::try_join!(order(2), order_on(&pool, 3), order_once(4), order_once(4)) };
+    soon("the calls", Box::pin(locks.scope(calls))).await?;
+    assert!(matches!(locks.scope(order(-1)).await, Err(Problem::Own(_))));
+    assert_eq!(orders(&mut *test.connection().await).await?, [1, 2, 3, 4]);
+    drop(test);
+    let late = locks.scope(order(5)).await;
+    assert!(matches!(late, Err(Problem::Lock(Error::Config { .. }))), "{late:?}");
+    assert!(orders(&mut *pool.acquire().await?).await?.is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn joined_nested_and_dropped_calls_behave_as_in_production() -> Outcome {
+    let (url, _place) = create().await?;
+    let pool = Pool::connect(&url).await?;
+    let (test, locks) = begin(&pool).await?;
+    for (id, is_dropped) in [(1, true), (2, false)] {
+        let (at, mut paused) = pause();
+        let call = tokio::spawn(locks.scope(reserve_and_wait(id, at)));
+        paused.reached().await?;
+        assert!(locks.mutex("/stock").try_acquire().await?.is_none(), "kept until the outer call ends");
+        if is_dropped {
+            call.abort();
+        } else {
+            paused.go_on();
+        }
+        assert_eq!(matches!(soon("the call", call).await, Ok(Ok(()))), !is_dropped);
+        assert!(locks.snapshot().held.is_empty());
+    }
+    for pool in [None, Some(&pool)] {
+        let nested = soon("a refusal", locks.scope(nest(pool))).await;
+        assert!(matches!(nested, Err(Problem::Lock(Error::NestedTransaction { .. }))), "{nested:?}");
+    }
+    assert_eq!(orders(&mut *test.connection().await).await?, [2]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn mistakes_are_named() -> Outcome {
+    let (url, _place) = create().await?;
+    let test = TestTransaction::<Database>::begin(&Pool::connect(&url).await?).await?;
+    let error = Locks::builder(&url).test_transaction(&test).await.expect_err("not in memory");
+    assert!(error.to_string().contains("memory:"), "{error}");
+
+    let locks = Locks::builder("memory:").default_timeout(Duration::from_millis(50));
+    let locks = locks.test_transaction(&test).await?;
+    let _kept = test.connection().await;
+    let error = soon("a refusal", locks.scope(order(1))).await.expect_err("the test has the connection");
+    assert!(error.to_string().contains("connection()"), "{error}");
+    Ok(())
+}
+
+async fn begin(pool: &Pool<Database>) -> Outcome<(TestTransaction<Database>, Locks)> {
+    sqlx::query("CREATE TABLE orders (id BIGINT NOT NULL)").execute(pool).await?;
+    let test = TestTransaction::begin(pool).await?;
+    let locks = Locks::builder("memory:").default_timeout(None).test_transaction(&test).await?;
+    Ok((test, locks))
+}
+
+async fn insert(connection: &mut Connection, id: i64) -> Result<(), Problem> {
+    sqlx::query(AssertSqlSafe(format!("INSERT INTO orders VALUES ({id})"))).execute(connection).await?;
+    Ok(())
+}
+
+async fn orders(connection: &mut Connection) -> Outcome<Vec<i64>> {
+    Ok(sqlx::query_scalar("SELECT id FROM orders ORDER BY id").fetch_all(connection).await?)
+}
