@@ -1,4 +1,4 @@
-//! Several real processes on one PostgreSQL, with their locks there or elsewhere: what they do is judged by what is in the
+//! Several real processes on one database, with their locks there or elsewhere: what they do is judged by what is in the
 //! database.
 
 #[path = "../support/mod.rs"]
@@ -26,8 +26,10 @@ mod child;
 mod counting;
 mod crowd;
 mod dying;
+mod failover;
+mod forms;
 mod leading;
 mod moving;
-mod restarting;
 mod roles;
 mod store;
+mod transfers;

@@ -1,129 +1,146 @@
-//! Money that is moved between accounts in both directions, by many at once.
+//! A service moves its locks to its database, by the steps of `docs/moving.md`.
 
-use std::{
-    env,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{env, time::Duration};
 
-use zklock::{
-    Error,
-    sqlx::{self, PgConnection},
-    zk_lock,
-};
+use sqlx::PgConnection;
+use zklock::{Error, Locks, zk_lock};
+use zklock_testkit::ZooKeeper;
 
 use crate::{
-    child::{Child, say},
-    roles::{DATABASE, SESSION, Shop, URL},
+    child::{Child, hear, say},
+    counting::tables,
+    roles::{DATABASE, MODE, Shop, URL},
     store::Store,
-    support::{Outcome, Problem, Random},
+    support::{Outcome, Problem, soon},
 };
 
-on_every_store! {
-    g10_transfers_in_both_directions_neither_stall_nor_lose_money
-}
+const SESSION: Duration = Duration::from_secs(30);
 
-const PROCESSES: usize = 4;
-/// In each process.
-const TASKS: usize = 25;
-const ACCOUNTS: i64 = 10;
-const CENTS: i64 = 1_000;
-/// Bounds what hangs; nothing here depends on how fast a machine is.
-const WATCHDOG: Duration = Duration::from_mins(3);
-
-/// For as long as `ZKLOCK_MOVE` says, in seconds.
-fn time() -> Outcome<Duration> {
-    Ok(Duration::from_secs(env::var("ZKLOCK_MOVE").map_or(Ok(2), |seconds| seconds.parse())?))
-}
-
-async fn g10_transfers_in_both_directions_neither_stall_nor_lose_money(store: Store) -> Outcome {
-    let place = store.place("moving").await?;
-    let shop = Shop::open(&place.url, &place.database, Duration::from_secs(10)).await?;
-    for text in [
-        "CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint NOT NULL)",
-        "CREATE TABLE moves (id bigserial PRIMARY KEY)",
-    ] {
-        sqlx::query(text).execute(&shop.pool).await?;
+#[tokio::test(flavor = "multi_thread")]
+async fn g02_after_a_move_with_a_stop_the_old_store_stays_refused() -> Outcome {
+    for is_memory in [false, true] {
+        let place = Store::ZooKeeper.place("moving").await?;
+        let url = if is_memory { "memory:" } else { &place.url };
+        let new = Shop::open(&place.database, &place.database, SESSION).await?;
+        tables(&new).await?;
+        let mut counted = stop(start("old", url, &place.database)?)?;
+        new.locks.adopt_fence(&new.pool, None).await?;
+        counted += stop(start("new", url, &place.database)?)?;
+        has_moved(&new, url, &place.database, counted).await?;
     }
-    let fill = "INSERT INTO accounts SELECT id, $2 FROM generate_series(1, $1) id";
-    sqlx::query(fill).bind(ACCOUNTS).bind(CENTS).execute(&shop.pool).await?;
-    let settings = [(URL, place.url.as_str()), (DATABASE, &place.database), (SESSION, "10000")];
-    let children = (0..PROCESSES).map(|_| Child::start("move", &settings)).collect::<Outcome<Vec<_>>>()?;
-    let watchdog = time()? + WATCHDOG;
-    let told = tokio::task::spawn_blocking(move || {
-        let mut moved = 0;
-        for child in children {
-            moved += child.says_within(watchdog, "moved")?.parse::<i64>()?;
-            child.ends()?;
-        }
-        Outcome::Ok(moved)
-    })
-    .await??;
-    let sum: i64 =
-        sqlx::query_scalar("SELECT sum(cents)::bigint FROM accounts").fetch_one(&shop.pool).await?;
-    let moves: i64 = sqlx::query_scalar("SELECT count(*) FROM moves").fetch_one(&shop.pool).await?;
-    println!("{moves} transfers");
-    assert_eq!(sum, ACCOUNTS * CENTS, "money was lost or made");
-    assert_eq!(moves, told, "what was told as done against what was");
-    assert!(moves >= i64::try_from(PROCESSES * TASKS)?, "not everybody has had a turn");
-    shop.locks.close().await;
     Ok(())
 }
 
-impl Shop {
-    #[zk_lock(
-        path = ["/accounts/{from}", "/accounts/{to}"], timeout = "60s", wait = wait, locks = self.locks, transactional
-    )]
-    async fn transfer(
-        &self,
-        from: i64,
-        to: i64,
-        cents: i64,
-        wait: Option<Duration>,
-        #[tx] tx: &mut PgConnection,
-    ) -> Result<(), Problem> {
-        sqlx::query("INSERT INTO moves DEFAULT VALUES").execute(&mut *tx).await?;
-        for (account, change) in [(from, -cents), (to, cents)] {
-            // Reads, and writes what was read and a little more: only the locks keep two of these apart.
-            let text = "SELECT cents FROM accounts WHERE id = $1";
-            let before: i64 = sqlx::query_scalar(text).bind(account).fetch_one(&mut *tx).await?;
-            let text = "UPDATE accounts SET cents = $2 WHERE id = $1";
-            sqlx::query(text).bind(account).bind(before + change).execute(&mut *tx).await?;
+#[tokio::test(flavor = "multi_thread")]
+async fn g01_old_and_new_processes_count_exactly_beside_one_that_takes_both_locks() -> Outcome {
+    for has_chroot in [true, false] {
+        let place = Store::ZooKeeper.place("moving").await?;
+        let url = if has_chroot { place.url.clone() } else { ZooKeeper::shared().await?.url() };
+        let shop = Shop::open(&place.database, &place.database, SESSION).await?;
+        tables(&shop).await?;
+        let start = |release| start(release, &url, &place.database);
+        let old = start("old")?;
+        let both = start(if has_chroot { "both" } else { "both unfenced" })?;
+        let mut counted = stop(old)?;
+        if !has_chroot {
+            shop.locks.adopt_fence(&shop.pool, None).await?;
         }
-        Ok(())
+        let new = start("new")?;
+        counted += stop(both)?;
+        if has_chroot {
+            shop.locks.adopt_fence(&shop.pool, None).await?;
+        }
+        counted += stop(new)?;
+        has_moved(&shop, &url, &place.database, counted).await?;
     }
+    Ok(())
 }
 
-/// In a child: every task moves money until the time is over, and once at least.
+/// The count is exact, and a forgotten old process commits nothing: not on a new path, nor after a sweep.
+async fn has_moved(new: &Shop, url: &str, database: &str, counted: i64) -> Outcome {
+    let old = Shop::open(url, database, SESSION).await?;
+    for _ in 0..2 {
+        for id in [1, 2] {
+            let refused = soon("a refusal", add(&old.locks, id)).await;
+            assert!(matches!(refused, Err(Problem::Lock(Error::ForeignFence { .. }))), "{url}, {id}: {refused:?}");
+        }
+        new.locks.clean_fence(&new.pool, Duration::ZERO).await?;
+    }
+    let value: i64 = sqlx::query_scalar("SELECT value FROM counter").fetch_one(&new.pool).await?;
+    assert_eq!(value, counted, "{url}");
+    // Adopting again takes over the rows that it has left. The way back is open too.
+    for shop in [new, &old] {
+        shop.locks.adopt_fence(&shop.pool, None).await?;
+        for id in [1, 2] {
+            soon("a commit", add(&shop.locks, id)).await?;
+        }
+    }
+    old.locks.close().await;
+    Ok(())
+}
+
+/// A process that has counted for a while, and goes on.
+fn start(release: &str, url: &str, database: &str) -> Outcome<Child> {
+    let child = Child::start("move", &[(MODE, release), (URL, url), (DATABASE, database)])?;
+    child.says("working")?;
+    Ok(child)
+}
+
+/// Returns how often it has counted.
+fn stop(mut child: Child) -> Outcome<i64> {
+    child.tell("stop")?;
+    let counted = child.says("counted")?.parse()?;
+    child.ends().map(|()| counted)
+}
+
 pub(crate) async fn child() -> Outcome {
-    let shop = Arc::new(Shop::of_child().await?);
-    let until = Instant::now() + time()?;
-    let mut tasks = Vec::new();
-    for task in 0..TASKS {
-        let shop = shop.clone();
-        tasks.push(tokio::spawn(async move {
-            let mut random = Random::new();
-            let mut account = || i64::try_from(random.below(ACCOUNTS.unsigned_abs())).map(|id| id + 1);
-            let mut moved = 0;
-            while moved == 0 || Instant::now() < until {
-                // Some have no patience, and must be told so no sooner than it has ended.
-                let wait = (task % 5 == 0 && moved > 0).then_some(Duration::from_millis(20));
-                let asked = Instant::now();
-                match shop.transfer(account()?, account()?, 7, wait).await {
-                    Ok(()) => moved += 1,
-                    Err(Problem::Lock(Error::Busy { .. }))
-                        if wait.is_some_and(|wait| asked.elapsed() >= wait) => {}
-                    Err(problem) => return Err(problem.into()),
-                }
-            }
-            Outcome::Ok(moved)
-        }));
+    let (release, database) = (env::var(MODE)?, env::var(DATABASE)?);
+    let old = Shop::open(&env::var(URL)?, &database, SESSION).await?.locks;
+    let new = Shop::open(&database, &database, SESSION).await?.locks;
+    let stop = std::thread::spawn(hear);
+    let mut counted = 0;
+    while !stop.is_finished() {
+        match release.as_str() {
+            "old" => add(&old, 1).await?,
+            "both" => add_under_both(&old, &new).await?,
+            "both unfenced" => add_under_both_unfenced(&old, &new).await?,
+            _ => add(&new, 1).await?,
+        }
+        counted += 1;
+        if counted == 25 {
+            say("working");
+        }
     }
-    let mut moved = 0;
-    for task in tasks {
-        moved += task.await??;
+    tokio::join!(old.close(), new.close());
+    say(&format!("counted {counted}"));
+    Ok(())
+}
+
+#[zk_lock(path = "/moved/{id}", timeout = "60s", locks = locks, transactional)]
+async fn add(locks: &Locks, id: i64, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+    increment(tx).await
+}
+
+#[zk_lock(path = "/moved/1", timeout = "60s", locks = old, transactional)]
+async fn add_under_both(old: &Locks, new: &Locks, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+    #[zk_lock(path = "/moved/1", timeout = "60s", locks = new, transactional(pool = outer))]
+    async fn inner(new: &Locks, outer: &mut PgConnection, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+        increment(tx).await
     }
-    say(&format!("moved {moved}"));
-    shop.locks.close().await;
+    inner(new, tx).await
+}
+
+#[zk_lock(path = "/moved/1", timeout = "60s", locks = old, transactional(unfenced))]
+async fn add_under_both_unfenced(old: &Locks, new: &Locks, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+    #[zk_lock(path = "/moved/1", timeout = "60s", locks = new, transactional(pool = outer, unfenced))]
+    async fn inner(new: &Locks, outer: &mut PgConnection, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+        increment(tx).await
+    }
+    inner(new, tx).await
+}
+
+async fn increment(tx: &mut PgConnection) -> Result<(), Problem> {
+    let value: i64 = sqlx::query_scalar("SELECT value FROM counter").fetch_one(&mut *tx).await?;
+    sqlx::query("UPDATE counter SET value = $1").bind(value + 1).execute(tx).await?;
     Ok(())
 }

@@ -15,7 +15,7 @@ use zklock::{
 
 use crate::{
     child::{ROLE, hear, say},
-    crowd, leading, moving,
+    crowd, forms, leading, moving, transfers,
     support::{Outcome, Problem, soon},
 };
 
@@ -31,6 +31,8 @@ fn child() -> Outcome {
             "hold" => hold().await,
             "lead" => leading::child().await,
             "move" => moving::child().await,
+            "transfer" => transfers::child().await,
+            "forms" => forms::child().await,
             "write" => write().await,
             role => Err(format!("{role:?} is no role").into()),
         }

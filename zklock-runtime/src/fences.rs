@@ -45,9 +45,8 @@ impl Locks {
     /// data was wiped, or the locks moved to another ensemble, or from `memory:` to one. A process that still holds a lock
     /// there can no longer commit.
     ///
-    /// Rows are keyed by chroot and path together. Where the chroot changes, as from `memory:` to `zk://../shop`, the new
-    /// holders have rows of their own: nothing is refused, nothing is to be adopted, and old and new holders are not fenced
-    /// from each other. Stop the old ones first.
+    /// After all rows were adopted, the other ensembles stay refused on every path, also on new ones and whatever their chroot,
+    /// until one of them adopts in its turn. `docs/moving.md` in the repository has the steps of a move.
     ///
     /// It belongs in a program that is run once. A service that adopts at every start takes the rows away from those that
     /// still use the other ensemble, and so turns off what the refusal is for.

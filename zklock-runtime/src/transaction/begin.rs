@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::{
     Tx, TxSpec,
     database::{Database, Limits},
-    fence::{Fence, NotReady, Row, Stored},
+    fence::{CLOSED, Fence, NotReady, Row, Stored},
     once::{self, Once},
     session::{self, Phase, Session},
     stop::Running,
@@ -317,6 +317,11 @@ pub(crate) fn refused(hold: &Hold, row: &Row, stored: Option<&Stored>, enough: b
         Some(stored) if stored.ensemble != row.ensemble => Err(Error::ForeignFence {
             path,
             theirs: stored.ensemble_name(),
+            ours: hold.token().ensemble().to_string(),
+        }),
+        Some(stored) if stored.token == CLOSED => Err(Error::ForeignFence {
+            path,
+            theirs: "(the one that has adopted all rows)".to_owned(),
             ours: hold.token().ensemble().to_string(),
         }),
         Some(stored) if row.may_follow(stored) && !enough => Ok(()),

@@ -299,6 +299,14 @@ pub trait Driver: sqlx::Database {
         older_than: Duration,
     ) -> impl Future<Output = sqlx::Result<u64>> + Send;
 
+    /// Runs and commits an UPDATE that names `$1`, `$2` and `$3` once each, in this order. It waits only for rows that it
+    /// changes. When it fails, the connection is to be closed.
+    fn update_fence(
+        connection: &mut Self::Connection,
+        update: &'static str,
+        values: [&[u8]; 3],
+    ) -> impl Future<Output = sqlx::Result<()>> + Send;
+
     /// Gives the rows of other ensembles to this one, or only that of `key`, and lifts the floors of those others over
     /// them: should they ever be given back, no token from before passes. When it fails, the connection is to be closed.
     fn adopt(

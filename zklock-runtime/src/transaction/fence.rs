@@ -273,23 +273,6 @@ impl<DB: Database> Drop for Borrowed<DB> {
     }
 }
 
-/// Gives fence rows that were written under other ensembles to `ensemble`: all of them, or that of one path. Returns
-/// how many. To be called by an operator who knows that nobody is served by those other ensembles any more.
-pub(crate) async fn adopt<DB: Database>(
-    pool: &Pool<DB>,
-    ensemble: Ensemble,
-    fence_key: Option<&str>,
-) -> sqlx::Result<u64> {
-    let mut borrowed = Borrowed::<DB>::of(pool).await?;
-    let connection = &mut borrowed.connection;
-    let (floor, ensemble) = (floor(ensemble), ensemble.to_bytes());
-    let key = fence_key.map(key);
-    DB::create_floor(connection, TABLE, &floor, &ensemble).await?;
-    let adopted = DB::adopt(connection, &floor, &ensemble, key.as_deref()).await?;
-    borrowed.is_done = true;
-    Ok(adopted)
-}
-
 impl Row {
     pub(crate) fn new(hold: &Hold, writer: Uuid, table: Arc<str>) -> Self {
         let token = hold.token();
@@ -356,7 +339,7 @@ impl Stored {
 const LONGEST: usize = 512;
 
 /// Paths begin with a slash, so that neither of the other forms can be mistaken for one.
-fn key(path: &str) -> String {
+pub(super) fn key(path: &str) -> String {
     if path.len() <= LONGEST {
         return path.to_owned();
     }
@@ -370,7 +353,10 @@ fn key(path: &str) -> String {
 
 pub(crate) const FLOOR: &str = "floor:";
 
-fn floor(ensemble: Ensemble) -> String {
+/// The token of a floor whose ensemble was replaced by another, and so of the rows that start from it. No grant reaches it.
+pub(super) const CLOSED: [u8; FencingToken::LENGTH] = [0xff; FencingToken::LENGTH];
+
+pub(super) fn floor(ensemble: Ensemble) -> String {
     format!("{FLOOR}{}", Uuid::from_bytes(ensemble.to_bytes()).simple())
 }
 

@@ -10,6 +10,7 @@ use sqlx::Transaction;
 
 use crate::{engine::Engine, error::Error, hold::Hold};
 
+mod adopt;
 mod begin;
 mod commit;
 mod database;
@@ -40,9 +41,10 @@ pub(crate) use self::sqlite::last_fence;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::within::take_first;
 pub(crate) use self::{
+    adopt::adopt,
     commit::reconnected,
     databases::Databases,
-    fence::{Fence, TABLE, adopt, clean_up},
+    fence::{Fence, TABLE, clean_up},
     lent::{Lent, Outer},
     once::{Claim, NOTHING, Record, State, Unkept, keep, replay},
     param::{close, open, param},

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use super::{
     database::{Driver, GUARD, Limits, MayRun, Options, Verdict, code, is_named},
-    fence::{FLOOR, Row, Stored},
+    fence::{CLOSED, FLOOR, Row, Stored},
 };
 
 /// How a transaction is told to stop: it runs in this process, and asks.
@@ -289,6 +289,10 @@ impl Driver for Sqlite {
         Ok(deleted.rows_affected())
     }
 
+    async fn update_fence(connection: &mut SqliteConnection, update: &'static str, [a, b, c]: [&[u8]; 3]) -> sqlx::Result<()> {
+query(update).bind(a).bind(b).bind(c).execute(connection).await.map(drop)
+    }
+
     async fn adopt(
         connection: &mut SqliteConnection,
         floor: &str,
@@ -333,10 +337,11 @@ pub(crate) async fn last_fence(options: &SqliteConnectOptions) -> Option<(Uuid, 
     let mut connection = options.connect().await.ok()?;
     let row = query(
         "SELECT ensemble, (SELECT max(token) FROM zklock_fence a WHERE a.ensemble = f.ensemble) \
-         FROM zklock_fence f WHERE substr(path, 1, $1) <> $2 ORDER BY updated_at DESC LIMIT 1",
+         FROM zklock_fence f WHERE substr(path, 1, $1) <> $2 AND token <> $3 ORDER BY updated_at DESC LIMIT 1",
     )
     .bind(i64::try_from(FLOOR.len()).ok()?)
     .bind(FLOOR)
+    .bind(&CLOSED[..])
     .fetch_optional(&mut connection)
     .await;
     let _ = connection.close().await;

@@ -48,7 +48,8 @@ async fn connect(link: &Link) -> io::Result<TcpStream> {
 
     let start = Instant::now();
     loop {
-        match TcpStream::connect(&link.target).await {
+        let target = link.target.borrow().clone();
+        match TcpStream::connect(target).await {
             Err(_) if link.is_between_servers() && start.elapsed() < PATIENCE => sleep(PAUSE).await,
             connected => return connected,
         }

@@ -14,7 +14,7 @@ use super::rule::{Rule, Rules};
 /// What the owner of a proxy, its listener and its connections share.
 #[derive(Debug)]
 pub(crate) struct Link {
-    pub(crate) target: String,
+    pub(crate) target: watch::Sender<String>,
     speaks: Protocol,
     pub(crate) faults: watch::Sender<Faults>,
     /// Counts the cuts; connections from before the last one end.
@@ -46,7 +46,7 @@ struct Status {
 impl Link {
     pub(crate) fn new(target: String, speaks: Protocol) -> Self {
         Self {
-            target,
+            target: watch::Sender::new(target),
             speaks,
             faults: watch::Sender::default(),
             cuts: watch::Sender::default(),

@@ -111,6 +111,11 @@ impl Proxy {
         format!("{before}{}{after}", self.addr())
     }
 
+    /// Leads new connections to another server, as an address does that follows a fail-over.
+    pub fn redirect(&self, target: &str) {
+        self.link.target.send_replace(server_in(target).1.to_owned());
+    }
+
     /// How many connections there are.
     pub fn connections(&self) -> usize {
         self.link.connections()

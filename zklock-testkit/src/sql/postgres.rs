@@ -70,6 +70,8 @@ pub struct PostgresBuilder {
     fsync: bool,
     max_connections: u32,
     settings: Vec<String>,
+    /// The URL of the server that it replicates.
+    primary: Option<String>,
 }
 
 impl PostgresBuilder {
@@ -88,6 +90,12 @@ impl PostgresBuilder {
     /// Any setting, as in `postgresql.conf`: `("log_statement", "all")`.
     pub fn setting(mut self, name: &str, value: &str) -> Self {
         self.settings.push(format!("{name}={value}"));
+        self
+    }
+
+    /// Makes it an asynchronous standby of the server at `url`. `SELECT pg_promote()` lets it take over.
+    pub fn standby_of(mut self, url: &str) -> Self {
+        self.primary = Some(url.to_owned());
         self
     }
 
@@ -129,20 +137,23 @@ impl PostgresBuilder {
             account.own(folder.path())?;
         }
         let data = folder.path().join("data");
-        let initdb = Launch::new(initdb, folder.path())
+        let fill = match &self.primary {
+Some(url) => Launch::new(bin.join("pg_basebackup"), folder.path()).args(["--write-recovery-conf", "--checkpoint=fast", "--no-sync", "--dbname", url]),
+None => Launch::new(initdb, folder.path())
             .args(["--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "--no-sync"])
-            .arg("--no-instructions")
-            .arg("--pgdata")
+            .arg("--no-instructions"),
+};
+let fill = fill            .arg("--pgdata")
             .arg(&data)
             .account(account.as_ref());
-        let (status, log) = initdb.output().map_err(Error::io("running initdb"))?;
+        let (status, log) = fill.output().map_err(Error::io("making the data folder"))?;
         if !status.success() {
-            let reason = format!("{} ended with {status}", initdb.program().display());
+            let reason = format!("{} ended with {status}", fill.program().display());
             return Err(Error::Start { server: "PostgreSQL", reason, log });
         }
         let port = Port::claim()?;
         let launch = self.launch(&bin, folder.path(), &data, port.number()).account(account.as_ref());
-        let ready = "database system is ready to accept connections";
+        let ready = "database system is ready to accept";
         Ok((Server::new("PostgreSQL", Process::new(launch), folder, port, ready), bin))
     }
 
@@ -184,7 +195,7 @@ impl Postgres {
 
     /// For a server with other settings.
     pub fn builder() -> PostgresBuilder {
-        PostgresBuilder { fsync: false, max_connections: 200, settings: Vec::new() }
+        PostgresBuilder { fsync: false, max_connections: 200, settings: Vec::new(), primary: None }
     }
 
     /// The server that all tests of this process share: started by the first that asks, ended with

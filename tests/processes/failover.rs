@@ -1,0 +1,64 @@
+//! A standby takes over from the PostgreSQL server with the locks, and lacks its last commits.
+
+use std::time::Duration;
+
+use zklock::Error;
+use zklock_testkit::{Postgres, Proxy};
+
+use crate::{
+    counting::tables,
+    roles::Shop,
+    support::{Outcome, Problem, queued, soon, until},
+};
+
+/// Long enough for an old holder to go on believing in its lock.
+const SESSION: Duration = Duration::from_mins(10);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g02_a_standby_without_the_last_grants_gives_higher_tokens_and_fences_the_old_holder() -> Outcome {
+    let primary = Postgres::start().await?;
+    let database = primary.create_database("failover").await?;
+    // Where the services find the database, and where the locks of one go on looking for it.
+    let (address, stale) = (Proxy::start(&database).await?, Proxy::start(&database).await?);
+    let url = address.url(&database);
+    let shop = Shop::open(&url, &url, Duration::from_secs(10)).await?;
+    let old = Shop::open(&stale.url(&database), &url, SESSION).await?;
+    tables(&shop).await?;
+    shop.write("replicated").await?;
+    queued(&shop.locks, "/row", 0).await?;
+
+    let replication = Proxy::start(&database).await?;
+    let standby = Postgres::builder().standby_of(&replication.url(&primary.url())).start().await?;
+    replication.refuse();
+    replication.cut();
+    // More grants than a sequence writes ahead to its log.
+    for _ in 0..50 {
+        shop.write("lost").await?;
+    }
+    let forgotten = shop.locks.mutex("/other").timeout(None).acquire().await?;
+    let guard = old.locks.mutex("/row").timeout(None).acquire().await?;
+
+    // The old primary goes on answering, as after a partition.
+    assert_eq!(standby.sql(&standby.url(), "SELECT pg_promote()").await?, "t");
+    address.redirect(&standby.url());
+    address.cut();
+
+    soon("the loss of a grant that the standby lacks", forgotten.lost()).await;
+    drop(forgotten);
+    let next = soon("the lock", shop.locks.mutex("/row").timeout(None).acquire()).await?;
+    assert!(guard.is_held(), "two believe in one lock");
+    assert_eq!(next.fencing_token().ensemble(), guard.fencing_token().ensemble());
+    assert!(next.fencing_token() > guard.fencing_token());
+    next.release().await?;
+    soon("a commit", shop.write("new")).await?;
+    let late = soon("a refusal", guard.run(old.write("stale"))).await?;
+    assert!(matches!(late, Err(Problem::Lock(Error::Fenced { .. }))), "{late:?}");
+
+    stale.redirect(&standby.url());
+    primary.kill()?;
+    drop(guard);
+    until("the old service to work again", async || old.write("recovered").await.is_ok()).await?;
+    let writers: Vec<String> = sqlx::query_scalar("SELECT writer FROM writes").fetch_all(&shop.pool).await?;
+    assert_eq!(writers, ["replicated", "new", "recovered"]);
+    queued(&shop.locks, "/row", 0).await
+}

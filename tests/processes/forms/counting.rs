@@ -1,0 +1,29 @@
+use std::{env, time::Duration};
+
+use super::{
+    counter::{Counter, start},
+    create,
+};
+use crate::support::{Outcome, queued};
+
+/// `ZKLOCK_COUNT` says how many calls commit for each pair of forms.
+#[tokio::test(flavor = "multi_thread")]
+async fn g01_two_processes_count_exactly_though_half_of_the_bodies_fail() -> Outcome {
+    let each = env::var("ZKLOCK_COUNT").map_or(Ok(40), |calls| calls.parse::<i64>())? / 2;
+    let (url, _place) = create().await?;
+    let counter = Counter::create(&url).await?;
+    for (round, [one, other]) in (1..).zip([["transaction"; 2], ["row"; 2], ["transaction", "row"]]) {
+        let session = Duration::from_mins(1);
+        let mut children = [start(&url, one, session)?, start(&url, other, session)?];
+        for child in &mut children {
+            child.tell(&format!("count {each}"))?;
+        }
+        for child in children {
+            child.says_within(Duration::from_mins(5), "done")?;
+            child.ends()?;
+        }
+        assert_eq!(counter.value().await?, round * 2 * each, "{one} beside {other}");
+        queued(&counter.locks, "/counter", 0).await?;
+    }
+    Ok(())
+}

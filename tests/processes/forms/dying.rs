@@ -1,0 +1,52 @@
+use std::time::{Duration, Instant};
+
+use zklock_testkit::Signal;
+
+use super::{
+    counter::{Counter, start},
+    create,
+};
+use crate::support::{Outcome, soon, until};
+
+/// A lock that its transaction took does not wait for the lease, which is far longer here than the test waits.
+#[tokio::test(flavor = "multi_thread")]
+async fn g08_a_killed_holder_makes_room() -> Outcome {
+    let (url, _place) = create().await?;
+    let counter = Counter::create(&url).await?;
+    for (form, session) in [("transaction", Duration::from_mins(10)), ("row", Duration::from_secs(3))] {
+        let mut holder = start(&url, form, session)?;
+        holder.tell("block 600")?;
+        holder.says("written")?;
+        let kill = async {
+            assert!(counter.locks.mutex("/counter").try_acquire().await?.is_none());
+            until("a waiter", async || !counter.locks.snapshot().waiting.is_empty()).await?;
+            holder.signal(Signal::Kill).map(|()| Instant::now())
+        };
+        let (added, killed) = tokio::join!(soon("the next commit", counter.add(false)), kill);
+        added?;
+        println!("{form}, session timeout {session:?}: the next commit came after {:?}", killed?.elapsed());
+    }
+    assert_eq!(counter.value().await?, 2);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn g02_a_holder_that_is_paused_for_longer_than_everything_commits_nothing() -> Outcome {
+    tokio::try_join!(paused("transaction"), paused("row")).map(drop)
+}
+
+async fn paused(form: &str) -> Outcome {
+    let (url, _place) = create().await?;
+    let counter = Counter::create(&url).await?;
+    let mut holder = start(&url, form, Duration::from_secs(4))?;
+    holder.tell("block 4")?;
+    holder.says("written")?;
+    holder.signal(Signal::Stop)?;
+    soon("the next commit", counter.add(false)).await?;
+    holder.tell("go on")?;
+    holder.signal(Signal::Continue)?;
+    holder.says("Err(Lock(")?;
+    holder.says("done")?;
+    assert_eq!(counter.value().await?, 1, "{form}");
+    Ok(())
+}

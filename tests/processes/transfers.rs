@@ -1,0 +1,129 @@
+//! Money that is moved between accounts in both directions, by many at once.
+
+use std::{
+    env,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use zklock::{
+    Error,
+    sqlx::{self, PgConnection},
+    zk_lock,
+};
+
+use crate::{
+    child::{Child, say},
+    roles::{DATABASE, SESSION, Shop, URL},
+    store::Store,
+    support::{Outcome, Problem, Random},
+};
+
+on_every_store! {
+    g10_transfers_in_both_directions_neither_stall_nor_lose_money
+}
+
+const PROCESSES: usize = 4;
+/// In each process.
+const TASKS: usize = 25;
+const ACCOUNTS: i64 = 10;
+const CENTS: i64 = 1_000;
+/// Bounds what hangs; nothing here depends on how fast a machine is.
+const WATCHDOG: Duration = Duration::from_mins(3);
+
+/// For as long as `ZKLOCK_TRANSFERS` says, in seconds.
+fn time() -> Outcome<Duration> {
+    Ok(Duration::from_secs(env::var("ZKLOCK_TRANSFERS").map_or(Ok(2), |seconds| seconds.parse())?))
+}
+
+async fn g10_transfers_in_both_directions_neither_stall_nor_lose_money(store: Store) -> Outcome {
+    let place = store.place("transfers").await?;
+    let shop = Shop::open(&place.url, &place.database, Duration::from_secs(10)).await?;
+    for text in [
+        "CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint NOT NULL)",
+        "CREATE TABLE moves (id bigserial PRIMARY KEY)",
+    ] {
+        sqlx::query(text).execute(&shop.pool).await?;
+    }
+    let fill = "INSERT INTO accounts SELECT id, $2 FROM generate_series(1, $1) id";
+    sqlx::query(fill).bind(ACCOUNTS).bind(CENTS).execute(&shop.pool).await?;
+    let settings = [(URL, place.url.as_str()), (DATABASE, &place.database), (SESSION, "10000")];
+    let children = (0..PROCESSES).map(|_| Child::start("transfer", &settings)).collect::<Outcome<Vec<_>>>()?;
+    let watchdog = time()? + WATCHDOG;
+    let told = tokio::task::spawn_blocking(move || {
+        let mut moved = 0;
+        for child in children {
+            moved += child.says_within(watchdog, "moved")?.parse::<i64>()?;
+            child.ends()?;
+        }
+        Outcome::Ok(moved)
+    })
+    .await??;
+    let sum: i64 =
+        sqlx::query_scalar("SELECT sum(cents)::bigint FROM accounts").fetch_one(&shop.pool).await?;
+    let moves: i64 = sqlx::query_scalar("SELECT count(*) FROM moves").fetch_one(&shop.pool).await?;
+    println!("{moves} transfers");
+    assert_eq!(sum, ACCOUNTS * CENTS, "money was lost or made");
+    assert_eq!(moves, told, "what was told as done against what was");
+    assert!(moves >= i64::try_from(PROCESSES * TASKS)?, "not everybody has had a turn");
+    shop.locks.close().await;
+    Ok(())
+}
+
+impl Shop {
+    #[zk_lock(
+        path = ["/accounts/{from}", "/accounts/{to}"], timeout = "60s", wait = wait, locks = self.locks, transactional
+    )]
+    async fn transfer(
+        &self,
+        from: i64,
+        to: i64,
+        cents: i64,
+        wait: Option<Duration>,
+        #[tx] tx: &mut PgConnection,
+    ) -> Result<(), Problem> {
+        sqlx::query("INSERT INTO moves DEFAULT VALUES").execute(&mut *tx).await?;
+        for (account, change) in [(from, -cents), (to, cents)] {
+            // Reads, and writes what was read and a little more: only the locks keep two of these apart.
+            let text = "SELECT cents FROM accounts WHERE id = $1";
+            let before: i64 = sqlx::query_scalar(text).bind(account).fetch_one(&mut *tx).await?;
+            let text = "UPDATE accounts SET cents = $2 WHERE id = $1";
+            sqlx::query(text).bind(account).bind(before + change).execute(&mut *tx).await?;
+        }
+        Ok(())
+    }
+}
+
+/// In a child: every task moves money until the time is over, and once at least.
+pub(crate) async fn child() -> Outcome {
+    let shop = Arc::new(Shop::of_child().await?);
+    let until = Instant::now() + time()?;
+    let mut tasks = Vec::new();
+    for task in 0..TASKS {
+        let shop = shop.clone();
+        tasks.push(tokio::spawn(async move {
+            let mut random = Random::new();
+            let mut account = || i64::try_from(random.below(ACCOUNTS.unsigned_abs())).map(|id| id + 1);
+            let mut moved = 0;
+            while moved == 0 || Instant::now() < until {
+                // Some have no patience, and must be told so no sooner than it has ended.
+                let wait = (task % 5 == 0 && moved > 0).then_some(Duration::from_millis(20));
+                let asked = Instant::now();
+                match shop.transfer(account()?, account()?, 7, wait).await {
+                    Ok(()) => moved += 1,
+                    Err(Problem::Lock(Error::Busy { .. }))
+                        if wait.is_some_and(|wait| asked.elapsed() >= wait) => {}
+                    Err(problem) => return Err(problem.into()),
+                }
+            }
+            Outcome::Ok(moved)
+        }));
+    }
+    let mut moved = 0;
+    for task in tasks {
+        moved += task.await??;
+    }
+    say(&format!("moved {moved}"));
+    shop.locks.close().await;
+    Ok(())
+}
