@@ -68,7 +68,9 @@ where
         // apalis does. Its worker ends when it finds a tick in the past, as after a pause of the process.
         "apalis" => loop {
             let (job, ticks) = (job.clone(), CronScheduler::new(expression.parse::<cron::Schedule>()?));
-            let worker = WorkerBuilder::new("report").backend(ticks).build(move |tick: Tick| job(tick.get_timestamp()));
+            let worker = WorkerBuilder::new("report")
+                .backend(ticks)
+                .build(move |tick: Tick| job(tick.get_timestamp()));
             if let Err(error) = worker.run().await {
                 eprintln!("restarting the worker: {error}");
             }

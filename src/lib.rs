@@ -119,11 +119,12 @@ pub use zklock_runtime::Acl;
 pub use zklock_runtime::private as __private;
 pub use zklock_runtime::{
     Cause, Commits, Deletes, Ensemble, Error, FencingToken, FromLockError, Guard, HeldLock, HoldPhase, Lock,
-    LockPath, Locks, LocksBuilder, LostReason, QueueEntry, Snapshot, Term, WaitingLock,
+    LockPath, Locks, LocksBuilder, LostReason, QueueEntry, Snapshot, Term, TestClock, WaitingLock,
 };
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{
-    Database, LockDatabase, OnceCall, Replay, TestTransaction, TxParam, fence_table_sql, lock_tables_sql, once_table_sql,
+    Database, LockDatabase, OnceCall, Replay, TestTransaction, TxParam, fence_table_sql, lock_tables_sql,
+    once_table_sql,
 };
 
 /// The examples of the README compile.
@@ -140,3 +141,18 @@ mod once {}
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/leading.md")]
 mod leading {}
+
+/// And about scheduled jobs.
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/jobs.md")]
+mod jobs {}
+
+/// And about moving to another store.
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/moving.md")]
+mod moving {}
+
+/// And about testing.
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/testing.md")]
+mod testing {}

@@ -83,6 +83,8 @@ async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str) -> 
     assert_eq!(new.adopt_fence().await?, 2);
     soon("a count by the new one", new.count(FairLockAndFence, "one")).await?;
     assert_eq!(old.count(FairLockAndFence, "another").await.unwrap_err().kind, "foreign fence");
+    // Also on a path that had no row.
+    assert_eq!(old.count(FairLockAndFence, "third").await.unwrap_err().kind, "fenced");
     assert_eq!(new.number("SELECT value FROM counter").await?, 3);
     old.close().await;
     new.close().await;

@@ -16,7 +16,8 @@ mod example;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g14_a_job_runs_once_for_each_due_time_with_every_scheduler() -> Outcome {
-    tokio::try_join!(three_instances("interval"), three_instances("cron"), three_instances("apalis")).map(drop)
+    tokio::try_join!(three_instances("interval"), three_instances("cron"), three_instances("apalis"))
+        .map(drop)
 }
 
 /// Two instances start together. The third starts after the first report, with a clock that is three seconds behind.

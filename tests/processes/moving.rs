@@ -62,7 +62,10 @@ async fn has_moved(new: &Shop, url: &str, database: &str, counted: i64) -> Outco
     for _ in 0..2 {
         for id in [1, 2] {
             let refused = soon("a refusal", add(&old.locks, id)).await;
-            assert!(matches!(refused, Err(Problem::Lock(Error::ForeignFence { .. }))), "{url}, {id}: {refused:?}");
+            assert!(
+                matches!(refused, Err(Problem::Lock(Error::ForeignFence { .. }))),
+                "{url}, {id}: {refused:?}"
+            );
         }
         new.locks.clean_fence(&new.pool, Duration::ZERO).await?;
     }
@@ -124,16 +127,28 @@ async fn add(locks: &Locks, id: i64, #[tx] tx: &mut PgConnection) -> Result<(), 
 #[zk_lock(path = "/moved/1", timeout = "60s", locks = old, transactional)]
 async fn add_under_both(old: &Locks, new: &Locks, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
     #[zk_lock(path = "/moved/1", timeout = "60s", locks = new, transactional(pool = outer))]
-    async fn inner(new: &Locks, outer: &mut PgConnection, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+    async fn inner(
+        new: &Locks,
+        outer: &mut PgConnection,
+        #[tx] tx: &mut PgConnection,
+    ) -> Result<(), Problem> {
         increment(tx).await
     }
     inner(new, tx).await
 }
 
 #[zk_lock(path = "/moved/1", timeout = "60s", locks = old, transactional(unfenced))]
-async fn add_under_both_unfenced(old: &Locks, new: &Locks, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+async fn add_under_both_unfenced(
+    old: &Locks,
+    new: &Locks,
+    #[tx] tx: &mut PgConnection,
+) -> Result<(), Problem> {
     #[zk_lock(path = "/moved/1", timeout = "60s", locks = new, transactional(pool = outer, unfenced))]
-    async fn inner(new: &Locks, outer: &mut PgConnection, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
+    async fn inner(
+        new: &Locks,
+        outer: &mut PgConnection,
+        #[tx] tx: &mut PgConnection,
+    ) -> Result<(), Problem> {
         increment(tx).await
     }
     inner(new, tx).await

@@ -15,8 +15,9 @@ use zklock::{
 
 use crate::{
     child::{ROLE, hear, say},
-    crowd, forms, leading, moving, transfers,
+    crowd, forms, leading, moving,
     support::{Outcome, Problem, soon},
+    transfers,
 };
 
 /// The way into a child process; by itself it is no test.

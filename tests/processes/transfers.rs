@@ -48,7 +48,8 @@ async fn g10_transfers_in_both_directions_neither_stall_nor_lose_money(store: St
     let fill = "INSERT INTO accounts SELECT id, $2 FROM generate_series(1, $1) id";
     sqlx::query(fill).bind(ACCOUNTS).bind(CENTS).execute(&shop.pool).await?;
     let settings = [(URL, place.url.as_str()), (DATABASE, &place.database), (SESSION, "10000")];
-    let children = (0..PROCESSES).map(|_| Child::start("transfer", &settings)).collect::<Outcome<Vec<_>>>()?;
+    let children =
+        (0..PROCESSES).map(|_| Child::start("transfer", &settings)).collect::<Outcome<Vec<_>>>()?;
     let watchdog = time()? + WATCHDOG;
     let told = tokio::task::spawn_blocking(move || {
         let mut moved = 0;

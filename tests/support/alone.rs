@@ -23,7 +23,11 @@ pub(crate) fn is_alone(name: &str) -> bool {
 /// Starts that process with further environment variables, and panics if the test fails there.
 pub(crate) fn run_alone(name: &str, variables: &[(&str, &str)]) {
     let program = env::current_exe().expect("a test is a program");
-    let run = Command::new(program).args(["--exact", name, "--nocapture"]).env(ALONE, name).envs(variables.iter().copied()).output();
+    let run = Command::new(program)
+        .args(["--exact", name, "--nocapture"])
+        .env(ALONE, name)
+        .envs(variables.iter().copied())
+        .output();
     let run = run.expect("the program that is running can be run");
     let output = String::from_utf8_lossy(&run.stdout);
     assert!(

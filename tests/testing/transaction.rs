@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Pool, pool::PoolOptions};
-use zklock::{Error, Locks, TestTransaction, zk_lock};
+use zklock::{Error, Locks, TestClock, TestTransaction, zk_lock};
 
 use super::{Database, create};
 use crate::support::{Outcome, Pause, Problem, is_alone, pause, run_alone, soon};
@@ -17,7 +17,11 @@ async fn order(id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
 }
 
 #[zk_lock(path = "/orders/{id}", transactional(pool = pool, requires_new))]
-async fn order_on(pool: &Pool<Database>, id: i64, #[tx] tx: &mut sqlx::Transaction<'_, Database>) -> Result<(), Problem> {
+async fn order_on(
+    pool: &Pool<Database>,
+    id: i64,
+    #[tx] tx: &mut sqlx::Transaction<'_, Database>,
+) -> Result<(), Problem> {
     insert(tx, id).await
 }
 
@@ -108,6 +112,31 @@ async fn joined_nested_and_dropped_calls_behave_as_in_production() -> Outcome {
     }
     assert_eq!(orders(&mut *test.connection().await).await?, [2]);
     Ok(())
+}
+
+/// On a transaction of the call's own, and on the test's.
+#[tokio::test]
+async fn g06_an_overrun_on_the_clock_of_a_test_is_rolled_back() -> Outcome {
+    let (url, _place) = create().await?;
+    let pool = Pool::connect(&url).await?;
+    let (test, _) = begin(&pool).await?;
+    let (clock, hour) = (TestClock::new(), Duration::from_hours(1));
+    let builder = || Locks::builder("memory:").default_timeout(hour).test_clock(&clock);
+    for (id, builder) in [(1, builder().pool(pool.clone())), (2, builder().test_transaction(&test))] {
+        let locks = builder.await?;
+        let (at, mut paused) = pause();
+        let call = tokio::spawn(locks.scope(reserve_and_wait(id, at)));
+        paused.reached().await?;
+        clock.advance(hour);
+        let stopped = soon("the overrun", call).await?;
+        assert!(matches!(stopped, Err(Problem::Lock(Error::Overrun { .. }))), "{stopped:?}");
+        soon("a later call", locks.scope(order(id))).await?;
+    }
+    assert_eq!(orders(&mut *test.connection().await).await?, [1, 2]);
+    drop(test);
+    // The next test on this database is not fenced off by tokens from the future.
+    let next = Locks::builder("memory:").default_timeout(None).pool(pool).await?;
+    Ok(soon("a call", next.scope(order(1))).await?)
 }
 
 #[tokio::test]

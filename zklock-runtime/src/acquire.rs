@@ -49,7 +49,7 @@ pub(crate) fn ask(
     wait_is_default: bool,
     by: By,
 ) -> Asked {
-    let call = Call { span: observe::span(&path, &options), asked: Tick::now() };
+    let call = Call { span: observe::span(&path, &options), asked: locks.clock().now() };
     match first_look(&locks, path, options, wait_is_default, by, call.asked) {
         Ok(Look::Taken(hold)) => Asked::Answered(call.over(locks, Ok(hold))),
         Ok(Look::Waits(grant, ticket)) => Asked::Waits(Box::pin(async move {
@@ -196,7 +196,7 @@ impl Call {
                 Ok(guard)
             }
             Err(error) => {
-                observe::refused(&span, asked, &error);
+                observe::refused(&span, locks.clock(), asked, &error);
                 Err(error)
             }
         }

@@ -18,6 +18,7 @@ use crate::{
 };
 use crate::{
     backend::{Backend, memory::Memory},
+    clock::TestClock,
     engine::Engine,
     error::Error,
     locks::{Defaults, Locks},
@@ -33,6 +34,7 @@ pub struct LocksBuilder {
     identity: String,
     defaults: Defaults,
     grace: Duration,
+    clock: Option<TestClock>,
     #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     server: Server,
     #[cfg(any(feature = "sqlx", feature = "redis"))]
@@ -50,6 +52,7 @@ impl LocksBuilder {
             identity: default_identity(),
             defaults: Defaults { timeout: Some(Duration::from_secs(5)), wait: Some(Duration::from_secs(30)) },
             grace: Duration::from_secs(1),
+            clock: None,
             #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
             server: Server::default(),
             #[cfg(any(feature = "sqlx", feature = "redis"))]
@@ -81,6 +84,14 @@ impl LocksBuilder {
     /// outside and the lock released all the same. Default: 1 s.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
+        self
+    }
+
+    /// For tests: measures `timeout`, `wait`, `grace` and the pauses of a leader on `clock`. The locks then have no thread of their
+    /// own, and live no longer than the clock's runtime. With an address other than `memory:`, [`connect`](Self::connect) gives
+    /// [`Error::Config`].
+    pub fn test_clock(mut self, clock: &TestClock) -> Self {
+        self.clock = Some(clock.clone());
         self
     }
 
@@ -180,6 +191,9 @@ impl LocksBuilder {
         if self.url == "memory:" {
             return self.memory();
         }
+        if self.clock.is_some() {
+            return Err(only_in_memory("test_clock"));
+        }
         #[cfg(feature = "sqlx")]
         if self.databases.has_lent() {
             return Err(only_in_memory("test_transaction"));
@@ -210,7 +224,10 @@ impl LocksBuilder {
     }
 
     pub(crate) fn memory(self) -> Result<Locks, Error> {
-        let engine = start_engine()?;
+        let engine = match &self.clock {
+            Some(clock) => Arc::new(Engine::of_test(clock)),
+            None => start_engine()?,
+        };
         let memory = Memory::new(self.identity.as_str().into(), engine.timers().clone());
         Ok(self.assemble(Arc::new(memory), engine))
     }
@@ -277,7 +294,6 @@ impl LocksBuilder {
     }
 }
 
-#[cfg(feature = "sqlx")]
 fn only_in_memory(option: &str) -> Error {
     Error::Config { reason: format!("`{option}` needs locks in memory; write `Locks::builder(\"memory:\")`") }
 }

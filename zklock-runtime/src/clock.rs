@@ -1,7 +1,49 @@
+mod test_clock;
+
 use std::{
     ops::Add,
     time::{Duration, SystemTime},
 };
+
+pub use self::test_clock::TestClock;
+
+/// The clock of one `Locks`: the system's, unless a test has given its own to locks in memory. Code that only runs with a
+/// server reads the system's directly, by [`Tick::now`].
+#[derive(Clone, Debug)]
+pub(crate) enum Clock {
+    System,
+    Test(TestClock),
+}
+
+impl Clock {
+    pub(crate) fn now(&self) -> Tick {
+        match self {
+            Self::System => Tick::now(),
+            Self::Test(clock) => clock.now(),
+        }
+    }
+
+    /// How long ago `tick` was; zero when it is still to come.
+    pub(crate) fn elapsed(&self, tick: Tick) -> Duration {
+        self.now().since(tick)
+    }
+
+    /// What the clock on the wall showed at `tick`, if it has not been set since.
+    pub(crate) fn on_the_wall(&self, tick: Tick) -> SystemTime {
+        let now = SystemTime::now();
+        now.checked_sub(self.elapsed(tick)).unwrap_or(now)
+    }
+
+    /// Resolves at `tick` or earlier: the caller reads the clock again.
+    pub(crate) async fn nap(&self, tick: Tick) {
+        match self {
+            _ if tick == Tick::NEVER => std::future::pending().await,
+            // Tokio's timers stop while the machine is suspended, and ticks do not.
+            Self::System => tokio::time::sleep(tick.remaining().min(Duration::from_secs(1))).await,
+            Self::Test(clock) => clock.nap(tick).await,
+        }
+    }
+}
 
 /// A point on the clock that holds and sessions are judged by.
 ///
@@ -24,18 +66,13 @@ impl Tick {
     }
 
     /// How long ago it was; zero when it is still to come.
+    #[allow(dead_code, reason = "for stores with a server, and there may be none")]
     pub(crate) fn elapsed(self) -> Duration {
         Self::now().since(self)
     }
 
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
-    }
-
-    /// What the clock on the wall showed then, if it has not been set since.
-    pub(crate) fn on_the_wall(self) -> SystemTime {
-        let now = SystemTime::now();
-        now.checked_sub(self.elapsed()).unwrap_or(now)
     }
 
     pub(crate) const fn from_nanos(nanos: u64) -> Self {

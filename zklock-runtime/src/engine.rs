@@ -11,7 +11,10 @@ use tokio::{
     sync::{oneshot, watch},
 };
 
-use crate::{clock::Tick, timers::Timers};
+use crate::{
+    clock::{Clock, TestClock, Tick},
+    timers::Timers,
+};
 
 /// How long blocking calls of the thread may take to end with it.
 const LAST_WORDS: Duration = Duration::from_secs(1);
@@ -48,7 +51,8 @@ impl Engine {
         let (alive, running) = watch::channel(());
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        let timers = Timers::start(&handle);
+        let (timers, task) = Timers::new(Clock::System);
+        handle.spawn(task);
         let mut runtime = Unused(Some(runtime));
         thread::Builder::new().name("zklock".into()).spawn(move || {
             if let Some(runtime) = runtime.0.take() {
@@ -60,6 +64,37 @@ impl Engine {
             drop(alive);
         })?;
         Ok(Self { handle, timers, stop: Mutex::new(Some(stop)), running })
+    }
+
+    /// An engine without a thread, on the runtime of a test: Tokio moves paused time on only for the timers of that runtime.
+    pub(crate) fn of_test(clock: &TestClock) -> Self {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let (alive, running) = watch::channel(());
+        let handle = clock.runtime().clone();
+        let (timers, task) = Timers::new(Clock::Test(clock.clone()));
+        handle.spawn(async move {
+            tokio::select! {
+                _ = stopped => {}
+                () = task => {}
+            }
+            drop(alive);
+        });
+        Self { handle, timers, stop: Mutex::new(Some(stop)), running }
+    }
+
+    /// Runs `task` until the engine ends.
+    pub(crate) fn serve(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut running = self.running.clone();
+        self.handle.spawn(async move {
+            tokio::select! {
+                _ = running.changed() => {}
+                () = task => {}
+            }
+        });
+    }
+
+    pub(crate) fn clock(&self) -> &Clock {
+        self.timers.clock()
     }
 
     pub(crate) fn handle(&self) -> &Handle {

@@ -15,7 +15,6 @@ use pin_project_lite::pin_project;
 use tracing::Span;
 
 use crate::{
-    clock::Tick,
     context::{Frame, Within},
     error::{Error, LostReason},
     hold::{Change, Hold, State},
@@ -93,8 +92,7 @@ impl Guard {
 
     /// How long it may still be held; `None` without a limit.
     pub fn remaining(&self) -> Option<Duration> {
-        let deadline = self.hold().deadline();
-        (deadline != Tick::NEVER).then(|| deadline.remaining())
+        self.hold().remaining()
     }
 
     /// Sets the hold limit to `after` from now, be it later or earlier than it was.

@@ -16,7 +16,6 @@ use tracing::Span;
 
 use crate::{
     backend::BoxFuture,
-    clock::Tick,
     error::{Error, LostReason},
     guard::Guard,
     hold::{Hold, Stop, Unstoppable},
@@ -196,10 +195,10 @@ async fn lead(locks: Locks, path: LockPath, mut work: Work) -> Result<(), Error>
             }
         };
         has_led = true;
-        let granted = Tick::now();
+        let granted = locks.clock().now();
         tell(|| tracing::info!(target: "zklock", %path, token = %guard.fencing_token(), "leads"));
         let done = serve(guard, &mut work).await;
-        if granted.elapsed() > LONGEST {
+        if locks.clock().elapsed(granted) > LONGEST {
             failures = 0;
         }
         match done {
@@ -260,7 +259,7 @@ async fn pause(locks: &Locks, time: Duration) {
     }
     tokio::select! {
         () = closing => {}
-        () = locks.engine().sleep_until(Tick::now() + time) => {}
+        () = locks.engine().sleep_until(locks.clock().now() + time) => {}
     }
 }
 

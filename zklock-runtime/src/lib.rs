@@ -40,6 +40,7 @@ pub use backend::sql::{LockDatabase, lock_tables_sql};
 pub use backend::zookeeper::Acl;
 pub use backend::{Deletes, QueueEntry};
 pub use builder::LocksBuilder;
+pub use clock::TestClock;
 pub use error::{Cause, Error, LostReason};
 pub use guard::Guard;
 pub use lead::Term;

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, futures::Notified};
 use crate::{
     backend::{Backend, QueueEntry},
     builder::LocksBuilder,
-    clock::Tick,
+    clock::Clock,
     context::{self, Frame},
     engine::Engine,
     error::Error,
@@ -130,7 +130,7 @@ impl Locks {
         #[cfg(feature = "sqlx")] databases: crate::transaction::Databases,
     ) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(1);
-        let reaper = Reaper::start(engine.handle(), grace);
+        let reaper = Reaper::start(&engine, grace);
         backend.overseen_by(reaper.clone());
         Self(Arc::new(Inner {
             id: IDS.fetch_add(1, Ordering::Relaxed),
@@ -285,7 +285,7 @@ impl Locks {
         let waiting = self.0.waits.waiting().into_iter().map(|waiting| WaitingLock {
             path: waiting.path,
             function: waiting.function,
-            waited: waiting.since.elapsed(),
+            waited: self.clock().elapsed(waiting.since),
         });
         Snapshot { held, waiting: waiting.collect(), deletes: self.0.backend.deletes() }
     }
@@ -372,6 +372,10 @@ impl Locks {
         &*self.0.backend
     }
 
+    pub(crate) fn clock(&self) -> &Clock {
+        self.0.engine.clock()
+    }
+
     pub(crate) fn engine(&self) -> &Arc<Engine> {
         &self.0.engine
     }
@@ -386,7 +390,7 @@ impl Locks {
     pub(crate) async fn let_go_of(&self, hold: &Hold) {
         tokio::select! {
             () = hold.given_back() => {}
-            () = self.0.engine.sleep_until(Tick::now() + self.grace().saturating_mul(2)) => {}
+            () = self.0.engine.sleep_until(self.clock().now() + self.grace().saturating_mul(2)) => {}
         }
     }
 }

@@ -10,7 +10,7 @@ use tracing::{Span, field};
 
 use crate::{
     backend::Deletes,
-    clock::Tick,
+    clock::{Clock, Tick},
     error::{Error, LostReason},
     hold::{Hold, State},
     options::LockOptions,
@@ -43,16 +43,16 @@ pub(crate) fn granted(span: &Span, hold: &Hold, asked: Tick) {
     if span.is_disabled() {
         return;
     }
-    span.record("wait", micros(asked.elapsed()));
+    span.record("wait", micros(hold.clock().elapsed(asked)));
     span.record("token", field::display(hold.token()));
     tracing::debug!(target: "zklock", parent: span, "granted");
 }
 
-pub(crate) fn refused(span: &Span, asked: Tick, error: &Error) {
+pub(crate) fn refused(span: &Span, clock: &Clock, asked: Tick, error: &Error) {
     if span.is_disabled() {
         return;
     }
-    span.record("wait", micros(asked.elapsed()));
+    span.record("wait", micros(clock.elapsed(asked)));
     outcome(span, error.kind());
     tracing::debug!(target: "zklock", parent: span, %error, "not granted");
 }
@@ -135,14 +135,13 @@ pub struct WaitingLock {
 
 impl HeldLock {
     pub(crate) fn of(hold: &Hold) -> Self {
-        let deadline = hold.deadline();
         Self {
             path: hold.path().clone(),
             function: hold.function(),
             token: hold.token(),
-            since: hold.since().on_the_wall(),
+            since: hold.clock().on_the_wall(hold.since()),
             held: hold.held_for(),
-            remaining: (deadline != Tick::NEVER).then(|| deadline.remaining()),
+            remaining: hold.remaining(),
             phase: match hold.state() {
                 State::Held => HoldPhase::Held,
                 State::Committing => HoldPhase::Committing,

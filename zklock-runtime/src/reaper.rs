@@ -8,7 +8,8 @@ use std::{
 use tokio::{runtime::Handle, sync::Notify};
 
 use crate::{
-    clock::Tick,
+    clock::{Clock, Tick},
+    engine::Engine,
     error::LostReason,
     hold::{Hold, Overseer, State},
     observe::tell,
@@ -27,6 +28,7 @@ pub(crate) struct Reaper {
     empty: Notify,
     grace: Duration,
     engine: Handle,
+    clock: Clock,
 }
 
 #[derive(Debug, Default)]
@@ -98,15 +100,16 @@ impl Entry {
 }
 
 impl Reaper {
-    pub(crate) fn start(engine: &Handle, grace: Duration) -> Arc<Self> {
+    pub(crate) fn start(engine: &Engine, grace: Duration) -> Arc<Self> {
         let reaper = Arc::new(Self {
             table: Mutex::default(),
             earlier: Notify::new(),
             empty: Notify::new(),
             grace,
-            engine: engine.clone(),
+            engine: engine.handle().clone(),
+            clock: engine.clock().clone(),
         });
-        engine.spawn(run(reaper.clone()));
+        engine.serve(run(reaper.clone()));
         reaper
     }
 
@@ -213,7 +216,7 @@ impl Reaper {
     fn take_due(&self) -> (Vec<Due>, Tick) {
         let mut table = self.table();
         let mut due = Vec::new();
-        let now = Tick::now();
+        let now = self.clock.now();
         while let Some(first) = table.queue.first_entry()
             && first.key().0 <= now
         {
@@ -273,8 +276,8 @@ impl Reaper {
             Phase::Kept => {
                 // Whoever closes waits for it, and the transaction may be under the locks of others, which go on.
                 let is_closed = self.table().is_closed;
-                if is_closed || !hold.is_kept() || Tick::now() >= hold.deadline() {
-                    self.step(hold, Phase::Kept, Tick::now() + self.grace, Phase::Grace);
+                if is_closed || !hold.is_kept() || self.clock.now() >= hold.deadline() {
+                    self.step(hold, Phase::Kept, self.clock.now() + self.grace, Phase::Grace);
                 }
             }
             Phase::Grace => self.stop(hold),
@@ -357,7 +360,7 @@ impl Overseer for Reaper {
     fn ending(&self, hold: &Arc<Hold>) {
         // The end of one that is kept is not overdue: it is that of a transaction which goes on.
         let (phase, after) = if hold.is_kept() { (Phase::Kept, LOOK) } else { (Phase::Grace, self.grace) };
-        self.step(hold, Phase::Deadline, Tick::now() + after, phase);
+        self.step(hold, Phase::Deadline, self.clock.now() + after, phase);
     }
 
     fn moved(&self, hold: &Arc<Hold>) {
@@ -400,10 +403,8 @@ impl Table {
 
 /// How often a hold is looked at that is kept for a transaction around it.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long the reaper sleeps at most while anything has a deadline.
-const NAP: Duration = Duration::from_secs(1);
 
-/// Ends with the thread that it runs on.
+/// Ends with its engine.
 async fn run(reaper: Arc<Reaper>) {
     loop {
         let (due, next) = reaper.take_due();
@@ -416,10 +417,8 @@ async fn run(reaper: Arc<Reaper>) {
             }
         }
         if due.is_empty() {
-            let nap = if next == Tick::NEVER { Duration::MAX } else { NAP };
             tokio::select! {
-                // Timers stop while the machine is suspended; deadlines do not.
-                () = tokio::time::sleep(next.remaining().min(nap)) => {}
+                () = reaper.clock.nap(next) => {}
                 () = reaper.earlier.notified() => {}
             }
         }

@@ -5,12 +5,11 @@ use std::{
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
-    time::Duration,
 };
 
-use tokio::{runtime::Handle, sync::Notify};
+use tokio::sync::Notify;
 
-use crate::clock::Tick;
+use crate::clock::{Clock, Tick};
 
 /// The timers of an engine, which any runtime can await.
 ///
@@ -21,6 +20,7 @@ pub(crate) struct Timers {
     table: Mutex<Table>,
     /// The earliest entry came forward.
     earlier: Notify,
+    clock: Clock,
 }
 
 #[derive(Debug, Default)]
@@ -33,10 +33,14 @@ struct Table {
 }
 
 impl Timers {
-    pub(crate) fn start(engine: &Handle) -> Arc<Self> {
-        let timers = Arc::new(Self { table: Mutex::default(), earlier: Notify::new() });
-        engine.spawn(run(Running(timers.clone())));
-        timers
+    /// The timers, and the task that serves them until it is dropped.
+    pub(crate) fn new(clock: Clock) -> (Arc<Self>, impl Future<Output = ()>) {
+        let timers = Arc::new(Self { table: Mutex::default(), earlier: Notify::new(), clock });
+        (timers.clone(), run(Running(timers)))
+    }
+
+    pub(crate) fn clock(&self) -> &Clock {
+        &self.clock
     }
 
     /// Resolves at `at`, or when the engine ends: in a user's task it must not panic as a bare timer would. Cancel-safe.
@@ -49,7 +53,7 @@ impl Timers {
         let mut due = Vec::new();
         let next = {
             let mut table = self.table();
-            let now = Tick::now();
+            let now = self.clock.now();
             while let Some(first) = table.queue.first_entry()
                 && first.key().0 <= now
             {
@@ -92,16 +96,11 @@ impl Drop for Running {
     }
 }
 
-/// How long the task sleeps at most while there are timers: the clock of the runtime stops while the machine is
-/// suspended, a [`Tick`] does not.
-const NAP: Duration = Duration::from_secs(1);
-
 async fn run(running: Running) {
     loop {
         let next = running.0.wake_due();
-        let nap = if next == Tick::NEVER { Duration::MAX } else { NAP };
         tokio::select! {
-            () = tokio::time::sleep(next.remaining().min(nap)) => {}
+            () = running.0.clock.nap(next) => {}
             () = running.0.earlier.notified() => {}
         }
     }
@@ -125,7 +124,7 @@ impl Future for Sleep {
         }
         let timers = self.timers.clone();
         let mut table = timers.table();
-        if table.is_over || self.at <= Tick::now() {
+        if table.is_over || self.at <= timers.clock.now() {
             return Poll::Ready(());
         }
         let id = *self.id.get_or_insert_with(|| {
@@ -156,13 +155,18 @@ impl Drop for Sleep {
 
 impl fmt::Debug for Sleep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sleep").field("remaining", &self.at.remaining()).finish_non_exhaustive()
+        f.debug_struct("Sleep")
+            .field("remaining", &self.at.since(self.timers.clock.now()))
+            .finish_non_exhaustive()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::{
+        sync::atomic::{AtomicUsize, Ordering},
+        time::Duration,
+    };
 
     use super::*;
     use crate::engine::Engine;

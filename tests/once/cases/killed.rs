@@ -131,7 +131,8 @@ pub(crate) async fn child() -> Outcome {
     let is_fenced: bool = env::var(FENCED)?.parse()?;
     let pool: sqlx::Pool<Database> = pool(&env::var(DATABASE)?, 4).await?;
     let url = env::var(LOCKS)?;
-    let locks = if url == env::var(DATABASE)? { Locks::database(pool) } else { Locks::builder(&url).pool(pool) };
+    let locks =
+        if url == env::var(DATABASE)? { Locks::database(pool) } else { Locks::builder(&url).pool(pool) };
     let locks = locks.session_timeout(Duration::from_secs(3)).default_wait(None);
     let mut random = Random::new();
     let payer = Arc::new(Payer { locks: locks.connect().await?, random: random.seed });

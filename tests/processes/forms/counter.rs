@@ -38,7 +38,8 @@ impl Counter {
     /// The count, after a check that no two calls have read the same value.
     pub(super) async fn value(&self) -> Outcome<i64> {
         let value: i64 = sqlx::query_scalar("SELECT value FROM counter").fetch_one(&self.pool).await?;
-        let log: Vec<i64> = sqlx::query_scalar("SELECT value FROM log ORDER BY value").fetch_all(&self.pool).await?;
+        let log: Vec<i64> =
+            sqlx::query_scalar("SELECT value FROM log ORDER BY value").fetch_all(&self.pool).await?;
         assert_eq!(log, (0..value).collect::<Vec<_>>(), "an update was lost");
         Ok(value)
     }
@@ -53,13 +54,22 @@ impl Counter {
     async fn add_by_hand(&self, fails: bool) -> Result<(), Problem> {
         let mut tx = self.pool.begin().await?;
         let added = add(&mut tx, fails).await;
-        if added.is_ok() { tx.commit().await? } else { tx.rollback().await? }
+        if added.is_ok() {
+            tx.commit().await?
+        } else {
+            tx.rollback().await?
+        }
         added
     }
 
     /// Counts, and blocks its thread until the parent speaks. False, and nothing is done, if the lock has the other form.
     #[zk_lock(path = "/counter", timeout = limit, locks = self.locks, transactional)]
-    async fn add_and_block(&self, by_row: bool, limit: Duration, #[tx] tx: &mut Connection) -> Result<bool, Problem> {
+    async fn add_and_block(
+        &self,
+        by_row: bool,
+        limit: Duration,
+        #[tx] tx: &mut Connection,
+    ) -> Result<bool, Problem> {
         let rows: i64 = sqlx::query_scalar("SELECT count(*) FROM zklock_line").fetch_one(&mut *tx).await?;
         if by_row != (rows > 0) {
             return Ok(false);
@@ -89,8 +99,12 @@ impl Counter {
             let counter = self.clone();
             tasks.spawn(async move {
                 for fails in (task..calls).step_by(4).flat_map(|_| [true, false]) {
-                    let added = if by_row { counter.add_by_hand(fails).await } else { counter.add(fails).await };
-                    assert!(matches!((&added, fails), (Ok(()), false) | (Err(Problem::Own(_)), true)), "{added:?}");
+                    let added =
+                        if by_row { counter.add_by_hand(fails).await } else { counter.add(fails).await };
+                    assert!(
+                        matches!((&added, fails), (Ok(()), false) | (Err(Problem::Own(_)), true)),
+                        "{added:?}"
+                    );
                 }
             });
         }

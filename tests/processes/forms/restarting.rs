@@ -16,7 +16,8 @@ use crate::support::{Outcome, Problem, SOON, queued, soon, until};
 async fn g12_the_database_with_the_locks_restarts_under_load() -> Outcome {
     let server = Server::builder().fsync(true).start().await?;
     let url = server.create_database("restarting").await?;
-    let shops = [Counter::create(&url).await?, Counter::open(&url, Duration::from_secs(10)).await?].map(Arc::new);
+    let shops =
+        [Counter::create(&url).await?, Counter::open(&url, Duration::from_secs(10)).await?].map(Arc::new);
     let [committed, unknown] = [Arc::new(AtomicI64::new(0)), Arc::new(AtomicI64::new(0))];
     let is_over = Arc::new(AtomicBool::new(false));
     let mut tasks = Vec::new();
@@ -27,9 +28,9 @@ async fn g12_the_database_with_the_locks_restarts_under_load() -> Outcome {
             while !is_over.load(Ordering::Relaxed) {
                 match add(&shop, number < 2).await {
                     Ok(()) => committed.fetch_add(1, Ordering::Relaxed),
-                    Err(Problem::Lock(Error::CommitUnknown { .. } | Error::Lost { rolled_back: false, .. })) => {
-                        unknown.fetch_add(1, Ordering::Relaxed)
-                    }
+                    Err(Problem::Lock(
+                        Error::CommitUnknown { .. } | Error::Lost { rolled_back: false, .. },
+                    )) => unknown.fetch_add(1, Ordering::Relaxed),
                     // The server is away, and it is known that nothing was done.
                     Err(_) => {
                         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -22,7 +22,7 @@ pub(crate) fn ask_all(locks: Locks, paths: Paths, options: LockOptions, wait_is_
         Ok(path) => return super::ask(locks, path, options, wait_is_default, By::Us),
         Err(paths) => paths,
     };
-    let call = Call { span: observe::span(&paths, &options), asked: Tick::now() };
+    let call = Call { span: observe::span(&paths, &options), asked: locks.clock().now() };
     Asked::Waits(Box::pin(async move {
         let hold = all(&locks, &paths, options, wait_is_default, call.asked).await;
         call.over(locks, hold)
@@ -44,7 +44,7 @@ async fn all(
         match one_by_one(locks, paths, options, asked, until).await? {
             Ok(hold) => return Ok(hold),
             // As whoever waits for one path queues anew after the end of a session.
-            Err(gone) if gone.may_be_taken_anew() && Tick::now() < until => {}
+            Err(gone) if gone.may_be_taken_anew() && locks.clock().now() < until => {}
             Err(Gone { hold, reason }) => return Err(hold.error(reason).with_rolled_back(true)),
         }
     }
@@ -77,7 +77,7 @@ async fn one_by_one(
             timeout: options
                 .timeout
                 .filter(|_| until != Tick::NEVER)
-                .map(|timeout| until.remaining() + timeout),
+                .map(|timeout| until.since(locks.clock().now()) + timeout),
             wait: (until != Tick::NEVER).then(|| until.since(asked)),
             ..options
         };

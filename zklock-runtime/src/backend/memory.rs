@@ -6,6 +6,7 @@ use std::{
     collections::{HashMap, hash_map::Entry},
     fmt,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
 };
 
 use tokio::sync::oneshot;
@@ -19,7 +20,7 @@ use super::{Backend, BoxFuture, Deletes, QueueEntry, Request, Taken};
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 use crate::{
-    clock::Tick,
+    clock::{Clock, Tick},
     error::Error,
     hold::{Hold, Overseer, Register},
     kind::{Kind, other_permits},
@@ -37,6 +38,7 @@ pub(crate) struct Memory {
 struct Table {
     state: Mutex<State>,
     identity: Arc<str>,
+    clock: Clock,
     overseer: OnceLock<Arc<dyn Overseer>>,
 }
 
@@ -62,11 +64,16 @@ impl Memory {
             queues: HashMap::new(),
             permits: HashMap::new(),
             tree: Tree::default(),
-            grants: Grants::new(),
+            grants: Grants::new(timers.clock()),
             last_waiter: 0,
             closed: false,
         };
-        let table = Table { state: Mutex::new(state), identity, overseer: OnceLock::new() };
+        let table = Table {
+            state: Mutex::new(state),
+            identity,
+            clock: timers.clock().clone(),
+            overseer: OnceLock::new(),
+        };
         Self { table: Arc::new(table), timers }
     }
 }
@@ -107,18 +114,18 @@ impl Backend for Memory {
         let (table, timers) = (self.table.clone(), self.timers.clone());
         let request = Arc::new(request);
         Box::pin(async move {
-            let asked = Tick::now();
+            let asked = table.clock.now();
             let mut waiting = match table.try_acquire(&request)? {
                 Tried::Granted(hold) => return Ok(hold),
                 Tried::Waiting(waiting) => waiting,
-                Tried::Busy(holder) => return Err(busy(&request, asked, Some(holder))),
+                Tried::Busy(holder) => return Err(busy(&request, table.clock.elapsed(asked), Some(holder))),
             };
             tokio::select! {
                 biased;
                 hold = waiting.turn() => hold,
                 () = timers.sleep_until(request.wait_until) => waiting
                     .give_up()
-                    .ok_or_else(|| busy(&request, asked, table.describe_holder(&request.path))),
+                    .ok_or_else(|| busy(&request, table.clock.elapsed(asked), table.describe_holder(&request.path))),
             }
         })
     }
@@ -157,7 +164,7 @@ impl Table {
     fn try_acquire(self: &Arc<Self>, request: &Arc<Request>) -> Result<Tried, Error> {
         let path = &request.path;
         let mut state = self.lock();
-        let now = Tick::now();
+        let now = self.clock.now();
         if let Taken::Granted(hold) = self.take(&mut state, path.clone(), request.options, now)? {
             return Ok(Tried::Granted(hold));
         }
@@ -248,7 +255,7 @@ impl Table {
         // happen with the table locked.
         let mut untaken = Vec::new();
         while let Some(waiter) = queue.pop_admitted(permits.get(path).copied()) {
-            let hold = self.grant(queue, grants, path.clone(), waiter.request.options, Tick::now());
+            let hold = self.grant(queue, grants, path.clone(), waiter.request.options, self.clock.now());
             waiter.request.granted(&hold);
             untaken.extend(waiter.turn.send(hold).err());
         }
@@ -271,7 +278,7 @@ impl Table {
             is_holder,
             identity: Some(self.identity.as_ref().to_owned()),
             function: Some(function.to_owned()),
-            since: Some(Tick::on_the_wall(since)),
+            since: Some(self.clock.on_the_wall(since)),
             name,
         };
         let holder = queue
@@ -344,8 +351,8 @@ impl Register for Table {
     }
 }
 
-fn busy(request: &Request, asked: Tick, holder: Option<String>) -> Error {
-    Error::Busy { path: request.path.clone(), waited: asked.elapsed(), holder }
+fn busy(request: &Request, waited: Duration, holder: Option<String>) -> Error {
+    Error::Busy { path: request.path.clone(), waited, holder }
 }
 
 impl fmt::Debug for Memory {

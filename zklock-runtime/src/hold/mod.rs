@@ -40,7 +40,7 @@ use self::{
     work::{Open, Work},
 };
 use crate::{
-    clock::Tick,
+    clock::{Clock, Tick},
     error::{Error, LostReason},
     kind::Kind,
     options::LockOptions,
@@ -149,7 +149,7 @@ impl Hold {
             let parts: Vec<_> = parts.iter().map(|part| Self::nested(part, options)).collect();
             return Self::several(&parts);
         }
-        let now = Tick::now();
+        let now = outer.clock().now();
         let own = options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
         let grant = Grant {
             path: outer.path.clone(),
@@ -278,7 +278,18 @@ impl Hold {
     }
 
     pub(crate) fn held_for(&self) -> Duration {
-        self.since.elapsed()
+        self.clock().elapsed(self.since)
+    }
+
+    /// How long it may still be held; `None` without a limit.
+    pub(crate) fn remaining(&self) -> Option<Duration> {
+        let deadline = self.deadline();
+        (deadline != Tick::NEVER).then(|| deadline.since(self.clock().now()))
+    }
+
+    /// The clock of its `Locks`. It is kept in the validity, so that a hold is no larger for it.
+    pub(crate) fn clock(&self) -> &Clock {
+        self.validity.as_ref().map_or(&Clock::System, |validity| validity.clock())
     }
 
     pub(crate) fn deadline(&self) -> Tick {
@@ -374,7 +385,7 @@ impl Hold {
         if self.is_writer_in_reader() {
             return Some(LostReason::Released);
         }
-        let now = Tick::now();
+        let now = self.clock().now();
         let late = || (now >= self.deadline()).then_some(LostReason::Overrun);
         self.validity.as_ref().and_then(|validity| validity.verdict(now)).or_else(late)
     }
@@ -410,7 +421,7 @@ impl Hold {
     /// `Held -> Ended(Overrun)`, unless the deadline was moved or the hold taken meanwhile.
     pub(crate) fn overrun(self: &Arc<Self>) -> bool {
         let slot = self.slot();
-        if Tick::now() < self.deadline() || self.state.end(LostReason::Overrun).is_err() {
+        if self.clock().now() < self.deadline() || self.state.end(LostReason::Overrun).is_err() {
             return false;
         }
         drop(slot);
@@ -438,7 +449,7 @@ impl Hold {
                 ),
             });
         }
-        let deadline = Tick::now() + after;
+        let deadline = self.clock().now() + after;
         for part in self.parts() {
             if let Some(outer) = part.parents().iter().find(|outer| outer.deadline() < deadline) {
                 return Err(Error::Config {
@@ -447,7 +458,7 @@ impl Hold {
                          extend it there first, or allow a longer `timeout` there",
                         part.path(),
                         outer.function(),
-                        outer.deadline().remaining()
+                        outer.remaining().unwrap_or(Duration::MAX)
                     ),
                 });
             }

@@ -44,7 +44,7 @@ impl Hold {
         };
         let slot = Slot { place: None, overseer: None, work: None };
         let parents = Parents::Several(Box::new(Parts(parts.to_vec())));
-        Arc::new(Self::build(grant, Tick::now(), Tick::NEVER, slot, parents))
+        Arc::new(Self::build(grant, first.clock().now(), Tick::NEVER, slot, parents))
     }
 
     /// The holds of its single paths: itself, where it has one.
@@ -65,7 +65,7 @@ impl Hold {
 
     /// Starts the time anew for which it may be held, from now on.
     pub(crate) fn restart(self: &Arc<Self>, options: LockOptions) -> Result<(), LostReason> {
-        let end = options.timeout.map_or(Tick::NEVER, |timeout| Tick::now() + timeout);
+        let end = options.timeout.map_or(Tick::NEVER, |timeout| self.clock().now() + timeout);
         for part in self.parts() {
             part.move_deadline(end.min(part.outer_deadline()))?;
         }

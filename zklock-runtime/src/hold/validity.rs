@@ -3,7 +3,10 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use crate::{clock::Tick, error::LostReason};
+use crate::{
+    clock::{Clock, Tick},
+    error::LostReason,
+};
 
 /// Until when the server surely keeps our nodes, and below which node; shared by all holds of one session.
 #[derive(Debug)]
@@ -13,17 +16,24 @@ pub(crate) struct Validity {
     ended: AtomicBool,
     /// All paths of the session are below this one; empty where the paths are whole.
     chroot: Box<str>,
+    clock: Clock,
 }
 
 impl Validity {
     /// As if there were no session.
     #[cfg(any(test, feature = "sqlx"))]
     pub(crate) fn unlimited() -> Arc<Self> {
+        Self::unlimited_on(Clock::System)
+    }
+
+    /// No session, and holds that are judged by `clock`.
+    pub(crate) fn unlimited_on(clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             until: AtomicU64::new(Tick::NEVER.as_nanos()),
             connected: AtomicBool::new(true),
             ended: AtomicBool::new(false),
             chroot: Box::default(),
+            clock,
         })
     }
 
@@ -37,6 +47,7 @@ impl Validity {
             connected: AtomicBool::new(true),
             ended: AtomicBool::new(false),
             chroot: chroot.into(),
+            clock: Clock::System,
         })
     }
 
@@ -72,6 +83,10 @@ impl Validity {
     )]
     pub(crate) fn valid_until(&self) -> Tick {
         Tick::from_nanos(self.until.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn clock(&self) -> &Clock {
+        &self.clock
     }
 
     pub(crate) fn chroot(&self) -> &str {

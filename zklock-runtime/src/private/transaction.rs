@@ -99,8 +99,11 @@ async fn begin_lent<'a, DB: Database>(
         std::ptr::addr_eq(Arc::as_ptr(&open.running), Arc::as_ptr(&lent)).then_some(open.function)
     });
     if let Some(outer) = around {
-        let reason =
-            if spec.requires_new { "a `TestTransaction` has no second connection for `requires_new`" } else { UNSEEN };
+        let reason = if spec.requires_new {
+            "a `TestTransaction` has no second connection for `requires_new`"
+        } else {
+            UNSEEN
+        };
         return Err(Error::NestedTransaction { path: hold.path().clone(), outer, reason });
     }
     let outer = lent.borrow(hold).await.map_err(before_the_body)?;

@@ -14,7 +14,6 @@ use super::{
     unbroken::Unbroken,
 };
 use crate::{
-    clock::Tick,
     engine::Engine,
     error::{Cause, Error, LostReason},
     hold::Hold,
@@ -273,9 +272,8 @@ impl<DB: Database> Begin<DB> {
     }
 
     pub(super) fn limits(&self) -> Limits {
-        let deadline = self.hold.deadline();
         Limits {
-            remaining: (deadline != Tick::NEVER).then(|| deadline.remaining()),
+            remaining: self.hold.remaining(),
             grace: self.grace,
             isolation: self.spec.isolation,
             fenced: !self.spec.unfenced,

@@ -30,7 +30,7 @@ pub(crate) async fn reconnected(hold: &Arc<Hold>, engine: &Engine) -> Result<(),
     while needed.iter().any(|hold| hold.is_cut_off()) {
         // Not past a limit: the database ends the transaction by itself soon after that.
         let limit = earliest(&needed);
-        engine.sleep_until(limit.min(Tick::now() + RECONNECTED)).await;
+        engine.sleep_until(limit.min(engine.clock().now() + RECONNECTED)).await;
         let lapsed = needed.iter().find_map(|hold| Some((hold, hold.lapsed()?)));
         if let Some((hold, reason)) = lapsed {
             // The body has kept within the limit.
@@ -256,8 +256,7 @@ pub(crate) async fn returned<DB: Database>(connection: &mut DB::Connection, save
 
 /// The time until the earliest deadline, if there is one.
 fn remaining(holds: &[Arc<Hold>]) -> Option<Duration> {
-    let earliest = earliest(holds);
-    (earliest != Tick::NEVER).then(|| earliest.remaining())
+    holds.iter().filter_map(|hold| hold.remaining()).min()
 }
 
 fn earliest(holds: &[Arc<Hold>]) -> Tick {

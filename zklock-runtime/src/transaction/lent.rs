@@ -84,7 +84,8 @@ impl<DB: Database> Lent<DB> {
     /// Waits for the connection, as long as the lock is held.
     pub(crate) async fn borrow<'a>(&self, hold: &Arc<Hold>) -> Result<Outer<'a, DB>, Error> {
         let transaction = self.transaction.upgrade().ok_or_else(|| Error::Config {
-            reason: "the `TestTransaction` of this `Locks` was dropped; keep it until the test ends".to_owned(),
+            reason: "the `TestTransaction` of this `Locks` was dropped; keep it until the test ends"
+                .to_owned(),
         })?;
         tokio::select! {
             biased;

@@ -134,7 +134,9 @@ impl<'a, DB: Database> Tx<'a, DB> {
             Origin::Installed => {
                 Box::pin(std::future::ready(Err(begin::failed(hold, "no pool was looked up"))))
             }
-            Origin::Outer(connection) => Self::join(Outer::Given(connection), hold, spec, fence, TABLE.into(), once),
+            Origin::Outer(connection) => {
+                Self::join(Outer::Given(connection), hold, spec, fence, TABLE.into(), once)
+            }
         }
     }
 

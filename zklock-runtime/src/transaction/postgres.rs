@@ -416,10 +416,14 @@ impl Driver for Postgres {
         Ok(deleted.unsigned_abs())
     }
 
-    async fn update_fence(connection: &mut PgConnection, update: &'static str, [a, b, c]: [&[u8]; 3]) -> sqlx::Result<()> {
-raw_sql("BEGIN").execute(&mut *connection).await?;
-query(update).bind(a).bind(b).bind(c).execute(&mut *connection).await?;
-raw_sql("COMMIT").execute(connection).await.map(drop)
+    async fn update_fence(
+        connection: &mut PgConnection,
+        update: &'static str,
+        [a, b, c]: [&[u8]; 3],
+    ) -> sqlx::Result<()> {
+        raw_sql("BEGIN").execute(&mut *connection).await?;
+        query(update).bind(a).bind(b).bind(c).execute(&mut *connection).await?;
+        raw_sql("COMMIT").execute(connection).await.map(drop)
     }
 
     async fn adopt(

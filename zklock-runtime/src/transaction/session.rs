@@ -274,7 +274,7 @@ pub(crate) fn roll_back_in_background<DB: Database>(session: Box<Session<DB>>) {
 /// Resolves with the reason when the hold is over: by what others do, or by the clock, which is read here.
 pub(crate) async fn over(hold: &Arc<Hold>) -> LostReason {
     loop {
-        let deadline = tokio::time::sleep(hold.deadline().remaining());
+        let deadline = tokio::time::sleep(hold.remaining().unwrap_or(Duration::MAX));
         tokio::select! {
             reason = hold.ended() => return reason,
             () = deadline => if let Err(reason) = hold.check() { return reason },

@@ -289,8 +289,12 @@ impl Driver for Sqlite {
         Ok(deleted.rows_affected())
     }
 
-    async fn update_fence(connection: &mut SqliteConnection, update: &'static str, [a, b, c]: [&[u8]; 3]) -> sqlx::Result<()> {
-query(update).bind(a).bind(b).bind(c).execute(connection).await.map(drop)
+    async fn update_fence(
+        connection: &mut SqliteConnection,
+        update: &'static str,
+        [a, b, c]: [&[u8]; 3],
+    ) -> sqlx::Result<()> {
+        query(update).bind(a).bind(b).bind(c).execute(connection).await.map(drop)
     }
 
     async fn adopt(

@@ -138,14 +138,18 @@ impl PostgresBuilder {
         }
         let data = folder.path().join("data");
         let fill = match &self.primary {
-Some(url) => Launch::new(bin.join("pg_basebackup"), folder.path()).args(["--write-recovery-conf", "--checkpoint=fast", "--no-sync", "--dbname", url]),
-None => Launch::new(initdb, folder.path())
-            .args(["--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "--no-sync"])
-            .arg("--no-instructions"),
-};
-let fill = fill            .arg("--pgdata")
-            .arg(&data)
-            .account(account.as_ref());
+            Some(url) => Launch::new(bin.join("pg_basebackup"), folder.path()).args([
+                "--write-recovery-conf",
+                "--checkpoint=fast",
+                "--no-sync",
+                "--dbname",
+                url,
+            ]),
+            None => Launch::new(initdb, folder.path())
+                .args(["--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "--no-sync"])
+                .arg("--no-instructions"),
+        };
+        let fill = fill.arg("--pgdata").arg(&data).account(account.as_ref());
         let (status, log) = fill.output().map_err(Error::io("making the data folder"))?;
         if !status.success() {
             let reason = format!("{} ended with {status}", fill.program().display());

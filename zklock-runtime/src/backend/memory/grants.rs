@@ -6,7 +6,7 @@ use std::{
 use uuid::Uuid;
 
 use crate::{
-    clock::Tick,
+    clock::{Clock, Tick},
     hold::{Grant, Validity},
     options::LockOptions,
     path::LockPath,
@@ -22,16 +22,19 @@ pub(super) struct Grants {
     /// Random for each `Locks`, so that the names of its grants, which count from there, are none of another's: a system
     /// call for each would be a good part of what an uncontended lock costs.
     last_attempt: u128,
+    /// Only with the clock of a test, which it carries to the holds.
+    validity: Option<Arc<Validity>>,
 }
 
 impl Grants {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(clock: &Clock) -> Self {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
         Self {
             last_number: 0,
             wall: u64::try_from(wall.as_micros()).unwrap_or(u64::MAX),
             start: Tick::now(),
             last_attempt: Uuid::new_v4().as_u128(),
+            validity: matches!(clock, Clock::Test(_)).then(|| Validity::unlimited_on(clock.clone())),
         }
     }
 
@@ -42,8 +45,15 @@ impl Grants {
         path: LockPath,
         options: LockOptions,
     ) -> (Grant<Option<Arc<Validity>>>, u64) {
-        let number = self.number(now);
-        let grant = Grant { path, options, token: token(number), attempt: self.attempt(), validity: None };
+        // Never from the clock of a test: tokens from the future would fence off later tests on the same database.
+        let number = self.number(if self.validity.is_some() { Tick::now() } else { now });
+        let grant = Grant {
+            path,
+            options,
+            token: token(number),
+            attempt: self.attempt(),
+            validity: self.validity.clone(),
+        };
         (grant, number)
     }
 
@@ -72,7 +82,7 @@ mod tests {
 
     #[test]
     fn numbers_rise_within_one_microsecond_and_follow_the_wall_clock() {
-        let mut grants = Grants::new();
+        let mut grants = Grants::new(&Clock::System);
         let start = grants.start;
         let first = grants.number(start);
         let second = grants.number(start);
@@ -80,13 +90,13 @@ mod tests {
         assert!(first < second && second < late);
         assert_eq!(late, grants.wall + 1_000_000);
         // What is begun after a restart is above all that was granted before it.
-        let mut restarted = Grants::new();
+        let mut restarted = Grants::new(&Clock::System);
         assert!(restarted.number(Tick::now() + Duration::from_secs(2)) > late);
     }
 
     #[test]
     fn no_two_grants_have_one_name() {
-        let mut all = [Grants::new(), Grants::new(), Grants::new()];
+        let mut all = [Grants::new(&Clock::System), Grants::new(&Clock::System), Grants::new(&Clock::System)];
         let names: HashSet<Uuid> = (0..3000).map(|n| all[n % 3].attempt()).collect();
         assert_eq!(names.len(), 3000);
     }

@@ -315,12 +315,16 @@ impl Driver for MySql {
         Ok(old.len() as u64)
     }
 
-    async fn update_fence(connection: &mut MySqlConnection, update: &'static str, [a, b, c]: [&[u8]; 3]) -> sqlx::Result<()> {
-let [a, b, c] = [a, b, c].map(|value| Hex(value).to_string());
-let update = update.replace("$1", &a).replace("$2", &b).replace("$3", &c);
-// At this level the server passes over locked rows that do not match.
-let text = format!("COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {update}; COMMIT");
-raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    async fn update_fence(
+        connection: &mut MySqlConnection,
+        update: &'static str,
+        [a, b, c]: [&[u8]; 3],
+    ) -> sqlx::Result<()> {
+        let [a, b, c] = [a, b, c].map(|value| Hex(value).to_string());
+        let update = update.replace("$1", &a).replace("$2", &b).replace("$3", &c);
+        // At this level the server passes over locked rows that do not match.
+        let text = format!("COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {update}; COMMIT");
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
     async fn adopt(

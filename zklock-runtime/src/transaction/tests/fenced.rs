@@ -20,6 +20,7 @@ on_each_database!(
     the_same_grant_passes_twice,
     another_grant_with_the_same_token_is_fenced,
     a_row_of_another_ensemble_is_foreign_until_adopted,
+    after_adoption_the_old_ensemble_is_refused_on_new_paths,
     adoption_of_one_path_leaves_the_others,
     adoption_does_not_wait_for_who_has_a_row_already,
     rows_adopted_away_and_back_take_no_stale_token,
@@ -138,6 +139,18 @@ async fn rows_adopted_away_and_back_take_no_stale_token<DB: Bench>() {
         assert!(matches!(error, Error::Fenced { .. }), "{error}");
         pass(&lab, "/a").await;
         lab.assert_clean(1000).await;
+    }
+}
+
+async fn after_adoption_the_old_ensemble_is_refused_on_new_paths<DB: Bench>() {
+    let lab = Lab::<DB>::new().await;
+    pass(&lab, "/a").await;
+    soon(adopt(&lab.pool, ensemble(7), None)).await.unwrap();
+    let error = lab.begin(&lab.hold("/new").0).await.unwrap_err();
+    assert!(matches!(error, Error::ForeignFence { .. }), "{error}");
+    soon(adopt(&lab.pool, Ensemble::MEMORY, None)).await.unwrap();
+    for path in ["/a", "/new", "/newer"] {
+        pass(&lab, path).await;
     }
 }
 
