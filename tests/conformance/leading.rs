@@ -185,8 +185,8 @@ pub(crate) async fn nobody_leads_before_the_tasks_of_a_term_have_stopped(world: 
 }
 
 pub(crate) async fn what_cannot_be_led_is_told_at_once(world: World) -> Outcome {
-    let locks = world.locks().await?;
     static HAS_RUN: AtomicBool = AtomicBool::new(false);
+    let locks = world.locks().await?;
     let work = |_| {
         HAS_RUN.store(true, SeqCst);
         async { Ok(()) }

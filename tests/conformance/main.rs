@@ -19,6 +19,8 @@ mod leading;
 mod limits;
 #[cfg(feature = "mysql")]
 mod on_mariadb;
+#[cfg(feature = "redis")]
+mod on_redis;
 mod order;
 mod overrun;
 mod reentrancy;
@@ -201,6 +203,8 @@ cases!(memory);
 cases!(mariadb);
 #[cfg(feature = "postgres")]
 cases!(postgres);
+#[cfg(feature = "redis")]
+cases!(redis);
 #[cfg(feature = "sqlite")]
 cases!(sqlite);
 #[cfg(feature = "zookeeper")]

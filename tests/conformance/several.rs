@@ -87,7 +87,9 @@ pub(crate) async fn g10_several_paths_never_wait_in_a_circle(world: World) -> Ou
                 assert!(all.iter().all(|&path| !occupied[path].swap(true, SeqCst)), "two holders at a time");
                 yield_now().await;
                 assert!(guard.is_held());
-                all.iter().for_each(|&path| occupied[path].store(false, SeqCst));
+                for &path in &all {
+                    occupied[path].store(false, SeqCst);
+                }
                 guard.release().await?;
             }
             Outcome::Ok(())

@@ -20,7 +20,7 @@ enum Place {
     #[cfg(feature = "zookeeper")]
     ZooKeeper(Chroot),
     /// A database of its own, by its URL.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
     Database(String),
     /// Files of their own.
     #[cfg(feature = "sqlite")]
@@ -43,13 +43,18 @@ impl World {
         Ok(Self(Place::Database(server.create_database("conformance").await?)))
     }
 
+    #[cfg(feature = "redis")]
+    pub(crate) async fn redis() -> Outcome<Self> {
+        Ok(Self(Place::Database(zklock_testkit::Redis::shared().await?.new_database())))
+    }
+
     #[cfg(feature = "mysql")]
     pub(crate) async fn mariadb() -> Outcome<Self> {
         let server = zklock_testkit::MariaDb::shared().await?;
         Ok(Self(Place::Database(server.create_database("conformance").await?)))
     }
 
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
     pub(crate) fn at(url: String) -> Self {
         Self(Place::Database(url))
     }
@@ -66,7 +71,7 @@ impl World {
             Place::Memory(locks) => Ok(locks.clone()),
             #[cfg(feature = "zookeeper")]
             Place::ZooKeeper(chroot) => Ok(settings(&chroot.url()).connect().await?),
-            #[cfg(any(feature = "postgres", feature = "mysql"))]
+            #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
             Place::Database(url) => Ok(settings(url).connect().await?),
             #[cfg(feature = "sqlite")]
             Place::Sqlite(folder) => Ok(settings(&in_folder(folder)).connect().await?),
@@ -81,7 +86,7 @@ impl World {
             Place::ZooKeeper(chroot) => {
                 Ok(settings(&chroot.url()).session_timeout(session_timeout).connect().await?)
             }
-            #[cfg(any(feature = "postgres", feature = "mysql"))]
+            #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
             Place::Database(url) => Ok(settings(url).session_timeout(session_timeout).connect().await?),
             #[cfg(feature = "sqlite")]
             Place::Sqlite(folder) => {
@@ -107,7 +112,7 @@ impl World {
     /// Whether fair and unfair locks go together, on one path and above each other.
     pub(crate) fn mixes_kinds(&self) -> bool {
         match self.0 {
-            #[cfg(any(feature = "postgres", feature = "mysql"))]
+            #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
             Place::Database(_) => true,
             #[cfg(feature = "sqlite")]
             Place::Sqlite(_) => true,
@@ -140,5 +145,9 @@ fn in_folder(folder: &zklock_testkit::Folder) -> String {
 }
 
 fn settings(url: &str) -> LocksBuilder {
-    Locks::builder(url).grace(GRACE).identity("a tester").default_wait(None)
+    let builder = Locks::builder(url).grace(GRACE).identity("a tester").default_wait(None);
+    // A new Redis keeps its first client waiting for most of the default.
+    #[cfg(feature = "redis")]
+    let builder = builder.connect_timeout(super::SOON);
+    builder
 }

@@ -9,6 +9,8 @@ use std::{
 
 #[cfg(any(feature = "sqlx", feature = "redis"))]
 use crate::backend::queued::{Connect, Settings};
+#[cfg(feature = "redis")]
+use crate::backend::redis;
 #[cfg(feature = "sqlx")]
 use crate::backend::sql::{self, LockDatabase};
 #[cfg(feature = "zookeeper")]
@@ -202,6 +204,10 @@ impl LocksBuilder {
         if self.url.starts_with("zk://") {
             return self.zookeeper().await;
         }
+        #[cfg(feature = "redis")]
+        if redis::is_address(&self.url) {
+            return self.redis().await;
+        }
         #[cfg(feature = "sqlx")]
         if let Some(database) = self.database.take() {
             return self.queued(database).await;
@@ -282,6 +288,18 @@ impl LocksBuilder {
         }
     }
 
+    #[cfg(feature = "redis")]
+    async fn redis(self) -> Result<Locks, Error> {
+        let Server { session_timeout, connect_timeout, .. } = self.server;
+        let store = redis::at_address(&self.url, bounded(session_timeout)?, connect_timeout).map_err(|reason| {
+            let url = without_secrets(&self.url);
+            Error::Config {
+                reason: format!("{url:?} is not a Redis address, such as \"redis://user:password@host:6379/0\": {reason}"),
+            }
+        })?;
+        self.queued(store).await
+    }
+
     fn assemble(self, backend: Arc<dyn Backend>, engine: Arc<Engine>) -> Locks {
         Locks::assemble(
             backend,
@@ -305,6 +323,7 @@ fn addresses() -> String {
         ("\"postgres://user@host/database\"", "postgres", cfg!(feature = "postgres")),
         ("\"mysql://user@host/database\"", "mysql", cfg!(feature = "mysql")),
         ("\"sqlite:file.db\"", "sqlite", cfg!(feature = "sqlite")),
+        ("\"redis://host:port\"", "redis", cfg!(feature = "redis")),
     ];
     let mut text = String::from("\"memory:\"");
     for (address, ..) in all.iter().filter(|(.., is_there)| *is_there) {

@@ -97,6 +97,7 @@ impl Locks {
 
     /// How to connect to `url`: `postgres://user@host/database` with the feature `postgres`,
     /// `mysql://user@host/database` with the feature `mysql`, `sqlite:file.db` with the feature `sqlite`,
+    /// `redis://user:password@host:port/database` or `rediss://..` with the feature `redis`,
     /// `zk://host:port,host:port/chroot` (port 2181 where none is given) with the feature `zookeeper`, or `memory:`. The
     /// chroot stands once, after all servers, and is taken as it is written: no options, no percent escapes.
     pub fn builder(url: &str) -> LocksBuilder {

@@ -16,6 +16,8 @@ use crate::{
 pub(crate) mod memory;
 #[cfg(any(feature = "sqlx", feature = "redis"))]
 pub(crate) mod queued;
+#[cfg(feature = "redis")]
+pub(crate) mod redis;
 #[cfg(feature = "sqlx")]
 pub(crate) mod sql;
 #[cfg(feature = "zookeeper")]

@@ -2,9 +2,11 @@
 
 mod account;
 mod folder;
+mod listening;
 mod process;
 mod program;
 
+pub(crate) use self::listening::{Server, port_was_taken};
 pub(crate) use account::Account;
 pub use folder::Folder;
 pub(crate) use process::{Launch, Process};

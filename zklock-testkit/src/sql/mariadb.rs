@@ -5,11 +5,11 @@ use tokio::sync::OnceCell;
 
 use super::client;
 use super::postgres::with_database;
-use super::server::{Server, port_was_taken};
 use crate::error::Error;
 use crate::port::Port;
 use crate::random::random;
 use crate::server::{Folder, Launch, Process, find_program};
+use crate::server::{Server, port_was_taken};
 
 /// Names a server that runs already, by its URL.
 pub(super) const GIVEN: &str = "ZKLOCK_TEST_MARIADB";

@@ -5,7 +5,6 @@ mod mariadb;
 mod mysql;
 mod pgbouncer;
 mod postgres;
-mod server;
 
 pub use self::mariadb::{MariaDb, MariaDbBuilder};
 pub use self::mysql::MySql;

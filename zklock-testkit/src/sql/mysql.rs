@@ -8,11 +8,11 @@ use tokio::sync::OnceCell;
 use super::client;
 use super::mariadb::{GIVEN, as_root, client_options, option};
 use super::postgres::with_database;
-use super::server::{Server, port_was_taken};
 use crate::error::Error;
 use crate::port::Port;
 use crate::random::random;
 use crate::server::{Folder, Launch, Process};
+use crate::server::{Server, port_was_taken};
 
 /// Where its programs are looked for after `MYSQL_BIN`. Not in `PATH`: there `mysqld` is MariaDB's on Debian.
 const PLACES: [&str; 2] = ["/opt/mysql/bin", "/usr/local/mysql/bin"];

@@ -3,10 +3,10 @@ use std::fs;
 use tokio::sync::OnceCell;
 
 use super::postgres::{NOT_OURS, Postgres};
-use super::server::{Server, port_was_taken};
 use crate::error::Error;
 use crate::port::Port;
 use crate::server::{Account, Folder, Launch, Process, find_program};
+use crate::server::{Server, port_was_taken};
 
 const MISSING: Error = Error::NotInstalled { what: "PgBouncer", how: "`apt-get install pgbouncer`" };
 

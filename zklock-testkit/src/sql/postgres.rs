@@ -6,11 +6,11 @@ use rustix::process::Signal;
 use tokio::sync::OnceCell;
 
 use super::client;
-use super::server::{Server, port_was_taken};
 use crate::error::Error;
 use crate::port::Port;
 use crate::random::random;
 use crate::server::{Account, Folder, Launch, Process, find_program};
+use crate::server::{Server, port_was_taken};
 
 /// Names a server that runs already, by its URL.
 const GIVEN: &str = "ZKLOCK_TEST_POSTGRES";

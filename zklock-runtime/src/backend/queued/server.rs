@@ -25,7 +25,7 @@ use crate::{
 ///   ticket. Otherwise both would believe to be the first. Let those who join one path wait for each other.
 /// - No clock of the server or of another machine decides anything.
 /// - It keeps no state of its own between two calls: the link may lead through a pooler.
-pub(crate) trait Server: fmt::Debug + Clone + Send + Sync + 'static {
+pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     /// A connection of our own. The service's pool may be used up by those who wait for us.
     type Link: Send;
     type Error: Failure;
@@ -134,6 +134,12 @@ pub(crate) struct Session {
     /// For how long its beats may stand still before others remove it.
     pub(crate) lease: Duration,
     pub(crate) identity: String,
+}
+
+/// A process counts on its session for three quarters of the lease, from the sending of its last answered beat. The others
+/// remove it a whole lease after they have seen that beat.
+pub(crate) fn valid_for(lease: Duration) -> Duration {
+    lease * 3 / 4
 }
 
 /// What a process asks for in one transaction. Most of it is empty most of the time.

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::{
     others::Others,
-    server::{self, Answer, Exchange, Failure, Server},
+    server::{self, Answer, Exchange, Failure, Server, valid_for},
     table::{Errand, Question, Table},
 };
 use crate::{
@@ -44,12 +44,6 @@ pub(super) struct Session<S: Server> {
     beat: i64,
     pub(super) validity: Arc<Validity>,
     pub(super) ensemble: Ensemble,
-}
-
-/// A process counts on its session for three quarters of the lease, from the sending of its last answered beat. The others
-/// remove it a whole lease after they have seen that beat.
-fn valid_for(lease: Duration) -> Duration {
-    lease * 3 / 4
 }
 
 /// How long one answer may take. It must be possible to try another connection before the session is in doubt.

@@ -256,6 +256,6 @@ struct Words<'a>(&'a str);
 impl std::fmt::Display for Words<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let end = self.0.char_indices().nth(255).map_or(self.0.len(), |(end, _)| end);
-        write!(f, "CONVERT({} USING utf8mb4)", Hex(self.0[..end].as_bytes()))
+        write!(f, "CONVERT({} USING utf8mb4)", Hex(&self.0.as_bytes()[..end]))
     }
 }

@@ -1,8 +1,8 @@
 use std::time::{Duration, Instant};
 
+use super::{folder::Folder, process::Process};
 use crate::error::Error;
 use crate::port::Port;
-use crate::server::{Folder, Process};
 
 /// How long a database may take to come up; usually it is a fraction of a second.
 const START_DEADLINE: Duration = Duration::from_mins(1);

@@ -1,0 +1,243 @@
+//! What goes wrong with locks in Redis, each on a server of its own.
+
+use std::{process::Command, time::Duration};
+
+use zklock::{Error, Guard, Locks, LocksBuilder, LostReason};
+use zklock_testkit::{Direction, Folder, Proxy, Redis};
+
+use crate::support::{Outcome, SOON, queued, soon, until};
+
+const LEASE: Duration = Duration::from_secs(3);
+const PATH: &str = "/orders/1";
+
+fn at(url: &str) -> LocksBuilder {
+    Locks::builder(url).session_timeout(LEASE).connect_timeout(SOON).default_timeout(None)
+}
+
+/// A server, a process whose link can fail, and one whose link does not.
+async fn lab() -> Outcome<(Redis, Proxy, Locks, Locks)> {
+    let server = Redis::start(&[]).await?;
+    let proxy = Proxy::start(server.url()).await?;
+    let (near, far) = (at(&server.url()).await?, at(&proxy.url(&server.url())).await?);
+    Ok((server, proxy, far, near))
+}
+
+/// Takes the lock that `old` had, which must have given up by then.
+async fn take_over(locks: &Locks, old: &Guard) -> Outcome<Guard> {
+    let new = locks.mutex(PATH).acquire().await?;
+    assert!(!old.is_held(), "two holders");
+    assert!(new.fencing_token() > old.fencing_token());
+    assert_eq!(new.fencing_token().ensemble(), old.fencing_token().ensemble());
+    Ok(new)
+}
+
+#[tokio::test]
+async fn g08_a_lock_expires_though_nothing_came_after_the_request_that_took_it() -> Outcome {
+    let (_server, proxy, far, near) = lab().await?;
+    let old = far.mutex(PATH).acquire().await?;
+    proxy.black_hole(Direction::Both);
+    let new = take_over(&near, &old).await?;
+    // Its heartbeats and its release arrive late, and touch nothing of the new holder.
+    drop(old);
+    proxy.heal()?;
+    far.mutex("/other").acquire().await?.release().await?;
+    assert!(far.mutex(PATH).try_acquire().await?.is_none());
+    Ok(new.release().await?)
+}
+
+#[tokio::test]
+async fn g08_a_lock_is_renewed_while_it_is_held_and_no_longer() -> Outcome {
+    let (server, _proxy, far, near) = lab().await?;
+    let guard = far.mutex(PATH).acquire().await?;
+    let waited = near.mutex(PATH).wait(LEASE * 3 / 2).acquire().await;
+    assert!(matches!(waited, Err(Error::Busy { .. })), "{waited:?}");
+    guard.release().await?;
+    queued(&near, PATH, 0).await?;
+    near.close().await;
+    let before = server.command("HGETALL zklock:server")?;
+    until("a heartbeat", async || server.command("HGETALL zklock:server").is_ok_and(|now| now != before))
+        .await?;
+    assert_eq!(server.command("EXISTS zklock:line")?, "0");
+    far.close().await;
+    assert_eq!(server.command("KEYS *")?, "zklock:server");
+    Ok(())
+}
+
+#[tokio::test]
+async fn g08_a_dead_holder_makes_room_for_programs_that_only_try_once() -> Outcome {
+    let (server, proxy, far, near) = lab().await?;
+    near.close().await;
+    let old = far.semaphore(PATH, 1).acquire().await?;
+    proxy.refuse();
+    proxy.cut();
+    until("a short run to get the permit", async || {
+        let locks = at(&server.url()).await.unwrap();
+        let is_granted = matches!(locks.semaphore(PATH, 1).try_acquire().await, Ok(Some(_)));
+        assert!(!is_granted || !old.is_held(), "two holders");
+        locks.close().await;
+        is_granted
+    })
+    .await
+}
+
+#[tokio::test]
+async fn g08_a_take_whose_answer_is_lost_or_which_arrives_late_leaves_no_orphan() -> Outcome {
+    let (_server, proxy, far, near) = lab().await?;
+    for direction in [Direction::ToClient, Direction::ToServer] {
+        proxy.black_hole(direction);
+        let tried = far.mutex(PATH).try_acquire().await;
+        assert!(matches!(tried, Err(Error::Unavailable { .. })), "{tried:?}");
+        proxy.heal()?;
+        far.mutex(PATH).acquire().await?.release().await?;
+        queued(&near, PATH, 0).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g09_a_waiter_that_misses_its_wake_up_gets_the_lock() -> Outcome {
+    let (_server, proxy, far, near) = lab().await?;
+    let holder = near.mutex(PATH).acquire().await?;
+    let waiter = tokio::spawn(far.mutex(PATH).acquire());
+    queued(&near, PATH, 2).await?;
+    proxy.black_hole(Direction::ToClient);
+    holder.release().await?;
+    proxy.cut();
+    proxy.heal()?;
+    assert!(waiter.await??.is_held());
+    Ok(())
+}
+
+#[tokio::test]
+async fn g01_a_server_that_forgets_a_holder_grants_nothing_until_it_has_given_up() -> Outcome {
+    let (server, proxy, far, near) = lab().await?;
+    for loss in ["restart", "restart from a snapshot", "flush"] {
+        if loss == "restart from a snapshot" {
+            server.command("SAVE")?;
+        }
+        let old = far.mutex(PATH).acquire().await?;
+        proxy.black_hole(Direction::Both);
+        let next = if loss == "flush" {
+            near.mutex("/connected").acquire().await?.release().await?;
+            server.command("FLUSHALL")?;
+            near.clone()
+        } else {
+            server.restart().await?;
+            at(&server.url()).await?
+        };
+        take_over(&next, &old).await?.release().await?;
+        next.close().await;
+        proxy.heal()?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g01_a_replica_is_refused_and_waits_for_old_holders_when_it_takes_over() -> Outcome {
+    let (primary, link, far, near) = lab().await?;
+    far.close().await;
+    let replica = Redis::start(&[]).await?;
+    // Old enough by its start: what it waits for later is the change of server.
+    at(&replica.url()).await?.close().await;
+    replica.command(&format!("REPLICAOF 127.0.0.1 {}", link.addr().port()))?;
+    until("the copy", async || replica.command("HLEN zklock:sessions").is_ok_and(|count| count == "1"))
+        .await?;
+    let error = at(&replica.url()).await.unwrap_err();
+    assert!(error.to_string().contains("read-only replica"), "{error}");
+    link.black_hole(Direction::Both);
+    let old = near.mutex(PATH).acquire().await?;
+    primary.pause()?;
+    replica.command("REPLICAOF NO ONE")?;
+    let error = at(&replica.url()).session_timeout(SOON * 2).await.unwrap_err();
+    assert!(error.to_string().contains("promoted"), "{error}");
+    take_over(&at(&replica.url()).await?, &old).await.map(drop)
+}
+
+#[tokio::test]
+async fn g07_a_primary_that_is_demoted_ends_its_holds_and_says_why() -> Outcome {
+    let (server, other) = (Redis::start(&[]).await?, Redis::start(&[]).await?);
+    let locks = at(&server.url()).default_wait(None).outage_wait(Duration::ZERO).await?;
+    let guard = locks.mutex(PATH).acquire().await?;
+    server.command(&format!("REPLICAOF 127.0.0.1 {}", other.port()))?;
+    soon("the loss", guard.lost()).await;
+    let error = soon("the outage to be told", locks.mutex("/other").acquire()).await.unwrap_err();
+    assert!(matches!(error, Error::Unavailable { .. }) && error.to_string().contains("replica"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn full_memory_refuses_new_locks_and_keeps_those_that_are_held() -> Outcome {
+    let server = Redis::start(&["--maxmemory-policy", "volatile-lru"]).await?;
+    let locks = at(&server.url()).await?;
+    let guard = locks.mutex(PATH).acquire().await?;
+    server.command("SCRIPT FLUSH")?;
+    locks.mutex("/other").acquire().await?.release().await?;
+    server.command("CONFIG SET maxmemory 1")?;
+    let since = std::time::Instant::now();
+    while since.elapsed() < LEASE {
+        let error = locks.mutex("/other").acquire().await.unwrap_err();
+        assert!(matches!(error, Error::Backend { .. }) && error.to_string().contains("maxmemory"), "{error}");
+    }
+    guard.release().await?;
+    assert_eq!(server.command("EXISTS zklock:line")?, "0");
+    Ok(())
+}
+
+#[tokio::test]
+async fn g07_a_server_that_evicts_is_refused_and_a_key_that_is_gone_is_a_loss() -> Outcome {
+    let server = Redis::start(&[]).await?;
+    let locks = at(&server.url()).await?;
+    let guard = locks.mutex(PATH).acquire().await?;
+    server.command("DEL zklock:line")?;
+    assert_eq!(soon("the loss", guard.lost()).await, LostReason::NodeGone);
+    server.command("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru")?;
+    let error = at(&server.url()).await.unwrap_err();
+    assert!(matches!(&error, Error::Config { reason } if reason.contains("allkeys-lru")), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_documented_rights_are_enough_and_text_stays_text() -> Outcome {
+    let server = Redis::start(&[]).await?;
+    let rights = "~zklock:* +@hash +@sortedset +@pubsub +@scripting +@connection +info +time";
+    server.command(&format!("ACL SETUSER shop on >secret &zklock:* {rights}"))?;
+    server.command(&format!("ACL SETUSER deaf on >secret {rights}"))?;
+    let url = |login: &str| server.url().replace("//", &format!("//{login}@"));
+    for login in ["shop:wrong-secret", "deaf:secret"] {
+        let error = at(&url(login)).await.unwrap_err();
+        assert!(matches!(error, Error::Refused { .. }) && !error.to_string().contains("secret"), "{error}");
+    }
+    let (path, text) = ("/a b/%1 ']] (\u{e9}", "7 \u{1}1 a 0 %1 \0\r\n");
+    let locks = at(&url("shop:secret")).identity(text).await?;
+    let guard = locks.write(path).function(text).acquire().await?.downgrade().await?;
+    let line = locks.inspect(path).await?;
+    assert_eq!((line[0].identity.as_deref(), line[0].function.as_deref()), (Some(text), Some(text)));
+    guard.release().await?;
+    assert_eq!(server.command("EXISTS zklock:line")?, "0");
+    Ok(())
+}
+
+/// Whom a process trusts is in its environment, so the test runs itself once more.
+#[tokio::test]
+async fn tls_connects_to_a_server_that_is_trusted_and_to_no_other() -> Outcome {
+    if let Ok(url) = std::env::var("ZKLOCK_TEST_TRUSTED_REDIS") {
+        return Ok(at(&url).await?.mutex(PATH).acquire().await?.release().await?);
+    }
+    let folder = Folder::create("tls")?;
+    let request = "req -x509 -newkey rsa:2048 -nodes -keyout key -out certificate -subj /CN=test \
+                   -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE";
+    let made = Command::new("openssl").args(request.split(' ')).current_dir(folder.path()).output()?;
+    assert!(made.status.success(), "{made:?}");
+    let certificate = folder.path().join("certificate");
+    let server = Redis::start_with_tls(&certificate, &folder.path().join("key")).await?;
+    let url = server.url().replace("redis:", "rediss:");
+    let error = at(&url).await.unwrap_err();
+    assert!(error.to_string().contains("certificate"), "{error}");
+    let trusting = Command::new(std::env::current_exe()?)
+        .arg("on_redis::tls_connects")
+        .env("ZKLOCK_TEST_TRUSTED_REDIS", url)
+        .env("SSL_CERT_FILE", certificate)
+        .output()?;
+    assert!(String::from_utf8_lossy(&trusting.stdout).contains("ok. 1 passed"), "{trusting:?}");
+    Ok(())
+}

@@ -1,0 +1,52 @@
+use redis::{ConnectionInfo, IntoConnectionInfo, ProtocolVersion, io::tcp::TcpSettings};
+
+/// Whether it is meant for Redis or Valkey, written rightly or not.
+pub(crate) fn is_address(url: &str) -> bool {
+    url.split_once("://")
+        .is_some_and(|(scheme, _)| ["redis", "rediss", "valkey", "valkeys"].contains(&scheme))
+}
+
+/// The reason of a refusal never holds the password.
+pub(super) fn parse(url: &str) -> Result<ConnectionInfo, String> {
+    let after_login = url.rsplit('@').next().unwrap_or(url);
+    if after_login.contains(',') {
+        return Err("it names several servers, and locks are kept on one".to_owned());
+    }
+    // The driver passes over options that it does not know: `?db=2` would lock in database 0.
+    if url.contains(['?', '#']) {
+        return Err("it takes no options; in a password write `?` as %3F and `#` as %23".to_owned());
+    }
+    let info = url.into_connection_info().map_err(|error| error.to_string())?;
+    // In this protocol one connection carries requests and wake-ups.
+    let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
+    Ok(info.set_redis_settings(settings).set_tcp_settings(TcpSettings::default().set_nodelay(true)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn an_address_leads_where_it_says(host in "[a-z]{1,9}", port in 1..=u16::MAX, database in 0..99_i64) {
+            let url = format!("redis://me:a,b%3F@{host}:{port}/{database}");
+            let info = parse(&url).unwrap();
+            prop_assert_eq!(info.addr().to_string(), format!("{host}:{port}"));
+            prop_assert_eq!((info.redis_settings().db(), info.redis_settings().password()), (database, Some("a,b?")));
+            for more in ["?db=2", "#insecure", ",other:6379", "/shop"] {
+                prop_assert!(parse(&(url.clone() + more)).is_err(), "{}", more);
+            }
+        }
+
+        #[test]
+        fn no_refusal_tells_the_password(before in "[ -~]{0,6}", after in "\\PC{0,20}") {
+            if let Err(reason) = parse(&format!("redis://me:{before}secret@{after}")) {
+                prop_assert!(!reason.contains("secret"), "{}", reason);
+            }
+        }
+    }
+}

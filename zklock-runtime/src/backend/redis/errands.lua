@@ -1,0 +1,72 @@
+-- All that is not an exchange. ARGV: session, the name of an errand, its arguments.
+
+local errands = {}
+
+local function end_session(session)
+  in_parts(call('HKEYS', 'zklock:places:' .. session), function(part) remove(session, part) end)
+  call('HDEL', SERVER, 'beat:' .. session, 'heard:' .. session)
+  call('HDEL', SESSIONS, session)
+end
+
+-- In microseconds.
+local function lease_of(session)
+  return string.match(call('HGET', SESSIONS, session), '%d+') * 1000
+end
+
+-- Gives for how many milliseconds this server has had the data without a break, and the longest lease that it knows of.
+-- `age`: what is assumed where there is no data.
+function errands.settle(run, age)
+  local time, state = now(), call('HMGET', SERVER, 'run', 'since')
+  local since, longest = tonumber(state[2]), 0
+  if state[1] ~= run or not since or since > time then
+    since = state[1] and time or time - age * 1000
+    call('HSET', SERVER, 'run', run, 'since', digits(since))
+  end
+  for _, session in ipairs(call('HKEYS', SESSIONS)) do longest = math.max(longest, lease_of(session)) end
+  return { (time - since) / 1000, longest / 1000 }
+end
+
+-- A program that runs for a moment cannot watch a dead session for a whole lease, so the server's clock ends those here. A session
+-- that is still connected is spared: that clock may have jumped.
+function errands.open(lease, identity)
+  local time = now()
+  call('HSET', SERVER, 'beat:' .. own, '0', 'heard:' .. own, digits(time))
+  call('HSET', SESSIONS, own, lease .. ' ' .. identity)
+  for _, session in ipairs(call('HKEYS', SESSIONS)) do
+    local heard = call('HGET', SERVER, 'heard:' .. session) or time
+    if time - heard > lease_of(session) and call('PUBLISH', 'zklock:' .. session, '') == 0 then end_session(session) end
+  end
+end
+
+function errands.bury(beat)
+  if (call('HGET', SERVER, 'beat:' .. own) or '0') == beat then end_session(own) end
+end
+
+function errands.close()
+  end_session(own)
+end
+
+function errands.downgrade(place)
+  local writer = call('HGET', 'zklock:places:' .. own, place)
+  if not writer or call('ZREM', LINE, writer) == 0 then return end
+  local path, ticket = parse(writer)
+  local reader = string.gsub(writer, '(\1%d+ %x+) 0 ', '%1 -1 ', 1)
+  call('ZADD', LINE, '0', reader, '0', among(path, -1) .. ticket .. ' -1')
+  call('HSET', 'zklock:places:' .. own, place, reader)
+  pass_on(path, ticket, 0)
+end
+
+function errands.permits(path, permits)
+  if permits then call('HSET', PERMITS, path, permits) else call('HDEL', PERMITS, path) end
+end
+
+function errands.inspect(path)
+  local entries, stored = {}, call('HGET', PERMITS, path)
+  for index, member in ipairs(line_of(path, '', '0', '1000')) do
+    local _, ticket, _, kind = parse(member)
+    entries[index] = { tonumber(ticket), kind > 0 and stored or kind, describe(member) }
+  end
+  return entries
+end
+
+return errands[ARGV[2]](unpack(ARGV, 3))

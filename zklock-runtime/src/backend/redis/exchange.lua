@@ -1,0 +1,95 @@
+-- One exchange. ARGV: session, beat (0 for none), census (0 or 1), the number of leaves, the number of joins; then a place for each
+-- leave; path, place, kind, once and function for each join; a place for each look.
+--
+-- Gives nil if the session is over, else standings, places and beats. A standing is place, ticket, verdict and holder. The verdict
+-- is 0 for a grant, the ticket ahead for one who waits, and minus the others' number of permits for one who disagrees.
+
+local beat, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local PLACES = 'zklock:places:' .. own
+local standings, places, beats = {}, {}, {}
+
+local state = call('HMGET', SERVER, 'beat:' .. own, 'ticket')
+-- A request that arrives after a later one does nothing.
+if not state[1] or beat > 0 and tonumber(state[1]) >= beat then return nil end
+local ticket
+if beat > 0 then
+  -- With full memory Redis refuses a script whose first write adds something. New places are refused so, heartbeats are not.
+  if joins == 0 then call('HDEL', SERVER, 'heard:' .. own) end
+  local time = now()
+  -- By the clock, so that tickets go on growing after the data was lost.
+  ticket = math.max(time, tonumber(state[2] or 0))
+  call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, digits(time), 'ticket', digits(ticket + joins))
+end
+
+if leaves > 0 then remove(own, { unpack(ARGV, 6, 5 + leaves) }) end
+
+-- New places are written together, unless one must see those before it.
+local new, owned, is_new, holders = {}, {}, {}, {}
+local function write()
+  if #new == 0 then return end
+  call('ZADD', LINE, unpack(new))
+  call('HSET', PLACES, unpack(owned))
+  new, owned, is_new = {}, {}, {}
+end
+
+local function last_before(prefix, number)
+  return call('ZREVRANGEBYLEX', LINE, '(' .. prefix .. number, '(' .. prefix, 'LIMIT', '0', '1')[1]
+end
+
+local function judge(path, number, kind, is_joining)
+  local before = last_before(path .. '\1', number)
+  if not before then return 0 end
+  if kind ~= 0 then
+    local alike, stored = among(path, kind), kind > 0 and call('HGET', PERMITS, path)
+    local other = is_joining and kind > 0 and not stored and last_before(alike, number)
+    local theirs = other and tonumber(string.sub(other, #alike + 18))
+    if theirs and theirs ~= kind then return -theirs end
+    local ahead = call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '[' .. before)
+    local all_share = ahead == call('ZLEXCOUNT', LINE, '(' .. alike, '(' .. alike .. number)
+    if all_share and (kind < 0 or ahead < tonumber(stored or kind)) then return 0 end
+  end
+  holders[path] = holders[path] or table.concat({ describe(line_of(path, '', '0', '1')[1]) }, ' in ')
+  return tonumber(string.sub(before, #path + 2, #path + 17)), holders[path]
+end
+
+local looks = 6 + leaves + 5 * joins
+for at = 6 + leaves, looks - 1, 5 do
+  local path, place, kind = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2])
+  if is_new[path] then write() end
+  ticket = ticket + 1
+  local number = digits(ticket)
+  local verdict, holder = judge(path, number, kind, true)
+  if verdict == 0 or verdict > 0 and ARGV[at + 3] == '0' then
+    local member = path .. '\1' .. number .. ' ' .. own .. ' ' .. ARGV[at + 2] .. ' ' .. place .. ' ' .. ARGV[at + 4]
+    new[#new + 1], new[#new + 2] = '0', member
+    owned[#owned + 1], owned[#owned + 2] = place, member
+    if kind ~= 0 then new[#new + 1], new[#new + 2] = '0', among(path, kind) .. number .. ' ' .. kind end
+    is_new[path] = true
+  end
+  standings[#standings + 1] = { tonumber(place), ticket, verdict, holder or '' }
+end
+write()
+
+for at = looks, #ARGV do
+  local member = call('HGET', PLACES, ARGV[at])
+  if member and call('ZSCORE', LINE, member) then
+    local path, number, _, kind = parse(member)
+    local verdict, holder = judge(path, number, kind, false)
+    standings[#standings + 1] = { tonumber(ARGV[at]), tonumber(number), verdict, holder or '' }
+  end
+end
+
+if ARGV[3] == '1' then
+  in_parts(call('HKEYS', PLACES), function(part)
+    for index, score in ipairs(call('ZMSCORE', LINE, unpack(call('HMGET', PLACES, unpack(part))))) do
+      -- Somebody may have deleted it from the line.
+      if score then places[#places + 1] = tonumber(part[index]) else remove(own, { part[index] }) end
+    end
+  end)
+  local sessions = call('HGETALL', SESSIONS)
+  for at = 1, #sessions, 2 do
+    beats[#beats + 1] = { sessions[at], call('HGET', SERVER, 'beat:' .. sessions[at]) or '0', string.match(sessions[at + 1], '%d+') }
+  end
+end
+
+return { standings, places, beats }

@@ -1,0 +1,89 @@
+-- What both scripts begin with: the lines of all paths, in one set that is sorted by its members' text.
+--
+--   <path> \1 <ticket> <session> <kind> <place> <function>   each contender
+--   <path> \2 <ticket> <kind>                                each reader once more, so that readers can be counted
+--   <path> \3 <ticket> <kind>                                each permit once more
+--
+-- No path holds such bytes. Tickets have 16 digits. A kind is 0 for one who holds alone, -1 for a reader, else the number of permits.
+
+local LINE, SERVER, SESSIONS, PERMITS = 'zklock:line', 'zklock:server', 'zklock:sessions', 'zklock:permits'
+local call, own = redis.call, ARGV[1]
+
+local function parse(member)
+  local path, ticket, session, kind, place = string.match(member, '^([^\1]*)\1(%d+) (%x+) (%-?%d+) (%d+) ')
+  return path, ticket, session, tonumber(kind), place
+end
+
+local function among(path, kind)
+  return path .. (kind < 0 and '\2' or '\3')
+end
+
+-- In microseconds.
+local function now()
+  local time = call('TIME')
+  return time[1] * 1000000 + time[2]
+end
+
+local function digits(number)
+  return string.format('%016.0f', number)
+end
+
+local function line_of(path, after, skip, count)
+  return call('ZRANGEBYLEX', LINE, '(' .. path .. '\1' .. after, '(' .. path .. '\2', 'LIMIT', skip, count)
+end
+
+-- Its identity and its function.
+local function describe(member)
+  local session, name = string.match(member, '\1%d+ (%x+) %S+ %S+ (.*)')
+  return string.match(call('HGET', SESSIONS, session) or ' ', ' (.*)'), name
+end
+
+-- Has the sessions of these contenders look at their places. Our own looks without being told.
+local function wake(members)
+  local told = { [own] = true }
+  for _, member in ipairs(members) do
+    local _, _, session = parse(member)
+    if not told[session] then
+      told[session] = true
+      call('PUBLISH', 'zklock:' .. session, '')
+    end
+  end
+end
+
+-- Tells whose turn it is, now that the contender with this ticket and kind is gone. Sharers that are missed look by themselves.
+local function pass_on(path, gone, gone_kind)
+  local first = line_of(path, '', '0', '1')[1]
+  if not first then return end
+  local _, ticket, session, kind, place = parse(first)
+  if kind == 0 then
+    if session ~= own and tonumber(ticket) > tonumber(gone) then
+      call('PUBLISH', 'zklock:' .. session, place .. ' ' .. ticket)
+    end
+  elseif kind * gone_kind <= 0 then
+    wake(line_of(path, gone, '0', '100'))
+  elseif kind > 0 then
+    wake(line_of(path, '', (call('HGET', PERMITS, path) or kind) - 1, '1'))
+  end
+end
+
+-- Removes up to 1000 places of one session, and nobody else's.
+local function remove(session, places)
+  local key, members, gone = 'zklock:places:' .. session, {}, {}
+  for _, member in ipairs(call('HMGET', key, unpack(places))) do
+    if member then
+      local path, ticket, _, kind = parse(member)
+      members[#members + 1] = member
+      if kind ~= 0 then members[#members + 1] = among(path, kind) .. ticket .. ' ' .. kind end
+      gone[path] = gone[path] or { ticket, kind }
+    end
+  end
+  if #members == 0 then return end
+  call('HDEL', key, unpack(places))
+  call('ZREM', LINE, unpack(members))
+  for path, first in pairs(gone) do pass_on(path, first[1], first[2]) end
+end
+
+-- `unpack` takes some thousand values at most.
+local function in_parts(list, each)
+  for from = 1, #list, 1000 do each({ unpack(list, from, math.min(from + 999, #list)) }) end
+end

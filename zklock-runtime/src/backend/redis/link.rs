@@ -1,0 +1,117 @@
+//! One connection, which runs the scripts and hears wake-ups.
+
+use std::io;
+
+use redis::{
+    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, InfoDict, PushInfo,
+    PushKind, RedisResult, ToRedisArgs, aio::MultiplexedConnection, cmd,
+};
+use tokio::sync::mpsc;
+use uuid::Uuid;
+
+const EXCHANGE: &str = concat!(include_str!("line.lua"), include_str!("exchange.lua"));
+const ERRANDS: &str = concat!(include_str!("line.lua"), include_str!("errands.lua"));
+
+pub(super) struct Link {
+    connection: MultiplexedConnection,
+    pushes: mpsc::UnboundedReceiver<PushInfo>,
+    /// The session whose wake-ups it hears.
+    listens_for: Option<Uuid>,
+    /// What the server calls [`EXCHANGE`].
+    exchange: String,
+}
+
+impl Link {
+    pub(super) async fn open(address: &ConnectionInfo) -> RedisResult<Self> {
+        if matches!(address.addr(), ConnectionAddr::TcpTls { .. }) {
+            // Without a provider rustls may panic. One that the service has installed stays.
+            #[allow(deprecated, reason = "it is the provider that sqlx uses, and quick to build")]
+            let _ = rustls::crypto::ring::default_provider().install_default();
+        }
+        let (sender, pushes) = mpsc::unbounded_channel();
+        // The session has limits of its own around each step.
+        let config = AsyncConnectionConfig::new()
+            .set_push_sender(sender)
+            .set_connection_timeout(None)
+            .set_response_timeout(None);
+        let client = Client::open(address.clone())?;
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+        let exchange = load(&mut connection).await?;
+        Ok(Self { connection, pushes, listens_for: None, exchange })
+    }
+
+    pub(super) async fn info(&mut self) -> RedisResult<InfoDict> {
+        cmd("INFO").query_async(&mut self.connection).await
+    }
+
+    pub(super) async fn listen(&mut self, session: Uuid) -> RedisResult<()> {
+        if self.listens_for != Some(session) {
+            self.connection.subscribe(channel(session)).await?;
+            self.listens_for = Some(session);
+        }
+        Ok(())
+    }
+
+    /// The next message to the session. Cancel-safe.
+    pub(super) async fn message(&mut self) -> RedisResult<String> {
+        loop {
+            match self.pushes.recv().await {
+                Some(PushInfo { kind: PushKind::Message, data }) => {
+                    if let [to, text] = &data[..]
+                        && Some(String::from_redis_value_ref(to)?) == self.listens_for.map(channel)
+                    {
+                        return Ok(String::from_redis_value_ref(text)?);
+                    }
+                }
+                Some(PushInfo { kind: PushKind::Disconnection, .. }) | None => {
+                    return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    pub(super) async fn exchange<T: FromRedisValue>(
+        &mut self,
+        session: Uuid,
+        arguments: impl FnOnce(&mut Cmd),
+    ) -> RedisResult<T> {
+        self.listen(session).await?;
+        let mut command = script("EVALSHA", &self.exchange, session);
+        arguments(&mut command);
+        match command.query_async(&mut self.connection).await {
+            // The cache of scripts was flushed, and nothing has run.
+            Err(error) if error.code() == Some("NOSCRIPT") => {
+                load(&mut self.connection).await?;
+                command.query_async(&mut self.connection).await
+            }
+            answer => answer,
+        }
+    }
+
+    /// They are rare, so their text is sent each time.
+    pub(super) async fn errand<T: FromRedisValue>(
+        &mut self,
+        session: Uuid,
+        arguments: impl ToRedisArgs,
+    ) -> RedisResult<T> {
+        script("EVAL", ERRANDS, session).arg(arguments).query_async(&mut self.connection).await
+    }
+}
+
+async fn load(connection: &mut MultiplexedConnection) -> RedisResult<String> {
+    cmd("SCRIPT").arg("LOAD").arg(EXCHANGE).query_async(connection).await
+}
+
+fn script(verb: &str, script: &str, session: Uuid) -> Cmd {
+    let mut command = Cmd::with_capacity(16, 256);
+    // With a key the server checks our rights before the script begins.
+    command
+        .arg((verb, script, 1, "zklock:line"))
+        .arg(&*session.simple().encode_lower(&mut Uuid::encode_buffer()));
+    command
+}
+
+fn channel(session: Uuid) -> String {
+    format!("zklock:{}", session.simple())
+}
