@@ -119,7 +119,8 @@ pub use zklock_runtime::Acl;
 pub use zklock_runtime::private as __private;
 pub use zklock_runtime::{
     Cause, Commits, Deletes, Ensemble, Error, FencingToken, FromLockError, Guard, HeldLock, HoldPhase, Lock,
-    LockPath, Locks, LocksBuilder, LostReason, QueueEntry, Snapshot, Term, TestClock, WaitingLock,
+    LockPath, Locks, LocksBuilder, LostReason, QueueEntry, Resume, ResumeToken, Snapshot, Term, TestClock,
+    WaitingLock,
 };
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{
@@ -136,6 +137,11 @@ mod readme {}
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/once.md")]
 mod once {}
+
+/// And about ZooKeeper.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/zookeeper.md")]
+mod zookeeper {}
 
 /// And about leading.
 #[cfg(all(doctest, feature = "postgres"))]

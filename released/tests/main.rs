@@ -5,6 +5,7 @@
 mod child;
 mod counting;
 mod exclusion;
+mod kinds;
 mod roles;
 mod stored;
 mod support;

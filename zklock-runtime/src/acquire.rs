@@ -60,6 +60,26 @@ pub(crate) fn ask(
     }
 }
 
+/// Takes over the lock with a TTL whose contender has this id.
+pub(crate) async fn resume(
+    locks: Locks,
+    path: LockPath,
+    options: LockOptions,
+    id: uuid::Uuid,
+) -> Result<Guard, Error> {
+    let call = Call { span: observe::span(&path, &options), asked: locks.clock().now() };
+    let resumed = async {
+        refuse_no_time(&path, options)?;
+        refuse_kind(&locks, &path, options.kind)?;
+        let ticket = locks.waits().wait(None, &path, options.function, call.asked)?;
+        let wait_until = options.wait.map_or(Tick::NEVER, |wait| call.asked + wait);
+        let request = Request { path, options, wait_until, overseer: Some(locks.reaper().clone()) };
+        wait(&locks, locks.backend().resume(request, id), ticket).await
+    };
+    let hold = resumed.await;
+    call.over(locks, hold)
+}
+
 /// One call, as it is seen from outside.
 struct Call {
     span: Span,

@@ -464,6 +464,12 @@ fn unavailable(
 }
 
 fn lost(f: &mut fmt::Formatter<'_>, path: &LockPath, reason: LostReason, rolled_back: bool) -> fmt::Result {
+    if reason == LostReason::Expired {
+        return write!(
+            f,
+            "lock \"{path}\" cannot be resumed ({reason}); others may have held it since, so acquire it anew"
+        );
+    }
     if reason == LostReason::Disconnected {
         write!(
             f,
@@ -524,6 +530,8 @@ pub enum LostReason {
     Closed,
     /// The guard was released.
     Released,
+    /// A lock with a TTL cannot be resumed: its TTL is over, or it was released.
+    Expired,
 }
 
 impl fmt::Display for LostReason {
@@ -536,6 +544,7 @@ impl fmt::Display for LostReason {
             Self::Overrun => "the hold limit passed",
             Self::Closed => "`Locks::close` was called",
             Self::Released => "it was released",
+            Self::Expired => "its TTL is over, or it was released",
         })
     }
 }

@@ -28,6 +28,7 @@ mod outcome;
 mod path;
 mod paths;
 mod reaper;
+mod resume;
 mod timers;
 mod token;
 #[cfg(feature = "sqlx")]
@@ -51,6 +52,7 @@ pub use observe::{HeldLock, HoldPhase, Snapshot, WaitingLock};
 pub use once::OnceCall;
 pub use outcome::{Commits, FromLockError};
 pub use path::LockPath;
+pub use resume::{Resume, ResumeToken};
 pub use token::{Ensemble, FencingToken};
 #[cfg(feature = "sqlx")]
 pub use transaction::{Database, Replay, TestTransaction, TxParam, fence_table_sql, once_table_sql};

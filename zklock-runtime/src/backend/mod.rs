@@ -68,6 +68,12 @@ pub(crate) trait Backend: fmt::Debug + Send + Sync {
     /// server refuses.
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>>;
 
+    /// Takes over the lock with a TTL whose contender has this id. Asked only of a backend that supports such locks. The hold
+    /// is set to detach when released, so that a caller who leaves does not end the lock.
+    fn resume(&self, _request: Request, _id: uuid::Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
+        Box::pin(async { Err(Error::Config { reason: "only locks on ZooKeeper can be resumed".to_owned() }) })
+    }
+
     /// The type of database whose transactions may be able to take locks by themselves.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn takes(&self) -> Option<std::any::TypeId> {

@@ -8,6 +8,8 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use uuid::Uuid;
+
 use super::{Hold, Overseer, Slot};
 use crate::error::Error;
 
@@ -16,6 +18,14 @@ pub(crate) trait Contender: Send + fmt::Debug {
     /// Starts to take the contender away, and sees it through without the caller. `done` is dropped when it is gone,
     /// or can block nobody any more.
     fn release(self: Box<Self>, done: Done);
+
+    /// The id by which another process can resume it, if it outlives this one.
+    fn resume_id(&self) -> Option<Uuid> {
+        None
+    }
+
+    /// Whether `release` leaves such a contender in the queue.
+    fn detach_on_release(&mut self, _detach: bool) {}
 
     /// Turns a writer into a reader at the same place in the line. Called with the hold locked, so the work belongs in the future;
     /// `release` may come at any moment of it. Contenders that are never writers keep the default.
@@ -78,6 +88,19 @@ impl Hold {
             _ => None,
         };
         connection?.downcast().ok().map(|connection| *connection)
+    }
+
+    pub(crate) fn resume_id(&self) -> Option<Uuid> {
+        match &self.slot().place {
+            Some(Place::Contender(contender)) => contender.resume_id(),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn detach_on_release(&self, detach: bool) {
+        if let Some(Place::Contender(contender)) = &mut self.slot().place {
+            contender.detach_on_release(detach);
+        }
     }
 
     fn mark_gone(&self) {

@@ -116,6 +116,7 @@ impl State {
             Self::Ended(LostReason::Closed) => 7,
             Self::Ended(LostReason::Released) => 8,
             Self::Ended(LostReason::Disconnected) => 9,
+            Self::Ended(LostReason::Expired) => 10,
         }
     }
 
@@ -130,6 +131,7 @@ impl State {
             6 => Self::Ended(LostReason::Overrun),
             7 => Self::Ended(LostReason::Closed),
             9 => Self::Ended(LostReason::Disconnected),
+            10 => Self::Ended(LostReason::Expired),
             _ => Self::Ended(LostReason::Released),
         }
     }

@@ -72,10 +72,10 @@ impl ZooKeeperBuilder {
         self.config_line(format!("maxClientCnxns={connections}"))
     }
 
-    /// Whether nodes with a time to live are possible (`extendedTypesEnabled`); default no, as in
+    /// Whether nodes with a time to live are possible (`extendedTypesEnabled`); default yes, unlike in
     /// ZooKeeper.
     pub fn extended_types(self, enabled: bool) -> Self {
-        self.java_option(format!("-Dzookeeper.extendedTypesEnabled={enabled}"))
+        self.config_line(format!("extendedTypesEnabled={enabled}"))
     }
 
     /// Any line of `zoo.cfg`; of two lines with the same name the later one counts.
@@ -139,6 +139,7 @@ impl ZooKeeperBuilder {
         line("minSessionTimeout", &self.min_session_timeout.unwrap_or(self.tick_time * 2).as_millis());
         line("maxSessionTimeout", &self.max_session_timeout.as_millis());
         line("maxClientCnxns", &0);
+        line("extendedTypesEnabled", &true);
         line("admin.enableServer", &false);
         line("4lw.commands.whitelist", &"*");
         for line in more.iter().chain(&self.config) {

@@ -18,6 +18,7 @@ use super::{
     live,
     outlet::{Answer, Claim, Outlet},
     plain,
+    recipe::{self, Recipe},
     session::Session,
     supervisor::Current,
 };
@@ -26,6 +27,7 @@ use crate::{
     clock::Tick,
     engine::Engine,
     error::{Cause, Error},
+    kind::Kind,
     timers::Sleep,
 };
 
@@ -35,6 +37,25 @@ pub(super) struct Home {
     pub(super) tasks: Tasks,
     pub(super) config: Arc<Config>,
     pub(super) current: watch::Receiver<Current>,
+    pub(super) recipe: Recipe,
+}
+
+impl Home {
+    /// Runs `task` on the current session, and again on the next one if that ends first.
+    pub(super) async fn on_any_session<T, F>(&self, task: impl Fn(Arc<Session>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Setback>>,
+    {
+        let mut last = None;
+        loop {
+            let session = live(&self.current, last.as_ref()).await?;
+            match task(session.clone()).await {
+                Ok(done) => return Ok(done),
+                Err(Setback::Failed(error)) => return Err(error),
+                Err(Setback::SessionOver) => last = Some(session),
+            }
+        }
+    }
 }
 
 /// One call of `acquire`.
@@ -43,7 +64,7 @@ pub(super) struct Home {
 /// lock or finds the place in line, and whoever gives the lock back grants it to the next. A task on the thread that
 /// speaks with the server takes over where more is to be done than to wait.
 pub(super) struct Call {
-    home: Arc<Home>,
+    pub(super) home: Arc<Home>,
     pub(super) request: Request,
     pub(super) outlet: Outlet,
     pub(super) started: Tick,
@@ -108,10 +129,10 @@ impl Call {
         let Some(session) = session else { return self.takes_task(None) };
         // First: afterwards there may be a task already, which has timers of its own.
         self.is_due_at(self.until().min(self.started + UNATTENDED));
-        if self.request.options.kind.is_fair() {
-            fair::start(self, &session);
-        } else {
-            plain::start(self, &session);
+        match self.request.options.kind {
+            Kind::Fair => fair::start(self, &session),
+            Kind::Unfair => plain::start(self, &session),
+            _ => self.takes_task(None),
         }
     }
 
@@ -255,10 +276,11 @@ impl Call {
                 None => (self.session(last.as_ref()).await?, None),
             };
             let attempt = Attempt { session: &session, call: self };
-            let tried = if self.request.options.kind.is_fair() {
-                fair::acquire(&attempt, first).await
-            } else {
-                plain::acquire(&attempt, first).await
+            let tried = match self.request.options.kind {
+                Kind::Fair => fair::acquire(&attempt, first).await,
+                Kind::Unfair => plain::acquire(&attempt, first).await,
+                // Boxed, so that it does not enlarge the task of every waiting mutex.
+                _ => Box::pin(recipe::acquire(&attempt)).await,
             };
             match tried {
                 Ok(()) => return Ok(()),

@@ -10,10 +10,11 @@ use super::{
     looks::Holder,
     plain::is_held,
     queue,
+    recipe::{line, permits},
     session::Session,
     tag::Tag,
 };
-use crate::{backend::QueueEntry, path::LockPath};
+use crate::{backend::QueueEntry, kind::Kind, path::LockPath};
 
 /// How many contenders are read: operators look at the front of a queue.
 const MOST: usize = 1000;
@@ -73,16 +74,16 @@ async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Ve
         Err(zk::Error::NoNode) => return Ok(Vec::new()),
         Err(error) => return Err(failed(error)),
     };
-    let names = queue::in_order(&children);
-    let clear = queue::names_decide(&names);
+    let line = line::read(&children);
+    let clear = queue::names_decide(&queue::in_order(&children));
     let most = if clear { most } else { MOST };
     // With the transactions that made them.
-    let mut entries: Vec<(i64, QueueEntry)> = Vec::new();
-    for names in names[..names.len().min(most)].chunks(100) {
+    let mut entries: Vec<(i64, Kind, QueueEntry)> = Vec::new();
+    for contenders in line[..line.len().min(most)].chunks(100) {
         let answers = session
             .ask(|client| async move {
                 let asked: Vec<_> =
-                    names.iter().map(|name| client.get_data(&format!("{node}/{name}"))).collect();
+                    contenders.iter().map(|one| client.get_data(&format!("{node}/{}", one.name))).collect();
                 let mut answers = Vec::with_capacity(asked.len());
                 for answer in asked {
                     answers.push(match answer.await {
@@ -97,29 +98,35 @@ async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Ve
             })
             .await?
             .map_err(failed)?;
-        for (name, answer) in names.iter().zip(answers) {
+        for (contender, answer) in contenders.iter().zip(answers) {
+            let (name, kind) = (contender.telling_name(), contender.kind);
             match answer {
-                Some(Some((data, stat))) => entries.push((stat.czxid, entry(name, false, &data, &stat))),
+                Some(Some((data, stat))) => {
+                    entries.push((stat.czxid, kind, entry(name, false, &data, &stat)));
+                }
                 Some(None) => {
                     // Where it stands is all that is known of it.
-                    let czxid = entries.last().map_or(0, |(czxid, _)| *czxid);
-                    let name = (*name).to_owned();
+                    let czxid = entries.last().map_or(0, |(czxid, ..)| *czxid);
+                    let name = name.to_owned();
                     let unknown =
                         QueueEntry { is_holder: false, identity: None, function: None, since: None, name };
-                    entries.push((czxid, unknown));
+                    entries.push((czxid, kind, unknown));
                 }
                 None => {}
             }
         }
     }
     if !clear {
-        entries.sort_by_key(|(czxid, _)| *czxid);
+        entries.sort_by_key(|(czxid, ..)| *czxid);
     }
-    let mut entries: Vec<_> = entries.into_iter().map(|(_, entry)| entry).collect();
-    if let Some(first) = entries.first_mut() {
-        first.is_holder = true;
-    }
-    Ok(entries)
+    let stored = permits::stored(session, path, &children).await?;
+    let first = entries.first().map_or(Kind::Fair, |(_, kind, _)| *kind);
+    let sharing = entries.iter().take_while(|(_, kind, _)| kind.shares_with(first)).count();
+    let entries = entries.into_iter().enumerate().map(|(ahead, (_, kind, entry))| QueueEntry {
+        is_holder: kind.with_permits(stored).may_hold(ahead, ahead < sharing),
+        ..entry
+    });
+    Ok(entries.collect())
 }
 
 fn entry(name: &str, is_holder: bool, data: &[u8], stat: &zk::Stat) -> QueueEntry {

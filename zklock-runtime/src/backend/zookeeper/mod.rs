@@ -8,6 +8,8 @@
 //! [`janitor`] when dropped; what is written travels together ([`group`]). One persistent
 //! node at the root of the server is ours and stays, whatever the chroot: the id of the ensemble ([`ensemble::NODE`]).
 //!
+//! Read-write locks, permits and locks with a TTL use the same sessions, and a simpler [`recipe`].
+//!
 //! **Assumed**: all servers of an ensemble have the same limits for session timeouts (`minSessionTimeout`,
 //! `maxSessionTimeout`, `tickTime`). The timeout is agreed upon anew with each connection, and zookeeper-client (0.11.2)
 //! tells only what the first one agreed upon: a later server with a lower maximum would end a session while its locks
@@ -42,6 +44,7 @@ mod parents;
 mod plain;
 mod queue;
 mod reach;
+mod recipe;
 mod room;
 mod session;
 mod sessions;
@@ -59,6 +62,7 @@ mod worlds;
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::sync::{oneshot, watch};
+use uuid::Uuid;
 use zookeeper_client as zk;
 
 pub(crate) use self::{address::Address, local::Limit, sessions::Sessions, worlds::Known};
@@ -67,6 +71,7 @@ use self::{
     backoff::Backoff,
     call::{Call, Home},
     io::Io,
+    recipe::Recipe,
     session::Session,
     supervisor::Current,
 };
@@ -78,6 +83,7 @@ use crate::{
     engine::{Engine, sleep_until},
     error::{Cause, Error},
     hold::Hold,
+    kind::Kind,
     path::LockPath,
 };
 
@@ -151,11 +157,53 @@ impl ZooKeeper {
             Ok((tasks, receiver))
         })
         .await?;
-        Ok(Self { home: Arc::new(Home { engine, tasks, config, current }), closing })
+        Ok(Self {
+            home: Arc::new(Home { engine, tasks, config, current, recipe: Recipe::default() }),
+            closing,
+        })
+    }
+
+    /// Runs `task` on the engine's thread until a session answers it, for one session timeout at most.
+    fn briefly<T, F>(
+        &self,
+        path: &LockPath,
+        task: impl Fn(Arc<Session>, LockPath) -> F + Send + Sync + 'static,
+    ) -> BoxFuture<Result<T, Error>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Setback>> + Send,
+    {
+        let (home, path) = (self.home.clone(), path.clone());
+        Box::pin(async move {
+            let (engine, started) = (home.engine.clone(), Tick::now());
+            on_engine(&engine, move |gone| async move {
+                tokio::select! {
+                    done = home.on_any_session(|session| task(session, path.clone())) => done,
+                    () = tokio::time::sleep(home.config.session_timeout) => Err(after(started, home.config.unavailable(None))),
+                    () = gone => Err(Error::Closed),
+                }
+            })
+            .await
+        })
     }
 }
 
 impl Backend for ZooKeeper {
+    fn supports(&self, _kind: Kind) -> bool {
+        true
+    }
+
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+        self.briefly(path, move |session, path| async move {
+            recipe::permits::store(&session, &path, permits).await
+        })
+    }
+
+    fn resume(&self, request: Request, id: Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
+        let (tasks, resume) = (self.home.tasks.clone(), recipe::ttl::resume(self.home.clone(), request, id));
+        Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::Closed)) })
+    }
+
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
         Box::pin(Call::acquire(self.home.clone(), request))
     }
@@ -177,45 +225,30 @@ impl Backend for ZooKeeper {
     }
 
     fn deletes(&self) -> Deletes {
-        match &*self.home.current.borrow() {
+        let deletes = match &*self.home.current.borrow() {
             Current::Live(session) => session.janitor.deletes(),
             Current::None(_) | Current::Closed => Deletes::default(),
-        }
+        };
+        Deletes { pending: deletes.pending + self.home.recipe.pending_deletes(), ..deletes }
     }
 
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
-        let (home, path) = (self.home.clone(), path.clone());
-        Box::pin(async move {
-            let Home { config, current, .. } = &*home;
-            let (config, current) = (config.clone(), current.clone());
-            on_engine(&home.engine, move |gone| async move {
-                let read = async {
-                    let mut last = None;
-                    loop {
-                        let session = live(&current, last.as_ref()).await?;
-                        match inspect::queue_of(&session, &path).await {
-                            Ok(queue) => return Ok(queue),
-                            Err(Setback::Failed(error)) => return Err(error),
-                            Err(Setback::SessionOver) => last = Some(session),
-                        }
-                    }
-                };
-                tokio::select! {
-                    queue = read => queue,
-                    () = tokio::time::sleep(config.session_timeout) => {
-                        Err(Error::Unavailable {
-                            servers: config.address.servers(), waited: config.session_timeout, source: None,
-                        })
-                    }
-                    () = gone => Err(Error::Closed),
-                }
-            })
-            .await
-        })
+        self.briefly(path, |session, path| async move { inspect::queue_of(&session, &path).await })
     }
 
     fn close(&self) -> BoxFuture<()> {
-        self.closing.send_replace(true);
+        /// How long the session stays open for the deletes of nodes with a TTL, which its end would leave behind.
+        const SETTLING: Duration = Duration::from_secs(5);
+
+        if self.home.recipe.has_persistent_nodes() {
+            let (home, closing) = (self.home.clone(), self.closing.clone());
+            self.home.tasks.spawn(async move {
+                let _ = tokio::time::timeout(SETTLING, home.recipe.settled()).await;
+                closing.send_replace(true);
+            });
+        } else {
+            self.closing.send_replace(true);
+        }
         let mut current = self.home.current.clone();
         Box::pin(async move {
             // The supervisor closes the session within a bound, and then lets go of the other end.

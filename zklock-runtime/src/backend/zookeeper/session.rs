@@ -37,7 +37,7 @@ use super::{
 use crate::{
     clock::Tick,
     error::{Error, LostReason},
-    hold::{Grant, Hold, Validity},
+    hold::{Contender, Grant, Hold, Validity},
     observe::tell,
 };
 
@@ -233,15 +233,33 @@ impl Session {
     /// Gives the lock that rests on `own`, if the session is valid at this very moment and the node not seen to be gone;
     /// else gives `own` back.
     pub(super) fn grant(&self, own: OwnNode, grant: Grant) -> Result<Arc<Hold>, OwnNode> {
+        self.grant_on(own.node().clone(), own, grant)
+    }
+
+    /// The same for any contender that owns `node`.
+    pub(super) fn grant_on<C: Contender + 'static>(
+        &self,
+        node: Arc<Node>,
+        own: C,
+        grant: Grant,
+    ) -> Result<Arc<Hold>, C> {
         let mut nodes = self.nodes();
         // Under the same lock as revocation: a hold that is granted here is seen by the next one.
-        if nodes.over || own.node().is_gone() || self.validity.verdict(Tick::now()).is_some() {
+        if nodes.over || node.is_gone() || self.validity.verdict(Tick::now()).is_some() {
             return Err(own);
         }
-        let node = own.node().clone();
         let hold = Hold::new(grant, Box::new(own));
         nodes.live.insert(node.key(), Live { node, hold: Some(Arc::downgrade(&hold)) });
         Ok(hold)
+    }
+
+    /// Makes the hold that rests on `node` end when `other` is deleted, too.
+    pub(super) fn share_hold(&self, node: &Node, other: &Node) {
+        let mut nodes = self.nodes();
+        let hold = nodes.live.get(&node.key()).and_then(|live| live.hold.clone());
+        if let Some(other) = nodes.live.get_mut(&other.key()) {
+            other.hold = hold;
+        }
     }
 
     /// A heartbeat that was sent at `sent` has been answered, on a connection that is known to be in this session. `is_write`: by

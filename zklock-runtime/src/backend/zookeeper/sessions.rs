@@ -4,6 +4,8 @@ use std::{
     time::Duration,
 };
 
+use uuid::Uuid;
+
 use super::{
     Config, ZooKeeper, after,
     call::{Call, Home},
@@ -18,6 +20,7 @@ use crate::{
     engine::Engine,
     error::Error,
     hold::Hold,
+    kind::Kind,
     path::LockPath,
 };
 
@@ -110,6 +113,18 @@ impl More {
 }
 
 impl Backend for Sessions {
+    fn supports(&self, kind: Kind) -> bool {
+        self.first.supports(kind)
+    }
+
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+        self.first.set_permits(path, permits)
+    }
+
+    fn resume(&self, request: Request, id: Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
+        self.first.resume(request, id)
+    }
+
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
         let first = Call::acquire(self.first.home.clone(), request.clone());
         let more = self.more.clone();

@@ -1,0 +1,65 @@
+//! A released mutex knows nothing of readers, writers, permits and TTLs, and still never holds beside them.
+
+use tokio::time::timeout;
+use zklock::{Lock, Locks};
+
+use crate::support::{Outcome, SOON, chroot, until};
+
+const PATH: &str = "/mixed";
+
+#[tokio::test]
+async fn g01_an_old_mutex_and_the_new_kinds_wait_for_each_other() -> Outcome {
+    let url = chroot().await?.url();
+    let new = Locks::builder(&url).default_timeout(None).connect().await?;
+    let old = zklock_old::Locks::builder(&url).default_timeout(None).connect().await?;
+    let kinds = [
+        (new.read(PATH), 4),
+        (new.semaphore(PATH, 4), 4),
+        (new.write(PATH), 1),
+        (new.mutex(PATH).ttl(SOON), 1),
+    ];
+    for (lock, holders) in kinds {
+        timeout(SOON, take_turns(&old, lock, holders)).await??;
+    }
+    let reader = new.write(PATH).acquire().await?.downgrade().await?;
+    assert!(old.mutex(PATH).try_acquire().await?.is_none(), "beside a downgraded writer");
+    reader.release().await?;
+    new.mutex(PATH).ttl(SOON).acquire().await?.detach().await?;
+    new.close().await;
+    assert!(old.mutex(PATH).try_acquire().await?.is_none(), "beside a detached lock");
+    old.close().await;
+    Ok(())
+}
+
+/// The new contenders stand between two mutexes of one old process, which must not hand the lock over in memory.
+async fn take_turns(old: &zklock_old::Locks, lock: Lock, holders: usize) -> Outcome {
+    let line_is = async |length| {
+        until("the line", async || old.inspect(PATH).await.is_ok_and(|line| line.len() == length)).await
+    };
+    let first = old.mutex(PATH).acquire().await?;
+    let mut waiters = Vec::new();
+    for _ in 0..holders {
+        waiters.push(tokio::spawn(lock.clone().acquire()));
+        line_is(1 + waiters.len()).await?;
+    }
+    let last = tokio::spawn(old.mutex(PATH).acquire());
+    line_is(holders + 2).await?;
+    assert!(waiters.iter().all(|waiter| !waiter.is_finished()), "{lock:?} beside an old mutex");
+    let mut tokens = vec![first.fencing_token().to_string()];
+    first.release().await?;
+    let mut guards = Vec::new();
+    for waiter in waiters {
+        guards.push(waiter.await??);
+    }
+    tokens.extend(guards.iter().map(|guard| guard.fencing_token().to_string()));
+    // The nearest leaves first: that the old waiter's predecessor held and is gone does not make the lock free.
+    while let Some(guard) = guards.pop() {
+        line_is(guards.len() + 2).await?;
+        assert!(!last.is_finished(), "an old mutex beside {lock:?}");
+        guard.release().await?;
+    }
+    let last = last.await??;
+    tokens.push(last.fencing_token().to_string());
+    assert!(tokens.is_sorted(), "{tokens:?}");
+    Ok(last.release().await?)
+}

@@ -1,0 +1,166 @@
+//! Apache Curator in a Java process, and zklock, on one path.
+
+use std::{env, path::PathBuf, process::Stdio};
+
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
+    process::{Child, ChildStdout, Command},
+    time::timeout,
+};
+use zklock_testkit::Signal;
+
+use crate::{
+    roles,
+    scene::{KINDS, PATH, Scene, is_busy, take},
+    support::{Outcome, SOON, queued},
+};
+
+/// Curator's lock and ours, where they exclude each other.
+fn exclusive_pairs() -> impl Iterator<Item = (&'static str, &'static str)> {
+    let all = ["mutex", "read", "write"].into_iter().flat_map(|theirs| KINDS.map(|ours| (theirs, ours)));
+    all.filter(|pair| *pair != ("read", "read")).chain([("mutex", "mutex")])
+}
+
+#[tokio::test]
+async fn g01_each_waits_for_the_other() -> Outcome {
+    let scene = Scene::new().await?;
+    let mut curator = Curator::start(&scene).await?;
+    for (theirs, ours) in exclusive_pairs() {
+        curator.does("acquire", theirs, "held").await?;
+        assert!(is_busy(&scene.near, ours).await?, "our {ours} beside their {theirs}");
+        let waiter = scene.queue(&scene.near, ours, 2).await?;
+        curator.does("release", theirs, "released").await?;
+        let held = waiter.await??;
+
+        curator.does("try", theirs, "busy").await?;
+        curator.tell("acquire", theirs).await?;
+        queued(&scene.near, PATH, 2).await?;
+        held.release().await?;
+        curator.says("held").await?;
+        curator.does("release", theirs, "released").await?;
+    }
+    readers_share_and_a_downgrade_keeps_its_place(&scene, &mut curator).await?;
+    curator_follows_a_killed_holder(&scene, &mut curator).await?;
+
+    // The documented limit, which Curator's own mutex has too.
+    let _mutex = take(&scene.near, "mutex").await?;
+    curator.does("try", "write", "held").await
+}
+
+async fn readers_share_and_a_downgrade_keeps_its_place(scene: &Scene, curator: &mut Curator) -> Outcome {
+    let writer = take(&scene.near, "write").await?;
+    curator.tell("acquire", "read").await?;
+    queued(&scene.near, PATH, 2).await?;
+    let reader = writer.downgrade().await?;
+    curator.says("held").await?;
+    take(&scene.far, "read").await?.release().await?;
+    curator.does("release", "read", "released").await?;
+    curator.does("try", "write", "busy").await?;
+    reader.release().await?;
+
+    let writer = take(&scene.near, "write").await?;
+    curator.tell("acquire", "write").await?;
+    queued(&scene.near, PATH, 2).await?;
+    let reader = writer.downgrade().await?;
+    assert!(is_busy(&scene.far, "read").await?, "a reader overtook their writer");
+    let line = scene.near.inspect(PATH).await?;
+    let number = |name: &str| name.rsplit("__").next().map(str::to_owned);
+    assert!(line[0].name.contains("__READ__") && number(&line[0].name) < number(&line[1].name), "{line:?}");
+    reader.release().await?;
+    curator.says("held").await?;
+    curator.does("release", "write", "released").await
+}
+
+async fn curator_follows_a_killed_holder(scene: &Scene, curator: &mut Curator) -> Outcome {
+    for (theirs, ours) in [("mutex", "mutex"), ("read", "write"), ("write", "read"), ("mutex", "permit")] {
+        let holder = roles::holder(scene, ours)?;
+        holder.says("holds")?;
+        let waiter = roles::holder(scene, "write")?;
+        queued(&scene.near, PATH, 2).await?;
+        curator.tell("acquire", theirs).await?;
+        queued(&scene.near, PATH, 3).await?;
+        waiter.signal(Signal::Kill)?;
+        holder.signal(Signal::Kill)?;
+        // Instead of waiting for their two sessions to time out.
+        for left in [2, 1] {
+            scene.server.expire_session(scene.first_session().await?).await?;
+            queued(&scene.near, PATH, left).await?;
+        }
+        curator.says("held").await?;
+        curator.does("release", theirs, "released").await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g08_we_follow_a_killed_curator() -> Outcome {
+    let case = async |theirs, ours, is_holder: bool| -> Outcome {
+        let scene = Scene::new().await?;
+        let mut curator = Curator::start(&scene).await?;
+        let first = if is_holder { None } else { Some(take(&scene.far, "write").await?) };
+        curator.tell("acquire", theirs).await?;
+        if is_holder {
+            curator.says("held").await?;
+        }
+        let waiter = scene.queue(&scene.near, ours, if is_holder { 2 } else { 3 }).await?;
+        curator.process.kill().await?;
+        drop(first);
+        queued(&scene.near, PATH, 2).await?;
+        assert!(!waiter.is_finished(), "its session still lives");
+        // Instead of waiting for it to time out.
+        scene.server.expire_session(scene.first_session().await?).await?;
+        Ok(waiter.await??.release().await?)
+    };
+    case("mutex", "mutex", true).await?;
+    case("mutex", "mutex", false).await?;
+    case("write", "read", true).await?;
+    case("read", "write", false).await
+}
+
+struct Curator {
+    process: Child,
+    answers: Lines<BufReader<ChildStdout>>,
+}
+
+impl Curator {
+    /// With the jars of `CURATOR_CLASSPATH`, else Debian's.
+    async fn start(scene: &Scene) -> Outcome<Self> {
+        let jars = ["slf4j-nop", "curator-recipes", "curator-framework", "curator-client"];
+        let debian = jars.map(|jar| format!("/usr/share/java/{jar}.jar")).join(":");
+        let java =
+            env::var_os("JAVA_HOME").map_or("java".into(), |home| PathBuf::from(home).join("bin/java"));
+        let mut process = Command::new(java)
+            .args(["-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp"])
+            .arg(env::var("CURATOR_CLASSPATH").unwrap_or(debian))
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recipes/CuratorLocks.java"))
+            .args([&scene.chroot.connect_string(), PATH, &SOON.as_millis().to_string()])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let answers = BufReader::new(process.stdout.take().ok_or("it has an output")?).lines();
+        let mut curator = Self { process, answers };
+        curator
+            .says("ready")
+            .await
+            .map_err(|error| format!("{error}; scripts/install-servers installs Curator"))?;
+        Ok(curator)
+    }
+
+    async fn does(&mut self, verb: &str, lock: &str, answer: &str) -> Outcome {
+        self.tell(verb, lock).await?;
+        Ok(self.says(answer).await.map_err(|error| format!("{verb} {lock}: {error}"))?)
+    }
+
+    async fn tell(&mut self, verb: &str, lock: &str) -> Outcome {
+        let input = self.process.stdin.as_mut().ok_or("it has an input")?;
+        Ok(input.write_all(format!("{verb} {lock}\n").as_bytes()).await?)
+    }
+
+    async fn says(&mut self, expected: &str) -> Outcome {
+        match timeout(2 * SOON, self.answers.next_line()).await?? {
+            Some(answer) if answer == expected => Ok(()),
+            answer => Err(format!("Curator said {answer:?} instead of {expected:?}").into()),
+        }
+    }
+}

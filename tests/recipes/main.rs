@@ -1,0 +1,15 @@
+//! Read-write locks, permits and locks with a TTL on ZooKeeper: under faults, and beside Curator.
+
+#[path = "../processes/child.rs"]
+#[allow(dead_code, reason = "a part of it is used here")]
+mod child;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod curator;
+mod faults;
+mod line;
+mod roles;
+mod scene;
+mod ttl;
+mod ttl_faults;
