@@ -143,6 +143,11 @@ mod once {}
 #[doc = include_str!("../docs/zookeeper.md")]
 mod zookeeper {}
 
+/// About readers, writers and permits.
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/kinds.md")]
+mod kinds {}
+
 /// And about leading.
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/leading.md")]

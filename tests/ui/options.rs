@@ -10,7 +10,7 @@ async fn unknown() -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", write)]
+#[zk_lock(path = "/a", read, write)]
 async fn later() -> Result<(), Error> {
     Ok(())
 }

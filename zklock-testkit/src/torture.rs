@@ -31,7 +31,7 @@ mod work;
 use std::process::ExitCode;
 
 use self::args::Args;
-pub use self::event::{Event, Outcome, What};
+pub use self::event::{Event, LockKind, Outcome, What};
 pub use self::history::{Excuse, FaultWindow, History, Increment, Reach, Violation, Whose, check};
 
 /// The program: a failure if anything was wrong, 2 if it could not be run.

@@ -37,7 +37,7 @@ struct Args {
     /// Where to listen; 0.0.0.0 lets others in
     #[arg(long, default_value = "127.0.0.1")]
     host: String,
-    /// Where the locks live: `zk://host:2181/chroot`, or `memory:` for those of this process alone [default: with the orders]
+    /// Where the locks live: `zk://host:2181/chroot`, `redis://host`, or `memory:` for those of this process alone [default: with the orders]
     #[arg(long, value_name = "URL")]
     url: Option<String>,
     /// Where the orders are: `postgres://..`, `mysql://..` or `sqlite:file` [default: a file beside this program; a temporary one with

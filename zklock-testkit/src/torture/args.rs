@@ -13,7 +13,7 @@ Runs holders of zklock's locks against a store of locks and PostgreSQL, breaks a
   --processes P   how many processes hold locks; default 3
   --tasks T       how many tasks there are in each; default 6
   --store STORE   where the locks are: zookeeper (an ensemble of three, the default), postgres (the database that the
-                  holders write to), mariadb or sqlite
+                  holders write to), mariadb, mysql (MariaDB where MySQL is not installed), sqlite or redis
   --logs FOLDER   where the logs are kept; default: a temporary folder, which is removed if all is well";
 
 /// What to do.

@@ -27,6 +27,11 @@ pub enum What {
         /// Whether it is to increment the counter, in a transaction; else it reads it.
         increments: bool,
     },
+    /// What it asks for is no plain mutex.
+    As {
+        /// The kind of lock.
+        kind: LockKind,
+    },
     /// It has the lock.
     Granted {
         /// The ensemble and the fencing token in the form that sorts, `<ensemble>/<token>`.
@@ -54,6 +59,34 @@ pub enum What {
         #[serde(default, skip_serializing_if = "String::is_empty")]
         detail: String,
     },
+}
+
+/// A kind of lock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LockKind {
+    /// Fair or unfair.
+    #[default]
+    Mutex,
+    /// Shares with other readers.
+    Read,
+    /// Alone; without a transaction it goes on as a reader.
+    Write,
+    /// One of so many.
+    Permit(u32),
+    /// Alone, in a node that outlives the session.
+    Ttl,
+}
+
+impl LockKind {
+    /// How many of this kind may hold at a time.
+    pub(crate) fn most(self) -> usize {
+        match self {
+            Self::Read => usize::MAX,
+            Self::Permit(permits) => permits as usize,
+            Self::Mutex | Self::Write | Self::Ttl => 1,
+        }
+    }
 }
 
 /// What the caller was told.

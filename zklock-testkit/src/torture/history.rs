@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 pub use self::reach::{Reach, Whose};
 pub use self::violation::Violation;
-use super::event::{Event, Outcome, What};
+use super::event::{Event, LockKind, Outcome, What};
 
 /// All that is known of a run.
 #[derive(Debug, Default)]
@@ -86,6 +86,7 @@ struct Work<'h> {
     path: &'h str,
     asked: u64,
     fair: bool,
+    kind: LockKind,
     increments: bool,
     granted: Option<(u64, &'h str)>,
     /// The last time that the lock was surely held.
@@ -121,6 +122,7 @@ fn works(events: &[Event]) -> BTreeMap<&str, Work<'_>> {
                 (work.path, work.fair, work.increments) = (path, *fair, *increments);
                 work.asked = *at;
             }
+            What::As { kind } => work.kind = *kind,
             What::Granted { token } => work.granted = Some((*at, token)),
             What::Held => work.held_until = work.held_until.max(Some(*at)),
             What::Queue { ahead } => work.queue = Some((*at, ahead)),

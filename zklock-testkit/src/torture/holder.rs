@@ -63,11 +63,14 @@ pub(super) async fn open(holding: &Holding) -> Result<Arc<Desk>, Error> {
     let Holding { name, locks, postgres, direct, log, .. } = holding;
     let log = Log::create(log).map_err(Error::io(format!("creating {}", log.display())))?;
     let (pool, direct) = (pool(postgres)?, pool(direct)?);
+    let has_ttl = locks.starts_with("zk://");
     loop {
         let builder = Locks::builder(locks).identity(name.as_str()).session_timeout(SESSION);
         match builder.pool(pool.clone()).connect().await {
-            Ok(locks) => return Ok(Arc::new(Desk { locks, direct, log })),
-            Err(LockError::Unavailable { .. } | LockError::Backend { .. }) => {}
+            Ok(locks) => return Ok(Arc::new(Desk { locks, direct, log, has_ttl })),
+            Err(LockError::Unavailable { .. } | LockError::Backend { .. }) => {
+                tokio::time::sleep(Duration::from_millis(50)).await
+            }
             Err(error) => return Err(Error::io("connecting")(std::io::Error::other(error))),
         }
     }
@@ -85,7 +88,7 @@ async fn keep_working(desk: Arc<Desk>, holding: Holding, task: usize, orders: Ar
     let mut number = 0;
     while !orders.drain.load(Ordering::Acquire) {
         number += 1;
-        let work = Work::draw(format!("{}-{task}-{number}", holding.name), task, &mut random);
+        let work = Work::draw(format!("{}-{task}-{number}", holding.name), task, desk.has_ttl, &mut random);
         desk.work(work).await;
         tokio::time::sleep(Duration::from_millis(random.between(5, 60))).await;
     }

@@ -10,8 +10,9 @@ use super::work::PATHS;
 use crate::ensemble::Ensemble;
 use crate::error::Error;
 use crate::proxy::Proxy;
+use crate::redis::Redis;
 use crate::server::Folder;
-use crate::sql::{MariaDb, Postgres};
+use crate::sql::{MariaDb, MySql, Postgres};
 
 /// Which store is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +20,9 @@ pub(super) enum Kind {
     ZooKeeper,
     Postgres,
     MariaDb,
+    MySql,
     Sqlite,
+    Redis,
 }
 
 impl FromStr for Kind {
@@ -29,9 +32,13 @@ impl FromStr for Kind {
         match word {
             "zookeeper" => Ok(Self::ZooKeeper),
             "postgres" => Ok(Self::Postgres),
-            "mariadb" | "mysql" => Ok(Self::MariaDb),
+            "mariadb" => Ok(Self::MariaDb),
+            "mysql" => Ok(Self::MySql),
+            "redis" => Ok(Self::Redis),
             "sqlite" => Ok(Self::Sqlite),
-            _ => Err(format!("--store {word}: zookeeper, postgres, mariadb and sqlite are known")),
+            _ => Err(format!(
+                "--store {word}: zookeeper, postgres, mariadb, mysql, sqlite and redis are known"
+            )),
         }
     }
 }
@@ -43,7 +50,7 @@ pub(super) enum Store {
     Tables(Box<Tables>),
 }
 
-/// Locks in the rows of a database.
+/// Locks in the rows of a database, or in Redis.
 #[derive(Debug)]
 pub(super) struct Tables {
     /// For the holders.
@@ -62,6 +69,10 @@ pub(super) enum Home {
     /// The server of the counters.
     Postgres,
     MariaDb(Box<MariaDb>),
+    MySql {
+        _server: Box<MySql>,
+    },
+    Redis(Box<Redis>),
     Sqlite {
         _folder: Folder,
     },
@@ -74,9 +85,21 @@ impl Store {
         let (direct, home) = match kind {
             Kind::ZooKeeper => return Ok(Self::ZooKeeper(super::supervisor::ensemble().await?)),
             Kind::Postgres => (url.to_owned(), Home::Postgres),
-            Kind::MariaDb => {
-                let server = MariaDb::start().await?;
-                (server.create_database("locks").await?, Home::MariaDb(Box::new(server)))
+            Kind::MariaDb | Kind::MySql => {
+                if kind == Kind::MySql
+                    && let Some(server) = MySql::start().await?
+                {
+                    println!("locks in MySQL");
+                    (server.create_database("locks").await?, Home::MySql { _server: Box::new(server) })
+                } else {
+                    println!("locks in MariaDB");
+                    let server = MariaDb::start().await?;
+                    (server.create_database("locks").await?, Home::MariaDb(Box::new(server)))
+                }
+            }
+            Kind::Redis => {
+                let server = Redis::start(&[]).await?;
+                (server.url(), Home::Redis(Box::new(server)))
             }
             Kind::Sqlite => {
                 let folder = Folder::create("torture-locks")?;

@@ -259,7 +259,7 @@ async fn progress(holding: Holding, record: &Record) -> Result<(), Error> {
         let mut tries = 0;
         loop {
             tries += 1;
-            let outcome = desk.work(Work::plain(format!("end-{number}-{tries}"), path)).await;
+            let outcome = desk.work(Work::plain(format!("end-{number}-{tries}"), path, desk.has_ttl)).await;
             if outcome == Outcome::Ok {
                 break;
             }

@@ -13,24 +13,24 @@ use crate::proxy::Direction;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Kind {
-    CutLocks,
-    BlackHoleLocks,
-    DelayLocks,
-    PauseLocks,
-    RestartLocks,
+    Cut,
+    BlackHole,
+    Delay,
+    Pause,
+    Restart,
 }
 
 /// The kinds of faults, each as often as it is wanted.
 const DECK: [Kind; 9] = [
-    Kind::CutLocks,
-    Kind::CutLocks,
-    Kind::BlackHoleLocks,
-    Kind::BlackHoleLocks,
-    Kind::BlackHoleLocks,
-    Kind::DelayLocks,
-    Kind::DelayLocks,
-    Kind::PauseLocks,
-    Kind::RestartLocks,
+    Kind::Cut,
+    Kind::Cut,
+    Kind::BlackHole,
+    Kind::BlackHole,
+    Kind::BlackHole,
+    Kind::Delay,
+    Kind::Delay,
+    Kind::Pause,
+    Kind::Restart,
 ];
 
 /// Makes faults for so long, from choices that depend on the seed alone.
@@ -50,19 +50,32 @@ pub(super) async fn keep_failing(tables: &Tables, mut random: Random, record: &R
             return Ok(());
         }
         let _stage = record.among_others().await;
-        let window = record.begin(&format!("{kind:?} {{ {direction:?} }}"), Excuse::None, Reach::LOCKS);
+        let window = record.begin(&format!("{kind:?}Locks {{ {direction:?} }}"), Excuse::None, Reach::LOCKS);
         match (kind, &tables.home) {
-            (Kind::CutLocks, _) => proxy.cut(),
-            (Kind::BlackHoleLocks, _) => proxy.black_hole(direction),
-            (Kind::DelayLocks, _) => proxy.delay(delay, Direction::Both),
-            (Kind::PauseLocks, Home::MariaDb(server)) => {
+            (Kind::Cut, _) => proxy.cut(),
+            (Kind::BlackHole, _) => proxy.black_hole(direction),
+            (Kind::Delay, _) => proxy.delay(delay, Direction::Both),
+            (Kind::Pause, Home::MariaDb(server)) => {
                 server.pause()?;
                 tokio::time::sleep(lasts).await;
                 server.resume()?;
             }
-            (Kind::RestartLocks, Home::MariaDb(server)) => server.restart().await?,
+            (Kind::Restart, Home::MariaDb(server)) => server.restart().await?,
+            (Kind::Pause, Home::Redis(server)) => {
+                // The next restart goes back to this state; one before it loses everything.
+                server.command("SAVE")?;
+                server.command("SCRIPT FLUSH")?;
+                server.pause()?;
+                tokio::time::sleep(lasts).await;
+                server.resume()?;
+            }
+            (Kind::Restart, Home::Redis(server)) => {
+                server.restart().await?;
+                // It grants nothing until the holders that it has forgotten have given up.
+                tokio::time::sleep(SESSION).await;
+            }
             // The server of the counters has faults of its own.
-            (_, Home::Postgres | Home::Sqlite { .. }) => {}
+            (_, Home::Postgres | Home::MySql { .. } | Home::Sqlite { .. }) => {}
         }
         tokio::time::sleep(lasts).await;
         proxy.heal()?;

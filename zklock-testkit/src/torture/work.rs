@@ -6,13 +6,20 @@ use std::time::Duration;
 use zklock::sqlx::{self, Connection as _, PgConnection, PgPool};
 use zklock::{Error, Guard, LockPath, Locks, zk_lock};
 
-use super::event::{Outcome, What};
+use super::event::{LockKind, Outcome, What};
 use super::log::{Log, now};
 use super::random::Random;
 
 /// The locks of a run; each has a counter of its name.
-pub(super) const PATHS: [(&str, bool); 5] =
-    [CROWDED, ("/fair/0", true), ("/fair/1", true), (WRAPPING, true), ("/plain/0", false)];
+pub(super) const PATHS: [(&str, bool); 7] =
+    [CROWDED, ("/fair/0", true), ("/fair/1", true), (WRAPPING, true), ("/plain/0", false), SHARED, LASTING];
+
+/// Where readers, writers, permits and mutexes meet.
+const SHARED: (&str, bool) = ("/shared", true);
+
+/// Locked with a TTL, where the store has that.
+const LASTING: (&str, bool) = ("/lasting", true);
+const TTL: Duration = Duration::from_secs(6);
 
 /// Where several tasks of one process wait behind one another, and those of other processes between them.
 pub(super) const CROWDED: (&str, bool) = ("/crowded", true);
@@ -27,6 +34,7 @@ pub(super) struct Desk {
     /// For readers, past the proxy that fails: so that they may be earlier than a COMMIT that is late.
     pub(super) direct: PgPool,
     pub(super) log: Log,
+    pub(super) has_ttl: bool,
 }
 
 /// What is to be done, drawn before anything happens.
@@ -35,6 +43,7 @@ pub(super) struct Work {
     pub(super) op: String,
     pub(super) path: &'static str,
     pub(super) fair: bool,
+    kind: LockKind,
     pub(super) increments: bool,
     /// How long the body takes, in steps between which it looks at its guard.
     pub(super) steps: u64,
@@ -56,11 +65,23 @@ pub(super) enum Ending {
 }
 
 impl Work {
-    /// The tasks with an even number are those that crowd.
-    pub(super) fn draw(op: String, task: usize, random: &mut Random) -> Self {
+    /// The tasks with an even number are those that crowd; one in six keeps to the path that is shared.
+    pub(super) fn draw(op: String, task: usize, has_ttl: bool, random: &mut Random) -> Self {
         let drawn = PATHS[random.index(PATHS.len())];
-        let (path, fair) = if task.is_multiple_of(2) { CROWDED } else { drawn };
-        let (increments, inspects) = (random.percent(60), random.percent(50));
+        let (path, fair) = match task % 6 {
+            0 | 2 | 4 => CROWDED,
+            5 => SHARED,
+            _ => drawn,
+        };
+        let kind = match ((path, fair), random.between(0, 10)) {
+            (LASTING, _) if has_ttl => LockKind::Ttl,
+            (SHARED, 0..3) => LockKind::Read,
+            (SHARED, 3..7) => LockKind::Permit(2),
+            (SHARED, 7..9) => LockKind::Write,
+            _ => LockKind::Mutex,
+        };
+        let is_alone = kind.most() == 1;
+        let (increments, inspects) = (is_alone && random.percent(60), is_alone && random.percent(50));
         let steps = random.between(1, 4);
         let millis = match random.between(0, 100) {
             0..70 => random.between(0, 10),
@@ -78,25 +99,28 @@ impl Work {
         // In a crowd the lock is waited for longer than that.
         let leaves = random.percent(15).then(|| Duration::from_millis(random.between(0, 400)));
         let step = Duration::from_millis(millis) / u32::try_from(steps).unwrap_or(1);
-        Self { op, path, fair, increments, steps, step, gives, leaves, inspects }
+        Self { op, path, fair, kind, increments, steps, step, gives, leaves, inspects }
     }
 
     /// Something that is quick and must come to its end.
-    pub(super) fn plain(op: String, (path, fair): (&'static str, bool)) -> Self {
+    pub(super) fn plain(op: String, (path, fair): (&'static str, bool), has_ttl: bool) -> Self {
+        let kind = if has_ttl && path == LASTING.0 { LockKind::Ttl } else { LockKind::Mutex };
         let (steps, step, gives) = (1, Duration::ZERO, Ending::Well);
-        Self { op, path, fair, increments: true, steps, step, gives, leaves: None, inspects: false }
+        Self { op, path, fair, kind, increments: true, steps, step, gives, leaves: None, inspects: false }
     }
 }
 
 impl Desk {
     /// Does it, and writes down what happened.
     pub(super) async fn work(self: &Arc<Self>, work: Work) -> Outcome {
-        let Work { op, path, fair, increments, gives, leaves, .. } = work.clone();
-        self.log.say(now(), &op, What::Asked { path: path.to_owned(), fair, increments });
+        let Work { op, gives, leaves, .. } = work.clone();
+        self.asks(&work);
         let desk = self.clone();
         // A task, so that a panic in it is not ours.
         let mut body = tokio::spawn(async move {
             match (work.increments, work.fair) {
+                (true, _) if work.kind == LockKind::Write => increment_as_writer(&desk, &work).await,
+                (true, _) if work.kind == LockKind::Ttl => increment_with_ttl(&desk, &work).await,
                 (true, true) => increment_in_turn(&desk, &work).await.map(drop),
                 (true, false) => increment_unfairly(&desk, &work).await.map(drop),
                 (false, _) => desk.read(&work).await,
@@ -129,12 +153,26 @@ impl Desk {
         outcome
     }
 
+    fn asks(&self, work: &Work) {
+        let &Work { ref op, path, fair, kind, increments, .. } = work;
+        self.log.say(now(), op, What::Asked { path: path.to_owned(), fair, increments });
+        if kind != LockKind::Mutex {
+            self.log.say(now(), op, What::As { kind });
+        }
+    }
+
     /// Reads the counter with no transaction, and stays a while.
     async fn read(&self, work: &Work) -> Result<(), Failure> {
-        let locks = self.locks.mutex(work.path).fair(work.fair).timeout(HOLD).wait(WAIT);
+        let lock = match work.kind {
+            LockKind::Mutex => self.locks.mutex(work.path).fair(work.fair),
+            LockKind::Read => self.locks.read(work.path),
+            LockKind::Write => self.locks.write(work.path),
+            LockKind::Permit(permits) => self.locks.semaphore(work.path, permits),
+            LockKind::Ttl => self.locks.mutex(work.path).ttl(TTL),
+        };
         // So that the queue tells which work stands where. A few bytes are never given back; so is the process.
         let function: &'static str = work.op.clone().leak();
-        let guard = locks.function(function).acquire().await?;
+        let mut guard = lock.timeout(HOLD).wait(WAIT).function(function).acquire().await?;
         self.granted(work, &guard);
         if work.inspects && work.fair {
             self.inspect(work, &guard).await;
@@ -145,6 +183,13 @@ impl Desk {
             self.stay(work, &guard).await
         });
         read.await??;
+        if work.kind == LockKind::Write {
+            let reading = Work { op: format!("{}r", work.op), kind: LockKind::Read, ..work.clone() };
+            self.asks(&reading);
+            guard = guard.downgrade().await?;
+            self.granted(&reading, &guard);
+            guard.run(self.stay(&reading, &guard)).await??;
+        }
         guard.release().await?;
         Ok(())
     }
@@ -237,6 +282,26 @@ async fn increment_in_turn(
 
 #[zk_lock(path = path(work), fair = false, timeout = "1s", wait = "3s", locks = desk.locks, transactional)]
 async fn increment_unfairly(
+    desk: &Desk,
+    work: &Work,
+    #[guard] guard: &Guard,
+    #[tx] tx: &mut PgConnection,
+) -> Result<(), Failure> {
+    desk.increment(work, guard, tx).await
+}
+
+#[zk_lock(path = path(work), write, timeout = "1s", wait = "3s", locks = desk.locks, transactional)]
+async fn increment_as_writer(
+    desk: &Desk,
+    work: &Work,
+    #[guard] guard: &Guard,
+    #[tx] tx: &mut PgConnection,
+) -> Result<(), Failure> {
+    desk.increment(work, guard, tx).await
+}
+
+#[zk_lock(path = path(work), ttl = TTL, timeout = "1s", wait = "3s", locks = desk.locks, transactional)]
+async fn increment_with_ttl(
     desk: &Desk,
     work: &Work,
     #[guard] guard: &Guard,

@@ -1,19 +1,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Excuse, History, Violation, Work, ensemble_of, process_of, same_ensemble};
+use super::{Excuse, History, LockKind, Violation, Work, ensemble_of, process_of, same_ensemble};
 
-/// One holder at a time, in the order of the tokens, nobody past one who waits.
+/// No more holders than their kind allows, in the order of the tokens, nobody past one who waits.
 pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violations: &mut Vec<Violation>) {
     let mut paths: BTreeMap<&str, Vec<Hold<'_>>> = BTreeMap::new();
     for (op, work) in works {
         if let (Some((begin, end)), Some((_, token))) = (work.hold(), work.granted) {
-            paths.entry(work.path).or_default().push(Hold { op, fair: work.fair, token, begin, end });
+            paths.entry(work.path).or_default().push(Hold {
+                op,
+                fair: work.fair,
+                kind: work.kind,
+                token,
+                begin,
+                end,
+            });
         }
     }
     for (path, mut holds) in paths {
         holds.sort_by_key(|hold| hold.begin);
         let certain = |hold: &&Hold<'_>| !history.freed_by_database || !works[hold.op].is_undone();
         overlaps(path, holds.iter().filter(certain), history, violations);
+        // Those who share are in no order among themselves.
+        holds.retain(|hold| hold.kind.most() == 1);
         order(path, &holds, violations);
     }
     overtaken(works, violations);
@@ -23,6 +32,7 @@ pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violati
 struct Hold<'h> {
     op: &'h str,
     fair: bool,
+    kind: LockKind,
     token: &'h str,
     begin: u64,
     end: u64,
@@ -34,13 +44,11 @@ fn overlaps<'a, 'h: 'a>(
     history: &History,
     violations: &mut Vec<Violation>,
 ) {
-    let mut longest: Option<&Hold<'h>> = None;
-    for hold in holds {
-        if let Some(earlier) = longest
-            && hold.begin < earlier.end
-            && !expired(earlier, history)
-            && !expired(hold, history)
-        {
+    let mut holding: Vec<&Hold<'h>> = Vec::new();
+    for hold in holds.filter(|hold| !expired(hold, history)) {
+        holding.retain(|earlier| hold.begin < earlier.end);
+        let is_full = holding.len() >= hold.kind.most();
+        if let Some(earlier) = holding.iter().find(|earlier| is_full || earlier.kind != hold.kind) {
             violations.push(Violation::Overlap {
                 path: path.to_owned(),
                 first: earlier.op.to_owned(),
@@ -48,9 +56,7 @@ fn overlaps<'a, 'h: 'a>(
                 nanos: earlier.end.min(hold.end) - hold.begin,
             });
         }
-        if longest.is_none_or(|earlier| hold.end > earlier.end) {
-            longest = Some(hold);
-        }
+        holding.push(hold);
     }
 }
 

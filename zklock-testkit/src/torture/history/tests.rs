@@ -323,3 +323,19 @@ fn lines_are_read_as_they_were_written() {
         assert_eq!(serde_json::from_str::<Event>(&line).unwrap(), event, "{line}");
     }
 }
+
+#[test]
+fn only_readers_and_so_many_permits_hold_together() {
+    use LockKind::{Permit, Read, Write};
+    let together = |kinds: &[LockKind]| {
+        kinds.iter().zip(1..).fold(Story::default(), |story, (&kind, number)| {
+            let op = format!("p{number}-0-1");
+            story.asks(&op, false).says(0, &op, What::As { kind }).holds(&op, &number.to_string(), number, 9)
+        })
+    };
+    together(&[Read, Read, Read]).is(&[]);
+    together(&[Permit(2), Permit(2)]).is(&[]);
+    for kinds in [&[Permit(2); 3][..], &[Read, Write], &[Write, Read], &[Read, Permit(2)]] {
+        together(kinds).is(&["overlap"]);
+    }
+}
