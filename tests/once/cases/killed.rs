@@ -154,6 +154,10 @@ pub(crate) async fn child() -> Outcome {
                     };
                     match answer {
                         Err(Problem::Lock(error)) if error.is_retryable() => {}
+                        // A call with `once` may be repeated whatever became of it.
+                        Err(Problem::Lock(
+                            zklock::Error::Lost { .. } | zklock::Error::CommitUnknown { .. },
+                        )) => {}
                         answer => break answer?,
                     }
                 };

@@ -11,6 +11,7 @@ use std::{
 use uuid::Uuid;
 
 use super::*;
+use crate::clock::Tick;
 use crate::{
     hold::{Contender, Done, Grant, Validity},
     options::LockOptions,

@@ -56,7 +56,10 @@ impl Databases {
 
 impl fmt::Debug for Databases {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Databases").field("pools", &self.pools.len()).field("fence", &self.fence).finish()
+        f.debug_struct("Databases")
+            .field("pools", &self.pools.len())
+            .field("fence", &self.fence)
+            .finish_non_exhaustive()
     }
 }
 
