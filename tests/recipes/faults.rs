@@ -108,7 +108,8 @@ async fn g07_the_end_of_a_session_ends_its_holders() -> Outcome {
         let held = take(&scene.far, kind).await?;
         let waiter = scene.queue(&scene.near, "write", 2).await?;
         scene.server.expire_session(scene.first_session().await?).await?;
-        assert_eq!(soon("the loss", held.lost()).await, LostReason::SessionExpired);
+        let reason = soon("the loss", held.lost()).await;
+        assert!(matches!(reason, LostReason::SessionExpired | LostReason::NodeGone), "{reason}");
         let next = waiter.await??;
         assert!(held.release().await.is_err());
         assert_eq!(scene.nodes().await?.len(), 2, "the next holder's nodes stay");

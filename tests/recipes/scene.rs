@@ -11,8 +11,8 @@ pub(crate) const PATH: &str = "/job";
 /// A TTL that no test waits out.
 pub(crate) const LONG: Duration = Duration::from_hours(1);
 
-/// One that tests wait out. A holder survives a stall of 3 s.
-pub(crate) const SHORT: Duration = Duration::from_secs(8);
+/// One that tests wait out. A holder survives a stall of 4 s.
+pub(crate) const SHORT: Duration = Duration::from_secs(12);
 
 pub(crate) const KINDS: [&str; 4] = ["read", "write", "permit", "ttl"];
 

@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use zklock::LostReason;
-use zklock_testkit::{Direction, Op, Request, Signal};
+use zklock_testkit::{Direction, Ensemble, Op, Request, Signal};
 
 use crate::{
     roles,
     scene::{PATH, SHORT, Scene, is_busy, take},
-    support::{Outcome, queued, soon, until},
+    support::{Outcome, SOON, patient, queued, soon, until},
     ttl::{is_expired, resume},
 };
 
@@ -160,4 +160,21 @@ async fn a_resume_that_is_dropped_or_loses_an_answer_keeps_the_lock() -> Outcome
         resume(&scene.far, &token).await?.detach().await?;
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn a_detached_lock_outlives_the_leader_of_the_ensemble() -> Outcome {
+    let ensemble = Ensemble::start(3).await?;
+    let leader = ensemble.leader().await?;
+    let connect = |after: usize| {
+        patient(&ensemble.member((leader + after) % 3).url()).session_timeout(SOON).connect_timeout(SOON)
+    };
+    let (before, after) = (connect(1).await?, connect(2).await?);
+    let token = take(&before, "ttl").await?.detach().await?;
+    before.close().await;
+    ensemble.member(leader).kill()?;
+    let resumed = resume(&after, &token).await?;
+    assert!(is_busy(&after, "read").await?);
+    resumed.release().await?;
+    queued(&after, PATH, 0).await
 }
