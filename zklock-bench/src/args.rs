@@ -5,7 +5,7 @@ use clap::{Parser, ValueEnum};
 use crate::{
     contestant::Contestant,
     servers::{Setup, Size},
-    workload::Workload,
+    workload::{Store, Workload},
 };
 
 /// Measures zklock beside raw create + delete of nodes, and beside other locks, on servers of its own.
@@ -42,7 +42,11 @@ pub(crate) struct Args {
     #[arg(long)]
     fsync: Option<Fsync>,
 
-    /// Where to write the report [default: docs/benchmarks.md for `all`; else none is written].
+    /// Where the locks of `payment` live; may be given several times [default: all].
+    #[arg(long)]
+    store: Vec<Store>,
+
+    /// Where to write the report [default: docs/benchmarks.md, and payments.md beside it, for `all`; else none is written].
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -56,6 +60,9 @@ pub(crate) struct Plan {
     pub(crate) skip: Vec<String>,
     pub(crate) setups: Vec<Setup>,
     pub(crate) out: Option<PathBuf>,
+    pub(crate) stores: Vec<Store>,
+    /// Payments have a page of their own.
+    pub(crate) payments_out: Option<PathBuf>,
     /// Whether all is measured, so that what stands beside the targets must be short.
     all: bool,
 }
@@ -130,6 +137,14 @@ impl Args {
             Fsync::Both => &[true, false],
         };
         let setups = sizes.iter().flat_map(|&size| fsyncs.iter().map(move |&fsync| Setup { size, fsync }));
+        let (out, payments_out) = match self.what {
+            What::All => {
+                let out = self.out.unwrap_or_else(|| "docs/benchmarks.md".into());
+                (Some(out.clone()), Some(out.with_file_name("payments.md")))
+            }
+            What::One(Workload::Payment) => (None, self.out),
+            What::One(_) => (self.out, None),
+        };
         Plan {
             workloads: match self.what {
                 What::All => Workload::ALL.to_vec(),
@@ -140,7 +155,9 @@ impl Args {
             skip: self.skip,
             setups: setups.collect(),
             all,
-            out: self.out.or(all.then(|| "docs/benchmarks.md".into())),
+            out,
+            payments_out,
+            stores: if self.store.is_empty() { Store::value_variants().to_vec() } else { self.store },
         }
     }
 }

@@ -51,6 +51,7 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
     let taken = Processors::now().zip(processors).map(|(now, then)| now.taken_since(then));
     match &plan.out {
         Some(out) => report::write(out, &results, plan, took, taken)?,
+        None if plan.workloads == [Workload::Payment] => {}
         None => print!("{}\n{}", report::text(&results), report::summary(&results)),
     }
     eprintln!("{} s in all; taken by the host: {}", took.as_secs(), report::taken(taken));
@@ -59,7 +60,7 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
 
 /// One setup, with all that runs in it.
 pub(crate) struct Bench<'a> {
-    plan: &'a Plan,
+    pub(crate) plan: &'a Plan,
     pub(crate) setup: Setup,
     /// Started when they are first needed, and kept: a Java machine gets quick only with time. Before the servers, since
     /// they end first.

@@ -33,21 +33,13 @@ pub(crate) enum Contestant {
     PlainTransactionUnderLock,
     /// The attribute with it: fenced, with all that guards a transaction.
     Transactional,
-    /// A row that is locked by `SELECT .. FOR UPDATE`, read and written.
-    PostgresByRowLock,
-    /// The same under `pg_advisory_xact_lock`.
-    PostgresByAdvisoryLock,
-    /// The attribute with `transactional`, and locks in the same database.
-    PostgresUnderDatabase,
-    /// The same with locks on ZooKeeper.
-    PostgresUnderZooKeeper,
 }
 
 /// The two uses of Curator: which of them is better depends on what is done.
 pub(crate) const CURATOR: [Contestant; 2] = [Contestant::CuratorEach, Contestant::CuratorShared];
 
 impl Contestant {
-    pub(crate) const ALL: [Self; 21] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Raw,
         Self::Bare,
         Self::Zklock,
@@ -65,10 +57,6 @@ impl Contestant {
         Self::PlainTransaction,
         Self::PlainTransactionUnderLock,
         Self::Transactional,
-        Self::PostgresByRowLock,
-        Self::PostgresByAdvisoryLock,
-        Self::PostgresUnderDatabase,
-        Self::PostgresUnderZooKeeper,
     ];
 
     /// In tables.
@@ -91,10 +79,6 @@ impl Contestant {
             Self::PlainTransaction => "sqlx begin, body, commit",
             Self::PlainTransactionUnderLock => "annotated, sqlx begin, body, commit",
             Self::Transactional => "annotated, transactional",
-            Self::PostgresByRowLock => "PostgreSQL, FOR UPDATE by hand",
-            Self::PostgresByAdvisoryLock => "PostgreSQL, advisory lock by hand",
-            Self::PostgresUnderDatabase => "PostgreSQL, zklock in it",
-            Self::PostgresUnderZooKeeper => "PostgreSQL, zklock on ZooKeeper",
         }
     }
 

@@ -1,4 +1,4 @@
-use std::fs;
+use std::{fs, time::Duration};
 
 /// What became of the processors' time since the machine started, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,18 @@ impl Processors {
         let used = self.used.saturating_sub(before.used) as f64;
         if taken > 0.0 { taken / (used + taken) } else { 0.0 }
     }
+}
+
+/// The processor time that the living threads of a process and of its descendants have used. Zero where the system does not say.
+pub(crate) fn used_by(process: u32) -> Duration {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let used = threads.map(|thread| {
+        let read = |name| fs::read_to_string(thread.path().join(name)).unwrap_or_default();
+        let own = read("schedstat").split(' ').next().and_then(|nanos| nanos.parse().ok());
+        let children = read("children").split(' ').filter_map(|child| child.parse().ok()).map(used_by).sum();
+        Duration::from_nanos(own.unwrap_or(0)).saturating_add(children)
+    });
+    used.sum()
 }
 
 #[cfg(test)]

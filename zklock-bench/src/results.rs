@@ -38,17 +38,12 @@ pub(crate) enum Topic {
     Transaction,
     /// The same with locks in memory.
     TransactionInMemory,
-    /// Payments: by one task, by many on rows of their own, by many on one row.
-    PaymentAlone,
-    PaymentApart,
-    PaymentTogether,
 }
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Metric {
     CyclesPerSecond,
-    CallsPerSecond,
     /// Microseconds from the call to the grant.
     AcquireP50,
     AcquireP99,
@@ -86,7 +81,6 @@ impl Metric {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::CyclesPerSecond => "cycles/s",
-            Self::CallsPerSecond => "calls/s",
             Self::AcquireP50 => "acquire p50, µs",
             Self::AcquireP99 => "acquire p99, µs",
             Self::IdleP50 => "idle acquire p50, µs",
@@ -125,9 +119,6 @@ impl Topic {
             Self::Macro => "What the attribute adds, with locks in memory",
             Self::Transaction => "Transactions on PostgreSQL, with a lock of ZooKeeper",
             Self::TransactionInMemory => "Transactions on PostgreSQL, with a lock in memory",
-            Self::PaymentAlone => "Payments, one task",
-            Self::PaymentApart => "Payments, 20 tasks on 1,000 accounts",
-            Self::PaymentTogether => "Payments, 20 tasks on one account",
         }
     }
 

@@ -11,6 +11,11 @@ use crate::{launch::kazoo_python, stats::percentile};
 
 /// What the figures depend on: names and values.
 pub(crate) fn describe() -> Vec<(&'static str, String)> {
+    [hardware(), programs()].concat()
+}
+
+/// Processor, memory, system and disk.
+pub(crate) fn hardware() -> Vec<(&'static str, String)> {
     let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
     let cpu = read("/proc/cpuinfo");
     let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
@@ -21,7 +26,6 @@ pub(crate) fn describe() -> Vec<(&'static str, String)> {
         memory.and_then(|kilobytes| kilobytes.trim().parse::<f64>().ok()).map(|kilobytes| kilobytes / 1e6);
     let system = read("/etc/os-release");
     let system = system.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    let java = said(Command::new("java").arg("-version"));
     vec![
         ("processor", format!("{}, {cores} cores", cpu.map_or("unknown", |(_, name)| name.trim()))),
         ("memory", gigabytes.map_or_else(|| "unknown".into(), |value| format!("{value:.0} GB"))),
@@ -35,6 +39,12 @@ pub(crate) fn describe() -> Vec<(&'static str, String)> {
             ),
         ),
         ("an fsync of 4 KiB", fsync().unwrap_or_else(|error| error.to_string())),
+    ]
+}
+
+fn programs() -> Vec<(&'static str, String)> {
+    let java = said(Command::new("java").arg("-version"));
+    vec![
         ("Java", java.unwrap_or_default()),
         ("ZooKeeper", jar_version("zookeeper")),
         ("Curator", jar_version("curator-recipes")),

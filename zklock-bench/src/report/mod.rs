@@ -8,7 +8,7 @@ mod tables;
 mod targets;
 
 pub(crate) use self::{
-    machine::taken,
+    machine::{hardware, taken},
     page::{summary, write},
-    tables::{number, text},
+    tables::{markdown, number, text},
 };

@@ -83,6 +83,7 @@ fn head(plan: &Plan, took: Duration, taken: Option<f64>) -> String {
         "# Benchmarks\n\n\
          This page is written by `cargo run --release -p zklock-bench -- all`; no figure is typed in. Medians of {} rounds with \
          {} s for each run, {} minutes in all.{skipped}\n\n\
+         What a `transactional` call costs beside a lock written by hand: [payments.md](payments.md).\n\n\
          ## The machine\n\n{}\n",
         plan.rounds,
         plan.time.as_secs_f64(),

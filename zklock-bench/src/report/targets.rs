@@ -3,13 +3,13 @@ use crate::{
     contestant::{
         CURATOR,
         Contestant::{
-            self, Annotated, Bare, Plain, PlainTransaction, PlainTransactionUnderLock, PostgresByRowLock,
-            PostgresUnderDatabase, PostgresUnderZooKeeper, Raw, Transactional, Zklock, ZklockUnfair,
+            self, Annotated, Bare, Plain, PlainTransaction, PlainTransactionUnderLock, Raw, Transactional,
+            Zklock, ZklockUnfair,
         },
     },
     results::{Case, Metric, Results, Topic},
     servers::Setup,
-    workload::{DRAINED, HANDOVER_WAITERS, KEPT, ONE_PATH_TASKS, PATHS_TASKS, PAYMENTS, PROCESSES_TASKS},
+    workload::{DRAINED, HANDOVER_WAITERS, KEPT, ONE_PATH_TASKS, PATHS_TASKS, PROCESSES_TASKS},
 };
 
 /// What zklock is to reach, and what it reached, on one server with fsync.
@@ -38,7 +38,7 @@ enum Limit {
 
 /// All of them, in order.
 pub(crate) fn targets(results: &Results) -> Vec<Target> {
-    throughputs(results).into_iter().chain(costs(results)).chain(payments(results)).collect()
+    throughputs(results).into_iter().chain(costs(results)).collect()
 }
 
 /// With the same number of tasks as the other has.
@@ -148,31 +148,6 @@ fn costs(results: &Results) -> Vec<Target> {
     ]
 }
 
-/// Against the lock that a service would take by hand.
-fn payments(results: &Results) -> Vec<Target> {
-    let target = |what, by_hand, who, least: [f64; 3]| {
-        let bounds = PAYMENTS.into_iter().zip(least).map(|((topic, tasks, of), least)| {
-            let measured = results.ratio(main(topic, tasks), who, by_hand, Metric::CallsPerSecond);
-            Bound::new(of, Limit::AtLeast(least), measured)
-        });
-        Target { what, bounds: bounds.collect() }
-    };
-    vec![
-        target(
-            "payment on PostgreSQL, locks in it, to `FOR UPDATE` by hand",
-            PostgresByRowLock,
-            PostgresUnderDatabase,
-            [0.8, 0.8, 1.1],
-        ),
-        target(
-            "payment on PostgreSQL, locks on ZooKeeper, to the same",
-            PostgresByRowLock,
-            PostgresUnderZooKeeper,
-            [0.35, 0.45, 0.6],
-        ),
-    ]
-}
-
 fn main(topic: Topic, size: usize) -> Case {
     Case { topic, setup: Setup::MAIN, size }
 }
@@ -255,7 +230,7 @@ mod tests {
     #[test]
     fn what_was_not_measured_is_not_met() {
         let targets = targets(&Results::default());
-        assert_eq!(targets.len(), 15);
+        assert_eq!(targets.len(), 13);
         assert!(targets.iter().all(|target| target.verdict() == "not measured"));
     }
 

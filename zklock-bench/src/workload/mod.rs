@@ -15,8 +15,7 @@ use std::fmt;
 
 pub(crate) use self::{
     drain::WAITERS as DRAINED, handover::WAITERS as HANDOVER_WAITERS, one_path::TASKS as ONE_PATH_TASKS,
-    paths::TASKS as PATHS_TASKS, payment::LOADS as PAYMENTS, processes::SIZE as PROCESSES_TASKS,
-    rss::LOCKS as KEPT,
+    paths::TASKS as PATHS_TASKS, payment::Store, processes::SIZE as PROCESSES_TASKS, rss::LOCKS as KEPT,
 };
 
 use crate::bench::Bench;
@@ -100,9 +99,9 @@ impl Workload {
         }
     }
 
-    /// Whether it uses the servers.
+    /// Whether the servers are warmed up before it. Payments do that themselves, if they use them.
     pub(crate) fn is_on_servers(self) -> bool {
-        self != Self::Macro
+        !matches!(self, Self::Macro | Self::Payment)
     }
 
     /// Whether it says something new of other servers than those of the targets.
