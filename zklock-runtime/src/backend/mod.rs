@@ -97,11 +97,27 @@ pub(crate) trait Backend: fmt::Debug + Send + Sync {
     #[cfg(feature = "sqlx")]
     fn fence_key(&self, path: &LockPath) -> String;
 
+    /// What the holders and waiters of all processes may still need of a fence table. `None` where the store cannot tell: then no
+    /// row is swept. Needs a Tokio runtime.
+    #[cfg(feature = "sqlx")]
+    fn in_use(&self) -> BoxFuture<Option<InUse>> {
+        Box::pin(async { None })
+    }
+
     /// How the deletes of nodes fare.
     fn deletes(&self) -> Deletes;
 
     /// Ends all that lives on the server, within a bound. Nothing is granted afterwards.
     fn close(&self) -> BoxFuture<()>;
+}
+
+/// Everybody who holds or waits now is on one of `paths`, or gets a token of at least `tokens_from`.
+#[cfg(feature = "sqlx")]
+pub(crate) struct InUse {
+    pub(crate) ensemble: Ensemble,
+    /// As fence rows are keyed.
+    pub(crate) paths: Vec<String>,
+    pub(crate) tokens_from: Option<crate::token::FencingToken>,
 }
 
 /// What came of [`Backend::take`].

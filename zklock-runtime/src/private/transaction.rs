@@ -77,6 +77,9 @@ where
             return Err(nested);
         }
         if let (Some(running), Some(connection)) = (tx.running().cloned(), tx.connection_id()) {
+            if running.row.is_some() {
+                drop(fence.sweep_if_due(running.pool(), locks.backend()));
+            }
             let (function, joined, inside) = (hold.function(), Vec::new(), call.frame.inside());
             call.frame.set_transaction(OpenTransaction { running, connection, function, joined, inside });
         }

@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use super::{
     Isolation,
-    fence::{Row, Stored},
+    fence::{FenceTable, Row},
     once::Records,
 };
 
@@ -22,9 +22,9 @@ pub(crate) const GUARD: &str = "zklock_guard";
 
 /// A database that zklock can run a transaction on: `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, each with the feature
 /// `postgres`, `mysql` or `sqlite`. Nobody else can implement it.
-pub trait Database: Driver + Records {}
+pub trait Database: Driver + FenceTable + Records {}
 
-impl<DB: Driver + Records> Database for DB {}
+impl<DB: Driver + FenceTable + Records> Database for DB {}
 
 /// What each database does in its own way; all that they share stands elsewhere. Errors are the driver's own, for the
 /// caller to judge.
@@ -253,68 +253,6 @@ pub trait Driver: sqlx::Database {
     /// We may not create the fence table, and trying again does not help. A server that only reads just now is not meant:
     /// another one may take its place.
     fn is_forbidden(error: &sqlx::Error) -> bool;
-
-    /// The name of the fence table that the connection finds, with all that tells it from others. `None` where there is but the
-    /// short one.
-    fn find_table(
-        connection: &mut Self::Connection,
-    ) -> impl Future<Output = sqlx::Result<Option<String>>> + Send {
-        let _ = connection;
-        async { Ok(None) }
-    }
-
-    /// Creates the fence table where it is missing.
-    fn create_table(
-        connection: &mut Self::Connection,
-        table: &str,
-    ) -> impl Future<Output = sqlx::Result<()>> + Send;
-
-    /// Creates the floor of an ensemble where it is missing. False when it is there.
-    fn create_floor(
-        connection: &mut Self::Connection,
-        table: &str,
-        floor: &str,
-        ensemble: &[u8],
-    ) -> impl Future<Output = sqlx::Result<bool>> + Send;
-
-    /// Creates the row at its ensemble's floor. False when nothing was created, because it or no floor is there.
-    fn create_row(
-        connection: &mut Self::Connection,
-        row: &Row,
-    ) -> impl Future<Output = sqlx::Result<bool>> + Send;
-
-    /// What the row of `key` holds.
-    fn look(
-        connection: &mut Self::Connection,
-        table: &str,
-        key: &str,
-    ) -> impl Future<Output = sqlx::Result<Option<Stored>>> + Send;
-
-    /// Deletes rows of an ensemble that were not raised for `older_than`, and lifts its floor over them: all, or as many as
-    /// make a batch. When it fails, the connection is to be closed.
-    fn clean_up(
-        connection: &mut Self::Connection,
-        floor: &str,
-        ensemble: &[u8],
-        older_than: Duration,
-    ) -> impl Future<Output = sqlx::Result<u64>> + Send;
-
-    /// Runs and commits an UPDATE that names `$1`, `$2` and `$3` once each, in this order. It waits only for rows that it
-    /// changes. When it fails, the connection is to be closed.
-    fn update_fence(
-        connection: &mut Self::Connection,
-        update: &'static str,
-        values: [&[u8]; 3],
-    ) -> impl Future<Output = sqlx::Result<()>> + Send;
-
-    /// Gives the rows of other ensembles to this one, or only that of `key`, and lifts the floors of those others over
-    /// them: should they ever be given back, no token from before passes. When it fails, the connection is to be closed.
-    fn adopt(
-        connection: &mut Self::Connection,
-        floor: &str,
-        ensemble: &[u8],
-        key: Option<&str>,
-    ) -> impl Future<Output = sqlx::Result<u64>> + Send;
 }
 
 /// What BEGIN sets.

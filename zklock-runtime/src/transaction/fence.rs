@@ -1,18 +1,25 @@
+mod sweep;
+mod table;
+
 use std::{
     any::Any,
     collections::{HashMap, HashSet, hash_map::RandomState},
     fmt::Write,
     hash::BuildHasher,
     sync::{Arc, Mutex, PoisonError, Weak},
-    time::Duration,
 };
 
 use sha2::{Digest, Sha256};
 use sqlx::{ColumnIndex, ConnectOptions, Connection, Decode, Pool, Type, pool::PoolConnection};
 use uuid::Uuid;
 
+pub(crate) use self::{
+    sweep::clean_up,
+    table::{FenceTable, Old},
+};
 use super::{database::Database, databases::pool_id};
 use crate::{
+    clock::Tick,
     hold::Hold,
     token::{Ensemble, FencingToken},
 };
@@ -23,6 +30,8 @@ pub(crate) struct Fence {
     migrate: bool,
     known: Mutex<Known>,
     tables: Mutex<HashMap<usize, Table>>,
+    /// When the table of each pool is swept next.
+    pub(super) sweeps: Mutex<HashMap<usize, Tick>>,
     hasher: RandomState,
 }
 
@@ -80,7 +89,13 @@ pub(crate) enum NotReady {
 impl Fence {
     /// `migrate`: create the table where it is missing.
     pub(crate) fn new(migrate: bool) -> Self {
-        Self { migrate, known: Mutex::default(), tables: Mutex::default(), hasher: RandomState::new() }
+        Self {
+            migrate,
+            known: Mutex::default(),
+            tables: Mutex::default(),
+            sweeps: Mutex::default(),
+            hasher: RandomState::new(),
+        }
     }
 
     /// Whether the table is created where it is missing.
@@ -224,33 +239,8 @@ async fn attempt<DB: Database>(connection: &mut DB::Connection, row: &Row) -> sq
     Ok(!is_new)
 }
 
-/// Deletes the fence rows of `ensemble` that were not raised for `older_than`. Returns how many.
-///
-/// A hold that is older than that, of a path whose row was deleted or never written, is refused afterwards with
-/// [`Error::Fenced`](crate::Error::Fenced): it cannot be told from one that was superseded.
-pub(crate) async fn clean_up<DB: Database>(
-    pool: &Pool<DB>,
-    ensemble: Ensemble,
-    older_than: Duration,
-) -> sqlx::Result<u64> {
-    let mut borrowed = Borrowed::<DB>::of(pool).await?;
-    let connection = &mut borrowed.connection;
-    let (floor, ensemble) = (floor(ensemble), ensemble.to_bytes());
-    DB::create_floor(connection, TABLE, &floor, &ensemble).await?;
-    let mut deleted = 0;
-    loop {
-        let some = DB::clean_up(connection, &floor, &ensemble, older_than).await?;
-        deleted += some;
-        if some < BATCH {
-            break;
-        }
-    }
-    borrowed.is_done = true;
-    Ok(deleted)
-}
-
 /// So many rows are deleted at a time: new paths wait for that.
-pub(super) const BATCH: u64 = 1000;
+pub(super) const BATCH: usize = 500;
 
 /// A connection for work that may leave a transaction open, or settings, when it is cut short.
 pub(super) struct Borrowed<DB: Database> {
@@ -261,6 +251,11 @@ pub(super) struct Borrowed<DB: Database> {
 impl<DB: Database> Borrowed<DB> {
     pub(super) async fn of(pool: &Pool<DB>) -> sqlx::Result<Self> {
         Ok(Self { connection: pool.acquire().await?, is_done: false })
+    }
+
+    /// For work that leaves nothing open on SQLite, even when it fails.
+    pub(super) async fn for_a_batch(pool: &Pool<DB>) -> sqlx::Result<Self> {
+        Ok(Self { connection: pool.acquire().await?, is_done: true })
     }
 }
 
@@ -287,8 +282,7 @@ impl Row {
         }
     }
 
-    /// The row of a path for which nobody has a lock yet: good for making it ready, and for nothing else.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    /// The row of a path, without a grant.
     pub(crate) fn named(fence_key: &str, ensemble: Ensemble, table: Arc<str>) -> Self {
         Self {
             table,

@@ -1,7 +1,8 @@
+mod fence;
 mod once;
 
 use std::{
-    fmt::{self, Write},
+    fmt::Write,
     future::Future,
     mem::ManuallyDrop,
     sync::{
@@ -13,7 +14,7 @@ use std::{
 
 use sqlx::{
     AssertSqlSafe, ConnectOptions, Connection, PgConnection, Postgres, Row as _, SqlSafeStr, Transaction,
-    postgres::{PgConnectOptions, PgDatabaseError, PgRow, PgSeverity, PgTransactionManager},
+    postgres::{PgConnectOptions, PgDatabaseError, PgSeverity, PgTransactionManager},
     query, query_scalar, raw_sql,
 };
 use sqlx_core::transaction::TransactionManager;
@@ -22,7 +23,7 @@ use uuid::Uuid;
 use super::{
     Isolation,
     database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
-    fence::{BATCH, FLOOR, Row, Stored, TABLE},
+    fence::{Row, Stored, TABLE},
 };
 
 /// How a transaction is found again: by an advisory lock that it takes before anything that others could wait for, and
@@ -325,136 +326,6 @@ impl Driver for Postgres {
         // No right; no schema to create it in.
         code(error).is_some_and(|code| code == "42501" || code == "3F000")
     }
-
-    async fn find_table(connection: &mut PgConnection) -> sqlx::Result<Option<String>> {
-        let found = raw_sql(
-            "SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-             WHERE c.oid = to_regclass('zklock_fence') AND c.relpersistence <> 't'",
-        )
-        .fetch_optional(connection)
-        .await?;
-        found.map(|row| row.try_get(0)).transpose()
-    }
-
-    async fn create_table(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
-        let text = Self::FENCE_TABLE.replacen(TABLE, table, 1);
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
-    // What runs outside of a transaction has no parameters: these would travel in two parts, and a pooler may give each to
-    // another server.
-
-    async fn create_floor(
-        connection: &mut PgConnection,
-        table: &str,
-        floor: &str,
-        ensemble: &[u8],
-    ) -> sqlx::Result<bool> {
-        let text = format!(
-            "INSERT INTO {table} (path, ensemble, token, attempt, writer) VALUES ({}, {}, '', '', '') \
-             ON CONFLICT (path) DO NOTHING",
-            Text(floor),
-            Bytes(ensemble),
-        );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
-    }
-
-    async fn create_row(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
-        // Locked while it is read: a clean-up must not lift it between the look and the insert.
-        let text = format!(
-            "WITH floor AS (SELECT token FROM {table} WHERE path = {} FOR SHARE) \
-             INSERT INTO {table} (path, ensemble, token, attempt, writer) \
-             SELECT {}, {}, token, '', '' FROM floor ON CONFLICT (path) DO NOTHING",
-            Text(&row.floor),
-            Text(&row.key),
-            Bytes(&row.ensemble),
-            table = row.table,
-        );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
-    }
-
-    async fn look(connection: &mut PgConnection, table: &str, key: &str) -> sqlx::Result<Option<Stored>> {
-        let text = format!(
-            "SELECT encode(ensemble, 'hex'), encode(token, 'hex'), encode(attempt, 'hex'), encode(writer, 'hex') \
-             FROM {table} WHERE path = {}",
-            Text(key),
-        );
-        let found = raw_sql(AssertSqlSafe(text)).fetch_optional(connection).await?;
-        let read = |row: PgRow| {
-            let bytes = |column: usize| row.try_get::<&str, _>(column).map(from_hex);
-            Ok(Stored { ensemble: bytes(0)?, token: bytes(1)?, attempt: bytes(2)?, writer: bytes(3)? })
-        };
-        found.map(read).transpose()
-    }
-
-    async fn clean_up(
-        connection: &mut PgConnection,
-        floor: &str,
-        ensemble: &[u8],
-        older_than: Duration,
-    ) -> sqlx::Result<u64> {
-        raw_sql("BEGIN").execute(&mut *connection).await?;
-        // Rows that are in use are left alone: their holders would have to wait for us, and we for them.
-        let deleted: i64 = query_scalar(
-            "WITH floor AS (SELECT path FROM zklock_fence WHERE path = $1 FOR UPDATE), \
-             old AS (SELECT f.path FROM zklock_fence f, floor WHERE f.ensemble = $2 AND f.path <> $1 \
-                     AND f.updated_at <= now() - $3 * interval '1 microsecond' \
-                     LIMIT $4 FOR UPDATE OF f SKIP LOCKED), \
-             gone AS (DELETE FROM zklock_fence f USING old WHERE f.path = old.path RETURNING f.token), \
-             highest AS (SELECT token FROM gone ORDER BY token DESC LIMIT 1), \
-             lifted AS (UPDATE zklock_fence f SET token = greatest(f.token, highest.token), updated_at = now() \
-                        FROM highest WHERE f.path = $1) \
-             SELECT count(*) FROM gone",
-        )
-        .bind(floor)
-        .bind(ensemble)
-        .bind(i64::try_from(older_than.as_micros()).unwrap_or(i64::MAX))
-        .bind(BATCH.cast_signed())
-        .fetch_one(&mut *connection)
-        .await?;
-        raw_sql("COMMIT").execute(connection).await?;
-        Ok(deleted.unsigned_abs())
-    }
-
-    async fn update_fence(
-        connection: &mut PgConnection,
-        update: &'static str,
-        [a, b, c]: [&[u8]; 3],
-    ) -> sqlx::Result<()> {
-        raw_sql("BEGIN").execute(&mut *connection).await?;
-        query(update).bind(a).bind(b).bind(c).execute(&mut *connection).await?;
-        raw_sql("COMMIT").execute(connection).await.map(drop)
-    }
-
-    async fn adopt(
-        connection: &mut PgConnection,
-        floor: &str,
-        ensemble: &[u8],
-        key: Option<&str>,
-    ) -> sqlx::Result<u64> {
-        raw_sql("BEGIN").execute(&mut *connection).await?;
-        let adopted = query(
-            "WITH floor AS (SELECT token FROM zklock_fence WHERE path = $1 FOR SHARE), \
-             taken AS (SELECT f.path, f.ensemble, f.token FROM zklock_fence f \
-                       WHERE f.ensemble <> $2 AND NOT starts_with(f.path, $3) \
-                       AND ($4::text IS NULL OR f.path = $4) FOR UPDATE), \
-             highest AS (SELECT DISTINCT ON (ensemble) ensemble, token FROM taken ORDER BY ensemble, token DESC), \
-             lifted AS (INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
-                        SELECT $3 || encode(ensemble, 'hex'), ensemble, token, '', '' FROM highest \
-                        ON CONFLICT (path) DO UPDATE SET \
-                        token = greatest(zklock_fence.token, excluded.token), updated_at = now()) \
-             UPDATE zklock_fence f SET ensemble = $2, token = floor.token, attempt = '', writer = '', \
-             updated_at = now() FROM floor, taken WHERE f.path = taken.path",
-        )
-        .bind(floor)
-        .bind(ensemble)
-        .bind(FLOOR)
-        .bind(key)
-        .execute(&mut *connection)
-        .await?;
-        raw_sql("COMMIT").execute(connection).await?;
-        Ok(adopted.rows_affected())
-    }
 }
 
 /// Runs statements, and has a word of our own answered after them.
@@ -473,30 +344,6 @@ async fn ask(connection: &mut PgConnection, statements: &str) -> sqlx::Result<()
             "the connection is an answer behind: a COPY was neither finished nor aborted, or its answer was not read".into(),
         )),
     }
-}
-
-/// A value in the text of a statement. Without a quote or a backslash in it, it means the same whatever the session's settings.
-struct Bytes<'a>(&'a [u8]);
-struct Text<'a>(&'a str);
-
-impl fmt::Display for Bytes<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("decode('")?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-        f.write_str("', 'hex')")
-    }
-}
-
-impl fmt::Display for Text<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "convert_from({}, 'UTF8')", Bytes(self.0.as_bytes()))
-    }
-}
-
-/// Of what the server has encoded.
-fn from_hex(text: &str) -> Vec<u8> {
-    let byte = |at: usize| text.get(at..at + 2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
-    (0..text.len()).step_by(2).map_while(byte).collect()
 }
 
 /// Lowers the session's limits to those of the lock, and leaves those alone that an operator, a role or a database has set

@@ -1,3 +1,4 @@
+mod fence;
 mod once;
 
 use std::{
@@ -19,7 +20,7 @@ use uuid::Uuid;
 
 use super::{
     database::{Driver, GUARD, Limits, MayRun, Options, Verdict, code, is_named},
-    fence::{CLOSED, FLOOR, Row, Stored},
+    fence::{CLOSED, FLOOR, FenceTable, Row},
 };
 
 /// How a transaction is told to stop: it runs in this process, and asks.
@@ -210,127 +211,6 @@ impl Driver for Sqlite {
         // SQLITE_READONLY; what is added to it is in the higher bytes.
         let number = code(error).and_then(|code| code.parse::<u32>().ok());
         number.is_some_and(|number| number & 0xff == 8)
-    }
-
-    async fn create_table(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<()> {
-        raw_sql(Self::FENCE_TABLE).execute(connection).await.map(drop)
-    }
-
-    async fn create_floor(
-        connection: &mut SqliteConnection,
-        _: &str,
-        floor: &str,
-        ensemble: &[u8],
-    ) -> sqlx::Result<bool> {
-        query(
-            "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ($1, $2, x'', x'', x'') \
-             ON CONFLICT (path) DO NOTHING",
-        )
-        .bind(floor)
-        .bind(ensemble)
-        .execute(connection)
-        .await
-        .map(|done| done.rows_affected() == 1)
-    }
-
-    async fn create_row(connection: &mut SqliteConnection, row: &Row) -> sqlx::Result<bool> {
-        query(
-            "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT $1, $2, token, x'', x'' FROM zklock_fence WHERE path = $3 ON CONFLICT (path) DO NOTHING",
-        )
-        .bind(&row.key)
-        .bind(&row.ensemble[..])
-        .bind(&row.floor)
-        .execute(connection)
-        .await
-        .map(|done| done.rows_affected() == 1)
-    }
-
-    async fn look(connection: &mut SqliteConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
-        query("SELECT ensemble, token, attempt, writer FROM zklock_fence WHERE path = $1")
-            .bind(key)
-            .fetch_optional(connection)
-            .await?
-            .as_ref()
-            .map(Stored::read)
-            .transpose()
-    }
-
-    async fn clean_up(
-        connection: &mut SqliteConnection,
-        floor: &str,
-        ensemble: &[u8],
-        older_than: Duration,
-    ) -> sqlx::Result<u64> {
-        // One transaction, so that no writer comes in between.
-        raw_sql("BEGIN IMMEDIATE").execute(&mut *connection).await?;
-        let before: i64 =
-            query_scalar("SELECT CAST((julianday('now') - 2440587.5) * 86400000 AS integer) - $1")
-                .bind(i64::try_from(older_than.as_millis()).unwrap_or(i64::MAX / 2))
-                .fetch_one(&mut *connection)
-                .await?;
-        query(
-            "UPDATE zklock_fence SET token = max(token, coalesce((SELECT max(token) FROM zklock_fence \
-             WHERE ensemble = $2 AND path <> $1 AND updated_at <= $3), x'')) WHERE path = $1",
-        )
-        .bind(floor)
-        .bind(ensemble)
-        .bind(before)
-        .execute(&mut *connection)
-        .await?;
-        let deleted =
-            query("DELETE FROM zklock_fence WHERE ensemble = $2 AND path <> $1 AND updated_at <= $3")
-                .bind(floor)
-                .bind(ensemble)
-                .bind(before)
-                .execute(&mut *connection)
-                .await?;
-        raw_sql("COMMIT").execute(connection).await?;
-        Ok(deleted.rows_affected())
-    }
-
-    async fn update_fence(
-        connection: &mut SqliteConnection,
-        update: &'static str,
-        [a, b, c]: [&[u8]; 3],
-    ) -> sqlx::Result<()> {
-        query(update).bind(a).bind(b).bind(c).execute(connection).await.map(drop)
-    }
-
-    async fn adopt(
-        connection: &mut SqliteConnection,
-        floor: &str,
-        ensemble: &[u8],
-        key: Option<&str>,
-    ) -> sqlx::Result<u64> {
-        raw_sql("BEGIN IMMEDIATE").execute(&mut *connection).await?;
-        let length = i64::try_from(FLOOR.len()).unwrap_or(0);
-        query(
-            "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT $3 || lower(hex(ensemble)), ensemble, max(token), x'', x'' FROM zklock_fence \
-             WHERE ensemble <> $1 AND substr(path, 1, $2) <> $3 AND ($4 IS NULL OR path = $4) GROUP BY ensemble \
-             ON CONFLICT (path) DO UPDATE SET token = max(token, excluded.token)",
-        )
-        .bind(ensemble)
-        .bind(length)
-        .bind(FLOOR)
-        .bind(key)
-        .execute(&mut *connection)
-        .await?;
-        let adopted = query(
-            "UPDATE zklock_fence SET ensemble = $2, token = (SELECT token FROM zklock_fence WHERE path = $1), \
-             attempt = x'', writer = x'' \
-             WHERE ensemble <> $2 AND substr(path, 1, $3) <> $4 AND ($5 IS NULL OR path = $5)",
-        )
-        .bind(floor)
-        .bind(ensemble)
-        .bind(length)
-        .bind(FLOOR)
-        .bind(key)
-        .execute(&mut *connection)
-        .await?;
-        raw_sql("COMMIT").execute(connection).await?;
-        Ok(adopted.rows_affected())
     }
 }
 

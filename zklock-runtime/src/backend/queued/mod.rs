@@ -40,6 +40,8 @@ struct Queued {
     table: Arc<Table>,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     takes: Option<TypeId>,
+    #[cfg(feature = "sqlx")]
+    in_use: Box<dyn Fn() -> BoxFuture<Option<super::InUse>> + Send + Sync>,
     timers: Arc<Timers>,
     lease: Duration,
     outage_wait: Option<Duration>,
@@ -52,11 +54,13 @@ impl Queued {
         let Settings { lease, connect_timeout, identity, outage_wait, .. } = settings;
         let (started, opened) = tokio::sync::oneshot::channel();
         let (alive, running) = watch::channel(());
-        let timers = engine.timers().clone();
+        let (server, timers) = (Arc::new(server), engine.timers().clone());
+        #[cfg(feature = "sqlx")]
+        let asked = server.clone();
         // All of it on our own thread: a connection dies with the runtime that it was made on.
         engine.handle().spawn(async move {
             let asked = Tick::now();
-            let opening = tokio::time::timeout(connect_timeout, Session::open(&server, &identity, lease));
+            let opening = tokio::time::timeout(connect_timeout, Session::open(&*server, &identity, lease));
             let session = match opening.await {
                 Ok(Ok(session)) => session,
                 Ok(Err(error)) => return drop(started.send(Err(error))),
@@ -79,6 +83,8 @@ impl Queued {
             table,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
             takes: S::takes(),
+            #[cfg(feature = "sqlx")]
+            in_use: Box::new(move || Box::pin(in_use(asked.clone()))),
             timers,
             lease,
             outage_wait,
@@ -98,6 +104,13 @@ impl Queued {
             }
         })
     }
+}
+
+/// On a connection of its own: a long list must not delay heartbeats.
+#[cfg(feature = "sqlx")]
+async fn in_use<S: Server>(server: Arc<S>) -> Option<super::InUse> {
+    let (mut link, ensemble) = server.connect().await.ok()?;
+    Some(super::InUse { ensemble, paths: server.paths(&mut link).await?, tokens_from: None })
 }
 
 impl Backend for Queued {
@@ -160,6 +173,11 @@ impl Backend for Queued {
     #[cfg(feature = "sqlx")]
     fn fence_key(&self, path: &LockPath) -> String {
         path.as_str().to_owned()
+    }
+
+    #[cfg(feature = "sqlx")]
+    fn in_use(&self) -> BoxFuture<Option<crate::backend::InUse>> {
+        (self.in_use)()
     }
 
     fn deletes(&self) -> Deletes {

@@ -90,7 +90,7 @@ fn refusal<S: Server>(error: S::Error, server: &S) -> Error {
 
 /// Keeps the session of a process.
 pub(super) struct Keeper<S: Server> {
-    server: S,
+    server: Arc<S>,
     table: Arc<Table>,
     lease: Duration,
     others: Others,
@@ -116,7 +116,7 @@ enum End {
 }
 
 impl<S: Server> Keeper<S> {
-    pub(super) fn new(server: S, table: Arc<Table>, lease: Duration) -> Self {
+    pub(super) fn new(server: Arc<S>, table: Arc<Table>, lease: Duration) -> Self {
         let now = Tick::now();
         Self {
             server,
@@ -201,7 +201,7 @@ impl<S: Server> Keeper<S> {
                             self.table.answered(&Exchange::default(), answer);
                         }
                         Ok(None) => looks = true,
-                        Err(error) => return End::Broken(refusal(error, &self.server)),
+                        Err(error) => return End::Broken(refusal(error, &*self.server)),
                     }
                     self.is_woken = true;
                 }
@@ -276,14 +276,14 @@ impl<S: Server> Keeper<S> {
             }
             Ok(Err(error)) if error.is_answer() && !exchange.joins.is_empty() => {
                 if exchange.joins.len() == 1 {
-                    self.table.refused(&exchange, &refusal(error, &self.server));
+                    self.table.refused(&exchange, &refusal(error, &*self.server));
                 } else {
                     self.table.unanswered();
                 }
                 self.joins = 0;
                 return Ok(());
             }
-            Ok(Err(error)) => return Err(End::Broken(refusal(error, &self.server))),
+            Ok(Err(error)) => return Err(End::Broken(refusal(error, &*self.server))),
             Err(_) => return Err(End::Broken(self.unavailable(sent))),
         };
         if answer.is_over {
@@ -314,7 +314,7 @@ impl<S: Server> Keeper<S> {
             match bury {
                 Ok(Ok(())) => self.last_look = Tick::from_nanos(0),
                 Ok(Err(error)) if S::is_passing(&error) => {}
-                Ok(Err(error)) => return Err(End::Broken(refusal(error, &self.server))),
+                Ok(Err(error)) => return Err(End::Broken(refusal(error, &*self.server))),
                 Err(_) => return Err(End::Broken(self.unavailable(sent))),
             }
         }
@@ -341,10 +341,10 @@ impl<S: Server> Keeper<S> {
                 return Ok(());
             }
             Ok(Err(error)) if error.is_answer() => {
-                let _ = errand.answer.send(Err(refusal(error, &self.server)));
+                let _ = errand.answer.send(Err(refusal(error, &*self.server)));
                 return Ok(());
             }
-            Ok(Err(error)) => refusal(error, &self.server),
+            Ok(Err(error)) => refusal(error, &*self.server),
             Err(_) => self.unavailable(asked),
         };
         let _ = errand.answer.send(Err(error.clone()));
@@ -380,14 +380,14 @@ impl<S: Server> Keeper<S> {
         let beat = Exchange { beat: Some(session.beat + 1), ..Exchange::default() };
         session.beat += 1;
         let answer = self.server.exchange(&mut link, session.id, &beat).await;
-        let answer = answer.map_err(|error| refusal(error, &self.server))?;
+        let answer = answer.map_err(|error| refusal(error, &*self.server))?;
         let has_ended = session.validity.verdict(Tick::now()) == Some(LostReason::SessionExpired);
         if !answer.is_over && !has_ended && ensemble == session.ensemble {
             session.link = link;
             return Ok(());
         }
         let identity = &self.table.identity;
-        *session = Session::open_on(link, ensemble, &self.server, identity, self.lease).await?;
+        *session = Session::open_on(link, ensemble, &*self.server, identity, self.lease).await?;
         self.others.forget();
         self.last_census = Tick::now();
         self.table.start_anew(session.id, session.validity.clone(), ensemble);

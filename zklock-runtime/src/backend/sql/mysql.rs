@@ -261,6 +261,11 @@ impl Server for MySql {
         run(link, text).await.map(drop)
     }
 
+    async fn paths(&self, link: &mut MySqlConnection) -> Option<Vec<String>> {
+        let rows = run(link, text::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
+        rows.iter().map(|row| String::from_utf8(row.try_get(0).ok()?).ok()).collect()
+    }
+
     async fn inspect(
         &self,
         link: &mut MySqlConnection,

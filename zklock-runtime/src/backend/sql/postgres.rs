@@ -251,6 +251,11 @@ impl Server for Postgres {
         link.run(text).await.map(drop)
     }
 
+    async fn paths(&self, link: &mut Link) -> Option<Vec<String>> {
+        let rows = link.run(text::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
+        rows.iter().map(|row| row.try_get(0).ok()).collect()
+    }
+
     async fn inspect(&self, link: &mut Link, path: &LockPath) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
         let mut text = text::begin();
         text::inspect(&mut text, path);

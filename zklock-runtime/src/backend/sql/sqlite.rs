@@ -194,6 +194,11 @@ impl Server for Sqlite {
         link.run(|| text::amend(session, amendment)).await.map(drop)
     }
 
+    async fn paths(&self, link: &mut Link) -> Option<Vec<String>> {
+        let rows = link.run(|| sqlx::query("SELECT DISTINCT path FROM zklock_line")).await.ok()?;
+        rows.iter().map(|row| row.try_get(0).ok()).collect()
+    }
+
     async fn inspect(&self, link: &mut Link, path: &LockPath) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
         let rows = link.run(|| text::inspect(path)).await?;
         let mut entries = Vec::new();

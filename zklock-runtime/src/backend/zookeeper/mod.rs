@@ -224,6 +224,12 @@ impl Backend for ZooKeeper {
         format!("{}{path}", self.home.config.address.chroot())
     }
 
+    #[cfg(feature = "sqlx")]
+    fn in_use(&self) -> BoxFuture<Option<crate::backend::InUse>> {
+        let current = self.home.current.clone();
+        Box::pin(async move { witness::in_use(&*live(&current, None).await.ok()?).await })
+    }
+
     fn deletes(&self) -> Deletes {
         let deletes = match &*self.home.current.borrow() {
             Current::Live(session) => session.janitor.deletes(),

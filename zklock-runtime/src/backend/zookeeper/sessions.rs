@@ -146,6 +146,11 @@ impl Backend for Sessions {
         self.first.fence_key(path)
     }
 
+    #[cfg(feature = "sqlx")]
+    fn in_use(&self) -> BoxFuture<Option<crate::backend::InUse>> {
+        self.first.in_use()
+    }
+
     fn deletes(&self) -> Deletes {
         let opened = self.more.opened();
         opened.iter().flatten().map(ZooKeeper::deletes).fold(self.first.deletes(), |all, one| Deletes {

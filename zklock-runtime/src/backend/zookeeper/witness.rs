@@ -109,3 +109,20 @@ async fn owner(identity: &Identity, root: &zk::Client) -> Result<Option<i64>, zk
 pub(super) fn proves(id: i64, owner: Option<i64>) -> bool {
     owner == Some(id)
 }
+
+/// A witness is older than all tokens of its session, so the oldest witness bounds the tokens in use. `None` unless anybody may
+/// create one: a session without a witness would be missed.
+#[cfg(feature = "sqlx")]
+pub(super) async fn in_use(session: &Session) -> Option<crate::backend::InUse> {
+    let root = zk::Client::clone(&*session.client().ok()?).chroot("/").ok()?;
+    let Home { ensemble, ref node } = session.home;
+    root.sync(node).await.ok()?;
+    let (acls, _) = root.get_acl(node).await.ok()?;
+    acls.iter().find(|acl| acl.scheme() == "world" && acl.permission().has(zk::Permission::CREATE))?;
+    let mut created = Vec::new();
+    for child in root.list_children(node).await.ok()?.iter().filter(|child| child.starts_with("session-")) {
+        created.extend(root.check_stat(&format!("{node}/{child}")).await.ok()?.map(|stat| stat.czxid));
+    }
+    let lowest = crate::token::FencingToken::new(ensemble, created.into_iter().min()?.cast_unsigned(), 0, 0);
+    Some(crate::backend::InUse { ensemble, paths: Vec::new(), tokens_from: Some(lowest) })
+}

@@ -15,10 +15,11 @@ use uuid::Uuid;
 
 use super::{
     database::{Driver, GUARD, Limits, MayRun, Reads, Sight, Verdict, is_named},
-    fence::{BATCH, FLOOR, Row, Stored},
+    fence::{Row, Stored},
 };
 use crate::clock::Tick;
 
+mod fence;
 mod once;
 mod snapshot;
 
@@ -234,139 +235,6 @@ impl Driver for MySql {
     fn is_forbidden(error: &sqlx::Error) -> bool {
         // No right in the database, or on the table.
         matches!(number(error), Some(1044 | 1142))
-    }
-
-    async fn create_table(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<()> {
-        raw_sql(Self::FENCE_TABLE).execute(connection).await.map(drop)
-    }
-
-    async fn create_floor(
-        connection: &mut MySqlConnection,
-        _: &str,
-        floor: &str,
-        ensemble: &[u8],
-    ) -> sqlx::Result<bool> {
-        query(
-            "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES (?, ?, '', '', '')",
-        )
-        .bind(floor.as_bytes())
-        .bind(ensemble)
-        .execute(connection)
-        .await
-        .map(|done| done.rows_affected() == 1)
-    }
-
-    async fn create_row(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<bool> {
-        // Locked while it is read: a clean-up must not lift it between the look and the insert.
-        query(
-            "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT ?, ?, floor.token, '', '' FROM zklock_fence floor WHERE floor.path = ? LOCK IN SHARE MODE",
-        )
-        .bind(row.key.as_bytes())
-        .bind(&row.ensemble[..])
-        .bind(row.floor.as_bytes())
-        .execute(connection)
-        .await
-        .map(|done| done.rows_affected() == 1)
-    }
-
-    async fn look(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
-        query("SELECT ensemble, token, attempt, writer FROM zklock_fence WHERE path = ?")
-            .bind(key.as_bytes())
-            .fetch_optional(connection)
-            .await?
-            .as_ref()
-            .map(Stored::read)
-            .transpose()
-    }
-
-    async fn clean_up(
-        connection: &mut MySqlConnection,
-        floor: &str,
-        ensemble: &[u8],
-        older_than: Duration,
-    ) -> sqlx::Result<u64> {
-        let (floor, ensemble) = (Hex(floor.as_bytes()), Hex(ensemble));
-        // Rows that are in use are left alone: their holders would have to wait for us, and we for them.
-        let text = format!(
-            "SET SESSION innodb_lock_wait_timeout = 2; COMMIT; \
-             SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
-             SELECT token INTO @zklock_floor FROM zklock_fence WHERE path = {floor} FOR UPDATE; \
-             SELECT path, token FROM zklock_fence \
-             WHERE ensemble = {ensemble} AND path <> {floor} AND updated_at <= NOW() - INTERVAL {} MICROSECOND \
-             LIMIT {BATCH} FOR UPDATE SKIP LOCKED",
-            older_than.as_micros().min(1 << 60),
-        );
-        let old = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
-        let mut text = String::new();
-        let mut highest: Vec<u8> = Vec::new();
-        for row in &old {
-            // One by one: for many at once the server may look at the whole table, and wait for rows in use. Writing to a
-            // string does not fail.
-            let _ = write!(text, "DELETE FROM zklock_fence WHERE path = {}; ", Hex(row.try_get(0)?));
-            highest = highest.max(row.try_get(1)?);
-        }
-        let highest = Hex(&highest);
-        let _ = write!(
-            text,
-            "UPDATE zklock_fence SET token = {highest} WHERE path = {floor} AND token < {highest}; COMMIT"
-        );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await?;
-        Ok(old.len() as u64)
-    }
-
-    async fn update_fence(
-        connection: &mut MySqlConnection,
-        update: &'static str,
-        [a, b, c]: [&[u8]; 3],
-    ) -> sqlx::Result<()> {
-        let [a, b, c] = [a, b, c].map(|value| Hex(value).to_string());
-        let update = update.replace("$1", &a).replace("$2", &b).replace("$3", &c);
-        // At this level the server passes over locked rows that do not match.
-        let text = format!("COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {update}; COMMIT");
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
-    async fn adopt(
-        connection: &mut MySqlConnection,
-        floor: &str,
-        ensemble: &[u8],
-        key: Option<&str>,
-    ) -> sqlx::Result<u64> {
-        let (floor, ensemble, prefix) = (Hex(floor.as_bytes()), Hex(ensemble), Hex(FLOOR.as_bytes()));
-        let foreign = format!("f.ensemble <> {ensemble} AND LEFT(f.path, {}) <> {prefix}", FLOOR.len());
-        let keys = if let Some(key) = key {
-            vec![key.as_bytes().to_vec()]
-        } else {
-            let text = format!("SELECT f.path FROM zklock_fence f WHERE {foreign}");
-            let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
-            rows.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<_>>()?
-        };
-        let mut adopted = 0;
-        for keys in keys.chunks(100) {
-            let mut text = String::from(
-                "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION; SET @zklock_taken = 0; ",
-            );
-            for key in keys {
-                // One by one: for many at once the server looks at the whole table, and waits for rows in use. Locked first:
-                // what is lifted to must be what is taken. Writing to a string does not fail.
-                let taken = format!("{foreign} AND f.path = {}", Hex(key));
-                let _ = write!(
-                    text,
-                    "SELECT @zklock_taken + COUNT(*) INTO @zklock_taken FROM zklock_fence f WHERE {taken} FOR UPDATE; \
-                     INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
-                     SELECT CONCAT({prefix}, LOWER(HEX(donor.ensemble))), donor.ensemble, donor.token, '', '' \
-                     FROM (SELECT f.ensemble, f.token FROM zklock_fence f WHERE {taken}) donor \
-                     ON DUPLICATE KEY UPDATE token = GREATEST(zklock_fence.token, donor.token); \
-                     UPDATE zklock_fence f JOIN zklock_fence floor ON floor.path = {floor} \
-                     SET f.ensemble = {ensemble}, f.token = floor.token, f.attempt = '', f.writer = '' WHERE {taken}; ",
-                );
-            }
-            text.push_str("COMMIT; SELECT CAST(@zklock_taken AS SIGNED)");
-            let taken: i64 = raw_sql(AssertSqlSafe(text)).fetch_one(&mut *connection).await?.try_get(0)?;
-            adopted += taken.unsigned_abs();
-        }
-        Ok(adopted)
     }
 }
 

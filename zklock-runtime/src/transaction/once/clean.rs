@@ -48,9 +48,8 @@ fn is_due(pool: &Known) -> bool {
 
 async fn clean_up<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<()> {
     loop {
-        let mut borrowed = Borrowed::<DB>::of(pool).await?;
+        let mut borrowed = Borrowed::<DB>::for_a_batch(pool).await?;
         let deleted = DB::clean_up_records(&mut borrowed.connection).await?;
-        borrowed.is_done = true;
         drop(borrowed);
         if deleted < super::BATCH {
             return Ok(());

@@ -9,6 +9,7 @@ mod fenced;
 mod joined;
 mod lost_answers;
 mod several;
+mod swept;
 
 /// Makes a test of each case for each database that has a server.
 macro_rules! on_each_server {

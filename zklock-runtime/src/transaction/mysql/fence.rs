@@ -1,0 +1,184 @@
+use std::fmt::Write;
+
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, query, raw_sql};
+
+use super::Hex;
+use crate::transaction::{
+    database::Driver,
+    fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored},
+};
+
+impl FenceTable for MySql {
+    async fn create_table(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<()> {
+        raw_sql(Self::FENCE_TABLE).execute(connection).await.map(drop)
+    }
+
+    async fn create_floor(
+        connection: &mut MySqlConnection,
+        _: &str,
+        floor: &str,
+        ensemble: &[u8],
+    ) -> sqlx::Result<bool> {
+        query(
+            "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES (?, ?, '', '', '')",
+        )
+        .bind(floor.as_bytes())
+        .bind(ensemble)
+        .execute(connection)
+        .await
+        .map(|done| done.rows_affected() == 1)
+    }
+
+    async fn create_row(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<bool> {
+        // Locked while it is read: a clean-up must not lift it between the look and the insert.
+        query(
+            "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
+             SELECT ?, ?, floor.token, '', '' FROM zklock_fence floor WHERE floor.path = ? LOCK IN SHARE MODE",
+        )
+        .bind(row.key.as_bytes())
+        .bind(&row.ensemble[..])
+        .bind(row.floor.as_bytes())
+        .execute(connection)
+        .await
+        .map(|done| done.rows_affected() == 1)
+    }
+
+    async fn look(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
+        query("SELECT ensemble, token, attempt, writer FROM zklock_fence WHERE path = ?")
+            .bind(key.as_bytes())
+            .fetch_optional(connection)
+            .await?
+            .as_ref()
+            .map(Stored::read)
+            .transpose()
+    }
+
+    async fn old_rows(
+        connection: &mut MySqlConnection,
+        old: &Old<'_>,
+        after: &str,
+    ) -> sqlx::Result<Vec<(String, Vec<u8>)>> {
+        let text = format!(
+            "{BEGIN}; SELECT path, token FROM zklock_fence WHERE path > {} AND {} ORDER BY path LIMIT {BATCH}; COMMIT",
+            Hex(after.as_bytes()),
+            is_old(old),
+        );
+        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+        rows.iter().map(|row| Ok((key(row)?, row.try_get(1)?))).collect()
+    }
+
+    async fn delete_rows(
+        connection: &mut MySqlConnection,
+        old: &Old<'_>,
+        keys: &[String],
+        highest: &[u8],
+    ) -> sqlx::Result<u64> {
+        let (floor, highest) = (Hex(old.floor.as_bytes()), Hex(highest));
+        let text = format!(
+            "{BEGIN}; UPDATE zklock_fence SET token = {highest} WHERE path = {floor} AND token < {highest}; {}; \
+             COMMIT; SELECT CAST(@zklock_deleted AS UNSIGNED)",
+            delete_unlocked("zklock_fence", keys, &format!("token <= {highest} AND {}", is_old(old))),
+        );
+        raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?.try_get(0)
+    }
+
+    async fn delete_paths(connection: &mut MySqlConnection, after: &str) -> sqlx::Result<Option<String>> {
+        let text = format!(
+            "{BEGIN}; SELECT p.path FROM zklock_path p LEFT JOIN zklock_fence f ON f.path = p.path \
+             WHERE p.path > {} AND f.path IS NULL ORDER BY p.path LIMIT {BATCH}; COMMIT",
+            Hex(after.as_bytes()),
+        );
+        let mut paths = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
+            // The locks are elsewhere.
+            Err(error) if Self::is_missing_table(&error) => return Ok(None),
+            rows => rows?.iter().map(key).collect::<sqlx::Result<Vec<_>>>()?,
+        };
+        let text = format!("{BEGIN}; {}; COMMIT", delete_unlocked("zklock_path", &paths, "TRUE"));
+        raw_sql(AssertSqlSafe(text)).execute(connection).await?;
+        Ok(if paths.len() < BATCH { None } else { paths.pop() })
+    }
+
+    async fn update_fence(
+        connection: &mut MySqlConnection,
+        update: &'static str,
+        [a, b, c]: [&[u8]; 3],
+    ) -> sqlx::Result<()> {
+        let [a, b, c] = [a, b, c].map(|value| Hex(value).to_string());
+        let update = update.replace("$1", &a).replace("$2", &b).replace("$3", &c);
+        // At this level the server passes over locked rows that do not match.
+        let text = format!("COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {update}; COMMIT");
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
+    async fn adopt(
+        connection: &mut MySqlConnection,
+        floor: &str,
+        ensemble: &[u8],
+        key: Option<&str>,
+    ) -> sqlx::Result<u64> {
+        let (floor, ensemble, prefix) = (Hex(floor.as_bytes()), Hex(ensemble), Hex(FLOOR.as_bytes()));
+        let foreign = format!("f.ensemble <> {ensemble} AND LEFT(f.path, {}) <> {prefix}", FLOOR.len());
+        let keys = if let Some(key) = key {
+            vec![key.as_bytes().to_vec()]
+        } else {
+            let text = format!("SELECT f.path FROM zklock_fence f WHERE {foreign}");
+            let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
+            rows.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<_>>()?
+        };
+        let mut adopted = 0;
+        for keys in keys.chunks(100) {
+            let mut text = String::from(
+                "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION; SET @zklock_taken = 0; ",
+            );
+            for key in keys {
+                // One by one: for many at once the server looks at the whole table, and waits for rows in use. Locked first:
+                // what is lifted to must be what is taken. Writing to a string does not fail.
+                let taken = format!("{foreign} AND f.path = {}", Hex(key));
+                let _ = write!(
+                    text,
+                    "SELECT @zklock_taken + COUNT(*) INTO @zklock_taken FROM zklock_fence f WHERE {taken} FOR UPDATE; \
+                     INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
+                     SELECT CONCAT({prefix}, LOWER(HEX(donor.ensemble))), donor.ensemble, donor.token, '', '' \
+                     FROM (SELECT f.ensemble, f.token FROM zklock_fence f WHERE {taken}) donor \
+                     ON DUPLICATE KEY UPDATE token = GREATEST(zklock_fence.token, donor.token); \
+                     UPDATE zklock_fence f JOIN zklock_fence floor ON floor.path = {floor} \
+                     SET f.ensemble = {ensemble}, f.token = floor.token, f.attempt = '', f.writer = '' WHERE {taken}; ",
+                );
+            }
+            text.push_str("COMMIT; SELECT CAST(@zklock_taken AS SIGNED)");
+            let taken: i64 = raw_sql(AssertSqlSafe(text)).fetch_one(&mut *connection).await?.try_get(0)?;
+            adopted += taken.unsigned_abs();
+        }
+        Ok(adopted)
+    }
+}
+
+/// At this level reads lock nothing, and writes no gaps. COMMIT ends what a connection without autocommit has begun.
+const BEGIN: &str = "SET SESSION innodb_lock_wait_timeout = 2; COMMIT; \
+                     SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION";
+
+fn is_old(old: &Old<'_>) -> String {
+    let (ensemble, floor, age) = (Hex(&old.ensemble), Hex(old.floor.as_bytes()), old.age.as_micros());
+    format!("ensemble = {ensemble} AND path <> {floor} AND updated_at <= NOW() - INTERVAL {age} MICROSECOND")
+}
+
+fn key(row: &MySqlRow) -> sqlx::Result<String> {
+    String::from_utf8(row.try_get(0)?).map_err(|error| sqlx::Error::Decode(error.into()))
+}
+
+/// Statements that delete the rows of `keys` which meet `condition` and are not locked, and count them in `@zklock_deleted`. One by
+/// one: for many at once the server may scan the table, and wait for rows in use.
+fn delete_unlocked(table: &str, keys: &[String], condition: &str) -> String {
+    let mut text = String::from("SET @zklock_deleted = 0");
+    for key in keys {
+        let key = Hex(key.as_bytes());
+        // Writing to a string does not fail.
+        let _ = write!(
+            text,
+            "; SELECT COUNT(*), @zklock_deleted + COUNT(*) INTO @zklock_free, @zklock_deleted FROM {table} \
+             WHERE path = {key} AND {condition} FOR UPDATE SKIP LOCKED; \
+             DELETE FROM {table} WHERE @zklock_free = 1 AND path = {key}"
+        );
+    }
+    text
+}

@@ -1,0 +1,178 @@
+use std::fmt;
+
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow, query, raw_sql};
+
+use crate::transaction::{
+    database::Driver,
+    fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored, TABLE},
+};
+
+impl FenceTable for Postgres {
+    async fn find_table(connection: &mut PgConnection) -> sqlx::Result<Option<String>> {
+        let found = raw_sql(
+            "SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+             WHERE c.oid = to_regclass('zklock_fence') AND c.relpersistence <> 't'",
+        )
+        .fetch_optional(connection)
+        .await?;
+        found.map(|row| row.try_get(0)).transpose()
+    }
+
+    async fn create_table(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
+        let text = Self::FENCE_TABLE.replacen(TABLE, table, 1);
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
+    // What runs outside of a transaction has no parameters: these would travel in two parts, and a pooler may give each to
+    // another server.
+
+    async fn create_floor(
+        connection: &mut PgConnection,
+        table: &str,
+        floor: &str,
+        ensemble: &[u8],
+    ) -> sqlx::Result<bool> {
+        let text = format!(
+            "INSERT INTO {table} (path, ensemble, token, attempt, writer) VALUES ({}, {}, '', '', '') \
+             ON CONFLICT (path) DO NOTHING",
+            Text(floor),
+            Bytes(ensemble),
+        );
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
+    }
+
+    async fn create_row(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
+        // Locked while it is read: a clean-up must not lift it between the look and the insert.
+        let text = format!(
+            "WITH floor AS (SELECT token FROM {table} WHERE path = {} FOR SHARE) \
+             INSERT INTO {table} (path, ensemble, token, attempt, writer) \
+             SELECT {}, {}, token, '', '' FROM floor ON CONFLICT (path) DO NOTHING",
+            Text(&row.floor),
+            Text(&row.key),
+            Bytes(&row.ensemble),
+            table = row.table,
+        );
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
+    }
+
+    async fn look(connection: &mut PgConnection, table: &str, key: &str) -> sqlx::Result<Option<Stored>> {
+        let text = format!(
+            "SELECT encode(ensemble, 'hex'), encode(token, 'hex'), encode(attempt, 'hex'), encode(writer, 'hex') \
+             FROM {table} WHERE path = {}",
+            Text(key),
+        );
+        let found = raw_sql(AssertSqlSafe(text)).fetch_optional(connection).await?;
+        let read = |row: PgRow| {
+            let bytes = |column: usize| row.try_get::<&str, _>(column).map(from_hex);
+            Ok(Stored { ensemble: bytes(0)?, token: bytes(1)?, attempt: bytes(2)?, writer: bytes(3)? })
+        };
+        found.map(read).transpose()
+    }
+
+    async fn old_rows(
+        connection: &mut PgConnection,
+        old: &Old<'_>,
+        after: &str,
+    ) -> sqlx::Result<Vec<(String, Vec<u8>)>> {
+        let text = format!(
+            "SELECT path, encode(token, 'hex') FROM {} WHERE path > {} AND {} ORDER BY path LIMIT {BATCH}",
+            old.table,
+            Text(after),
+            is_old(old),
+        );
+        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+        rows.iter().map(|row| Ok((row.try_get(0)?, from_hex(row.try_get(1)?)))).collect()
+    }
+
+    async fn delete_rows(
+        connection: &mut PgConnection,
+        old: &Old<'_>,
+        keys: &[String],
+        highest: &[u8],
+    ) -> sqlx::Result<u64> {
+        let keys: Vec<_> = keys.iter().map(|key| Text(key).to_string()).collect();
+        let text = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; \
+             UPDATE {table} SET token = greatest(token, {highest}), updated_at = now() WHERE path = {}; \
+             DELETE FROM {table} WHERE path = ANY (ARRAY(SELECT path FROM {table} WHERE path IN ({}) \
+             AND token <= {highest} AND {} FOR UPDATE SKIP LOCKED)) RETURNING 1; COMMIT",
+            Text(&old.floor),
+            keys.join(", "),
+            is_old(old),
+            table = old.table,
+            highest = Bytes(highest),
+        );
+        Ok(raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.len() as u64)
+    }
+
+    async fn update_fence(
+        connection: &mut PgConnection,
+        update: &'static str,
+        [a, b, c]: [&[u8]; 3],
+    ) -> sqlx::Result<()> {
+        raw_sql("BEGIN").execute(&mut *connection).await?;
+        query(update).bind(a).bind(b).bind(c).execute(&mut *connection).await?;
+        raw_sql("COMMIT").execute(connection).await.map(drop)
+    }
+
+    async fn adopt(
+        connection: &mut PgConnection,
+        floor: &str,
+        ensemble: &[u8],
+        key: Option<&str>,
+    ) -> sqlx::Result<u64> {
+        raw_sql("BEGIN").execute(&mut *connection).await?;
+        let adopted = query(
+            "WITH floor AS (SELECT token FROM zklock_fence WHERE path = $1 FOR SHARE), \
+             taken AS (SELECT f.path, f.ensemble, f.token FROM zklock_fence f \
+                       WHERE f.ensemble <> $2 AND NOT starts_with(f.path, $3) \
+                       AND ($4::text IS NULL OR f.path = $4) FOR UPDATE), \
+             highest AS (SELECT DISTINCT ON (ensemble) ensemble, token FROM taken ORDER BY ensemble, token DESC), \
+             lifted AS (INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
+                        SELECT $3 || encode(ensemble, 'hex'), ensemble, token, '', '' FROM highest \
+                        ON CONFLICT (path) DO UPDATE SET \
+                        token = greatest(zklock_fence.token, excluded.token), updated_at = now()) \
+             UPDATE zklock_fence f SET ensemble = $2, token = floor.token, attempt = '', writer = '', \
+             updated_at = now() FROM floor, taken WHERE f.path = taken.path",
+        )
+        .bind(floor)
+        .bind(ensemble)
+        .bind(FLOOR)
+        .bind(key)
+        .execute(&mut *connection)
+        .await?;
+        raw_sql("COMMIT").execute(connection).await?;
+        Ok(adopted.rows_affected())
+    }
+}
+
+fn is_old(old: &Old<'_>) -> String {
+    let (ensemble, floor, age) = (Bytes(&old.ensemble), Text(&old.floor), old.age.as_micros());
+    format!(
+        "ensemble = {ensemble} AND path <> {floor} AND updated_at <= now() - {age} * interval '1 microsecond'"
+    )
+}
+
+/// A value in the text of a statement. Without a quote or a backslash in it, it means the same whatever the session's settings.
+struct Bytes<'a>(&'a [u8]);
+struct Text<'a>(&'a str);
+
+impl fmt::Display for Bytes<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("decode('")?;
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+        f.write_str("', 'hex')")
+    }
+}
+
+impl fmt::Display for Text<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "convert_from({}, 'UTF8')", Bytes(self.0.as_bytes()))
+    }
+}
+
+/// Of what the server has encoded.
+fn from_hex(text: &str) -> Vec<u8> {
+    let byte = |at: usize| text.get(at..at + 2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+    (0..text.len()).step_by(2).map_while(byte).collect()
+}

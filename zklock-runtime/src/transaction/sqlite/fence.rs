@@ -1,0 +1,136 @@
+use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query, query_as, raw_sql};
+
+use crate::transaction::{
+    database::Driver,
+    fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored},
+};
+
+impl FenceTable for Sqlite {
+    async fn create_table(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<()> {
+        raw_sql(Self::FENCE_TABLE).execute(connection).await.map(drop)
+    }
+
+    async fn create_floor(
+        connection: &mut SqliteConnection,
+        _: &str,
+        floor: &str,
+        ensemble: &[u8],
+    ) -> sqlx::Result<bool> {
+        query(
+            "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ($1, $2, x'', x'', x'') \
+             ON CONFLICT (path) DO NOTHING",
+        )
+        .bind(floor)
+        .bind(ensemble)
+        .execute(connection)
+        .await
+        .map(|done| done.rows_affected() == 1)
+    }
+
+    async fn create_row(connection: &mut SqliteConnection, row: &Row) -> sqlx::Result<bool> {
+        query(
+            "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
+             SELECT $1, $2, token, x'', x'' FROM zklock_fence WHERE path = $3 ON CONFLICT (path) DO NOTHING",
+        )
+        .bind(&row.key)
+        .bind(&row.ensemble[..])
+        .bind(&row.floor)
+        .execute(connection)
+        .await
+        .map(|done| done.rows_affected() == 1)
+    }
+
+    async fn look(connection: &mut SqliteConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
+        query("SELECT ensemble, token, attempt, writer FROM zklock_fence WHERE path = $1")
+            .bind(key)
+            .fetch_optional(connection)
+            .await?
+            .as_ref()
+            .map(Stored::read)
+            .transpose()
+    }
+
+    async fn old_rows(
+        connection: &mut SqliteConnection,
+        old: &Old<'_>,
+        after: &str,
+    ) -> sqlx::Result<Vec<(String, Vec<u8>)>> {
+        let text = format!(
+            "SELECT path, token FROM zklock_fence WHERE {} AND path > $3 ORDER BY path LIMIT {BATCH}",
+            is_old(old)
+        );
+        query_as(AssertSqlSafe(text))
+            .bind(&old.floor)
+            .bind(&old.ensemble[..])
+            .bind(after)
+            .fetch_all(connection)
+            .await
+    }
+
+    async fn delete_rows(
+        connection: &mut SqliteConnection,
+        old: &Old<'_>,
+        keys: &[String],
+        highest: &[u8],
+    ) -> sqlx::Result<u64> {
+        // Each statement commits by itself, so an error leaves nothing open. In this order that is safe.
+        let text = format!(
+            "UPDATE zklock_fence SET token = max(token, $3) WHERE path = $1; DELETE FROM zklock_fence \
+             WHERE {} AND token <= $3 AND path IN (SELECT value FROM json_each($4)) RETURNING 1",
+            is_old(old)
+        );
+        let delete = query(AssertSqlSafe(text)).bind(&old.floor).bind(&old.ensemble[..]).bind(highest);
+        let keys = serde_json::Value::from(keys).to_string();
+        Ok(delete.bind(keys).fetch_all(connection).await?.len() as u64)
+    }
+
+    async fn update_fence(
+        connection: &mut SqliteConnection,
+        update: &'static str,
+        [a, b, c]: [&[u8]; 3],
+    ) -> sqlx::Result<()> {
+        query(update).bind(a).bind(b).bind(c).execute(connection).await.map(drop)
+    }
+
+    async fn adopt(
+        connection: &mut SqliteConnection,
+        floor: &str,
+        ensemble: &[u8],
+        key: Option<&str>,
+    ) -> sqlx::Result<u64> {
+        raw_sql("BEGIN IMMEDIATE").execute(&mut *connection).await?;
+        let length = i64::try_from(FLOOR.len()).unwrap_or(0);
+        query(
+            "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
+             SELECT $3 || lower(hex(ensemble)), ensemble, max(token), x'', x'' FROM zklock_fence \
+             WHERE ensemble <> $1 AND substr(path, 1, $2) <> $3 AND ($4 IS NULL OR path = $4) GROUP BY ensemble \
+             ON CONFLICT (path) DO UPDATE SET token = max(token, excluded.token)",
+        )
+        .bind(ensemble)
+        .bind(length)
+        .bind(FLOOR)
+        .bind(key)
+        .execute(&mut *connection)
+        .await?;
+        let adopted = query(
+            "UPDATE zklock_fence SET ensemble = $2, token = (SELECT token FROM zklock_fence WHERE path = $1), \
+             attempt = x'', writer = x'' \
+             WHERE ensemble <> $2 AND substr(path, 1, $3) <> $4 AND ($5 IS NULL OR path = $5)",
+        )
+        .bind(floor)
+        .bind(ensemble)
+        .bind(length)
+        .bind(FLOOR)
+        .bind(key)
+        .execute(&mut *connection)
+        .await?;
+        raw_sql("COMMIT").execute(connection).await?;
+        Ok(adopted.rows_affected())
+    }
+}
+
+/// `$1` is the floor, `$2` the ensemble.
+fn is_old(old: &Old<'_>) -> String {
+    let now = "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)";
+    format!("path <> $1 AND ensemble = $2 AND updated_at <= {now} - {}", old.age.as_millis())
+}

@@ -1,0 +1,172 @@
+//! The fence table cleans itself up. These cases have real stores of locks, since a sweep asks them.
+
+use std::sync::Arc;
+
+use super::{
+    bench::Bench,
+    lab::{FENCED, Lab, soon},
+    on_each_database,
+};
+use crate::{
+    LockDatabase, Locks,
+    clock::Tick,
+    error::Error,
+    guard::Guard,
+    hold::{Hold, Validity},
+    private::{self, Call},
+    transaction::{TABLE, databases::pool_id, fence::BATCH},
+};
+
+on_each_database!(
+    g02_a_sweep_refuses_stale_holders_and_no_live_one,
+    a_transaction_starts_a_sweep_of_many_batches,
+    rows_of_locks_in_memory_are_not_swept,
+);
+
+async fn open<DB: Bench + LockDatabase>(lab: &Lab<DB>) -> Locks {
+    soon(Locks::database(lab.beside.clone()).connect()).await.unwrap()
+}
+
+async fn lock(locks: &Locks, path: &str) -> Guard {
+    soon(locks.mutex(path).timeout(None).acquire()).await.unwrap()
+}
+
+async fn commit<DB: Bench>(lab: &Lab<DB>, hold: &Arc<Hold>) -> Result<(), Error> {
+    soon(lab.begin(hold).await?.commit()).await
+}
+
+/// Leaves a fence row, and gives its key.
+async fn pass<DB: Bench>(lab: &Lab<DB>, locks: &Locks, path: &str) -> String {
+    let guard = lock(locks, path).await;
+    commit(lab, guard.hold()).await.unwrap();
+    let key = guard.hold().fence_key();
+    soon(guard.release()).await.unwrap();
+    key
+}
+
+async fn run<DB: Bench>(lab: &Lab<DB>, text: impl Into<String>) {
+    DB::run(&mut lab.beside.acquire().await.unwrap(), text.into().leak()).await.unwrap();
+}
+
+async fn age_all_rows<DB: Bench>(lab: &Lab<DB>) {
+    let long_ago = if DB::IN_PROCESS { "0" } else { "'2001-01-01'" };
+    run(lab, format!("UPDATE zklock_fence SET updated_at = {long_ago}")).await;
+}
+
+async fn sweep<DB: Bench>(lab: &Lab<DB>, locks: &Locks) {
+    lab.fence.sweeps.lock().unwrap().insert(pool_id(&lab.pool), Tick::now());
+    soon(lab.fence.sweep_if_due(&lab.pool, locks.backend()).unwrap()).await.unwrap();
+}
+
+async fn has_row<DB: Bench>(lab: &Lab<DB>, key: &str) -> bool {
+    DB::look(&mut lab.beside.acquire().await.unwrap(), TABLE, key).await.unwrap().is_some()
+}
+
+async fn g02_a_sweep_refuses_stale_holders_and_no_live_one<DB: Bench + LockDatabase>() {
+    let lab = Lab::<DB>::new().await;
+    let (locks, other) = (open(&lab).await, open(&lab).await);
+    let (written, unwritten) = (lock(&other, "/written").await, lock(&other, "/unwritten").await);
+    commit(&lab, written.hold()).await.unwrap();
+    pass(&lab, &locks, "/it's-old").await;
+    age_all_rows(&lab).await;
+    pass(&lab, &locks, "/young").await;
+    sweep(&lab, &locks).await;
+    assert!(!has_row(&lab, "/it's-old").await && has_row(&lab, "/young").await);
+    commit(&lab, written.hold()).await.unwrap();
+    commit(&lab, unwritten.hold()).await.unwrap();
+    let (stale, _) =
+        lab.granted("/it's-old", None, written.fencing_token().ensemble(), Validity::unlimited());
+    assert!(matches!(commit(&lab, &stale).await, Err(Error::Fenced { .. })));
+    pass(&lab, &locks, "/it's-old").await;
+    lab.assert_clean(1000).await;
+}
+
+async fn a_transaction_starts_a_sweep_of_many_batches<DB: Bench + LockDatabase>() {
+    let lab = Lab::<DB>::new().await;
+    let locks = open(&lab).await;
+    pass(&lab, &locks, "/z").await;
+    let ids: Vec<_> = (1..=2 * BATCH).map(|id| format!("({id}, 0)")).collect();
+    run(&lab, format!("INSERT INTO t VALUES {}", ids.join(", "))).await;
+    let copy = "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
+                SELECT CONCAT('/', id), ensemble, token, attempt, writer FROM t, zklock_fence WHERE path = '/z'";
+    run(&lab, copy).await;
+    age_all_rows(&lab).await;
+    locks.databases().fence().sweeps.lock().unwrap().insert(pool_id(&lab.pool), Tick::now());
+    let call = Call::new(lock(&locks, "/new").await, false);
+    let tx = private::begin_with::<DB, _>(&call, FENCED, &lab.pool, None).await.unwrap();
+    tx.commit().await.unwrap();
+    // The last in the order of keys.
+    super::lab::until(|| async { !has_row(&lab, "/z").await }).await;
+    let left = locks.clean_fence(&lab.pool, std::time::Duration::from_hours(1)).await;
+    assert_eq!(left.unwrap(), 0);
+}
+
+/// The holders of another process could not be seen.
+async fn rows_of_locks_in_memory_are_not_swept<DB: Bench>() {
+    let (lab, locks) = (Lab::<DB>::new().await, Locks::memory());
+    pass(&lab, &locks, "/a").await;
+    age_all_rows(&lab).await;
+    sweep(&lab, &locks).await;
+    assert!(has_row(&lab, "/a").await);
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn without_the_right_to_delete_rows_stay_and_calls_go_on() {
+    let lab = Lab::<sqlx::Postgres>::new().await;
+    let locks = open(&lab).await;
+    pass(&lab, &locks, "/a").await;
+    age_all_rows(&lab).await;
+    run(&lab, "REVOKE DELETE ON zklock_fence FROM app").await;
+    sweep(&lab, &locks).await;
+    assert!(has_row(&lab, "/a").await);
+    pass(&lab, &locks, "/b").await;
+    lab.assert_clean(1000).await;
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn on_mariadb_unlocked_paths_go_with_their_fence_rows() {
+    let lab = Lab::<sqlx::MySql>::new().await;
+    let locks = open(&lab).await;
+    pass(&lab, &locks, "/old").await;
+    age_all_rows(&lab).await;
+    pass(&lab, &locks, "/young").await;
+    let many: Vec<_> = (0..BATCH).map(|id| format!("('/{id}')")).collect();
+    run(
+        &lab,
+        format!("INSERT INTO zklock_path VALUES ('/locked'), ('/old'), ('/young'), {}", many.join(", ")),
+    )
+    .await;
+    let mut holder = lab.beside.begin().await.unwrap();
+    sqlx::MySql::run(&mut holder, "SELECT 1 FROM zklock_path WHERE path = '/locked' FOR UPDATE")
+        .await
+        .unwrap();
+    sweep(&lab, &locks).await;
+    let left = sqlx::query_scalar::<_, Vec<u8>>("SELECT path FROM zklock_path ORDER BY path");
+    assert_eq!(left.fetch_all(&lab.beside).await.unwrap(), [&b"/locked"[..], b"/young"]);
+}
+
+#[cfg(all(feature = "sqlite", feature = "zookeeper"))]
+#[tokio::test]
+async fn on_zookeeper_rows_stay_while_an_older_session_lives() {
+    // A server of its own, since all sessions count.
+    let server = zklock_testkit::ZooKeeper::start().await.unwrap();
+    let lab = Lab::<sqlx::Sqlite>::new().await;
+    let older = Locks::connect(&server.url()).await.unwrap();
+    let long = lock(&older, "/long").await;
+    let key = pass(&lab, &older, "/old").await;
+    age_all_rows(&lab).await;
+    let locks = Locks::connect(&server.url()).await.unwrap();
+    sweep(&lab, &locks).await;
+    assert!(has_row(&lab, &key).await);
+    commit(&lab, long.hold()).await.unwrap();
+    drop(long);
+    older.close().await;
+    super::lab::until(|| async {
+        sweep(&lab, &locks).await;
+        !has_row(&lab, &key).await
+    })
+    .await;
+    pass(&lab, &locks, "/old").await;
+}
