@@ -34,20 +34,25 @@ impl Service {
             &[&key],
             &[&amount, &from],
         );
-        let out = match ::zklock::__private::enter(
-                const {
-                    &::zklock::__private::Spec {
-                        function: ::zklock::__private::core::concat!(
-                            ::zklock::__private::core::module_path!(), "::", "pay"
-                        ),
-                        fair: true,
-                        timeout: ::zklock::__private::Limit::Default,
-                        wait: ::zklock::__private::Limit::Default,
-                    }
-                },
-                ::zklock::__private::core::option::Option::None,
-                ::zklock::__private::path_of(&once),
-            )
+        let out = match {
+            #[allow(unused_imports)]
+            use ::zklock::__private::Entrance as _;
+            ::zklock::__private::enter(
+                    const {
+                        &::zklock::__private::Spec {
+                            function: ::zklock::__private::core::concat!(
+                                ::zklock::__private::core::module_path!(), "::", "pay"
+                            ),
+                            fair: true,
+                            timeout: ::zklock::__private::Limit::Default,
+                            wait: ::zklock::__private::Limit::Default,
+                        }
+                    },
+                    ::zklock::__private::core::option::Option::None,
+                    ::zklock::__private::path_of(&once),
+                )
+                .within_once(&once)
+        }
             .await
         {
             ::zklock::__private::core::result::Result::Ok(call) => {

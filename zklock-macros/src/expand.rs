@@ -131,11 +131,15 @@ impl Expansion<'_> {
                 unfenced: false,
                 requires_new: false,
                 ..
-            }) if plan.once.is_none() => quote!({
-                #[allow(unused_imports)]
-                use #rt::Entrance as _;
-                #enter.within()
-            }),
+            }) => {
+                let once = local("once");
+                let within = if plan.once.is_some() { quote!(within_once(&#once)) } else { quote!(within()) };
+                quote!({
+                    #[allow(unused_imports)]
+                    use #rt::Entrance as _;
+                    #enter.#within
+                })
+            }
             _ => enter,
         };
         quote! {

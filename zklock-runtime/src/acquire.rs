@@ -30,13 +30,14 @@ pub(crate) enum Asked {
 }
 
 /// Who takes a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
+#[cfg_attr(not(any(feature = "postgres", feature = "mysql")), derive(Clone, Copy))]
 pub(crate) enum By {
     /// We do, in the line of its path.
     Us,
-    /// The transaction that the call begins next, if that can.
-    #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
-    Transaction,
+    /// The transaction that the call begins next, if that can; with what it claims.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    Transaction(Option<Arc<crate::transaction::Once>>),
 }
 
 /// Takes the lock, or enters it again where the running call chain has it.
@@ -131,8 +132,10 @@ fn first_look(
     let grant = locks.backend().acquire(request);
     // A call inside of others may need a connection that they have.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    let grant = if by == By::Transaction && Chain::of(frame.as_ref()).under().is_empty() {
-        crate::transaction::take_first(locks, &own, options, grant)
+    let grant = if let By::Transaction(once) = by
+        && Chain::of(frame.as_ref()).under().is_empty()
+    {
+        crate::transaction::take_first(locks, &own, options, once, grant)
     } else {
         grant
     };

@@ -189,9 +189,15 @@ pub async fn enter_as(
 /// Whatever else may stand in for [`Enter`], as in tests: there is nothing to be said to it.
 #[cfg(feature = "sqlx")]
 pub trait Entrance: Future + Sized {
-    /// Where [`Enter::within`] is not meant.
+    /// Where `Enter::within` is not meant.
     #[must_use]
     fn within(self) -> Self {
+        self
+    }
+
+    /// Where `Enter::within_once` is not meant.
+    #[must_use]
+    fn within_once(self, _: &Result<std::sync::Arc<Once>, Error>) -> Self {
         self
     }
 }
@@ -199,12 +205,20 @@ pub trait Entrance: Future + Sized {
 #[cfg(feature = "sqlx")]
 impl<F: Future> Entrance for F {}
 
-#[cfg(feature = "sqlx")]
+#[cfg(any(feature = "postgres", feature = "mysql"))]
 impl Enter<'_> {
     /// For a call whose transaction may take the lock: it is in the installed pool, and has its own isolation.
     pub fn within(mut self) -> Self {
         if let Entering::Starts { by, .. } = &mut self.0 {
-            *by = By::Transaction;
+            *by = By::Transaction(None);
+        }
+        self
+    }
+
+    /// The same for a call that happens once.
+    pub fn within_once(mut self, once: &Result<std::sync::Arc<Once>, Error>) -> Self {
+        if let (Entering::Starts { by, .. }, Ok(once)) = (&mut self.0, once) {
+            *by = By::Transaction(Some(once.clone()));
         }
         self
     }

@@ -1,6 +1,6 @@
 use std::{future::Future, io, pin::pin, sync::Arc, time::Duration};
 
-use sqlx::{ConnectOptions, Pool};
+use sqlx::{ConnectOptions, Pool, pool::PoolConnection};
 use tokio::{runtime::Handle, sync::oneshot::Sender};
 use uuid::Uuid;
 
@@ -8,7 +8,7 @@ use super::{
     Tx, TxSpec,
     database::{Database, Limits},
     fence::{CLOSED, Fence, NotReady, Row, Stored},
-    once::{self, Once},
+    once::{self, Claim, Once},
     session::{self, Phase, Session},
     stop::Running,
     unbroken::Unbroken,
@@ -44,9 +44,9 @@ pub(crate) async fn begin<'a, DB: Database>(
     begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
 }
 
-pub(super) struct Begin<DB: Database> {
+struct Begin<DB: Database> {
     pool: Pool<DB>,
-    pub(super) hold: Arc<Hold>,
+    hold: Arc<Hold>,
     spec: TxSpec,
     engine: Arc<Engine>,
     fence: Arc<Fence>,
@@ -55,18 +55,26 @@ pub(super) struct Begin<DB: Database> {
     once: Option<Arc<Once>>,
 }
 
+/// A transaction that has taken its lock by itself, and raised its fence row.
+pub(super) struct Begun<DB: Database> {
+    pub(super) connection: PoolConnection<DB>,
+    pub(super) writer: Uuid,
+    pub(super) mark: DB::Mark,
+    /// It has inserted the record of `once`.
+    pub(super) is_claimed: bool,
+}
+
 /// What the caller gets. That it rolls back when it is dropped counts on the way too.
 type Reply<DB> = Sender<Result<Tx<'static, DB>, Error>>;
 
 impl<DB: Database> Begin<DB> {
     async fn run(self, mut reply: Reply<DB>) {
-        // What happens once has a transaction of its own kind, also where another one has taken the lock.
         #[cfg(any(feature = "postgres", feature = "mysql"))]
-        let taken = if self.once.is_none() { self.hold.take_connection() } else { None };
+        let begun = self.hold.take_connection::<Begun<DB>>();
         #[cfg(not(any(feature = "postgres", feature = "mysql")))]
-        let taken = None;
-        #[cfg(any(feature = "postgres", feature = "mysql"))]
-        let has_begun = taken.is_some();
+        let begun: Option<Begun<DB>> = None;
+        let is_claimed = begun.as_ref().map(|begun| begun.is_claimed);
+        let (taken, marked) = begun.map(|begun| (begun.connection, (begun.writer, begun.mark))).unzip();
         let mut acquire = pin!(async {
             match taken {
                 Some(connection) => Ok(connection),
@@ -95,21 +103,14 @@ impl<DB: Database> Begin<DB> {
                 return;
             }
         };
-        let mut session = Box::new(Session::new(
-            connection,
-            &self.pool,
-            &self.hold,
-            &self.engine,
-            (!self.spec.unfenced).then(|| self.fence.table(&self.pool)),
-            self.grace,
-        ));
+        let table = (!self.spec.unfenced).then(|| self.fence.table(&self.pool));
+        let running = Running::new(&self.pool, &self.hold, &self.engine, table, marked);
+        let mut session = Box::new(Session::new(connection, running, &self.hold, self.grace));
         let start = async {
-            #[cfg(any(feature = "postgres", feature = "mysql"))]
-            if has_begun {
-                session.enter(Phase::Busy);
-                return self.go_on(&mut session).await;
+            match is_claimed {
+                Some(is_claimed) => self.go_on(&mut session, is_claimed).await,
+                None => self.start(&mut session).await,
             }
-            self.start(&mut session).await
         };
         let begun = tokio::select! {
             biased;
@@ -150,6 +151,24 @@ impl<DB: Database> Begin<DB> {
                 Some(sqlx::Error::Io(io::Error::new(io::ErrorKind::TimedOut, "the database does not answer")))
             }
         }
+    }
+
+    /// Goes on with the transaction that has taken the lock. It is never begun again: the lock would be gone.
+    async fn go_on(&self, session: &mut Session<DB>, is_claimed: bool) -> Result<(), Error> {
+        session.enter(Phase::Open);
+        self.hold.check().map_err(|reason| self.hold.error(reason))?;
+        let Some(once) = &self.once else { return Ok(()) };
+        let connection = session.connection()?;
+        let claim = if is_claimed {
+            Claim::first::<DB>(connection, once)
+        } else {
+            let claim = once::claim::<DB>(connection, None, None, once).await;
+            claim
+                .and_then(|claim| claim.ok_or(sqlx::Error::RowNotFound))
+                .map_err(|error| self.judge(error))?
+        };
+        session.claim = Some(claim);
+        Ok(())
     }
 
     /// BEGIN and the first statement.
@@ -271,18 +290,17 @@ impl<DB: Database> Begin<DB> {
         restored.map_err(|error| failed(&self.hold, error))
     }
 
-    pub(super) fn limits(&self) -> Limits {
+    fn limits(&self) -> Limits {
         Limits {
             remaining: self.hold.remaining(),
             grace: self.grace,
             isolation: self.spec.isolation,
             fenced: !self.spec.unfenced,
-            is_begun: false,
         }
     }
 
     /// A statement that failed because the time was up is told as that.
-    pub(super) fn judge(&self, error: sqlx::Error) -> Error {
+    fn judge(&self, error: sqlx::Error) -> Error {
         match self.hold.check() {
             Ok(()) => failed(&self.hold, error),
             Err(reason) => self.hold.error(reason),
@@ -292,7 +310,7 @@ impl<DB: Database> Begin<DB> {
 
 /// Waits a moment longer for a connection that nobody wants any more: a pool that is left while it looks at an idle
 /// connection closes it, which is a waste, and the end of a database in memory.
-async fn linger(acquire: impl Future) {
+pub(super) async fn linger(acquire: impl Future) {
     drop(tokio::time::timeout(LINGER, acquire).await);
 }
 

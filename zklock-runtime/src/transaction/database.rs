@@ -58,13 +58,6 @@ pub trait Driver: sqlx::Database {
     /// A mark for a transaction that is about to begin.
     fn mark(writer: Uuid, may_run: MayRun) -> Self::Mark;
 
-    /// For a transaction that takes its lock in BEGIN: what sets the limits that cannot be set afterwards, and what takes them back.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    fn before_begin(limits: Limits) -> (String, &'static str) {
-        let _ = limits;
-        (String::new(), "")
-    }
-
     /// BEGIN with limits, isolation and our savepoint. When it fails, or is dropped, the connection is good for
     /// nothing but to be closed.
     fn begin(
@@ -277,12 +270,6 @@ pub struct Limits {
         expect(dead_code, reason = "only PostgreSQL marks a transaction in BEGIN")
     )]
     pub(crate) fenced: bool,
-    /// BEGIN was sent, by the transaction that takes its lock itself.
-    #[cfg_attr(
-        not(any(feature = "postgres", feature = "mysql")),
-        expect(dead_code, reason = "SQLite has no such locks")
-    )]
-    pub(crate) is_begun: bool,
 }
 
 impl Limits {

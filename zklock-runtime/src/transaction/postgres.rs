@@ -1,5 +1,8 @@
 mod fence;
 mod once;
+mod outside;
+mod raise;
+mod take;
 
 use std::{
     fmt::Write,
@@ -7,23 +10,24 @@ use std::{
     mem::ManuallyDrop,
     sync::{
         Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU8, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Connection, PgConnection, Postgres, Row as _, SqlSafeStr, Transaction,
+    AssertSqlSafe, PgConnection, Postgres, Row as _, SqlSafeStr, Transaction,
     postgres::{PgConnectOptions, PgDatabaseError, PgSeverity, PgTransactionManager},
-    query, query_scalar, raw_sql,
+    query, raw_sql,
 };
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+use self::raise::{IDENTIFY, default_may_be_serializable};
 use super::{
     Isolation,
     database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
-    fence::{Row, Stored, TABLE},
+    fence::Row,
 };
 
 /// How a transaction is found again: by an advisory lock that it takes before anything that others could wait for, and
@@ -91,18 +95,9 @@ impl Driver for Postgres {
             .map_or_else(default_may_be_serializable, |isolation| isolation == Isolation::Serializable);
         let by_index = limits.fenced && is_serializable;
         mark.by_index.store(by_index, Ordering::Relaxed);
-        // Whoever ends it from outside at the end of the grace time comes first: he can say what became of it.
-        let last = limits.last_millis().map(|millis| millis.saturating_add(500));
-        *mark.limits() = [limits.millis(), last].map(|millis| {
-            // The longest that the settings take.
-            millis.map_or_else(
-                || "0".to_owned(),
-                |millis| format!("{}ms", millis.min(i32::MAX.unsigned_abs().into())),
-            )
-        });
+        mark.set_limits(limits);
         let version = connection.server_version_num().unwrap_or(0);
-        // One that is begun has it already.
-        let checked = !limits.is_begun && version >= 14_00_00 && !CHECK_IS_REFUSED.load(Ordering::Relaxed);
+        let checked = version >= 14_00_00 && !CHECK_IS_REFUSED.load(Ordering::Relaxed);
         match begin(connection, mark, limits, checked).await {
             Err(error) if checked && code(&error).is_some_and(|code| code == "22023") => {
                 CHECK_IS_REFUSED.store(true, Ordering::Relaxed);
@@ -114,35 +109,10 @@ impl Driver for Postgres {
     }
 
     async fn raise(connection: &mut PgConnection, mark: Option<&Mark>, row: &Row) -> sqlx::Result<bool> {
-        // The condition is looked at before the row is waited for, so that it can be stopped while it waits. It does not
-        // wait itself: whoever has the lock of the mark already is about to stop us. A SELECT of its own in the batch of
-        // BEGIN would cost a tenth of a transaction, to be parsed and planned each time.
-        let by_index = mark.is_some_and(|mark| mark.by_index.load(Ordering::Relaxed));
-        // Whoever joins a transaction leaves its limits alone.
-        let [statement, idle] =
-            mark.map_or_else(|| ["0", "0"].map(str::to_owned), |mark| mark.limits().clone());
-        let text = if by_index { RAISE_BY_INDEX } else { RAISE }.replacen(TABLE, &row.table, 1);
-        let raised = query(AssertSqlSafe(text))
-            .bind(&row.key)
-            .bind(&row.ensemble[..])
-            .bind(&row.token[..])
-            .bind(&row.attempt[..])
-            .bind(&row.writer[..])
-            .bind(mark.map(|mark| mark.key))
-            .bind(statement)
-            .bind(idle)
-            .fetch_optional(connection)
-            .await?;
+        let raised = raise::bound(raise::text(mark, row), mark, row).fetch_optional(connection).await?;
         let Some(raised) = raised else { return Ok(false) };
         if let Some(mark) = mark {
-            note_default(by_index, raised.try_get::<&str, _>(4)? == "serializable");
-            *mark.origin() = Some(Origin {
-                server: raised.try_get(0)?,
-                xid: Some(raised.try_get(1)?),
-                table: Some(raised.try_get(2)?),
-                database: raised.try_get(3)?,
-                role: raised.try_get(5)?,
-            });
+            raise::note(mark, &raised)?;
         }
         Ok(true)
     }
@@ -229,61 +199,15 @@ impl Driver for Postgres {
     }
 
     async fn cancel(options: &PgConnectOptions, mark: &Mark) -> sqlx::Result<()> {
-        let mut connection = connect(options).await?;
-        signal(&mut connection, "pg_cancel_backend", mark).await?;
-        leave(connection).await;
-        Ok(())
+        outside::cancel(options, mark).await
     }
 
     async fn stop(options: &PgConnectOptions, mark: &Mark, _: Option<&Row>) -> sqlx::Result<bool> {
-        let mut connection = connect(options).await?;
-        let found = signal(&mut connection, "pg_terminate_backend", mark).await?;
-        // Granted when the transaction is over, and not before. Shared, so that others who stop it are not taken for it.
-        query("SELECT pg_advisory_xact_lock_shared($1)").bind(mark.key).execute(&mut connection).await?;
-        let origin = mark.origin().clone();
-        if let (1.., Some(Origin { xid: Some(xid), .. })) = (found, &origin) {
-            // It had its lock when it was ended: whatever the body did was done in it.
-            let is_undone = status(&mut connection, *xid).await?.as_deref() == Some("aborted");
-            mark.undone.store(is_undone, Ordering::Relaxed);
-        }
-        let confirmed = match origin {
-            Some(Origin { server, .. }) if found == 0 => {
-                server == query_scalar::<_, i64>(SERVER).fetch_one(&mut connection).await?
-            }
-            // Found; or its first statement was not answered, so that no body has begun in it: nothing will come of it, on
-            // whatever server it is.
-            _ => true,
-        };
-        leave(connection).await;
-        Ok(confirmed)
+        outside::stop(options, mark).await
     }
 
     async fn resolve(options: &PgConnectOptions, mark: &Mark, row: &Row) -> sqlx::Result<Option<Verdict>> {
-        let Some(origin) = mark.origin().clone() else { return Ok(None) };
-        let mut connection = connect(options).await?;
-        let mut verdict = None;
-        // An id means something to the server that gave it, and to no other.
-        if let Some(xid) = origin.xid
-            && origin.server == query_scalar::<_, i64>(SERVER).fetch_one(&mut connection).await?
-        {
-            // Granted when the transaction is over.
-            let over = query("SELECT pg_advisory_xact_lock_shared($1)").bind(mark.key);
-            match over.execute(&mut connection).await {
-                Err(error) if code(&error).is_some_and(|code| code == "55P03") => return Ok(None),
-                outcome => outcome.map(drop)?,
-            }
-            verdict = match status(&mut connection, xid).await?.as_deref() {
-                Some("committed") => Some(Verdict::Committed),
-                Some("aborted") => Some(Verdict::NotCommitted),
-                _ => None,
-            };
-        }
-        if verdict.is_none() {
-            // The row was raised within the transaction. One that is not found was not waited for either.
-            verdict = locked(&mut connection, row, &origin).await?.map(|stored| row.verdict(&stored));
-        }
-        leave(connection).await;
-        Ok(verdict)
+        outside::resolve(options, mark, row).await
     }
 
     fn is_same_place(one: &PgConnectOptions, other: &PgConnectOptions) -> bool {
@@ -346,75 +270,6 @@ async fn ask(connection: &mut PgConnection, statements: &str) -> sqlx::Result<()
     }
 }
 
-/// Lowers the session's limits to those of the lock, and leaves those alone that an operator, a role or a database has set
-/// lower. Here and not in BEGIN, where each would be a statement of its own: nobody waits yet for a transaction that has no row.
-macro_rules! limits {
-    ($statement:literal, $idle:literal) => {
-        concat!(
-            limits!("statement_timeout" to $statement), ", ",
-            limits!("lock_timeout" to $statement), ", ",
-            limits!("idle_in_transaction_session_timeout" to $idle), ", ",
-            // From PostgreSQL 17 on.
-            limits!("transaction_timeout" to $idle)
-        )
-    };
-    ($name:literal to $limit:literal) => {
-        concat!(
-            "CASE WHEN ", $limit, "::text <> '0' AND current_setting('", $name, "', true)::interval ",
-            "NOT BETWEEN '1ms' AND ", $limit, "::text::interval THEN set_config('", $name, "', ", $limit, "::text, true) END"
-        )
-    };
-}
-
-const IDENTIFY: &str = concat!(
-    "SELECT (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8, current_database()::text, ",
-    limits!("$1", "$2")
-);
-
-macro_rules! raise {
-    ($and:literal) => {
-        concat!(
-            "UPDATE zklock_fence SET token = $3, attempt = $4, writer = $5, updated_at = now() ",
-            "WHERE path = $1 AND ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4)) ",
-            "AND pg_try_advisory_xact_lock($6) IS NOT FALSE ",
-            "RETURNING (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8, txid_current(), ",
-            "tableoid::int8, current_database()::text, current_setting('transaction_isolation'), ",
-            "NULLIF(current_setting('role'), 'none'), ",
-            limits!("$7", "$8"),
-            $and
-        )
-    };
-}
-
-const RAISE: &str = raise!("");
-/// Gives the planner back, for the body, what BEGIN took from it.
-const RAISE_BY_INDEX: &str = raise!(", set_config('enable_seqscan', NULL, true)");
-
-/// Whether transactions that do not say their isolation may be at the strictest, as roles, databases and pools can have it.
-/// Told by the first, and for the whole process: where it is wrong of one pool, some statements are planned anew.
-static DEFAULT: AtomicU8 = AtomicU8::new(UNKNOWN);
-const UNKNOWN: u8 = 0;
-const LESS: u8 = 1;
-const SERIALIZABLE: u8 = 2;
-
-fn default_may_be_serializable() -> bool {
-    DEFAULT.load(Ordering::Relaxed) != LESS
-}
-
-/// Who says it is always sent on by the index, so what is not, and is at the strictest, has it by default.
-fn note_default(by_index: bool, is_serializable: bool) {
-    match (by_index, is_serializable) {
-        (false, true) => DEFAULT.store(SERIALIZABLE, Ordering::Relaxed),
-        (true, false) => {
-            // Seen once is enough.
-            let _ = DEFAULT.compare_exchange(UNKNOWN, LESS, Ordering::Relaxed, Ordering::Relaxed);
-        }
-        (true, true) | (false, false) => {}
-    }
-}
-
-const SERVER: &str = "SELECT (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
-
 /// Servers on some systems cannot watch their clients. Remembered for the whole process: without it a transaction of
 /// a client that is gone ends a little later, and nothing else changes.
 static CHECK_IS_REFUSED: AtomicBool = AtomicBool::new(false);
@@ -426,9 +281,7 @@ async fn begin(
     checked: bool,
 ) -> sqlx::Result<()> {
     let mut text = String::with_capacity(160);
-    if !limits.is_begun {
-        text.push_str("BEGIN");
-    }
+    text.push_str("BEGIN");
     // Writing to a string does not fail.
     if let Some(isolation) = limits.isolation {
         let _ = write!(text, " ISOLATION LEVEL {}", isolation.sql());
@@ -446,72 +299,19 @@ async fn begin(
     PgTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
 }
 
-/// A connection of our own, in a transaction whose settings are ours whatever those of the role and the database are. It leaves
-/// none behind: a pooler may give the server's side of it to somebody else.
-async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
-    const LIMITS: &str = "; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 5000";
-    // Without names for statements: a pooler may have another server's side for each transaction.
-    let mut connection = options.clone().statement_cache_capacity(0).connect().await?;
-    let begin = |access| AssertSqlSafe(format!("BEGIN ISOLATION LEVEL READ COMMITTED{access}{LIMITS}"));
-    match raw_sql(begin(" READ WRITE")).execute(&mut connection).await {
-        // A standby, on which nobody writes.
-        Err(sqlx::Error::Database(_)) => {
-            raw_sql("ROLLBACK").execute(&mut connection).await?;
-            raw_sql(begin("")).execute(&mut connection).await?;
-        }
-        outcome => outcome.map(drop)?,
-    }
-    Ok(connection)
-}
-
-async fn leave(mut connection: PgConnection) {
-    // Whatever comes of it, the server undoes the transaction.
-    let _ = raw_sql("ROLLBACK").execute(&mut connection).await;
-    let _ = connection.close().await;
-}
-
-/// Calls a function of the server on the process that the transaction runs in. Returns how many were found.
-///
-/// Not on one whose COMMIT waits for a standby: told to stop, it gives up that wait, and what is committed here alone would
-/// look like what is safe.
-async fn signal(connection: &mut PgConnection, function: &str, mark: &Mark) -> sqlx::Result<i64> {
-    let (class, object) = mark.halves();
-    let text = format!(
-        "SELECT count({function}(pid)) FROM pg_locks JOIN pg_stat_activity USING (pid) \
-         WHERE wait_event IS DISTINCT FROM 'SyncRep' AND locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted \
-         AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
-         AND classid::int8 = $1 AND objid::int8 = $2 AND objsubid = 1"
-    );
-    query_scalar(AssertSqlSafe(text)).bind(class).bind(object).fetch_one(connection).await
-}
-
-/// What became of a transaction, by its id.
-async fn status(connection: &mut PgConnection, xid: i64) -> sqlx::Result<Option<String>> {
-    query_scalar("SELECT txid_status($1)").bind(xid).fetch_one(connection).await
-}
-
-/// The row, when nobody's transaction has it any more: in the table that it was raised in, and as who raised it. What a pool sets
-/// on its connections, this one does not have.
-async fn locked(connection: &mut PgConnection, row: &Row, origin: &Origin) -> sqlx::Result<Option<Stored>> {
-    let table: Option<String> = query_scalar("SELECT oid::regclass::text FROM pg_class WHERE oid::int8 = $1")
-        .bind(origin.table)
-        .fetch_optional(&mut *connection)
-        .await?;
-    let Some(table) = table else { return Ok(None) };
-    if let Some(role) = &origin.role {
-        query("SELECT set_config('role', $1, true)").bind(role).execute(&mut *connection).await?;
-    }
-    let text = format!("SELECT ensemble, token, attempt, writer FROM {table} WHERE path = $1 FOR UPDATE");
-    query(AssertSqlSafe(text))
-        .bind(&row.key)
-        .fetch_optional(connection)
-        .await?
-        .as_ref()
-        .map(Stored::read)
-        .transpose()
-}
-
 impl Mark {
+    fn set_limits(&self, limits: Limits) {
+        // Whoever ends it from outside at the end of the grace time comes first: he can say what became of it.
+        let last = limits.last_millis().map(|millis| millis.saturating_add(500));
+        *self.limits() = [limits.millis(), last].map(|millis| {
+            // The longest that the settings take.
+            millis.map_or_else(
+                || "0".to_owned(),
+                |millis| format!("{}ms", millis.min(i32::MAX.unsigned_abs().into())),
+            )
+        });
+    }
+
     fn origin(&self) -> std::sync::MutexGuard<'_, Option<Origin>> {
         self.origin.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -549,42 +349,5 @@ impl<F> Forgotten<F> {
         if let Some(future) = self.0.take() {
             drop(ManuallyDrop::into_inner(future));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A pooler gives the server's side of a connection to the next client once its transaction is over.
-    #[tokio::test]
-    async fn connections_of_our_own_leave_no_settings_behind() {
-        let server = zklock_testkit::Postgres::shared().await.unwrap();
-        let options: PgConnectOptions = server.create_database("settings").await.unwrap().parse().unwrap();
-        let settings = "SELECT concat_ws(' ', current_setting('statement_timeout'), current_setting('lock_timeout'), \
-                        current_setting('transaction_isolation'), current_setting('transaction_read_only'))";
-        let options = options.options([
-            ("statement_timeout", "30s"),
-            ("default_transaction_isolation", "serializable"),
-            ("default_transaction_read_only", "on"),
-        ]);
-        let mut ours = connect(&options).await.unwrap();
-        let set: String = query_scalar(settings).fetch_one(&mut ours).await.unwrap();
-        assert_eq!(set, "0 5s read committed off");
-        raw_sql("COMMIT").execute(&mut ours).await.unwrap();
-        let left: String = query_scalar(settings).fetch_one(&mut ours).await.unwrap();
-        assert_eq!(left, "30s 0 serializable on");
-    }
-    /// The reaper, a joined call and a rollback may all do so at once.
-    #[tokio::test]
-    async fn those_who_stop_one_transaction_do_not_stop_each_other() {
-        let server = zklock_testkit::Postgres::shared().await.unwrap();
-        let options: PgConnectOptions = server.create_database("stops").await.unwrap().parse().unwrap();
-        let mark = Postgres::mark(Uuid::new_v4(), std::sync::Arc::new(|| true));
-        let mut first = connect(&options).await.unwrap();
-        let granted = query("SELECT pg_advisory_xact_lock_shared($1)").bind(mark.key);
-        granted.execute(&mut first).await.unwrap();
-        assert!(Postgres::stop(&options, &mark, None).await.unwrap());
-        first.ping().await.expect("the other one has ended it");
     }
 }

@@ -1,6 +1,6 @@
 use std::{sync::Arc, time::Duration};
 
-use sqlx::{Pool, pool::PoolConnection};
+use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
 
 use super::{
@@ -10,7 +10,6 @@ use super::{
     stop::{Running, Stopper},
 };
 use crate::{
-    engine::Engine,
     error::{Error, LostReason},
     hold::{Attached, Hold, Stop},
 };
@@ -59,13 +58,10 @@ pub(crate) enum Phase {
 impl<DB: Database> Session<DB> {
     pub(crate) fn new(
         connection: PoolConnection<DB>,
-        pool: &Pool<DB>,
+        running: Arc<Running<DB>>,
         hold: &Arc<Hold>,
-        engine: &Arc<Engine>,
-        fence: Option<Arc<str>>,
         grace: Duration,
     ) -> Self {
-        let running = Running::new(pool, hold, engine, fence);
         let attached = hold.attach(&(Arc::new(Stopper(running.clone())) as Arc<dyn Stop>));
         Self {
             connection: Some(connection),

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::{
-    database::{Database, MayRun, Options},
+    database::{Database, Options},
     fence::Row,
 };
 use crate::{
@@ -49,26 +49,26 @@ struct End {
 }
 
 impl<DB: Database> Running<DB> {
-    /// `fence`: the name of the fence table, if there is to be a fence.
+    /// `fence`: the name of the fence table, if there is to be a fence. `marked`: id and mark of a transaction that has begun.
     pub(crate) fn new(
         pool: &Pool<DB>,
         hold: &Arc<Hold>,
         engine: &Arc<Engine>,
         fence: Option<Arc<str>>,
+        marked: Option<(Uuid, DB::Mark)>,
     ) -> Arc<Self> {
-        let writer = Uuid::new_v4();
+        let (writer, mark) = marked.unwrap_or_else(|| {
+            let (writer, hold) = (Uuid::new_v4(), hold.clone());
+            (writer, DB::mark(writer, Arc::new(move || hold.lapsed().is_none())))
+        });
         let mut rows = fence
             .into_iter()
             .flat_map(|table| hold.parts().iter().map(move |part| Row::new(part, writer, table.clone())));
-        let may_run: MayRun = {
-            let hold = hold.clone();
-            Arc::new(move || hold.lapsed().is_none())
-        };
         Arc::new(Self {
             path: hold.path().clone(),
             engine: engine.clone(),
             pool: pool.clone(),
-            mark: DB::mark(writer, may_run),
+            mark,
             row: rows.next(),
             others: rows.collect(),
             end: Mutex::default(),

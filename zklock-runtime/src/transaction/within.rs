@@ -1,123 +1,251 @@
 //! Locks that a transaction takes by itself, because it is in the database that has them.
+//!
+//! One try does all that comes before the body: BEGIN, the lock, limits, savepoint, fence row and the claim of `once`. If anything
+//! is in its way it is rolled back, and the call stands in line. There the lock outlives a transaction, so that one can be begun again.
 
-use std::{any::TypeId, sync::Arc, time::Duration};
+use std::{
+    any::{Any, TypeId},
+    sync::Arc,
+    time::Duration,
+};
 
-use tokio::runtime::Handle;
+use sqlx::{Pool, pool::PoolConnection};
+use tokio::{runtime::Handle, time::timeout};
+use uuid::Uuid;
 
 use super::{
-    begin::{Begin, not_ready, refused},
+    begin::{Begun, linger},
     database::{Database, Limits},
-    fence::{self, Row, Within as Creates},
-    session::{Phase, Session},
+    fence::{Fence, Row},
+    once::Once,
 };
 use crate::{
     backend::{
         BoxFuture,
-        sql::{Opening, Takes},
+        sql::{Standby, Within},
     },
-    clock::Tick,
     error::Error,
-    hold::Hold,
+    hold::{Contender, Done, Grant, Hold, Validity},
     locks::Locks,
     options::LockOptions,
     path::LockPath,
+    token::FencingToken,
 };
 
-/// How long a connection is waited for before the lock is. In line, nothing waits for a connection.
-const PATIENCE: Duration = Duration::from_millis(100);
+/// How long a connection is waited for where the pool has none idle, and where it has. Other processes may get in line meanwhile.
+const PATIENCE: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
-/// How long all of it may take. A link that has gone silent must not keep a call beyond its `wait`, which the line sees to.
+/// How long a try may take, on a silent link or behind a locked row.
 const ONE_TRY: Duration = Duration::from_secs(1);
+
+/// A database whose transactions can take locks by themselves.
+pub(super) trait Takes: Database {
+    /// Leaves a transaction open, whatever comes of it. After an error the connection must be closed.
+    fn take(
+        connection: &mut Self::Connection,
+        attempt: &Attempt<'_, Self>,
+    ) -> impl Future<Output = sqlx::Result<Tried>> + Send;
+
+    /// Whether the next try may succeed after this error of the server.
+    fn is_passing(error: &sqlx::Error) -> bool;
+}
+
+pub(super) struct Attempt<'a, DB: Database> {
+    pub(super) within: &'a Within,
+    /// Complete but for its token.
+    pub(super) row: &'a Row,
+    pub(super) mark: &'a DB::Mark,
+    pub(super) limits: Limits,
+    pub(super) once: Option<&'a Once>,
+}
+
+pub(super) enum Tried {
+    /// `is_claimed`: the record of `once` was inserted.
+    Taken { token: FencingToken, is_claimed: bool },
+    /// Somebody has the lock or waits for it, or the fence row was not raised.
+    Busy,
+    /// This is not the database of the locks, or a transaction there sees what was before its lock.
+    Unfit,
+}
 
 type Granted = BoxFuture<Result<Arc<Hold>, Error>>;
 
 /// Takes the lock in a transaction of the installed pool, where that is possible and it is free; else by `in_line`.
-pub(crate) fn take_first(locks: &Locks, path: &LockPath, options: LockOptions, in_line: Granted) -> Granted {
+pub(crate) fn take_first(
+    locks: &Locks,
+    path: &LockPath,
+    options: LockOptions,
+    once: Option<Arc<Once>>,
+    in_line: Granted,
+) -> Granted {
     match locks.backend().takes() {
         #[cfg(feature = "postgres")]
         Some(database) if database == TypeId::of::<sqlx::Postgres>() => {
-            take_on::<sqlx::Postgres>(locks, path, options, in_line)
+            take_on::<sqlx::Postgres>(locks, path, options, once, in_line)
         }
         #[cfg(feature = "mysql")]
         Some(database) if database == TypeId::of::<sqlx::MySql>() => {
-            take_on::<sqlx::MySql>(locks, path, options, in_line)
+            take_on::<sqlx::MySql>(locks, path, options, once, in_line)
         }
         _ => in_line,
     }
 }
 
-fn take_on<DB: Database + Takes>(
+fn take_on<DB: Takes>(
     locks: &Locks,
     path: &LockPath,
     options: LockOptions,
+    once: Option<Arc<Once>>,
     in_line: Granted,
 ) -> Granted {
-    let Some(pool) = locks.databases().pool::<DB>().filter(|pool| pool.num_idle() > 0) else {
+    let (Some(pool), Ok(runtime)) = (locks.databases().pool::<DB>(), Handle::try_current()) else {
         return in_line;
     };
     let Some(within) = locks.backend().within(path) else { return in_line };
-    let (engine, fence) = (locks.engine().clone(), locks.databases().fence().clone());
-    let key = locks.backend().fence_key(path);
-    let limits = Limits {
-        remaining: options.timeout,
-        grace: locks.grace(),
-        isolation: None,
-        fenced: true,
-        is_begun: false,
-    };
-    let (before, after) = DB::before_begin(limits);
-    let opening = Opening { timeout: options.timeout, before, after };
+    let standby = Standby::new(in_line);
+    if options.wait != Some(Duration::ZERO) {
+        within.keep_turn(&standby);
+    }
+    let fence = locks.databases().fence().clone();
+    let limits = Limits { remaining: options.timeout, grace: locks.grace(), isolation: None, fenced: true };
+    let attempt = Try { pool, fence, options, limits, once, runtime };
     Box::pin(async move {
-        let taken = async {
-            let runtime = Handle::try_current().ok()?;
-            let mut connection = tokio::select! {
-                connection = pool.acquire() => connection.ok()?,
-                () = engine.sleep_until(Tick::now() + PATIENCE) => return None,
-            };
-            // Outside of the transaction, as always.
-            let row = Row::named(&key, within.ensemble(), fence.table(&pool));
-            fence.prepare::<DB>(&mut *connection, &pool, &row).await.ok()?;
-            within.take(connection, options, opening, runtime).await
-        };
-        let taken = tokio::select! {
-            taken = taken => taken,
-            // What was begun by then goes with its connection.
-            () = engine.sleep_until(Tick::now() + ONE_TRY) => None,
-        };
-        match taken {
-            Some(hold) => Ok(hold),
-            None => in_line.await,
+        // What was begun when the time is over goes with its connection.
+        if let Ok(Some(hold)) = timeout(ONE_TRY, attempt.run(within)).await {
+            drop(standby.take());
+            return Ok(hold);
         }
+        standby.take().await
     })
 }
 
-impl<DB: Database> Begin<DB> {
-    /// Goes on with the transaction that has taken the lock. It is not begun again when something is in the way: the lock
-    /// would be gone.
-    pub(super) async fn go_on(&self, session: &mut Session<DB>) -> Result<(), Error> {
-        let running = session.running().clone();
-        let limits = Limits { is_begun: true, ..self.limits() };
-        let went_on = DB::begin(session.connection()?, &running.mark, limits).await;
-        went_on.map_err(|error| self.judge(error))?;
-        session.enter(Phase::Open);
-        let connection = session.connection()?;
-        let Some(row) = &running.row else {
-            return DB::identify(connection, &running.mark).await.map_err(|error| self.judge(error));
-        };
-        for tries in 0.. {
-            let raised = DB::raise(connection, Some(&running.mark), row).await;
-            if raised.map_err(|error| self.judge(error))? {
-                break;
+struct Try<DB: Takes> {
+    pool: Pool<DB>,
+    fence: Arc<Fence>,
+    options: LockOptions,
+    limits: Limits,
+    once: Option<Arc<Once>>,
+    runtime: Handle,
+}
+
+impl<DB: Takes> Try<DB> {
+    async fn run(self, within: Within) -> Option<Arc<Hold>> {
+        let connection = self.connection().await?;
+        let Self { pool, fence, options, limits, once, runtime } = self;
+        let (attempt, writer, table) = (Uuid::new_v4(), Uuid::new_v4(), fence.table(&pool));
+        let row = Row::named(within.path.as_str(), within.expected.ensemble, table);
+        let row = Row { attempt: attempt.into_bytes(), writer: writer.into_bytes(), ..row };
+        // Only SQLite asks whether a statement may run.
+        let mark = DB::mark(writer, Arc::new(|| true));
+        let mut open =
+            Open { begun: Some(Begun::<DB> { connection, writer, mark, is_claimed: false }), runtime };
+        let begun = open.begun.as_mut()?;
+        fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
+        let wanted = Attempt { within: &within, row: &row, mark: &begun.mark, limits, once: once.as_deref() };
+        match DB::take(&mut begun.connection, &wanted).await {
+            Ok(Tried::Taken { token, is_claimed }) => {
+                begun.is_claimed = is_claimed;
+                // The lock lasts as long as the transaction, whatever becomes of our session.
+                let grant = Grant {
+                    path: within.path.clone(),
+                    options,
+                    token,
+                    attempt,
+                    validity: Validity::unlimited(),
+                };
+                return Some(Hold::new(grant, Box::new(Inside { open, within })));
             }
-            let stored =
-                DB::look(connection, &row.table, &row.key).await.map_err(|error| self.judge(error))?;
-            refused(&self.hold, row, stored.as_ref(), tries > 2)?;
-            if stored.is_none() {
-                // Deleted by a clean-up since it was prepared.
-                let ready = fence::create::<DB>(connection, row, Creates::Outer).await;
-                ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
+            Ok(Tried::Busy) => open.roll_back().await,
+            Ok(Tried::Unfit) => {
+                within.mark_unfit();
+                open.roll_back().await;
+            }
+            Err(error) => {
+                // The call creates these tables when it has stood in line, or says what is wrong with them.
+                let is_mended = |text: &str| text.contains("zklock_fence") || text.contains("zklock_once");
+                if error.as_database_error().is_some_and(|error| !is_mended(error.message()))
+                    && !DB::is_passing(&error)
+                {
+                    within.mark_unfit();
+                }
+                tracing::debug!(target: "zklock", %error, "a transaction cannot take its lock by itself");
+                open.close().await;
             }
         }
-        Ok(())
+        None
+    }
+
+    async fn connection(&self) -> Option<PoolConnection<DB>> {
+        let patience = PATIENCE[usize::from(self.pool.num_idle() > 0)];
+        let mut acquire = Box::pin(self.pool.acquire());
+        if let Ok(connection) = timeout(patience, &mut acquire).await {
+            return connection.ok();
+        }
+        self.runtime.spawn(linger(acquire));
+        None
+    }
+}
+
+/// A transaction that no call has gone on with yet. Dropping it closes its connection.
+struct Open<DB: Takes> {
+    begun: Option<Begun<DB>>,
+    runtime: Handle,
+}
+
+impl<DB: Takes> Open<DB> {
+    async fn roll_back(mut self) {
+        if let Some(Begun { connection, mark, .. }) = &mut self.begun
+            && DB::roll_back(connection).await.is_ok()
+            && DB::restore(connection, mark).await.is_ok()
+        {
+            let _context = self.runtime.enter();
+            self.begun = None;
+        }
+    }
+
+    /// Rolls back first: a call that tries once must not find its own lock still taken.
+    async fn close(mut self) {
+        if let Some(begun) = &mut self.begun {
+            let _ = DB::roll_back(&mut begun.connection).await;
+        }
+    }
+}
+
+impl<DB: Takes> Drop for Open<DB> {
+    fn drop(&mut self) {
+        // A connection spawns when it is dropped, and this may be outside of every runtime.
+        let _context = self.runtime.enter();
+        if let Some(mut begun) = self.begun.take() {
+            begun.connection.close_on_drop();
+        }
+    }
+}
+
+/// The lock that a transaction has taken.
+struct Inside<DB: Takes> {
+    open: Open<DB>,
+    within: Within,
+}
+
+impl<DB: Takes> Contender for Inside<DB> {
+    fn release(self: Box<Self>, done: Done) {
+        let Self { open, within } = *self;
+        // Else it has ended with its transaction.
+        if open.begun.is_some() {
+            open.runtime.clone().spawn(async move {
+                open.roll_back().await;
+                drop((within, done));
+            });
+        }
+    }
+
+    fn connection(&mut self, wanted: TypeId) -> Option<Box<dyn Any + Send>> {
+        Some(Box::new(self.open.begun.take_if(|_| wanted == TypeId::of::<Begun<DB>>())?))
+    }
+}
+
+impl<DB: Takes> std::fmt::Debug for Inside<DB> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Inside").field("path", &self.within.path).finish_non_exhaustive()
     }
 }

@@ -9,6 +9,8 @@ mod line;
 mod others;
 pub(super) mod server;
 mod session;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(super) mod standby;
 pub(super) mod table;
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]

@@ -1,7 +1,7 @@
 //! What the callers, the holds and the session of one process share.
 
 use std::{
-    collections::{HashSet, VecDeque},
+    collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
@@ -21,6 +21,11 @@ use crate::{
     kind::other_permits,
     path::LockPath,
     token::Ensemble,
+};
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+use {
+    super::standby::Standby,
+    std::collections::{HashMap, hash_map::Entry},
 };
 
 /// How long one try waits for the server's answer. When it is silent for longer, those who give up are told so, and not that the
@@ -48,11 +53,8 @@ struct State {
     /// The id of the session, as transactions look for it.
     session: Uuid,
     /// The paths whose locks transactions of this process have taken by themselves, or try to.
-    #[cfg_attr(
-        not(any(feature = "postgres", feature = "mysql")),
-        allow(dead_code, reason = "no transaction takes locks")
-    )]
-    within: HashSet<LockPath>,
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    within: HashMap<LockPath, Weak<Standby>>,
     /// Transactions cannot take locks by themselves.
     is_unfit: bool,
     /// One of those has ended: whoever waits behind it is to be looked at.
@@ -113,7 +115,8 @@ impl Table {
             trouble: None,
             is_closed: false,
             session,
-            within: HashSet::new(),
+            #[cfg(any(feature = "postgres", feature = "mysql"))]
+            within: HashMap::new(),
             is_unfit: false,
             has_freed: false,
         };
@@ -126,6 +129,13 @@ impl Table {
 
     /// Gets in line. With `once` it is one try.
     pub(super) fn wait(self: &Arc<Self>, request: Request, once: bool) -> Result<Waiting, Error> {
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        if !once {
+            let earlier = self.lock().within.get_mut(&request.path).map(std::mem::take);
+            if let Some(earlier) = earlier.as_ref().and_then(Weak::upgrade) {
+                earlier.join();
+            }
+        }
         let request = Arc::new(request);
         let asked = Tick::now();
         let mut state = self.lock();
@@ -187,11 +197,21 @@ impl Table {
     pub(crate) fn reserve(&self, path: &LockPath) -> Option<Expected> {
         let mut state = self.lock();
         let may_try = !state.is_closed && !state.is_unfit && !state.lines.is_wanted(path);
-        (may_try && state.within.insert(path.clone())).then(|| Expected {
+        match state.within.entry(path.clone()) {
+            Entry::Vacant(free) if may_try => free.insert(Weak::new()),
+            _ => return None,
+        };
+        Some(Expected {
             session: state.session,
             ensemble: state.ensemble,
             leaving: state.lines.leaving_from(path),
         })
+    }
+
+    /// For a path that is reserved.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn keep_turn(&self, path: &LockPath, standby: &Arc<Standby>) {
+        self.lock().within.insert(path.clone(), Arc::downgrade(standby));
     }
 
     /// The transaction has ended, or has not got the lock.

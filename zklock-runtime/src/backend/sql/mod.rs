@@ -4,9 +4,9 @@
 mod home;
 mod kinds;
 #[cfg(feature = "mysql")]
-mod mysql;
+pub(crate) mod mysql;
 #[cfg(feature = "postgres")]
-mod postgres;
+pub(crate) mod postgres;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -16,9 +16,11 @@ mod within;
 
 pub(crate) use self::home::at_address;
 pub use self::home::{LockDatabase, lock_tables_sql};
+#[cfg(feature = "mysql")]
+pub(crate) use self::text::numbers;
+use super::queued::server;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) use self::within::{Opening, Takes, Within};
-use super::queued::{server, table};
+pub(crate) use {self::within::Within, super::queued::standby::Standby};
 
 impl server::Failure for sqlx::Error {
     fn is_answer(&self) -> bool {

@@ -1,4 +1,3 @@
-mod take;
 mod text;
 
 use std::{
@@ -15,6 +14,7 @@ use sqlx::{
 };
 use uuid::Uuid;
 
+pub(crate) use self::text::{SERVER, deciding};
 use super::{
     home::{Connect, Home, Options},
     kinds,
@@ -369,6 +369,15 @@ async fn free(link: &mut MySqlConnection, session: Uuid, places: &[i64]) -> sqlx
 
 fn uuid(row: &MySqlRow) -> sqlx::Result<Uuid> {
     Uuid::from_slice(row.try_get(1)?).map_err(|error| sqlx::Error::Decode(error.into()))
+}
+
+pub(crate) fn is_passing(error: &sqlx::Error) -> bool {
+    MySql::is_passing(error)
+}
+
+/// The token that a short id stands for, if the run is of this start of the server.
+pub(crate) fn token(run: i64, started: Option<u64>, id: u64) -> sqlx::Result<Option<Token>> {
+    Tokens { run: started.map(|started| (run, started)), ..Tokens::default() }.token(id)
 }
 
 /// What tokens are made of.

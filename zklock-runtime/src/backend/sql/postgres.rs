@@ -9,7 +9,7 @@ use std::{
 
 use sha2::{Digest, Sha256};
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, PgConnection, PgPool, Postgres as Db, Row,
+    AssertSqlSafe, ConnectOptions, PgPool, Postgres as Db, Row,
     pool::PoolOptions,
     postgres::{PgConnectOptions, PgListener, PgRow},
     raw_sql,
@@ -17,12 +17,11 @@ use sqlx::{
 use tokio::time::sleep;
 use uuid::Uuid;
 
+pub(crate) use self::text::STARTED;
 use super::{
     home::{Connect, Home, Options},
     kinds,
     server::{Amendment, Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
-    table::Expected,
-    within::{Opening, Takes, Tried},
 };
 use crate::{
     backend::QueueEntry,
@@ -93,37 +92,8 @@ pub(super) struct Postgres {
     migrate: bool,
 }
 
-impl Takes for Db {
-    async fn take(
-        connection: &mut PgConnection,
-        expected: &Expected,
-        path: &LockPath,
-        opening: &Opening,
-    ) -> sqlx::Result<Tried> {
-        let mut text = String::new();
-        text::take(&mut text, expected, path, opening.timeout);
-        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-        // The second row is there if the server is that of the locks, and the session too.
-        let [tried, found] = &rows[..] else { return Ok(Tried::Unfit) };
-        if found.try_get(1)? {
-            return Ok(Tried::Unfit);
-        }
-        // Without a run the server was started just now.
-        match found.try_get(3)? {
-            Some(run) if tried.try_get(1)? && !found.try_get::<bool, _>(2)? => {
-                Ok(Tried::Taken(token(run, found.try_get(4)?)?))
-            }
-            _ => Ok(Tried::Busy),
-        }
-    }
-
-    fn is_passing(error: &sqlx::Error) -> bool {
-        Postgres::is_passing(error)
-    }
-
-    async fn give_up(connection: &mut PgConnection, _: &Opening) -> sqlx::Result<()> {
-        raw_sql("ROLLBACK").execute(connection).await.map(drop)
-    }
+pub(crate) fn is_passing(error: &sqlx::Error) -> bool {
+    Postgres::is_passing(error)
 }
 
 /// One connection, which also hears what others notify us of.
@@ -392,21 +362,21 @@ fn standing(row: &PgRow, exchange: &Exchange, has_run: &mut bool) -> sqlx::Resul
     Ok(Standing { place, ticket: row.try_get(2)?, turn })
 }
 
-fn token(run: i64, number: i64) -> sqlx::Result<Token> {
+pub(crate) fn token(run: i64, number: i64) -> sqlx::Result<Token> {
     let run = u32::try_from(run).map_err(|error| sqlx::Error::Decode(error.into()))?;
     Ok(Token { run, number: number.unsigned_abs() })
 }
 
 /// The advisory locks of a path. That others have the same number makes somebody wait, and nothing else.
-struct Keys {
+pub(crate) struct Keys {
     /// Held by whoever joins the line, for as long as the message runs.
     joining: i64,
     /// Held by a transaction that has the path.
-    held: i64,
+    pub(crate) held: i64,
 }
 
 impl Keys {
-    fn of(path: &LockPath) -> Self {
+    pub(crate) fn of(path: &LockPath) -> Self {
         let digest = Sha256::new().chain_update("zklock").chain_update(path.as_str()).finalize();
         let part = |at: usize| digest[at..at + 8].iter().fold(0, |key, byte| key << 8 | i64::from(*byte));
         Self { joining: part(0), held: part(8) }

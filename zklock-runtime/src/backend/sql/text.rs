@@ -15,6 +15,6 @@ pub(super) fn list<T>(items: &[T], write: impl Fn(&mut String, &T) -> Result) ->
     text
 }
 
-pub(super) fn numbers(items: &[i64]) -> String {
+pub(crate) fn numbers(items: &[i64]) -> String {
     list(items, |text, number| write!(text, "{number}"))
 }

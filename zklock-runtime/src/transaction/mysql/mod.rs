@@ -6,22 +6,24 @@ use std::{
 };
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Connection, Either, MySql, MySqlConnection, Row as _, SqlSafeStr,
+    AssertSqlSafe, Either, MySql, MySqlConnection, Row as _, SqlSafeStr,
     mysql::{MySqlConnectOptions, MySqlDatabaseError, MySqlRow, MySqlTransactionManager},
-    query, raw_sql,
+    raw_sql,
 };
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
 use super::{
     database::{Driver, GUARD, Limits, MayRun, Reads, Sight, Verdict, is_named},
-    fence::{Row, Stored},
+    fence::Row,
 };
 use crate::clock::Tick;
 
 mod fence;
 mod once;
+mod outside;
 mod snapshot;
+mod take;
 
 /// How a transaction is found again: by its connection, which nobody else gets while it may be killed.
 #[derive(Debug)]
@@ -60,17 +62,8 @@ impl Driver for MySql {
         Mark { origin: Mutex::new(None) }
     }
 
-    fn before_begin(limits: Limits) -> (String, &'static str) {
-        (set_limits(limits), RESTORE)
-    }
-
     async fn begin(connection: &mut MySqlConnection, mark: &Mark, limits: Limits) -> sqlx::Result<()> {
         *mark.origin() = None;
-        if limits.is_begun {
-            // It has its limits already.
-            let text = AssertSqlSafe(format!("SAVEPOINT {GUARD}")).into_sql_str();
-            return MySqlTransactionManager::begin(connection, Some(text)).await;
-        }
         let mut text = set_limits(limits);
         if let Some(isolation) = limits.isolation {
             // With `autocommit = 0` any statement before this has begun a transaction, in which it would be refused.
@@ -141,62 +134,15 @@ impl Driver for MySql {
     }
 
     async fn cancel(options: &MySqlConnectOptions, mark: &Mark) -> sqlx::Result<()> {
-        let Some(origin) = mark.origin().clone() else { return Ok(()) };
-        let mut connection = connect(options).await?;
-        if seen_by(&mut connection, &origin).await? == Seen::Connection {
-            raw_sql(AssertSqlSafe(format!("KILL QUERY {}", origin.connection)))
-                .execute(&mut connection)
-                .await?;
-        }
-        let _ = connection.close().await;
-        Ok(())
+        outside::cancel(options, mark).await
     }
 
     async fn stop(options: &MySqlConnectOptions, mark: &Mark, row: Option<&Row>) -> sqlx::Result<bool> {
-        let mut connection = connect(options).await?;
-        let origin = mark.origin().clone();
-        let mut confirmed = false;
-        let mut seen = Seen::Rows;
-        if let Some(origin) = &origin {
-            seen = seen_by(&mut connection, origin).await?;
-            if seen == Seen::Connection {
-                let killed = raw_sql(AssertSqlSafe(format!("KILL {}", origin.connection)));
-                match killed.execute(&mut connection).await {
-                    // 1094: it was gone already.
-                    Err(error) if number(&error) != Some(1094) => return Err(error),
-                    _ => {}
-                }
-                // It is listed until all is undone, which may take a while after KILL has returned. One that is not
-                // listed on its own server is over as well.
-                confirmed = loop {
-                    match is_over(&mut connection, origin.connection).await? {
-                        Some(false) => tokio::time::sleep(Duration::from_millis(2)).await,
-                        over => break over.is_some(),
-                    }
-                };
-            }
-        }
-        if let (Some(row), false, Seen::Connection | Seen::Rows) = (row, confirmed, seen) {
-            // The row is locked from the first statement to the end.
-            let database = origin.and_then(|origin| origin.database);
-            confirmed = locked(&mut connection, row, database.as_deref()).await?.is_some();
-        }
-        let _ = connection.close().await;
-        Ok(confirmed)
+        outside::stop(options, mark, row).await
     }
 
     async fn resolve(options: &MySqlConnectOptions, mark: &Mark, row: &Row) -> sqlx::Result<Option<Verdict>> {
-        let Some(origin) = mark.origin().clone() else { return Ok(None) };
-        let mut connection = connect(options).await?;
-        let stored = locked(&mut connection, row, origin.database.as_deref()).await?;
-        let seen = seen_by(&mut connection, &origin).await?;
-        // A row that is not found, as in another database, was not waited for either.
-        let mut verdict = stored.map(|stored| row.verdict(&stored));
-        if verdict == Some(Verdict::NotCommitted) && keeps_some(&mut connection).await? {
-            verdict = Some(Verdict::Unknown);
-        }
-        let _ = connection.close().await;
-        Ok(verdict.filter(|&verdict| verdict == Verdict::Committed || seen != Seen::Nothing))
+        outside::resolve(options, mark, row).await
     }
 
     fn is_same_place(one: &MySqlConnectOptions, other: &MySqlConnectOptions) -> bool {
@@ -304,15 +250,8 @@ async fn identify(connection: &mut MySqlConnection, mark: Option<&Mark>, text: S
     while let Some(answer) = poll_fn(|context| answers.as_mut().poll_next(context)).await {
         match answer? {
             Either::Right(row) => {
-                let origin = Origin {
-                    connection: row.try_get(0)?,
-                    database: row.try_get(1)?,
-                    server: row.try_get(2)?,
-                    started: row.try_get(3)?,
-                    since,
-                };
                 if let Some(mark) = mark {
-                    *mark.origin() = Some(origin);
+                    *mark.origin() = Some(Origin::read(&row, since)?);
                 }
             }
             Either::Left(done) => matched = done.rows_affected(),
@@ -343,94 +282,22 @@ async fn answers(connection: &mut MySqlConnection, text: String) -> sqlx::Result
     Ok(all)
 }
 
-/// A connection of our own, whatever the settings of the server are.
-async fn connect(options: &MySqlConnectOptions) -> sqlx::Result<MySqlConnection> {
-    let mut connection = options.connect().await?;
-    raw_sql(
-        "SET SESSION innodb_lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
-    )
-    .execute(&mut connection)
-    .await?;
-    Ok(connection)
-}
-
-/// What another connection has to do with a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Seen {
-    /// Its connection, by the number.
-    Connection,
-    /// What it does to rows. The number is that of somebody else: the server was started again since, or a proxy in between
-    /// has numbers of its own, and takes `KILL` to mean those.
-    Rows,
-    /// Nothing: it is on another server, of a cluster, say. Rows are not locked there for those who write here, and what was
-    /// committed here may arrive there later.
-    Nothing,
-}
-
-async fn seen_by(connection: &mut MySqlConnection, origin: &Origin) -> sqlx::Result<Seen> {
-    let row = raw_sql(IDENTIFY).fetch_one(&mut *connection).await?;
-    if row.try_get::<String, _>(2)? != origin.server {
-        return Ok(Seen::Nothing);
-    }
-    // A proxy answers this by itself if it is asked in just these words.
-    let told = raw_sql("SELECT CONNECTION_ID()").fetch_one(&mut *connection).await?;
-    if told.try_get::<u64, _>(0)? != row.try_get::<u64, _>(0)? {
-        return Ok(Seen::Rows);
-    }
-    let row = raw_sql("SHOW GLOBAL STATUS LIKE 'Uptime'").fetch_one(connection).await?;
-    let seconds = row.try_get::<String, _>(1)?.parse().unwrap_or(0);
-    // It counts whole seconds.
-    let is_same = Duration::from_secs(seconds) + Duration::from_secs(2) >= origin.since.elapsed();
-    Ok(if is_same { Seen::Connection } else { Seen::Rows })
-}
-
-/// Whether all that was done on a connection has been undone, or committed. `None` where the server does not say.
-///
-/// MySQL takes a connection out of the list at once, and goes on undoing. There is a second list, from 8.0.22 on, which has
-/// it to the end, and is empty where the server keeps no such records.
-async fn is_over(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Option<bool>> {
-    let text = format!(
-        "SELECT 1 /*!50700 - 1 */ /*!80022 + @@performance_schema */, \
-         (SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE ID = {id}) \
-         /*!80022 + (SELECT COUNT(*) FROM performance_schema.processlist WHERE ID = {id}) */"
-    );
-    let row = raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?;
-    let (says, listed): (i64, i64) = (row.try_get_unchecked(0)?, row.try_get_unchecked(1)?);
-    Ok(if listed > 0 { Some(false) } else { (says > 0).then_some(true) })
-}
-
-/// Whether there are tables without transactions: what they got stands after a rollback, and nobody can be asked any more
-/// whether they got something.
-async fn keeps_some(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-    let text = "SELECT 1 FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' \
-                AND ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS <> 'YES') \
-                AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
-    Ok(raw_sql(text).fetch_optional(connection).await?.is_some())
-}
-
-/// The row, when nobody's transaction has it any more.
-async fn locked(
-    connection: &mut MySqlConnection,
-    row: &Row,
-    database: Option<&str>,
-) -> sqlx::Result<Option<Stored>> {
-    query(
-        "SELECT ensemble, token, attempt, writer FROM zklock_fence \
-         WHERE path = ? AND (? IS NULL OR DATABASE() = ?) FOR UPDATE",
-    )
-    .bind(row.key.as_bytes())
-    .bind(database)
-    .bind(database)
-    .fetch_optional(connection)
-    .await?
-    .as_ref()
-    .map(Stored::read)
-    .transpose()
-}
-
 /// The number of a server's error; its five letter state is shared by many.
 fn number(error: &sqlx::Error) -> Option<u16> {
     error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>().map(MySqlDatabaseError::number)
+}
+
+impl Origin {
+    /// From the columns of [`IDENTIFY`].
+    fn read(row: &MySqlRow, since: Tick) -> sqlx::Result<Self> {
+        Ok(Self {
+            connection: row.try_get(0)?,
+            database: row.try_get(1)?,
+            server: row.try_get(2)?,
+            started: row.try_get(3)?,
+            since,
+        })
+    }
 }
 
 impl Mark {
@@ -449,75 +316,5 @@ impl std::fmt::Display for Hex<'_> {
             write!(f, "{byte:02x}")?;
         }
         f.write_str("'")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    };
-
-    use tokio::{
-        io::{AsyncReadExt, AsyncWriteExt},
-        net::{TcpListener, TcpStream},
-    };
-
-    use super::*;
-
-    /// Passes everything on, but has numbers of its own for connections, as `ProxySQL` does. Returns its port, and whether
-    /// somebody was killed by way of it.
-    async fn proxy(server: u16) -> (u16, Arc<AtomicBool>) {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let killed = Arc::new(AtomicBool::new(false));
-        let kills = killed.clone();
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                let server = TcpStream::connect(("127.0.0.1", server)).await.unwrap();
-                tokio::spawn(pass_on(client, server, kills.clone()));
-            }
-        });
-        (port, killed)
-    }
-
-    async fn pass_on(mut client: TcpStream, mut server: TcpStream, kills: Arc<AtomicBool>) {
-        let (mut asked, mut answered) = ([0; 8192], [0; 8192]);
-        let mut is_asked = false;
-        loop {
-            tokio::select! {
-                Ok(length @ 1..) = client.read(&mut asked) => {
-                    let text = &asked[..length];
-                    is_asked = text.ends_with(b"\x03SELECT CONNECTION_ID()");
-                    kills.fetch_or(text.windows(5).any(|text| text == b"KILL "), Ordering::SeqCst);
-                    server.write_all(text).await.unwrap();
-                }
-                Ok(length @ 1..) = server.read(&mut answered) => {
-                    let answer = &mut answered[..length];
-                    if let (true, Some(digit)) = (is_asked, answer.iter_mut().rfind(|byte| byte.is_ascii_digit())) {
-                        *digit = if *digit == b'9' { b'8' } else { *digit + 1 };
-                    }
-                    client.write_all(answer).await.unwrap();
-                }
-                else => return,
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn nobody_is_killed_where_a_proxy_has_numbers_of_its_own() {
-        let server = zklock_testkit::MariaDb::shared().await.unwrap();
-        let options: MySqlConnectOptions = server.create_database("numbers").await.unwrap().parse().unwrap();
-        let (port, killed) = proxy(options.get_port()).await;
-        for (options, is_killed) in [(options.clone().port(port), false), (options, true)] {
-            let mark = MySql::mark(Uuid::new_v4(), std::sync::Arc::new(|| true));
-            let mut connection = options.connect().await.unwrap();
-            MySql::identify(&mut connection, &mark).await.unwrap();
-            MySql::cancel(&options, &mark).await.unwrap();
-            assert_eq!(MySql::stop(&options, &mark, None).await.unwrap(), is_killed);
-            assert_eq!(connection.ping().await.is_err(), is_killed);
-        }
-        assert!(!killed.load(Ordering::SeqCst));
     }
 }

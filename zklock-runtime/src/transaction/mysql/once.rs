@@ -38,22 +38,7 @@ impl Records for MySql {
         if let Some(row) = row {
             let _ = write!(text, "{}; ", super::update(row));
         }
-        let _ = write!(
-            text,
-            "SAVEPOINT {}; INSERT INTO zklock_once \
-             (template, once_key, function_name, parameters, path, created_at, expires_at) \
-             SELECT {}, {}, {}, {}, {}, UTC_TIMESTAMP(), {}",
-            savepoint(once),
-            Hex(once.template.as_bytes()),
-            Hex(once.key.as_bytes()),
-            Hex(once.function.as_bytes()),
-            once.parameters.as_ref().map_or("NULL".to_owned(), |text| Hex(text.as_bytes()).to_string()),
-            Hex(once.path.as_str().as_bytes()),
-            // Rounded up: it counts whole seconds.
-            once.keep.map_or("NULL".to_owned(), |keep| {
-                format!("UTC_TIMESTAMP() + INTERVAL {} SECOND", keep.as_millis().div_ceil(1000) + 1)
-            }),
-        );
+        text.push_str(&insert(once));
         if let Some(row) = row {
             // Only where the row was raised.
             let (path, writer) = (Hex(row.key.as_bytes()), Hex(&row.writer));
@@ -135,6 +120,25 @@ impl Records for MySql {
         Self::is_missing_table(error)
             && error.as_database_error().is_some_and(|error| error.message().contains("zklock_once"))
     }
+}
+
+/// Inserts the record. A FROM clause may follow.
+pub(super) fn insert(once: &Once) -> String {
+    format!(
+        "SAVEPOINT {}; INSERT INTO zklock_once \
+         (template, once_key, function_name, parameters, path, created_at, expires_at) \
+         SELECT {}, {}, {}, {}, {}, UTC_TIMESTAMP(), {}",
+        savepoint(once),
+        Hex(once.template.as_bytes()),
+        Hex(once.key.as_bytes()),
+        Hex(once.function.as_bytes()),
+        once.parameters.as_ref().map_or("NULL".to_owned(), |text| Hex(text.as_bytes()).to_string()),
+        Hex(once.path.as_str().as_bytes()),
+        // Rounded up: it counts whole seconds.
+        once.keep.map_or("NULL".to_owned(), |keep| {
+            format!("UTC_TIMESTAMP() + INTERVAL {} SECOND", keep.as_millis().div_ceil(1000) + 1)
+        }),
+    )
 }
 
 /// Set before the record is inserted. Each call has its own name: a second one of the same name would take the first away.

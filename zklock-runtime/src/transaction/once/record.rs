@@ -109,6 +109,14 @@ pub(crate) struct Claim {
     pub(crate) state: State,
 }
 
+impl Claim {
+    /// Of the call that has inserted the record.
+    pub(crate) fn first<DB: Database>(connection: &DB::Connection, once: &Arc<Once>) -> Self {
+        let running = Running::new(connection_id::<DB>(connection), once.clone());
+        Self { once: once.clone(), state: State::Runs { _running: running } }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum State {
     /// The first call: its body is to run, runs, or has come to no answer.
@@ -137,7 +145,7 @@ pub(crate) async fn claim<DB: Database>(
                 Some(record) if !record.is_over => State::Repeats(record),
                 _ => return Ok(None),
             },
-            Claimed::First => State::Runs { _running: Running::new(on, once.clone()) },
+            Claimed::First => return Ok(Some(Claim::first::<DB>(connection, once))),
             Claimed::Repeat if Running::is_around(on, once) => State::Nested,
             Claimed::Repeat => match DB::recall(connection, once).await? {
                 Some(record) if !record.is_over => State::Repeats(record),

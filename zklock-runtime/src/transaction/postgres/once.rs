@@ -1,11 +1,12 @@
-use std::sync::atomic::Ordering;
-
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
 
-use super::{IDENTIFY, Mark, Origin, RAISE, RAISE_BY_INDEX, note_default};
+use super::{
+    IDENTIFY, Mark, Origin,
+    raise::{self, Query},
+};
 use crate::transaction::{
     database::{Driver, code},
-    fence::{Row, TABLE},
+    fence::Row,
     once::{BATCH, Claimed, Once, Record, Records},
 };
 
@@ -29,70 +30,32 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         row: Option<&Row>,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
-        let by_index = mark.is_some_and(|mark| mark.by_index.load(Ordering::Relaxed));
-        // Travels with the fence row, or with the question where the transaction runs. That is the statement of `raise` or
-        // `identify`, which has the first parameters.
-        let text = match (mark, row) {
-            (Some(_), Some(row)) => {
-                let raise = if by_index { RAISE_BY_INDEX } else { RAISE }.replacen(TABLE, &row.table, 1);
-                format!(
-                    "WITH told (server, xid, fence, database, isolation, role) AS ({raise}), claimed AS ({}) \
-                     SELECT told.*, {IS_FIRST}, {PLANNER} FROM told",
-                    insert(8, " FROM told")
-                )
+        // Travels with the fence row, or with the question where the transaction runs.
+        let claim = match (mark, row) {
+            (Some(_), Some(row)) => raise::bound(claim_after(&raise::text(mark, row), 8), mark, row),
+            (Some(mark), None) => {
+                let [statement, idle] = mark.limits().clone();
+                query(AssertSqlSafe(claim_after(IDENTIFY, 2))).bind(statement).bind(idle)
             }
-            (Some(_), None) => format!(
-                "WITH told (server, database) AS ({IDENTIFY}), claimed AS ({}) SELECT told.*, {IS_FIRST}, {PLANNER} FROM told",
-                insert(2, "")
-            ),
             (None, row) => {
                 if let Some(row) = row
                     && !Self::raise(&mut *connection, None, row).await?
                 {
                     return Ok(Claimed::Refused);
                 }
-                format!("WITH claimed AS ({}) SELECT {IS_FIRST}", insert(0, ""))
+                query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {IS_FIRST}", insert(0, ""))))
             }
         };
-        let mut claim = query(AssertSqlSafe(text));
-        if let Some(mark) = mark {
-            if let Some(row) = row {
-                claim = claim
-                    .bind(&row.key)
-                    .bind(&row.ensemble[..])
-                    .bind(&row.token[..])
-                    .bind(&row.attempt[..])
-                    .bind(&row.writer[..])
-                    .bind(mark.key);
+        let Some(claimed) = bind(claim, once).fetch_optional(connection).await? else {
+            return Ok(Claimed::Refused);
+        };
+        match (mark, row) {
+            (Some(mark), Some(_)) => raise::note(mark, &claimed)?,
+            (Some(mark), None) => {
+                let (server, database) = (claimed.try_get(0)?, claimed.try_get(1)?);
+                *mark.origin() = Some(Origin { server, database, xid: None, table: None, role: None });
             }
-            let [statement, idle] = mark.limits().clone();
-            claim = claim.bind(statement).bind(idle);
-        }
-        let claimed = claim
-            .bind(&once.template)
-            .bind(&once.key)
-            .bind(&once.function)
-            .bind(once.parameters.as_deref())
-            .bind(once.path.as_str())
-            .bind(once.keep.map(|keep| i64::try_from(keep.as_micros()).unwrap_or(i64::MAX)))
-            .fetch_optional(connection)
-            .await?;
-        let Some(claimed) = claimed else { return Ok(Claimed::Refused) };
-        if let Some(mark) = mark {
-            let mut origin = Origin {
-                server: claimed.try_get("server")?,
-                database: claimed.try_get("database")?,
-                xid: None,
-                table: None,
-                role: None,
-            };
-            if row.is_some() {
-                note_default(by_index, claimed.try_get::<&str, _>("isolation")? == "serializable");
-                origin.xid = claimed.try_get("xid")?;
-                origin.table = claimed.try_get("fence")?;
-                origin.role = claimed.try_get("role")?;
-            }
-            *mark.origin() = Some(origin);
+            (None, _) => {}
         }
         Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })
     }
@@ -149,6 +112,22 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         Self::is_missing_table(error)
             && error.as_database_error().is_some_and(|error| error.message().contains("zklock_once"))
     }
+}
+
+/// Claims the key if the statement `first`, which has so many parameters, returns a row. Adds `is_first` to that row.
+pub(super) fn claim_after(first: &str, parameters: usize) -> String {
+    let insert = insert(parameters, " FROM told");
+    format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {IS_FIRST}, {PLANNER} FROM told")
+}
+
+pub(super) fn bind(claim: Query, once: &Once) -> Query {
+    claim
+        .bind(&once.template)
+        .bind(&once.key)
+        .bind(&once.function)
+        .bind(once.parameters.as_deref())
+        .bind(once.path.as_str())
+        .bind(once.keep.map(|keep| i64::try_from(keep.as_micros()).unwrap_or(i64::MAX)))
 }
 
 /// Inserts the record, with the parameters that come after `before`.

@@ -10,6 +10,8 @@ mod joined;
 mod lost_answers;
 mod several;
 mod swept;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod within;
 
 /// Makes a test of each case for each database that has a server.
 macro_rules! on_each_server {

@@ -13,6 +13,7 @@ use crate::{
     error::Error,
     guard::Guard,
     hold::{Hold, Validity},
+    options::LockOptions,
     private::{self, Call},
     transaction::{TABLE, databases::pool_id, fence::BATCH},
 };
@@ -32,7 +33,8 @@ async fn lock(locks: &Locks, path: &str) -> Guard {
 }
 
 async fn commit<DB: Bench>(lab: &Lab<DB>, hold: &Arc<Hold>) -> Result<(), Error> {
-    soon(lab.begin(hold).await?.commit()).await
+    let options = LockOptions { kind: hold.kind(), timeout: None, wait: None, function: "tests::body" };
+    soon(lab.begin(&Hold::nested(hold, options)).await?.commit()).await
 }
 
 /// Leaves a fence row, and gives its key.

@@ -26,7 +26,7 @@ pub(super) const PATH: i64 = 6;
 pub(super) const FREE_PATH: i64 = 7;
 
 /// Which server this is: another one after a fail-over.
-pub(super) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)";
+pub(crate) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)";
 
 /// Whatever the server and the role have as defaults. At this isolation each statement sees what was committed before it.
 pub(super) fn begin() -> String {
@@ -227,7 +227,7 @@ pub(super) fn inspect(text: &mut String, path: &LockPath) {
 
 /// The name of the lock that whoever decides over a path has: a place in its line, or a transaction. It is a connection's, not a
 /// transaction's, and all databases of a server share these names.
-pub(super) fn deciding(ensemble: &dyn Display, path: &dyn Display) -> String {
+pub(crate) fn deciding(ensemble: &dyn Display, path: &dyn Display) -> String {
     format!("SHA2(CONCAT({ensemble}, {path}), 256)")
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Rows of all statements come back in one list: the first column tells which statement they are of.
 
-use std::{fmt::Write, time::Duration};
+use std::fmt::Write;
 
 use uuid::Uuid;
 
@@ -11,7 +11,6 @@ use crate::{
     backend::sql::{
         kinds::{self, KIND, Rule},
         server::{Amendment, Beat, Exchange, Join, Session},
-        table::Expected,
         text::{list, numbers},
     },
     path::LockPath,
@@ -25,7 +24,7 @@ pub(super) const BEAT: i32 = 4;
 pub(super) const REMOVED: i32 = 5;
 
 /// When the server was started: another number for each one that can be behind an address, and after each start.
-const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
+pub(crate) const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
 
 /// The run of the tokens, if it goes on. It does not after a crash, which may take the last numbers back and leaves the server's
 /// start as it was: then `zklock_run` is empty. Nor in a restored copy, where that table may be full: there the start differs.
@@ -178,37 +177,6 @@ fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &
          JOIN zklock_session s ON s.id = f.session WHERE f.path = l.path AND f.ticket < l.ticket \
          ORDER BY f.ticket LIMIT 1) f ON true; ",
         list(standing, |text, (place, path)| write!(text, "({place}::int8, {}::int8)", Keys::of(path).held)),
-        run = run()
-    );
-}
-
-/// Begins a transaction that takes the lock by itself. Two statements, since one that has waited for nothing still sees only what
-/// was committed before it began: whoever got in line meanwhile would be missed. For the same reason a transaction that sees
-/// one state of the database to its end does not fit.
-///
-/// A copy of the database has the same ensemble, and not our session. Servers that cannot watch their clients refuse the interval:
-/// there, calls stand in line.
-pub(super) fn take(text: &mut String, expected: &Expected, path: &LockPath, timeout: Option<Duration>) {
-    let Expected { session, ensemble, leaving } = expected;
-    // Should this process be stopped before the transaction has limits of its own. An operator's limit is left alone.
-    let idle = timeout.map_or(0, |timeout| timeout.as_millis() + 60_000).min(i32::MAX.unsigned_abs().into());
-    let (key, path) = (Keys::of(path).held, Quoted(path.as_str()));
-    let ensemble = Uuid::from_bytes(ensemble.to_bytes());
-    let counts = match &leaving[..] {
-        [] => String::new(),
-        leaving => format!(" AND (session <> '{session}' OR place NOT IN ({}))", numbers(leaving)),
-    };
-    let _ = write!(
-        text,
-        "BEGIN; SELECT {NOTHING}, pg_try_advisory_xact_lock({key}), \
-         CASE current_setting('idle_in_transaction_session_timeout') WHEN '0' \
-         THEN set_config('idle_in_transaction_session_timeout', '{idle}', true) END, \
-         set_config('client_connection_check_interval', '50', true); \
-         SELECT {NOTHING}, current_setting('transaction_isolation') <> 'read committed', \
-         EXISTS (SELECT FROM zklock_line WHERE path = {path}{counts}), \
-         {run}, nextval('zklock_ticket') \
-         FROM zklock_server WHERE ensemble = '{ensemble}' \
-         AND EXISTS (SELECT FROM zklock_session WHERE id = '{session}')",
         run = run()
     );
 }

@@ -1,0 +1,181 @@
+//! Locks that a transaction takes by itself.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Waker},
+};
+
+use sqlx::pool::PoolOptions;
+
+use super::{
+    bench::Bench,
+    lab::{FENCED, Lab, connection, soon, until},
+    on_each_server,
+};
+use crate::{
+    LockDatabase, Locks,
+    path::LockPath,
+    private::{self, Call, Enter, Installed, Limit, Spec},
+    transaction::{Once, State, TABLE, Tx},
+};
+
+on_each_server!(
+    g02_the_fence_row_gets_the_token_of_the_guard,
+    g02_a_higher_fence_row_refuses_it,
+    g04_a_body_sees_the_last_commit_at_every_isolation,
+    g06_it_is_ended_from_outside_after_a_failed_statement,
+    g09_a_later_call_does_not_get_ahead_of_a_try,
+    g14_it_claims_a_key_and_finds_it_again,
+    deleted_rows_are_created_again,
+);
+
+const PATH: &str = "/it's";
+
+fn enter(locks: &Locks) -> Enter<'_> {
+    const SPEC: Spec = Spec { function: "tests::body", fair: true, timeout: Limit::None, wait: Limit::None };
+    private::enter(&SPEC, Some(locks), LockPath::new(PATH)).within()
+}
+
+async fn begin<DB: Bench>(locks: &Locks, once: Option<Arc<Once>>) -> (Call, Tx<'static, DB>) {
+    let call = match once.clone() {
+        Some(once) => enter(locks).within_once(&Ok(once)),
+        None => enter(locks),
+    };
+    let call = soon(call).await.unwrap();
+    let tx = soon(private::begin_with(&call, FENCED, Installed, once)).await.unwrap();
+    (call, tx)
+}
+
+/// Until a transaction has taken the lock itself: on a busy machine a call may stand in line instead.
+async fn take<DB: Bench>(locks: &Locks, once: Option<&Arc<Once>>) -> (Call, Tx<'static, DB>) {
+    for _ in 0..100 {
+        let (call, tx) = begin(locks, once.cloned()).await;
+        if locks.inspect(PATH).await.unwrap().iter().all(|entry| entry.name == "transaction") {
+            return (call, tx);
+        }
+        tx.rollback().await;
+        drop(call);
+        queued(locks, 0).await;
+    }
+    panic!("each call stands in line");
+}
+
+async fn queued(locks: &Locks, count: usize) {
+    until(|| async { locks.inspect(PATH).await.unwrap().len() == count }).await;
+}
+
+async fn open<DB: Bench + LockDatabase>() -> (Lab<DB>, Locks) {
+    let lab = Lab::<DB>::new().await;
+    let locks = Locks::database(lab.pool.clone()).await.unwrap();
+    (lab, locks)
+}
+
+async fn pass<DB: Bench>(locks: &Locks) {
+    let (_call, tx) = take::<DB>(locks, None).await;
+    tx.commit().await.unwrap();
+}
+
+async fn g02_the_fence_row_gets_the_token_of_the_guard<DB: Bench + LockDatabase>() {
+    let (lab, locks) = open::<DB>().await;
+    // PostgreSQL plans a statement anew after five runs.
+    for _ in 0..8 {
+        let (_call, tx) = take::<DB>(&locks, None).await;
+        let row = tx.running().unwrap().row.clone().unwrap();
+        tx.commit().await.unwrap();
+        let stored = DB::look(&mut lab.beside.acquire().await.unwrap(), TABLE, PATH).await.unwrap().unwrap();
+        assert_eq!(
+            [stored.token, stored.attempt, stored.writer],
+            [&row.token[..], &row.attempt, &row.writer]
+        );
+    }
+    lab.assert_clean(1000).await;
+}
+
+async fn g02_a_higher_fence_row_refuses_it<DB: Bench + LockDatabase>() {
+    let (lab, locks) = open::<DB>().await;
+    pass::<DB>(&locks).await;
+    DB::run(&mut lab.beside.acquire().await.unwrap(), "UPDATE zklock_fence SET token = '\u{ffee}'")
+        .await
+        .unwrap();
+    let call = soon(enter(&locks)).await.unwrap();
+    let refused = private::begin_with::<DB, _>(&call, FENCED, Installed, None).await;
+    assert!(matches!(refused, Err(crate::Error::Fenced { .. })), "{refused:?}");
+    lab.assert_clean(1000).await;
+}
+
+async fn g04_a_body_sees_the_last_commit_at_every_isolation<DB: Bench + LockDatabase>() {
+    let (lab, locks) = open::<DB>().await;
+    for (id, level) in (1..).zip(["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]) {
+        let of = if DB::NAME == "PostgreSQL" { "CHARACTERISTICS AS" } else { "" };
+        let set: &str = format!("SET SESSION {of} TRANSACTION ISOLATION LEVEL {level}").leak();
+        let pool =
+            PoolOptions::<DB>::new().after_connect(move |connection, _| Box::pin(DB::run(connection, set)));
+        let other = Locks::database(pool.connect_with(lab.options.clone()).await.unwrap()).await.unwrap();
+        let (call, mut tx) = take::<DB>(&locks, None).await;
+        DB::insert(connection(&mut tx), id).await.unwrap();
+        let commit = async {
+            queued(&locks, 2).await;
+            tx.commit().await.unwrap();
+            drop(call);
+        };
+        let ((), (call, mut tx)) = tokio::join!(commit, begin::<DB>(&other, None));
+        assert!(DB::ids(connection(&mut tx)).await.unwrap().contains(&id), "{level}");
+        tx.commit().await.unwrap();
+        drop(call);
+        other.close().await;
+    }
+}
+
+/// On PostgreSQL that undoes all that came after the savepoint, and the lock stays.
+async fn g06_it_is_ended_from_outside_after_a_failed_statement<DB: Bench + LockDatabase>() {
+    let (_lab, locks) = open::<DB>().await;
+    let (_call, mut tx) = take::<DB>(&locks, None).await;
+    DB::run(connection(&mut tx), "SELECT nothing FROM nowhere").await.unwrap_err();
+    soon(tx.running().unwrap().stop()).await.unwrap();
+    queued(&locks, 0).await;
+}
+
+async fn g09_a_later_call_does_not_get_ahead_of_a_try<DB: Bench + LockDatabase>() {
+    let (lab, locks) = open::<DB>().await;
+    let _only_connection = lab.pool.acquire().await.unwrap();
+    let mut first = enter(&locks);
+    assert!(Pin::new(&mut first).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    let later = tokio::spawn(locks.mutex(PATH).timeout(None).acquire());
+    queued(&locks, 2).await;
+    let call = soon(first).await.unwrap();
+    assert!(!later.is_finished());
+    drop(call);
+    soon(later).await.unwrap().unwrap();
+}
+
+async fn g14_it_claims_a_key_and_finds_it_again<DB: Bench + LockDatabase>() {
+    let (lab, locks) = open::<DB>().await;
+    let once = Arc::new(Once::named(LockPath::new(PATH).unwrap(), "payment", "a key", None, None).unwrap());
+    for (is_first, commits) in [(true, false), (true, true), (false, false)] {
+        let (_call, mut tx) = take::<DB>(&locks, Some(&once)).await;
+        let state = &tx.claim().unwrap().state;
+        assert!(
+            matches!((is_first, state), (true, State::Runs { .. }) | (false, State::Repeats(_))),
+            "{state:?}"
+        );
+        if commits {
+            tx.commit().await.unwrap();
+        } else {
+            tx.rollback().await;
+        }
+    }
+    lab.assert_clean(1000).await;
+}
+
+async fn deleted_rows_are_created_again<DB: Bench + LockDatabase>() {
+    let (lab, locks) = open::<DB>().await;
+    pass::<DB>(&locks).await;
+    for text in ["DELETE FROM zklock_fence", "DROP TABLE zklock_fence"] {
+        let mut beside = lab.beside.acquire().await.unwrap();
+        DB::run(&mut beside, text).await.unwrap();
+        DB::delete_paths(&mut beside, "").await.unwrap();
+        beside.close().await.unwrap();
+        pass::<DB>(&locks).await;
+    }
+}
