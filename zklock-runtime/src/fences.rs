@@ -16,8 +16,8 @@ use crate::{
 const WAIT: Duration = Duration::from_secs(10);
 
 impl Locks {
-    /// Deletes the fence rows of this ensemble that no transaction has raised for `older_than`, and returns how many:
-    /// a row for each path that was ever used is left otherwise.
+    /// Deletes the fence rows of this ensemble that no transaction has raised for `older_than`, and returns how many.
+    /// With locks in a database or in Redis a background sweep does so already, and on ZooKeeper where it can see all holders.
     ///
     /// It gives no stale token a way in: a floor is kept that later rows must exceed. The price is that a holder
     /// who was granted its lock before the clean-up and begins its first transaction after it may be refused with

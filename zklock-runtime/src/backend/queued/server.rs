@@ -84,12 +84,9 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         amendment: &Amendment,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// All paths that have a line, if the server can tell. Every later token, of whatever path, must be above those given out before.
+    /// All paths that have a line; `None` after an error. Every later token, of whatever path, must be above those given out before.
     #[cfg(feature = "sqlx")]
-    fn paths(&self, link: &mut Self::Link) -> impl Future<Output = Option<Vec<String>>> + Send {
-        let _ = link;
-        async { None }
-    }
+    fn paths(&self, link: &mut Self::Link) -> impl Future<Output = Option<Vec<String>>> + Send;
 
     /// The first 1000 of the line of a path, each with the number of permits that counts. Who holds is worked out by the caller.
     fn inspect(

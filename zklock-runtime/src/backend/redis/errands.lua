@@ -60,6 +60,17 @@ function errands.permits(path, permits)
   if permits then call('HSET', PERMITS, path, permits) else call('HDEL', PERMITS, path) end
 end
 
+function errands.paths()
+  local paths, is_listed = {}, {}
+  for _, session in ipairs(call('HKEYS', SESSIONS)) do
+    for _, member in ipairs(call('HVALS', 'zklock:places:' .. session)) do
+      local path = parse(member)
+      if not is_listed[path] then paths[#paths + 1], is_listed[path] = path, true end
+    end
+  end
+  return paths
+end
+
 function errands.inspect(path)
   local entries, stored = {}, call('HGET', PERMITS, path)
   for index, member in ipairs(line_of(path, '', '0', '1000')) do

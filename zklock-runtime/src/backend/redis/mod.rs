@@ -122,6 +122,11 @@ impl Server for Redis {
         }
     }
 
+    #[cfg(feature = "sqlx")]
+    async fn paths(&self, link: &mut Link) -> Option<Vec<String>> {
+        link.errand(Uuid::nil(), "paths").await.ok()
+    }
+
     async fn inspect(&self, link: &mut Link, path: &LockPath) -> RedisResult<Vec<(Kind, QueueEntry)>> {
         let line: Vec<(u64, i64, _, _)> = link.errand(Uuid::nil(), ("inspect", path.as_str())).await?;
         let entries = line.into_iter().map(|(ticket, kind, identity, function)| {

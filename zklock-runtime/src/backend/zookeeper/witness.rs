@@ -111,11 +111,20 @@ pub(super) fn proves(id: i64, owner: Option<i64>) -> bool {
 }
 
 /// A witness is older than all tokens of its session, so the oldest witness bounds the tokens in use. `None` unless anybody may
-/// create one: a session without a witness would be missed.
+/// create one: a session without a witness would be missed. Also `None` on servers with TTL nodes: those locks keep their
+/// tokens beyond their sessions.
 #[cfg(feature = "sqlx")]
 pub(super) async fn in_use(session: &Session) -> Option<crate::backend::InUse> {
     let root = zk::Client::clone(&*session.client().ok()?).chroot("/").ok()?;
     let Home { ensemble, ref node } = session.home;
+    // Its parent is missing, so it is never created.
+    let probe = zk::CreateMode::Persistent
+        .with_acls(zk::Acls::anyone_all())
+        .with_ttl(std::time::Duration::from_secs(1));
+    root.create(&format!("{node}/none/probe"), b"", &probe)
+        .await
+        .err()
+        .filter(|error| *error == zk::Error::Unimplemented)?;
     root.sync(node).await.ok()?;
     let (acls, _) = root.get_acl(node).await.ok()?;
     acls.iter().find(|acl| acl.scheme() == "world" && acl.permission().has(zk::Permission::CREATE))?;

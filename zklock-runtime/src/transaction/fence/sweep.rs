@@ -11,7 +11,7 @@ use std::{
 
 use sqlx::Pool;
 
-use super::{BATCH, Borrowed, Fence, NotReady, Old, Row, TABLE, Within, create, floor};
+use super::{BATCH, Borrowed, CLOSED, Fence, NotReady, Old, Row, TABLE, Within, create, floor};
 use crate::{
     backend::{Backend, InUse},
     clock::Tick,
@@ -107,7 +107,10 @@ async fn delete_old<DB: Database>(
     let mut needed: Vec<_> = paths.iter().map(|path| Row::named(path, ensemble, table.clone())).collect();
     let kept: HashSet<_> = needed.iter().map(|row| row.key.clone()).collect();
     let may_go = |(key, token): &(String, Vec<u8>)| {
-        !kept.contains(key) && tokens_from.is_none_or(|lowest| token[..] < lowest.to_bytes()[..])
+        // The token of a closed row would close a floor that has just been reopened.
+        !kept.contains(key)
+            && *token != CLOSED
+            && tokens_from.is_none_or(|lowest| token[..] < lowest.to_bytes()[..])
     };
     let (mut deleted, mut after) = (0, String::new());
     loop {

@@ -67,6 +67,10 @@ async fn has_row<DB: Bench>(lab: &Lab<DB>, key: &str) -> bool {
 async fn g02_a_sweep_refuses_stale_holders_and_no_live_one<DB: Bench + LockDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (locks, other) = (open(&lab).await, open(&lab).await);
+    refuses_only_stale_holders(lab, locks, other).await;
+}
+
+async fn refuses_only_stale_holders<DB: Bench>(lab: Lab<DB>, locks: Locks, other: Locks) {
     let (written, unwritten) = (lock(&other, "/written").await, lock(&other, "/unwritten").await);
     commit(&lab, written.hold()).await.unwrap();
     pass(&lab, &locks, "/it's-old").await;
@@ -153,7 +157,7 @@ async fn on_mariadb_unlocked_paths_go_with_their_fence_rows() {
 #[tokio::test]
 async fn on_zookeeper_rows_stay_while_an_older_session_lives() {
     // A server of its own, since all sessions count.
-    let server = zklock_testkit::ZooKeeper::start().await.unwrap();
+    let server = zklock_testkit::ZooKeeper::builder().extended_types(false).start().await.unwrap();
     let lab = Lab::<sqlx::Sqlite>::new().await;
     let older = Locks::connect(&server.url()).await.unwrap();
     let long = lock(&older, "/long").await;
@@ -171,4 +175,19 @@ async fn on_zookeeper_rows_stay_while_an_older_session_lives() {
     })
     .await;
     pass(&lab, &locks, "/old").await;
+}
+
+#[cfg(feature = "zookeeper")]
+#[tokio::test]
+async fn zookeeper_cannot_tell_what_is_in_use_where_locks_may_outlive_sessions() {
+    let locks = Locks::connect(&zklock_testkit::ZooKeeper::shared().await.unwrap().url()).await.unwrap();
+    assert!(soon(locks.backend().in_use()).await.is_none());
+}
+
+#[cfg(all(feature = "sqlite", feature = "redis"))]
+#[tokio::test]
+async fn g02_a_sweep_refuses_no_live_holder_on_redis() {
+    let url = zklock_testkit::Redis::shared().await.unwrap().new_database();
+    let open = async || Locks::builder(&url).connect().await.unwrap();
+    refuses_only_stale_holders(Lab::<sqlx::Sqlite>::new().await, open().await, open().await).await;
 }

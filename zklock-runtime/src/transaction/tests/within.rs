@@ -146,7 +146,7 @@ async fn g09_a_later_call_does_not_get_ahead_of_a_try<DB: Bench + LockDatabase>(
     let call = soon(first).await.unwrap();
     assert!(!later.is_finished());
     drop(call);
-    soon(later).await.unwrap().unwrap();
+    drop(soon(later).await.unwrap().unwrap());
 }
 
 async fn g14_it_claims_a_key_and_finds_it_again<DB: Bench + LockDatabase>() {
