@@ -2,14 +2,17 @@
 
 use tokio::time::timeout;
 use zklock::{Lock, Locks};
+use zklock_testkit::ZooKeeper;
 
-use crate::support::{Outcome, SOON, chroot, until};
+use crate::support::{Outcome, SOON, until};
 
 const PATH: &str = "/mixed";
 
 #[tokio::test]
 async fn g01_an_old_mutex_and_the_new_kinds_wait_for_each_other() -> Outcome {
-    let url = chroot().await?.url();
+    // The shared server of the released testkit allows no nodes with a TTL.
+    let server = ZooKeeper::builder().extended_types(true).start().await?;
+    let url = server.url();
     let new = Locks::builder(&url).default_timeout(None).connect().await?;
     let old = zklock_old::Locks::builder(&url).default_timeout(None).connect().await?;
     let kinds = [
