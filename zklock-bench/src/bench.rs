@@ -51,7 +51,7 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
     let taken = Processors::now().zip(processors).map(|(now, then)| now.taken_since(then));
     match &plan.out {
         Some(out) => report::write(out, &results, plan, took, taken)?,
-        None if plan.workloads == [Workload::Payment] => {}
+        None if matches!(plan.workloads[..], [Workload::Payment | Workload::Redis]) => {}
         None => print!("{}\n{}", report::text(&results), report::summary(&results)),
     }
     eprintln!("{} s in all; taken by the host: {}", took.as_secs(), report::taken(taken));

@@ -6,6 +6,7 @@ mod one_path;
 mod paths;
 mod payment;
 mod processes;
+mod redis;
 mod rss;
 mod scale;
 mod serial;
@@ -34,11 +35,12 @@ pub(crate) enum Workload {
     Macro,
     Transaction,
     Payment,
+    Redis,
     Scale,
 }
 
 impl Workload {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Serial,
         Self::Cold,
         Self::Paths,
@@ -50,6 +52,7 @@ impl Workload {
         Self::Macro,
         Self::Transaction,
         Self::Payment,
+        Self::Redis,
         Self::Scale,
     ];
 
@@ -67,6 +70,7 @@ impl Workload {
             Self::Macro => "macro",
             Self::Transaction => "transaction",
             Self::Payment => "payment",
+            Self::Redis => "redis",
             Self::Scale => "scale",
         }
     }
@@ -86,6 +90,7 @@ impl Workload {
             Self::Macro => "the annotated function, the same by hand, and without a lock; in memory",
             Self::Transaction => "transactional against sqlx's begin and commit, on PostgreSQL",
             Self::Payment => "a row that is read and written anew: its lock by hand, and by zklock",
+            Self::Redis => "locks in Redis, beside the bare commands and the crate rslock",
             Self::Scale => "1 to 4,096 tasks, queues of 1 to 10,000, 0 to 10,000 held locks",
         }
     }
@@ -95,20 +100,26 @@ impl Workload {
         match self {
             Self::Serial | Self::Cold | Self::Paths | Self::OnePath | Self::Scale => 1,
             Self::Processes | Self::Handover | Self::Drain => 4,
-            Self::Rss | Self::Macro | Self::Transaction | Self::Payment => 0,
+            Self::Rss | Self::Macro | Self::Transaction | Self::Payment | Self::Redis => 0,
         }
     }
 
     /// Whether the servers are warmed up before it. Payments do that themselves, if they use them.
     pub(crate) fn is_on_servers(self) -> bool {
-        !matches!(self, Self::Macro | Self::Payment)
+        !matches!(self, Self::Macro | Self::Payment | Self::Redis)
     }
 
     /// Whether it says something new of other servers than those of the targets.
     pub(crate) fn is_on_all_setups(self) -> bool {
         !matches!(
             self,
-            Self::Drain | Self::Rss | Self::Macro | Self::Transaction | Self::Payment | Self::Scale
+            Self::Drain
+                | Self::Rss
+                | Self::Macro
+                | Self::Transaction
+                | Self::Payment
+                | Self::Redis
+                | Self::Scale
         )
     }
 
@@ -125,6 +136,7 @@ impl Workload {
             Self::Macro => macros::run(bench).await,
             Self::Transaction => transaction::run(bench).await,
             Self::Payment => payment::run(bench).await,
+            Self::Redis => redis::run(bench.round_count(), bench.time()).await,
             Self::Scale => scale::run(bench).await,
         }
     }
