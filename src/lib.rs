@@ -1,5 +1,5 @@
-//! One at a time, all or nothing: an attribute that runs an async function under a ZooKeeper lock and inside a database
-//! transaction.
+//! One at a time, all or nothing: an attribute that runs an async function under a lock and inside a database
+//! transaction. The locks live in that database, in Redis, on ZooKeeper or in memory.
 //!
 //! ```no_run
 //! # #[cfg(feature = "postgres")]
@@ -21,7 +21,7 @@
 //! }
 //!
 //! # async fn start(pool: PgPool) -> Result<(), AppError> {
-//! let locks = Locks::builder("zk://10.0.0.1,10.0.0.2,10.0.0.3/shop").pool(pool).connect().await?;
+//! let locks = Locks::database(pool).await?; // or Locks::builder("zk://10.0.0.1/shop").pool(pool)
 //! locks.install(); // what `#[zk_lock]` uses
 //! pay(42, 100).await?; // callers never see the `tx` parameter
 //! # Ok(()) }
@@ -41,6 +41,7 @@
 //! - [`zk_lock`] lists the arguments of the attribute.
 //! - [`Locks`] is the connection; [`Locks::memory`] gives the same semantics in one process, with no server.
 //! - [`Locks::lead`] runs work on one instance at a time, and on the next one when that fails or dies.
+//! - [`Locks::read`], [`Locks::write`] and [`Locks::semaphore`] let several hold a path.
 //! - [`Guard`] is a lock that is held, for code without the attribute.
 //! - [`Error`] says what happened, and whether anything in the database may stand: after [`Error::CommitUnknown`] and
 //!   [`Error::TransactionEnded`], and after any error with `rolled_back: false`.
@@ -67,6 +68,7 @@
 //! | G12 | **Honest outcome.** `Ok` only if the commit is known to have happened. |
 //! | G13 | **Bounded.** `wait` bounds everything up to the grant. |
 //! | G14 | **Once.** The effect of a call with `once` on the transaction's database happens exactly once for each key. |
+//! | G15 | **Same everywhere.** Only the address differs between stores. What one cannot do is refused. |
 //!
 //! # Beyond the transaction
 //!
@@ -95,7 +97,7 @@
 //! # What can be watched
 //!
 //! Each call has a `tracing` span `zk_lock` (target `zklock`, level info) with the fields `path`, `kind` (`fair`,
-//! `unfair`), `function`, `token`, `wait` and `held` in microseconds, and `outcome`: `committed`, `rolled back`, `joined`,
+//! `unfair`, `read`, `write`, `permit`, `ttl`), `function`, `token`, `wait` and `held` in microseconds, and `outcome`: `committed`, `rolled back`, `joined`,
 //! `unknown` (the body failed, and its transaction had ended before; or the call was dropped while it joined another one),
 //! `released` (a guard that is merely dropped leaves none), or the [kind](Error::kind) of the error. Overruns are warnings, a
 //! body that does not yield and a guard that is kept all the same are errors, each with function, path and token.
@@ -104,7 +106,7 @@
 //!
 //! # Features
 //!
-//! `zookeeper` (default), `postgres`, `mysql` (MariaDB too) and `sqlite`. They only add. [`sqlx`] is
+//! `zookeeper` (default), `postgres`, `mysql` (MariaDB too), `sqlite` and `redis` (Valkey too). They only add. [`sqlx`] is
 //! re-exported with any of the databases, so that versions agree; for its derives, its macros or TLS add
 //! `sqlx = { version = "0.9", features = [..] }` beside zklock.
 
@@ -142,6 +144,11 @@ mod once {}
 #[cfg(doctest)]
 #[doc = include_str!("../docs/zookeeper.md")]
 mod zookeeper {}
+
+/// About production.
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/production.md")]
+mod production {}
 
 /// About readers, writers and permits.
 #[cfg(all(doctest, feature = "postgres"))]

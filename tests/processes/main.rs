@@ -10,6 +10,7 @@ macro_rules! on_every_store {
         on_every_store! { zookeeper: ZooKeeper, $($case)+ }
         on_every_store! { postgres: Postgres, $($case)+ }
         on_every_store! { mariadb: MariaDb, $($case)+ }
+        on_every_store! { redis: Redis, $($case)+ }
         on_every_store! { sqlite: Sqlite, $($case)+ }
     };
     ($module:ident: $store:ident, $($case:ident)+) => {

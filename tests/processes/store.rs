@@ -1,6 +1,6 @@
-use zklock_testkit::{Chroot, Folder, MariaDb, Postgres, ZooKeeper};
+use zklock_testkit::{Chroot, Folder, MariaDb, Postgres, Redis, ZooKeeper};
 
-use crate::support::Outcome;
+use crate::support::{Outcome, SOON};
 
 /// Where the locks of a test live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +12,7 @@ pub(crate) enum Store {
     MariaDb,
     /// A file.
     Sqlite,
+    Redis,
 }
 
 /// A database of its own for one test, and a place for its locks.
@@ -34,6 +35,12 @@ impl Store {
             }
             Self::Postgres => (database.clone(), None, None),
             Self::MariaDb => (MariaDb::shared().await?.create_database(name).await?, None, None),
+            Self::Redis => {
+                let url = Redis::shared().await?.new_database();
+                // A new server keeps its first client waiting.
+                zklock::Locks::builder(&url).connect_timeout(SOON).await?.close().await;
+                (url, None, None)
+            }
             Self::Sqlite => {
                 let folder = Folder::create(name)?;
                 (format!("sqlite:{}", folder.path().join("shop.db").display()), None, Some(folder))
