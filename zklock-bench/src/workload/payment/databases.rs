@@ -47,14 +47,36 @@ macro_rules! shop {
                 Ok(())
             }
 
-            pub(super) fn under_zklock(locks: &Locks, least: [f64; 3]) -> [Way; 2] {
+            pub(super) async fn under_zklock(
+                locks: &Locks,
+                pool: &Pool<$db>,
+                least: [f64; 3],
+            ) -> anyhow::Result<[Way; 4]> {
                 static KEYS: AtomicU64 = AtomicU64::new(0);
-                [
+                let memory = Locks::builder("memory:").pool(pool.clone()).connect().await?;
+                Ok([
                     Way::new("zklock in the database", Goal::Throughput(least), locks, under_lock),
-                    Way::new("the same with `once`", Goal::Cost(1.15), locks, |locks, account| {
+                    Way::new("with `once`", Goal::Cost(1.15), locks, |locks, account| {
                         once(locks, account, KEYS.fetch_add(1, Ordering::Relaxed))
                     }),
-                ]
+                    Way::new("with `fair = false`", Goal::None, locks, |locks, account| {
+                        unfair(locks, "accounts", account)
+                    }),
+                    // Another store needs fence rows of its own.
+                    Way::new("zklock in memory", Goal::None, &memory, |locks, account| {
+                        unfair(locks, "memory", account)
+                    }),
+                ])
+            }
+
+            #[zk_lock(path = "/{root}/{account}", fair = false, locks = locks, transactional)]
+            async fn unfair(
+                locks: Locks,
+                root: &str,
+                account: i64,
+                #[tx] tx: &mut $connection,
+            ) -> anyhow::Result<()> {
+                pay(tx, READ, account).await
             }
 
             /// Measures, and fails if an update was lost.
@@ -128,7 +150,7 @@ pub(super) async fn postgres(bench: &mut Bench<'_>) -> anyhow::Result<Comparison
     let mut opened = Vec::new();
     if bench.plan.stores.contains(&Store::Postgres) {
         let locks = Locks::database(pool.clone()).await?;
-        ways.extend(on_postgres::under_zklock(&locks, [0.8, 0.8, 1.1]));
+        ways.extend(on_postgres::under_zklock(&locks, &pool, [0.8, 0.8, 1.1]).await?);
         opened.push(locks);
     }
     if bench.plan.stores.contains(&Store::Zookeeper) {
@@ -161,7 +183,7 @@ pub(super) async fn mariadb(bench: &Bench<'_>) -> anyhow::Result<Comparison> {
     on_mariadb::create(&pool, "ENGINE = InnoDB").await?;
     let locks = Locks::database(pool.clone()).await?;
     let mut ways = vec![Way::new("`FOR UPDATE` by hand", Goal::None, &pool, on_mariadb::by_hand)];
-    ways.extend(on_mariadb::under_zklock(&locks, [0.8; 3]));
+    ways.extend(on_mariadb::under_zklock(&locks, &pool, [0.8; 3]).await?);
     on_mariadb::run(bench, &pool, &mut ways).await?;
     locks.close().await;
     let name = query_scalar("SELECT CONCAT('MariaDB ', SUBSTRING_INDEX(VERSION(), '-', 1))");
@@ -180,7 +202,7 @@ pub(super) async fn sqlite(bench: &Bench<'_>) -> anyhow::Result<Comparison> {
     on_sqlite::create(&pool, "WITHOUT ROWID").await?;
     let locks = Locks::database(pool.clone()).await?;
     let mut ways = vec![Way::new("`BEGIN IMMEDIATE` by hand", Goal::None, &pool, on_sqlite::by_hand)];
-    ways.extend(on_sqlite::under_zklock(&locks, [0.8; 3]));
+    ways.extend(on_sqlite::under_zklock(&locks, &pool, [0.8; 3]).await?);
     on_sqlite::run(bench, &pool, &mut ways).await?;
     locks.close().await;
     let name = query_scalar("SELECT 'SQLite ' || sqlite_version()");

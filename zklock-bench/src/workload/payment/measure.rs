@@ -101,7 +101,9 @@ async fn sample(way: &Way, tasks: u32, accounts: i64, time: Duration) -> anyhow:
     while let Some(done) = running.join_next().await {
         calls += done??;
     }
-    let per_second = calls as f64 / begun.elapsed().as_secs_f64();
+    // The last call of each task ends after the time. Those are not counted, nor waited for by the clock: on SQLite they sleep on
+    // while the write lock is free.
+    let per_second = (calls - i64::from(tasks)).max(1) as f64 / time.as_secs_f64();
     let used = used_by(std::process::id()).saturating_sub(used);
     Ok(Sample { calls, per_second, processor: used.as_secs_f64() * 1e6 / calls as f64 })
 }
