@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::{
     Tx, TxSpec,
     database::{Database, Limits},
+    databases::pool_id,
     fence::{CLOSED, Fence, NotReady, Row, Stored},
     once::{self, Claim, Once},
     session::{self, Phase, Session},
@@ -174,6 +175,9 @@ impl<DB: Database> Begin<DB> {
     /// BEGIN and the first statement.
     async fn start(&self, session: &mut Session<DB>) -> Result<(), Error> {
         let running = session.running().clone();
+        if DB::ONE_WRITER {
+            session.turn = self.fence.writers.turn(pool_id(&self.pool)).await;
+        }
         let mut changed = 0;
         let mut conflicts = 0;
         loop {

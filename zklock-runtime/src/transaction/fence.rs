@@ -17,7 +17,7 @@ pub(crate) use self::{
     sweep::clean_up,
     table::{FenceTable, Old},
 };
-use super::{database::Database, databases::pool_id};
+use super::{database::Database, databases::pool_id, writers::Writers};
 use crate::{
     clock::Tick,
     hold::Hold,
@@ -32,6 +32,7 @@ pub(crate) struct Fence {
     tables: Mutex<HashMap<usize, Table>>,
     /// When the table of each pool is swept next.
     pub(super) sweeps: Mutex<HashMap<usize, Tick>>,
+    pub(super) writers: Writers,
     hasher: RandomState,
 }
 
@@ -94,6 +95,7 @@ impl Fence {
             known: Mutex::default(),
             tables: Mutex::default(),
             sweeps: Mutex::default(),
+            writers: Writers::default(),
             hasher: RandomState::new(),
         }
     }

@@ -35,6 +35,7 @@ mod tests;
 mod unbroken;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod within;
+mod writers;
 
 #[cfg(feature = "sqlite")]
 pub(crate) use self::sqlite::last_fence;

@@ -8,6 +8,7 @@ use super::{
     database::{Database, GUARD, unwind},
     once::Claim,
     stop::{Running, Stopper},
+    writers::Turn,
 };
 use crate::{
     error::{Error, LostReason},
@@ -40,6 +41,8 @@ pub(crate) struct Session<DB: Database> {
     grace: Duration,
     /// Of a call that happens once.
     pub(crate) claim: Option<Claim>,
+    /// Where the database has one writer at a time.
+    pub(super) turn: Option<Turn>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +75,7 @@ impl<DB: Database> Session<DB> {
             handle: Handle::current(),
             grace,
             claim: None,
+            turn: None,
         }
     }
 
@@ -106,6 +110,7 @@ impl<DB: Database> Session<DB> {
         self.attached = None;
         // Before somebody else gets the connection.
         self.claim = None;
+        self.turn = None;
         reusable
     }
 

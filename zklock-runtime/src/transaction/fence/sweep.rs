@@ -120,7 +120,7 @@ async fn delete_old<DB: Database>(
         let last = rows.get(BATCH - 1).map(|(key, _)| key.clone());
         let (keys, tokens): (Vec<_>, Vec<_>) = rows.into_iter().filter(may_go).unzip();
         if let Some(highest) = tokens.iter().max() {
-            DB::create_floor(connection, table, &old.floor, &old.ensemble).await?;
+            DB::create_floor(connection, old.table, &old.floor, &old.ensemble).await?;
             // A holder that has not begun a transaction yet gets its row while the floor is still below its token.
             for row in std::mem::take(&mut needed) {
                 match create::<DB>(connection, &row, Within::Nothing { migrate: false }).await {

@@ -179,3 +179,29 @@ async fn deleted_rows_are_created_again<DB: Bench + LockDatabase>() {
         pass::<DB>(&locks).await;
     }
 }
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn it_works_behind_pgbouncer() {
+    let pooler = zklock_testkit::PgBouncer::shared().await.unwrap();
+    let options = sqlx::Postgres::create().await.username("postgres").port(pooler.port());
+    let lab = Lab::<sqlx::Postgres>::on(options.statement_cache_capacity(0));
+    let locks = Locks::database(lab.pool.clone()).await.unwrap();
+    for _ in 0..3 {
+        pass::<sqlx::Postgres>(&locks).await;
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_transaction_in_another_database_stands_in_line() {
+    let (lab, _) = open::<sqlx::Postgres>().await;
+    // It has tables of locks too, which are not ours.
+    let (elsewhere, _theirs) = open::<sqlx::Postgres>().await;
+    let locks = Locks::database(lab.pool.clone()).pool(elsewhere.pool.clone()).await.unwrap();
+    for _ in 0..3 {
+        let (_call, tx) = begin::<sqlx::Postgres>(&locks, None).await;
+        assert!(!locks.inspect(PATH).await.unwrap().is_empty());
+        tx.commit().await.unwrap();
+    }
+}
