@@ -9,7 +9,7 @@ use zklock::{
 };
 use zklock_testkit::Postgres;
 
-use crate::support::{DropAt, Outcome, Problem, poll_times, soon};
+use crate::support::{DropAt, Outcome, Problem, are_locks_in_database, poll_times, soon};
 
 /// What a body gives up half-way, in a savepoint of its own.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +94,10 @@ async fn shop() -> Outcome<(PgPool, Locks, String)> {
         )
         .await?;
     let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
-    let locks = Locks::builder("memory:").pool(pool.clone()).connect().await?;
+    let locks = Locks::builder(if are_locks_in_database() { &url } else { "memory:" })
+        .pool(pool.clone())
+        .connect()
+        .await?;
     Ok((pool, locks, url))
 }
 

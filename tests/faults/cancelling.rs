@@ -11,11 +11,12 @@ use std::{
 
 use tokio::{sync::Notify, task::JoinHandle};
 use zklock::{Error, Guard};
-use zklock_testkit::{Direction, DropMoment, drop_fuzz};
+use zklock_testkit::{Direction, DropMoment, Request, drop_fuzz};
 
 use crate::{
     postgres::shop::{Shop, Then},
-    support::{Outcome, chroot, patient, queued, soon},
+    store::any_store,
+    support::{Outcome, are_locks_in_database, chroot, patient, queued, soon},
 };
 
 /// Numbers orders, so that each try writes one of its own.
@@ -30,7 +31,7 @@ impl Ids {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
-    let shop = Shop::open(patient(&chroot().await?.url()), 1).await?;
+    let shop = Shop::open(&any_store().await?, 1).await?;
     let ids = Ids::default();
     let mut polls = 0;
     // The grant, BEGIN, the body's statement, COMMIT: where one of them is there before it is waited for, once more.
@@ -50,7 +51,7 @@ async fn g05_a_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
 /// The same where every answer takes its time, so that BEGIN and COMMIT are on their way when the caller goes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_call_over_a_slow_link_dropped_at_every_poll_leaves_nothing() -> Outcome {
-    let (shop, proxy) = Shop::behind(patient(&chroot().await?.url()), 1).await?;
+    let (shop, proxy) = Shop::behind(&any_store().await?, 1).await?;
     proxy.delay(Duration::from_millis(10), Direction::Both);
     let ids = Ids::default();
     let fuzzed = drop_fuzz(|| shop.write(ids.next(), Then::Return), clean(&shop)).await?;
@@ -71,12 +72,12 @@ fn clean(shop: &Shop) -> impl AsyncFnMut(DropMoment) {
 /// way to it, and at every poll after that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g08_a_waiting_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
-    let chroot = chroot().await?;
-    let (shop, proxy) = Shop::behind(patient(&chroot.url()), 1).await?;
+    let store = any_store().await?;
+    let (shop, proxy) = Shop::behind(&store, 1).await?;
     // So that whatever comes after the grant is waited for.
     proxy.delay(Duration::from_millis(2), Direction::Both);
     // One of the same process, which hands over in memory, and one of another.
-    for other in [shop.locks.clone(), patient(&chroot.url()).connect().await?] {
+    for other in [shop.locks.clone(), shop.beside(&store).await?.locks] {
         let ids = Ids::default();
         let first_id =
             shop.number("SELECT coalesce(max(id), 0) FROM orders WHERE id < 1000000".into()).await?;
@@ -158,7 +159,7 @@ impl Holder {
 /// which must not come back with a transaction in it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_begin_that_is_cancelled_leaves_the_only_connection_clean() -> Outcome {
-    let (shop, proxy) = Shop::behind(patient(&chroot().await?.url()), 1).await?;
+    let (shop, proxy) = Shop::behind(&any_store().await?, 1).await?;
     let shop = Arc::new(shop);
     let mut id = 0;
     for statement in ["BEGIN", "zklock_fence"] {
@@ -186,10 +187,14 @@ async fn g05_a_begin_that_is_cancelled_leaves_the_only_connection_clean() -> Out
 /// The caller goes while COMMIT is on its way, which nobody can call back: it is seen through.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_commit_is_seen_through_when_its_caller_goes() -> Outcome {
-    let (shop, proxy) = Shop::behind(patient(&chroot().await?.url()), 1).await?;
+    let (shop, proxy) = Shop::behind(&any_store().await?, 1).await?;
     let shop = Arc::new(shop);
     for (id, answered) in [(1, false), (2, true)] {
-        let rule = if answered { proxy.hold_reply("COMMIT", 1) } else { proxy.hold_request("COMMIT", 1) };
+        let rule = if answered {
+            proxy.hold_reply(Request::Commit, 1)
+        } else {
+            proxy.hold_request(Request::Commit, 1)
+        };
         let call = tokio::spawn({
             let shop = shop.clone();
             async move { shop.write(id, Then::Return).await }
@@ -197,9 +202,11 @@ async fn g05_a_commit_is_seen_through_when_its_caller_goes() -> Outcome {
         rule.fired().await?;
         call.abort();
         assert!(soon("the end of the caller", call).await.is_err_and(|error| error.is_cancelled()));
-        // The lock stays until the end of the transaction is known.
-        let next = shop.locks.mutex("/orders").try_acquire().await?;
-        assert!(next.is_none(), "the lock is free while COMMIT is on its way");
+        // The lock stays until the end of the transaction is known. One that the transaction took ends with it.
+        if !(answered && are_locks_in_database()) {
+            let next = shop.locks.mutex("/orders").try_acquire().await?;
+            assert!(next.is_none(), "the lock is free while COMMIT is on its way");
+        }
         rule.release();
         let next = soon("the lock", shop.locks.mutex("/orders").acquire()).await?;
         assert!(shop.is_written(id).await?);

@@ -9,18 +9,19 @@ use zklock::{
     Error,
     sqlx::{self, ConnectOptions as _, postgres::PgConnectOptions},
 };
-use zklock_testkit::{Direction, Postgres, Proxy};
+use zklock_testkit::{Direction, Postgres, Proxy, Request};
 
 use crate::{
     postgres::shop::{Shop, Then, via},
-    support::{Outcome, Problem, chroot, patient, pause, queued, soon},
+    store::any_store,
+    support::{Outcome, Problem, patient, pause, queued, soon},
 };
 
 /// Before BEGIN, and in the body: the limit of the lock ends it, and the lock does not wait for the database for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g06_a_database_that_falls_silent_keeps_the_lock_no_longer_than_its_limit() -> Outcome {
     for in_the_body in [false, true] {
-        let (shop, database) = Shop::behind(patient(&chroot().await?.url()), 1).await?;
+        let (shop, database) = Shop::behind(&any_store().await?, 1).await?;
         let shop = Arc::new(shop);
         let (at, mut paused) = pause();
         let spawned = |then| {
@@ -78,11 +79,15 @@ async fn g12_a_database_that_dies_during_commit_is_told_honestly() -> Outcome {
     sqlx::query("CREATE TABLE orders (id BIGINT NOT NULL PRIMARY KEY)").execute(&mut connection).await?;
     drop(connection);
     let proxy = Proxy::start(direct.to_url_lossy().as_str()).await?;
-    let locks = patient(&chroot().await?.url());
+    let locks = &any_store().await?;
     let shop = Arc::new(Shop::over(locks, via(&direct, &proxy), direct.clone(), 1).await?);
     for (id, arrives) in [(1, false), (2, true)] {
         soon("a call", shop.write(10 + id, Then::Return)).await?;
-        let rule = if arrives { proxy.hold_reply("COMMIT", 1) } else { proxy.hold_request("COMMIT", 1) };
+        let rule = if arrives {
+            proxy.hold_reply(Request::Commit, 1)
+        } else {
+            proxy.hold_request(Request::Commit, 1)
+        };
         let call = tokio::spawn({
             let shop = shop.clone();
             async move { shop.write(id, Then::Return).await }

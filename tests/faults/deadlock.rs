@@ -17,7 +17,8 @@ use crate::{
         Connection,
         shop::{Shop, insert},
     },
-    support::{Outcome, Problem, chroot, patient, queued, soon},
+    store::any_store,
+    support::{Outcome, Problem, queued, soon},
 };
 
 /// Takes a piece of each of two goods; two of these may want them in opposite order. It does not care when the second
@@ -44,7 +45,7 @@ async fn take_one(tx: &mut Connection, id: i64) -> Result<(), sqlx::Error> {
 
 #[tokio::test]
 async fn g12_what_follows_a_deadlock_is_not_told_as_committed() -> Outcome {
-    let shop = Arc::new(Shop::open(patient(&chroot().await?.url()), 2).await?);
+    let shop = Arc::new(Shop::open(&any_store().await?, 2).await?);
     let mut connection = shop.direct.connect().await?;
     for text in [
         "CREATE TABLE goods (id BIGINT NOT NULL PRIMARY KEY, taken BIGINT NOT NULL)",
@@ -108,7 +109,7 @@ async fn join_and_wait(
 
 #[tokio::test]
 async fn g10_a_circle_by_way_of_what_is_kept_is_found() -> Outcome {
-    let shop = Arc::new(Shop::open(patient(&chroot().await?.url()), 1).await?);
+    let shop = Arc::new(Shop::open(&any_store().await?, 1).await?);
     let other = shop.locks.mutex("/other").acquire().await?;
     let ((joined, is_joined), (go_on, waits)) = (oneshot::channel(), oneshot::channel());
     let call = tokio::spawn({

@@ -3,18 +3,19 @@
 use std::sync::Arc;
 
 use tokio::runtime::{Builder, Runtime};
-use zklock_testkit::Proxy;
+use zklock_testkit::{Proxy, Request};
 
 use crate::{
     postgres::shop::{Shop, Then, via},
-    support::{Outcome, chroot, patient, pause, soon},
+    store::{AnyStore, any_store},
+    support::{Outcome, pause, soon},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_panic_rolls_back_and_releases() -> Outcome {
-    let chroot = chroot().await?;
-    let shop = Arc::new(Shop::open(patient(&chroot.url()), 1).await?);
-    let other = shop.beside(patient(&chroot.url())).await?;
+    let store = any_store().await?;
+    let shop = Arc::new(Shop::open(&store, 1).await?);
+    let other = shop.beside(&store).await?;
     let call = tokio::spawn({
         let shop = shop.clone();
         async move { shop.write(1, Then::Panic).await }
@@ -26,13 +27,13 @@ async fn g05_a_panic_rolls_back_and_releases() -> Outcome {
 }
 
 /// Another process, on a runtime of its own, with a proxy before its database.
-async fn elsewhere(shop: &Shop, url: &str) -> Outcome<(Runtime, Arc<Shop>, Proxy)> {
+async fn elsewhere(shop: &Shop, store: &AnyStore) -> Outcome<(Runtime, Arc<Shop>, Proxy)> {
     let proxy = Proxy::start(zklock::sqlx::ConnectOptions::to_url_lossy(&shop.direct).as_str()).await?;
     let (way, direct) = (via(&shop.direct, &proxy), shop.direct.clone());
-    let locks = patient(url);
+    let store = store.clone();
     tokio::task::spawn_blocking(move || {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let shop = runtime.block_on(Shop::over(locks, way, direct, 1))?;
+        let shop = runtime.block_on(Shop::over(&store, way, direct, 1))?;
         Ok((runtime, Arc::new(shop), proxy))
     })
     .await?
@@ -40,9 +41,9 @@ async fn elsewhere(shop: &Shop, url: &str) -> Outcome<(Runtime, Arc<Shop>, Proxy
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_runtime_that_ends_takes_its_transaction_and_its_lock_with_it() -> Outcome {
-    let url = chroot().await?.url();
-    let shop = Shop::open(patient(&url), 2).await?;
-    let (runtime, ended, _proxy) = elsewhere(&shop, &url).await?;
+    let store = any_store().await?;
+    let shop = Shop::open(&store, 2).await?;
+    let (runtime, ended, _proxy) = elsewhere(&shop, &store).await?;
     let (at, mut paused) = pause();
     let call = {
         let ended = ended.clone();
@@ -60,11 +61,15 @@ async fn g05_a_runtime_that_ends_takes_its_transaction_and_its_lock_with_it() ->
 /// before that is certain.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_runtime_that_ends_during_commit_frees_the_lock() -> Outcome {
-    let url = chroot().await?.url();
-    let shop = Shop::open(patient(&url), 2).await?;
+    let store = any_store().await?;
+    let shop = Shop::open(&store, 2).await?;
     for (id, arrives) in [(1, true), (2, false)] {
-        let (runtime, ended, proxy) = elsewhere(&shop, &url).await?;
-        let rule = if arrives { proxy.hold_reply("COMMIT", 1) } else { proxy.hold_request("COMMIT", 1) };
+        let (runtime, ended, proxy) = elsewhere(&shop, &store).await?;
+        let rule = if arrives {
+            proxy.hold_reply(Request::Commit, 1)
+        } else {
+            proxy.hold_request(Request::Commit, 1)
+        };
         let call = {
             let ended = ended.clone();
             runtime.spawn(async move { ended.write(id, Then::Return).await })
@@ -85,7 +90,7 @@ async fn g05_a_runtime_that_ends_during_commit_frees_the_lock() -> Outcome {
 /// A call that begins on one thread is carried to another, with another runtime, and commits and releases there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_call_that_changes_its_thread_is_committed_and_released_there() -> Outcome {
-    let shop = Arc::new(Shop::open(patient(&chroot().await?.url()), 1).await?);
+    let shop = Arc::new(Shop::open(&any_store().await?, 1).await?);
     let (at, mut paused) = pause();
     let mut call = Box::pin({
         let shop = shop.clone();

@@ -24,4 +24,5 @@ mod postgres;
 mod refusals;
 mod schemas;
 mod sessions;
+mod store;
 mod web;

@@ -1,11 +1,11 @@
 //! Pools whose connections are not what a fresh one is.
 
 use zklock::{
-    Locks,
+    Error, Locks,
     sqlx::{self, AssertSqlSafe, PgConnection, postgres::PgPoolOptions},
     zk_lock,
 };
-use zklock_testkit::Postgres;
+use zklock_testkit::{Postgres, Proxy};
 
 use crate::support::{Outcome, Problem, soon};
 
@@ -64,6 +64,37 @@ async fn g02_what_a_pool_sets_on_its_connections_decides_where_the_fence_is() ->
     for id in 1..=3 {
         soon("a call", order(&locks, id, "SELECT 1")).await?;
     }
+    assert_eq!(fence_tables(&url).await?, "app");
+    Ok(())
+}
+
+/// The connection that asks what became of a COMMIT is a fresh one: without the role it may not even see the schema.
+#[tokio::test]
+async fn g12_a_role_that_a_pool_sets_causes_no_unknown_commit() -> Outcome {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("roles").await?;
+    let user = url.rsplit('/').next().ok_or("it has a name")?;
+    let roles = format!(
+        "CREATE ROLE {user}_owner; CREATE ROLE {user} LOGIN NOINHERIT IN ROLE {user}_owner; \
+         CREATE SCHEMA app AUTHORIZATION {user}_owner"
+    );
+    server.sql(&url, &roles).await?;
+    let proxy = Proxy::start(&url).await?;
+    let set = format!("SET ROLE {user}_owner; SET search_path = app");
+    let pool = PgPoolOptions::new().after_connect(move |connection, _| {
+        let set = AssertSqlSafe(set.clone());
+        Box::pin(async move { sqlx::raw_sql(set).execute(connection).await.map(drop) })
+    });
+    let login = proxy.url(&url).parse::<sqlx::postgres::PgConnectOptions>()?.username(user);
+    let locks = Locks::builder("memory:").pool(pool.connect_with(login).await?).await?;
+    soon("a call", order(&locks, 1, "SELECT 1")).await?;
+
+    let lost = proxy.swallow_reply("COMMIT", 1);
+    soon("a call", order(&locks, 1, "SELECT 1")).await?;
+    assert!(lost.has_fired());
+    let _dropped = proxy.drop_request("COMMIT", 1);
+    let told = soon("an answer", order(&locks, 1, "SELECT 1")).await;
+    assert!(matches!(told, Err(Problem::Lock(Error::NotCommitted { .. }))), "{told:?}");
     assert_eq!(fence_tables(&url).await?, "app");
     Ok(())
 }

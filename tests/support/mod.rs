@@ -2,6 +2,7 @@
 
 #![allow(dead_code, unused_imports, reason = "each test target uses a part of it")]
 
+mod again;
 mod alone;
 mod deadline;
 mod fuzz;
@@ -18,6 +19,7 @@ pub(crate) use self::problem::Problem;
 #[cfg(feature = "zookeeper")]
 pub(crate) use self::servers::{chroot, patient};
 pub(crate) use self::{
+    again::{again_with_locks_in_database, are_locks_in_database},
     alone::{alone, is_alone, run_alone},
     deadline::{SOON, queued, soon, until},
     fuzz::{DropAt, Random, poll_times},

@@ -11,3 +11,10 @@ mod mysql;
 mod pgbouncer;
 mod postgres;
 mod sqlite;
+
+#[test]
+fn the_same_holds_with_locks_in_the_database() {
+    // A lock that its transaction takes has no grant before BEGIN, and no release after COMMIT.
+    let except = ["not_run_before_begin_is_answered", "not_released_before_the_commit_is_acknowledged"];
+    support::again_with_locks_in_database(&["mariadb::", "pgbouncer::", "postgres::", "sqlite::"], &except);
+}

@@ -9,7 +9,7 @@ use zklock::{
 };
 use zklock_testkit::{Postgres, Proxy};
 
-use crate::support::{Outcome, Problem, queued, soon};
+use crate::support::{Outcome, Problem, soon};
 
 #[path = "cases/joining.rs"]
 mod joining;
@@ -69,13 +69,13 @@ async fn g12_a_blocking_body_that_was_ended_is_told_as_rolled_back() -> Outcome 
     for _ in 0..5 {
         let shop = std::sync::Arc::new(shop::Shop::open(1).await?);
         let (unblock, blocked) = std::sync::mpsc::channel();
-        let (written, _) = tokio::sync::oneshot::channel();
+        let (written, is_written) = tokio::sync::oneshot::channel();
         let call = tokio::spawn({
             let shop = shop.clone();
             async move { shop.hang(1, 1, written, shop::Then::Block(blocked)).await }
         });
+        soon("the write", is_written).await?;
         // Free once the transaction is over.
-        soon("the lock", queued(&shop.locks, "/orders", 1)).await?;
         soon("the lock", shop.locks.mutex("/orders").acquire()).await?.release().await?;
         unblock.send(())?;
         let result = soon("an answer", call).await?;

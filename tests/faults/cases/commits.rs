@@ -2,16 +2,19 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinHandle;
 use zklock::{Error, HoldPhase};
-use zklock_testkit::Proxy;
+use zklock_testkit::{Proxy, Request};
 
 use super::{
     ENDS_SILENTLY,
     shop::{Shop, Then},
 };
-use crate::support::{Outcome, Problem, chroot, patient, pause, queued, soon, until};
+use crate::{
+    store::any_store,
+    support::{Outcome, Problem, are_locks_in_database, pause, queued, soon, until},
+};
 
 async fn behind(grace: Duration) -> Outcome<(Arc<Shop>, Proxy)> {
-    let (shop, proxy) = Shop::behind(patient(&chroot().await?.url()).grace(grace), 2).await?;
+    let (shop, proxy) = Shop::behind(&any_store().await?.grace(grace), 2).await?;
     Ok((Arc::new(shop), proxy))
 }
 
@@ -20,7 +23,7 @@ const GRACE: Duration = Duration::from_secs(1);
 #[tokio::test]
 async fn g12_a_commit_whose_answer_is_lost_is_ok_when_it_happened() -> Outcome {
     let (shop, proxy) = behind(GRACE).await?;
-    let lost = proxy.swallow_reply("COMMIT", 1);
+    let lost = proxy.swallow_reply(Request::Commit, 1);
     soon("a call", shop.write(1, Then::Return)).await?;
     assert!(lost.has_fired());
     assert!(shop.is_written(1).await?);
@@ -30,7 +33,7 @@ async fn g12_a_commit_whose_answer_is_lost_is_ok_when_it_happened() -> Outcome {
 #[tokio::test]
 async fn g12_a_commit_that_never_arrived_is_told_as_not_committed() -> Outcome {
     let (shop, proxy) = behind(GRACE).await?;
-    let lost = proxy.drop_request("COMMIT", 1);
+    let lost = proxy.drop_request(Request::Commit, 1);
     let result = soon("a call", shop.write(1, Then::Return)).await;
     assert!(lost.has_fired());
     let Err(Problem::Lock(error @ Error::NotCommitted { .. })) = result else { panic!("{result:?}") };
@@ -46,7 +49,11 @@ async fn g12_a_commit_that_never_arrived_is_told_as_not_committed() -> Outcome {
 async fn g12_without_a_fence_a_commit_without_an_answer_is_unknown() -> Outcome {
     let (shop, proxy) = behind(GRACE).await?;
     for (id, arrives) in [(1, true), (2, false)] {
-        let lost = if arrives { proxy.swallow_reply("COMMIT", 1) } else { proxy.drop_request("COMMIT", 1) };
+        let lost = if arrives {
+            proxy.swallow_reply(Request::Commit, 1)
+        } else {
+            proxy.drop_request(Request::Commit, 1)
+        };
         let result = soon("a call", shop.write_unfenced(id, Then::Return)).await;
         assert!(lost.has_fired());
         let Err(Problem::Lock(error @ Error::CommitUnknown { .. })) = result else { panic!("{result:?}") };
@@ -86,6 +93,10 @@ async fn g12_a_link_cut_right_before_commit_is_told_for_what_it_is() -> Outcome 
 /// The limit passes while COMMIT is on its way: its answer is waited for, and nobody else comes in before it.
 #[tokio::test]
 async fn g06_a_limit_that_passes_during_commit_waits_for_the_answer() -> Outcome {
+    if are_locks_in_database() {
+        // A lock that its transaction took is free when COMMIT has arrived.
+        return answered_late(false).await;
+    }
     tokio::try_join!(answered_late(true), answered_late(false))?;
     Ok(())
 }
@@ -93,7 +104,8 @@ async fn g06_a_limit_that_passes_during_commit_waits_for_the_answer() -> Outcome
 async fn answered_late(arrives: bool) -> Outcome {
     // Far more than it takes: the answer comes in time.
     let (shop, proxy) = behind(Duration::from_mins(1)).await?;
-    let rule = if arrives { proxy.hold_reply("COMMIT", 1) } else { proxy.hold_request("COMMIT", 1) };
+    let rule =
+        if arrives { proxy.hold_reply(Request::Commit, 1) } else { proxy.hold_request(Request::Commit, 1) };
     let call = brief(&shop, 1, false);
     rule.fired().await?;
     let next = tokio::spawn(shop.locks.mutex("/orders").acquire());
@@ -134,7 +146,8 @@ async fn g06_a_limit_that_passes_during_a_commit_without_an_answer_is_bounded() 
 
 async fn unanswered(unfenced: bool, arrives: bool) -> Outcome {
     let (shop, proxy) = behind(GRACE).await?;
-    let rule = if arrives { proxy.hold_reply("COMMIT", 1) } else { proxy.hold_request("COMMIT", 1) };
+    let rule =
+        if arrives { proxy.hold_reply(Request::Commit, 1) } else { proxy.hold_request(Request::Commit, 1) };
     let result = soon("an answer within limit and grace time", brief(&shop, 1, unfenced)).await?;
     assert!(rule.has_fired(), "{result:?}");
     let lock = soon("the lock", shop.locks.mutex("/orders").acquire()).await?;
@@ -152,18 +165,18 @@ async fn unanswered(unfenced: bool, arrives: bool) -> Outcome {
 #[tokio::test]
 async fn g04_locks_that_are_dropped_wait_for_their_transactions() -> Outcome {
     for ending in ["COMMIT", "ROLLBACK"] {
-        let chroot = chroot().await?;
         // Far more than it takes.
-        let locks = patient(&chroot.url()).grace(Duration::from_mins(1));
-        let (shop, proxy) = Shop::behind(locks, 2).await?;
-        let other = shop.beside(patient(&chroot.url())).await?;
-        let held = proxy.hold_request(ending, 1);
+        let store = any_store().await?.grace(Duration::from_mins(1));
+        let (shop, proxy) = Shop::behind(&store, 2).await?;
+        let other = shop.beside(&store).await?;
+        let held =
+            proxy.hold_request(if ending == "COMMIT" { Request::Commit } else { Request::Rollback }, 1);
         let (at, mut paused) = pause();
         let then = if ending == "COMMIT" { Then::Return } else { Then::Pause(at) };
         let mut call = Box::pin(async move { shop.write(1, then).await });
         tokio::select! {
             result = &mut call => panic!("{result:?}"),
-            fired = held.fired() => fired?,
+            fired = held.fired(), if ending == "COMMIT" => fired?,
             _ = paused.reached(), if ending == "ROLLBACK" => {}
         }
         // With it go the last handles.
@@ -176,7 +189,9 @@ async fn g04_locks_that_are_dropped_wait_for_their_transactions() -> Outcome {
             held.release();
         }
         let next = soon("the lock", next).await?;
-        assert!(other.is_idle().await?, "released with the transaction still open: {ending}");
+        let row = "SELECT count(*) FROM (SELECT path FROM zklock_fence WHERE path LIKE '%/orders' FOR UPDATE NOWAIT) f";
+        let row = other.number(row.to_owned()).await;
+        assert!(matches!(row, Ok(1)), "released with the transaction still open: {ending}, {row:?}");
         assert_eq!(other.is_written(1).await?, ending == "COMMIT");
         next.release().await?;
         held.release();

@@ -4,14 +4,17 @@ use std::{
 };
 
 use zklock::{
-    Locks, LocksBuilder,
+    Locks,
     sqlx::{self, AssertSqlSafe, ConnectOptions as _, Connection as _, Pool},
     zk_lock,
 };
 use zklock_testkit::Proxy;
 
 use super::{Connection, Database, INTEGER, Options, WAITING, create, is_idle, pool};
-use crate::support::{Outcome, Pause, Problem, queued, soon, until};
+use crate::{
+    store::Store,
+    support::{Outcome, Pause, Problem, queued, soon, until},
+};
 
 /// A service that writes orders under the lock `/orders`, and an observer who looks into its database from outside.
 pub(crate) struct Shop {
@@ -51,34 +54,35 @@ pub(crate) fn via(options: &Options, proxy: &Proxy) -> Options {
 
 impl Shop {
     /// With a database of its own.
-    pub(crate) async fn open(locks: LocksBuilder, connections: u32) -> Outcome<Self> {
+    pub(crate) async fn open(locks: impl Store, connections: u32) -> Outcome<Self> {
         let options = database().await?;
         Self::over(locks, options.clone(), options, connections).await
     }
 
     /// With a database of its own, and a proxy before it. It is connected, and the fence row is there.
-    pub(crate) async fn behind(locks: LocksBuilder, connections: u32) -> Outcome<(Self, Proxy)> {
+    pub(crate) async fn behind(locks: impl Store, connections: u32) -> Outcome<(Self, Proxy)> {
         let direct = database().await?;
         let proxy = Proxy::start(direct.to_url_lossy().as_str()).await?;
         let way = via(&direct, &proxy);
         let shop = Self::over(locks, way, direct, connections).await?;
         soon("a first call", shop.write(0, Then::Return)).await?;
+        queued(&shop.locks, "/orders", 0).await?;
         Ok((shop, proxy))
     }
 
     pub(crate) async fn over(
-        locks: LocksBuilder,
+        locks: impl Store,
         way: Options,
         direct: Options,
         connections: u32,
     ) -> Outcome<Self> {
         let pool = pool(way, connections, Duration::from_mins(1));
-        let locks = locks.pool(pool.clone()).connect().await?;
+        let locks = locks.locks(direct.to_url_lossy().as_str()).pool(pool.clone()).connect().await?;
         Ok(Self { locks, pool, direct })
     }
 
     /// The same database, with locks and a pool of its own: another process.
-    pub(crate) async fn beside(&self, locks: LocksBuilder) -> Outcome<Self> {
+    pub(crate) async fn beside(&self, locks: impl Store) -> Outcome<Self> {
         Self::over(locks, self.direct.clone(), self.direct.clone(), 4).await
     }
 

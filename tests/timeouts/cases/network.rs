@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{sync::oneshot, task::JoinHandle};
 use zklock::{Error, sqlx, zk_lock};
-use zklock_testkit::{Proxy, Rule};
+use zklock_testkit::{Proxy, Request, Rule};
 
 use super::{
     Connection, create_behind_a_proxy,
@@ -26,7 +26,7 @@ async fn g04_the_lock_is_not_released_before_the_commit_is_acknowledged() -> Out
     let (shop, proxy) = shop_behind_a_proxy().await?;
     // Whatever is done once, is done.
     soon("a call", shop.write(1, 1, Then::Return)).await?;
-    let answer = proxy.hold_reply("COMMIT", 1);
+    let answer = proxy.hold_reply(Request::Commit, 1);
     let call = tokio::spawn({
         let shop = shop.clone();
         async move { shop.write(2, 1, Then::Return).await }
@@ -53,7 +53,8 @@ async fn g05_the_lock_is_not_released_before_the_rollback() -> Outcome {
     for way in ["dropped", "failed", "panicked"] {
         let (shop, proxy) = shop_behind_a_proxy().await?;
         soon("a call", shop.write(1, 1, Then::Return)).await?;
-        let stuck = proxy.hold_request("ROLLBACK", 1);
+        queued(&shop.locks, "/orders", 0).await?;
+        let stuck = proxy.hold_request(Request::Rollback, 1);
         let (written, is_written) = oneshot::channel();
         let call = tokio::spawn({
             let shop = shop.clone();
@@ -97,7 +98,7 @@ async fn ignore_what_joined(shop: &Shop, answer: Rule, #[tx] tx: &mut Connection
 #[tokio::test]
 async fn g07_no_commit_when_a_lock_was_over_before_its_work_had_joined() -> Outcome {
     let (shop, proxy) = shop_behind_a_proxy().await?;
-    let result = soon("a refusal", ignore_what_joined(&shop, proxy.hold_reply("RELEASE", 1))).await;
+    let result = soon("a refusal", ignore_what_joined(&shop, proxy.hold_reply("RELEASE SAVEPOINT", 1))).await;
     assert!(matches!(result, Err(Problem::Lock(_))), "{result:?}");
     assert_eq!(shop.writer(1).await?, None);
     soon("a clean pool", shop.pool_is_clean()).await
@@ -113,7 +114,7 @@ async fn commit_what_joined(shop: &Shop, #[tx] tx: &mut Connection) -> Result<()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g13_a_close_during_the_commit_of_what_has_joined_is_bounded() -> Outcome {
     let (shop, proxy) = shop_behind_a_proxy().await?;
-    let held = proxy.hold_reply("COMMIT", 1);
+    let held = proxy.hold_reply(Request::Commit, 1);
     let call = tokio::spawn({
         let shop = shop.clone();
         async move { commit_what_joined(&shop).await }
@@ -165,7 +166,8 @@ async fn a_transaction_inside_another_by_another_way_to_the_database_is_refused(
 /// A call whose COMMIT is on its way; or, when that has arrived, the answer to it.
 async fn committing(shop: &Arc<Shop>, proxy: &Proxy, arrives: bool) -> Outcome<(Call, Rule)> {
     soon("a call", shop.write(1, 1, Then::Return)).await?;
-    let held = if arrives { proxy.hold_reply("COMMIT", 1) } else { proxy.hold_request("COMMIT", 1) };
+    let held =
+        if arrives { proxy.hold_reply(Request::Commit, 1) } else { proxy.hold_request(Request::Commit, 1) };
     let shop = shop.clone();
     let call = tokio::spawn(async move { shop.write(2, 1, Then::Return).await });
     held.fired().await?;
@@ -224,7 +226,7 @@ async fn g13_a_close_during_commit_is_bounded() -> Outcome {
 async fn g06_a_body_is_stopped_though_the_end_of_a_transaction_inside_is_unknown() -> Outcome {
     let (shop, proxy) = shop_behind_a_proxy().await?;
     soon("a call", shop.write(1, 1, Then::Return)).await?;
-    let commit = proxy.hold_request("COMMIT", 1);
+    let commit = proxy.hold_request(Request::Commit, 1);
     // Longer than a BEGIN and one INSERT take, however slow the machine.
     let guard = shop.locks.mutex("/orders").timeout(Duration::from_secs(3)).acquire().await?;
     let call = tokio::spawn({

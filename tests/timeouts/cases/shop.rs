@@ -8,7 +8,7 @@ use zklock::{
 };
 
 use super::{Connection, Database, HASTE, LONG, Options, create, pool};
-use crate::support::{Outcome, Problem};
+use crate::support::{Outcome, Problem, are_locks_in_database};
 
 /// A service that writes orders under a lock, and an observer who looks into its database from outside.
 pub(super) struct Shop {
@@ -48,11 +48,13 @@ impl Shop {
             .execute(&mut *connection)
             .await?;
         drop(connection);
-        let locks = Locks::builder("memory:")
-            .grace(grace)
-            .default_timeout(None)
-            .default_wait(None)
-            .pool(pool.clone());
+        // The connection of the locks goes past the proxy of a case, whose rules are meant for the transactions.
+        let locks = if are_locks_in_database() {
+            Locks::database(super::pool(options.clone(), 1))
+        } else {
+            Locks::builder("memory:")
+        };
+        let locks = locks.grace(grace).default_timeout(None).default_wait(None).pool(pool.clone());
         Ok(Self { locks: locks.connect().await?, pool, options })
     }
 
@@ -156,7 +158,8 @@ async fn write_and(
     match then {
         Then::Return => {}
         Then::Await => std::future::pending().await,
-        Then::Block(blocked) => drop(blocked.recv()),
+        // A blocked worker may be the one that drives the timers and sockets of the test.
+        Then::Block(blocked) => drop(tokio::task::block_in_place(|| blocked.recv())),
         Then::Long => {
             sqlx::query(LONG).execute(&mut *tx).await?;
         }

@@ -11,6 +11,10 @@ pub enum Request {
     Op(Op),
     /// A database's statements that contain this text, in whatever case.
     Sql(String),
+    /// A database's COMMIT, unless the same message begins a transaction. The text `COMMIT` also finds that, and `READ COMMITTED`.
+    Commit,
+    /// The same for ROLLBACK, also to a savepoint.
+    Rollback,
 }
 
 impl From<Op> for Request {
@@ -32,6 +36,8 @@ impl Request {
             (Self::Any, Seen::Sql(_)) => true,
             (Self::Op(wanted), Seen::Op(op)) => wanted == op,
             (Self::Sql(wanted), Seen::Sql(text)) => contains(text, wanted),
+            (Self::Commit, Seen::Sql(text)) => ends_by(text, "COMMIT"),
+            (Self::Rollback, Seen::Sql(text)) => ends_by(text, "ROLLBACK"),
             _ => false,
         }
     }
@@ -42,6 +48,17 @@ impl Request {
 pub(crate) enum Seen<'a> {
     Op(Op),
     Sql(&'a [u8]),
+}
+
+/// Whether a statement of the message starts with `word`, and none begins a transaction.
+fn ends_by(message: &[u8], word: &str) -> bool {
+    let has = |word: &str| {
+        let mut starts = message
+            .split(|byte| matches!(byte, b';' | 0))
+            .filter_map(|text| text.trim_ascii().get(..word.len()));
+        starts.any(|start| start.eq_ignore_ascii_case(word.as_bytes()))
+    };
+    has(word) && !has("BEGIN") && !has("START TRANSACTION")
 }
 
 fn contains(text: &[u8], wanted: &str) -> bool {
