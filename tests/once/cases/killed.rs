@@ -44,7 +44,8 @@ async fn g14_killed_processes_with_locks_on_zookeeper_have_one_effect_for_each_k
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g14_killed_processes_with_locks_in_the_database_have_one_effect_for_each_key() -> Outcome {
-    tokio::try_join!(kill(None, true), kill(None, false)).map(drop)
+    kill(None, true).await?;
+    kill(None, false).await
 }
 
 /// So many processes ask for every key once, and as many more are killed on their way. `locks`: their address, unless they

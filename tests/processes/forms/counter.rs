@@ -55,9 +55,9 @@ impl Counter {
         let mut tx = self.pool.begin().await?;
         let added = add(&mut tx, fails).await;
         if added.is_ok() {
-            tx.commit().await?
+            tx.commit().await?;
         } else {
-            tx.rollback().await?
+            tx.rollback().await?;
         }
         added
     }
