@@ -24,6 +24,7 @@ use crate::{
         BoxFuture,
         sql::{Standby, Within},
     },
+    clock::Tick,
     error::Error,
     hold::{Contender, Done, Grant, Hold, Validity},
     locks::Locks,
@@ -37,6 +38,10 @@ const PATIENCE: [Duration; 2] = [Duration::from_millis(10), Duration::from_milli
 
 /// How long a try may take, on a silent link or behind a locked row.
 const ONE_TRY: Duration = Duration::from_secs(1);
+
+/// A grant counts only if its answer is read within this time. The database's idle limit runs from its grant and `timeout` from
+/// ours: a process that was paused in between would start its body under a lock that the database has freed.
+const FRESH: Duration = Duration::from_millis(500);
 
 /// A database whose transactions can take locks by themselves.
 pub(super) trait Takes: Database {
@@ -107,7 +112,9 @@ fn take_on<DB: Takes>(
         within.keep_turn(&standby);
     }
     let fence = locks.databases().fence().clone();
-    let limits = Limits { remaining: options.timeout, grace: locks.grace(), isolation: None, fenced: true };
+    // So the idle limit outlasts the `timeout` of every grant that counts.
+    let grace = locks.grace().max(FRESH);
+    let limits = Limits { remaining: options.timeout, grace, isolation: None, fenced: true };
     let attempt = Try { pool, fence, options, limits, once, runtime };
     Box::pin(async move {
         // What was begun when the time is over goes with its connection.
@@ -142,6 +149,7 @@ impl<DB: Takes> Try<DB> {
         let begun = open.begun.as_mut()?;
         fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
         let wanted = Attempt { within: &within, row: &row, mark: &begun.mark, limits, once: once.as_deref() };
+        let sent = Tick::now();
         match DB::take(&mut begun.connection, &wanted).await {
             Ok(Tried::Taken { token, is_claimed }) => {
                 begun.is_claimed = is_claimed;
@@ -153,7 +161,13 @@ impl<DB: Takes> Try<DB> {
                     attempt,
                     validity: Validity::unlimited(),
                 };
-                return Some(Hold::new(grant, Box::new(Inside { open, within })));
+                let runtime = open.runtime.clone();
+                let hold = Hold::new(grant, Box::new(Inside { open, within }));
+                // After the hold has read the clock, so that no pause fits in between.
+                if sent.elapsed() < FRESH {
+                    return Some(hold);
+                }
+                Open::<DB> { begun: hold.take_connection(), runtime }.roll_back().await;
             }
             Ok(Tried::Busy) => open.roll_back().await,
             Ok(Tried::Unfit) => {

@@ -34,14 +34,14 @@ impl Takes for Postgres {
         if let Some(once) = once {
             take = once::bind(take, once);
         }
-        let Some(taken) = take.fetch_optional(&mut *connection).await? else {
+        let Some(raised) = take.fetch_optional(&mut *connection).await? else {
             let fits = query_scalar(AssertSqlSafe(format!("SELECT {}", fits("$1")))).bind(&session);
             return Ok(if fits.fetch_one(connection).await? { Tried::Busy } else { Tried::Unfit });
         };
-        raise::note(mark, &taken)?;
+        raise::note(mark, &raised)?;
         let token =
-            token(taken.try_get("run")?, taken.try_get("number")?)?.fencing(within.expected.ensemble, 0);
-        Ok(Tried::Taken { token, is_claimed: once.is_some() && taken.try_get("is_first")? })
+            token(raised.try_get("run")?, raised.try_get("number")?)?.fencing(within.expected.ensemble, 0);
+        Ok(Tried::Taken { token, is_claimed: once.is_some() && raised.try_get("is_first")? })
     }
 
     fn is_passing(error: &sqlx::Error) -> bool {

@@ -205,3 +205,27 @@ async fn a_transaction_in_another_database_stands_in_line() {
         tx.commit().await.unwrap();
     }
 }
+
+/// As for a process that is paused before it reads the answer: the database may have freed the lock since.
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn g03_a_grant_whose_answer_is_late_does_not_count() {
+    let url = zklock_testkit::Postgres::shared().await.unwrap().create_database("late").await.unwrap();
+    let proxy = zklock_testkit::Proxy::start(&url).await.unwrap();
+    let pool = sqlx::PgPool::connect(&proxy.url(&url)).await.unwrap();
+    let locks = Locks::builder(&url).pool(pool.clone()).connect().await.unwrap();
+    pass::<sqlx::Postgres>(&locks).await;
+    until(|| async { pool.num_idle() > 0 }).await;
+    let answer = proxy.hold_reply("SAVEPOINT zklock_guard", 1);
+    let delay = async {
+        answer.fired().await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(550)).await;
+        answer.release();
+        std::future::pending().await
+    };
+    let _call = tokio::select! {
+        call = soon(enter(&locks)) => call.unwrap(),
+        never = delay => never,
+    };
+    assert!(locks.inspect(PATH).await.unwrap().iter().any(|entry| entry.name.starts_with("ticket")));
+}
