@@ -13,6 +13,8 @@ use crate::{
     path::LockPath,
 };
 
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+mod attempt;
 pub(crate) mod memory;
 #[cfg(any(feature = "sqlx", feature = "redis"))]
 pub(crate) mod queued;

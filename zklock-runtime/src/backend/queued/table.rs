@@ -14,7 +14,7 @@ use super::{
     server::{Amendment, Answer, Exchange, Turn},
 };
 use crate::{
-    backend::{BoxFuture, QueueEntry, Request},
+    backend::{BoxFuture, QueueEntry, Request, attempt::attempt},
     clock::Tick,
     error::{Cause, Error, LostReason},
     hold::{Contender, Done, Grant, Hold, Validity},
@@ -393,7 +393,7 @@ impl Table {
                 path: path.clone(),
                 options: request.options,
                 token: granted.token.fencing(ensemble, granted.handover),
-                attempt: Uuid::new_v4(),
+                attempt: attempt(),
                 validity: validity.clone(),
             };
             let hold = Hold::new(grant, Box::new(Place { table: self.clone(), number: granted.place }));

@@ -53,7 +53,7 @@ function errands.downgrade(place)
   local reader = string.gsub(writer, '(\1%d+ %x+) 0 ', '%1 -1 ', 1)
   call('ZADD', LINE, '0', reader, '0', among(path, -1) .. ticket .. ' -1')
   call('HSET', 'zklock:places:' .. own, place, reader)
-  pass_on(path, ticket, 0)
+  pass_on(path, writer)
 end
 
 function errands.permits(path, permits)

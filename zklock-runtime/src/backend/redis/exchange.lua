@@ -1,7 +1,8 @@
 -- One exchange. ARGV: session, beat (0 for none), census (0 or 1), the number of leaves, the number of joins; then a place for each
 -- leave; path, place, kind, once and function for each join; a place for each look.
 --
--- Gives nil if the session is over, else standings, places and beats. A standing is place, ticket, verdict and holder. The verdict
+-- Gives nil if the session is over, else the last ticket, standings, places and beats; the ticket alone if the rest is empty. Joins have
+-- consecutive tickets, and those that hold at once have no standing. A standing is place, ticket, verdict and holder. The verdict
 -- is 0 for a grant, the ticket ahead for one who waits, and minus the others' number of permits for one who disagrees.
 
 local beat, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[5])
@@ -11,7 +12,7 @@ local standings, places, beats = {}, {}, {}
 local state = call('HMGET', SERVER, 'beat:' .. own, 'ticket')
 -- A request that arrives after a later one does nothing.
 if not state[1] or beat > 0 and tonumber(state[1]) >= beat then return nil end
-local ticket
+local ticket = 0
 if beat > 0 then
   -- With full memory Redis refuses a script whose first write adds something. New places are refused so, heartbeats are not.
   if joins == 0 then call('HDEL', SERVER, 'heard:' .. own) end
@@ -66,7 +67,7 @@ for at = 6 + leaves, looks - 1, 5 do
     if kind ~= 0 then new[#new + 1], new[#new + 2] = '0', among(path, kind) .. number .. ' ' .. kind end
     is_new[path] = true
   end
-  standings[#standings + 1] = { tonumber(place), ticket, verdict, holder or '' }
+  if verdict ~= 0 then standings[#standings + 1] = { tonumber(place), ticket, verdict, holder or '' } end
 end
 write()
 
@@ -92,4 +93,5 @@ if ARGV[3] == '1' then
   end
 end
 
-return { standings, places, beats }
+if #standings + #places + #beats == 0 then return ticket end
+return { ticket, standings, places, beats }

@@ -25,7 +25,9 @@ local function now()
 end
 
 local function digits(number)
-  return string.format('%016.0f', number)
+  -- In halves: `%d` may have 32 bits, and `%f` is slow.
+  local low = number % 1e8
+  return string.format('%08d%08d', (number - low) / 1e8, low)
 end
 
 local function line_of(path, after, skip, count)
@@ -50,10 +52,11 @@ local function wake(members)
   end
 end
 
--- Tells whose turn it is, now that the contender with this ticket and kind is gone. Sharers that are missed look by themselves.
-local function pass_on(path, gone, gone_kind)
+-- Tells whose turn it is, now that a contender is gone. Sharers that are missed look by themselves.
+local function pass_on(path, member)
   local first = line_of(path, '', '0', '1')[1]
   if not first then return end
+  local _, gone, _, gone_kind = parse(member)
   local _, ticket, session, kind, place = parse(first)
   if kind == 0 then
     if session ~= own and tonumber(ticket) > tonumber(gone) then
@@ -71,16 +74,21 @@ local function remove(session, places)
   local key, members, gone = 'zklock:places:' .. session, {}, {}
   for _, member in ipairs(call('HMGET', key, unpack(places))) do
     if member then
-      local path, ticket, _, kind = parse(member)
+      local at = string.find(member, '\1', 1, true)
+      local path = string.sub(member, 1, at - 1)
       members[#members + 1] = member
-      if kind ~= 0 then members[#members + 1] = among(path, kind) .. ticket .. ' ' .. kind end
-      gone[path] = gone[path] or { ticket, kind }
+      -- Behind ticket and session stands the kind.
+      if string.sub(member, at + 51, at + 51) ~= '0' then
+        local _, ticket, _, kind = parse(member)
+        members[#members + 1] = among(path, kind) .. ticket .. ' ' .. kind
+      end
+      gone[path] = gone[path] or member
     end
   end
   if #members == 0 then return end
   call('HDEL', key, unpack(places))
   call('ZREM', LINE, unpack(members))
-  for path, first in pairs(gone) do pass_on(path, first[1], first[2]) end
+  for path, first in pairs(gone) do pass_on(path, first) end
 end
 
 -- `unpack` takes some thousand values at most.

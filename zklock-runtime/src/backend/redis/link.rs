@@ -71,11 +71,11 @@ impl Link {
         }
     }
 
-    pub(super) async fn exchange<T: FromRedisValue>(
+    pub(super) async fn exchange(
         &mut self,
         session: Uuid,
         arguments: impl FnOnce(&mut Cmd),
-    ) -> RedisResult<T> {
+    ) -> RedisResult<redis::Value> {
         self.listen(session).await?;
         let mut command = script("EVALSHA", &self.exchange, session);
         arguments(&mut command);

@@ -4,11 +4,12 @@ mod address;
 mod link;
 
 use std::{
+    collections::HashSet,
     sync::atomic::{AtomicBool, Ordering},
     time::{Duration, SystemTime},
 };
 
-use redis::{ConnectionInfo, ErrorKind, InfoDict, RedisError, RedisResult};
+use redis::{ConnectionInfo, ErrorKind, InfoDict, RedisError, RedisResult, Value, from_redis_value};
 use uuid::Uuid;
 
 pub(crate) use self::address::is_address;
@@ -50,8 +51,8 @@ struct Redis {
     has_connected: AtomicBool,
 }
 
-/// Standings, places and beats, as `exchange.lua` gives them.
-type Reply = (Vec<(i64, i64, i64, String)>, Vec<i64>, Vec<(String, i64, u64)>);
+/// The last ticket, standings, places and beats, as `exchange.lua` gives them.
+type Reply = (i64, Vec<(i64, i64, i64, String)>, Vec<i64>, Vec<(String, i64, u64)>);
 
 impl Server for Redis {
     type Link = Link;
@@ -77,7 +78,7 @@ impl Server for Redis {
 
     async fn exchange(&self, link: &mut Link, session: Uuid, exchange: &Exchange) -> RedisResult<Answer> {
         let Exchange { beat, leaves, joins, looks, census } = exchange;
-        let reply = link.exchange::<Option<Reply>>(session, |command| {
+        let reply = link.exchange(session, |command| {
             command.arg((beat.unwrap_or(0), census.is_some(), leaves.len(), joins.len())).arg(leaves);
             for Join { path, place, kind, function, once } in joins {
                 command.arg((path.as_str(), place, kind.code(), once, function));
@@ -86,20 +87,28 @@ impl Server for Redis {
                 command.arg(look.place);
             }
         });
-        let Some((standings, places, beats)) = reply.await? else {
-            return Ok(Answer { is_over: true, ..Answer::default() });
+        let (last, told, places, beats): Reply = match reply.await? {
+            Value::Nil => return Ok(Answer { is_over: true, ..Answer::default() }),
+            Value::Int(last) => (last, Vec::new(), Vec::new(), Vec::new()),
+            reply => from_redis_value(reply)?,
         };
+        let is_told: HashSet<i64> = told.iter().map(|(place, ..)| *place).collect();
+        let free =
+            joins.iter().rev().zip((0..=last).rev()).filter(|(join, _)| !is_told.contains(&join.place));
+        let mut standings: Vec<_> = free.map(|(join, ticket)| granted(join.place, ticket)).collect();
+        standings.reverse();
         let beats = beats.into_iter().filter_map(|(session, number, lease)| {
             Some(Beat { session: session.parse().ok()?, number, lease: Duration::from_millis(lease) })
         });
-        let standings = standings.into_iter().map(|(place, ticket, verdict, holder)| match verdict {
+        let told = told.into_iter().map(|(place, ticket, verdict, holder)| match verdict {
             0 => granted(place, ticket),
             1.. => Standing { place, ticket, turn: Turn::Behind { ahead: verdict, holder } },
             _ => {
                 Standing { place, ticket, turn: Turn::Disagrees(u32::try_from(-verdict).unwrap_or(u32::MAX)) }
             }
         });
-        Ok(Answer { is_over: false, standings: standings.collect(), places, beats: beats.collect() })
+        standings.extend(told);
+        Ok(Answer { is_over: false, standings, places, beats: beats.collect() })
     }
 
     async fn bury(&self, link: &mut Link, dead: &[Beat]) -> RedisResult<()> {

@@ -1,29 +1,12 @@
-use std::{
-    fmt::{self, Write as _},
-    sync::{
-        LazyLock,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::fmt::{self, Write as _};
 
 use uuid::{Uuid, fmt::Hyphenated};
+
+pub(super) use crate::backend::attempt::attempt;
 
 /// How much longer the path of a contender is than that of its directory, at most: a slash, `_c_`, the uuid, `-lock-`, and a
 /// sequence of eleven characters.
 pub(super) const LENGTH: usize = 1 + 3 + Hyphenated::LENGTH + 6 + 11;
-
-/// A new id of an attempt, which nothing else anywhere has.
-///
-/// Drawn once for the process and counted from there: to draw each of them asks the system, which costs as much as a good
-/// part of the rest of a call.
-pub(super) fn attempt() -> Uuid {
-    static FIRST: LazyLock<(u64, u64)> = LazyLock::new(|| Uuid::new_v4().as_u64_pair());
-    static COUNT: AtomicU64 = AtomicU64::new(0);
-    let (high, low) = *FIRST;
-    // The two highest bits of the lower half say which kind of uuid it is.
-    let random = low.wrapping_add(COUNT.fetch_add(1, Ordering::Relaxed)) & (u64::MAX >> 2);
-    Uuid::from_u64_pair(high, random | (low & !(u64::MAX >> 2)))
-}
 
 /// The name of a contender: the layout of Curator's `InterProcessMutex`, so that Java and Rust services exclude each other
 /// on one path.
@@ -114,12 +97,5 @@ mod tests {
         for text in ["", "-", "+1", " 1", "1 ", "x", "2147483648", "--1"] {
             assert_eq!(sequence(&format!("{}{text}", prefix(uuid))), None, "{text}");
         }
-    }
-
-    #[test]
-    fn no_two_attempts_have_one_id() {
-        let all: std::collections::HashSet<Uuid> = (0..10_000).map(|_| attempt()).collect();
-        assert_eq!(all.len(), 10_000);
-        assert!(all.iter().all(|id| id.get_version_num() == 4));
     }
 }
