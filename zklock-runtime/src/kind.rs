@@ -10,6 +10,9 @@ const PERMITS: RangeInclusive<u32> = 1..=10_000;
 /// How long a TTL can be, in milliseconds.
 const TTL: RangeInclusive<u32> = 1000..=30 * 24 * 60 * 60 * 1000;
 
+/// Packed kinds from this one on have a TTL.
+const FIRST_TTL: u32 = 4 + *PERMITS.end();
+
 /// What a contender asks for. All kinds stand in one line for each path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -92,6 +95,29 @@ impl Kind {
         Err(Error::Config { reason })
     }
 
+    /// In one word, for a kind that has passed [`check`](Self::check).
+    pub(crate) fn pack(self) -> u32 {
+        match self {
+            Self::Fair => 0,
+            Self::Unfair => 1,
+            Self::Read => 2,
+            Self::Write => 3,
+            Self::Permit(permits) => 3 + permits,
+            Self::Ttl(millis) => FIRST_TTL + millis,
+        }
+    }
+
+    pub(crate) fn unpack(word: u32) -> Self {
+        match word {
+            0 => Self::Fair,
+            1 => Self::Unfair,
+            2 => Self::Read,
+            3 => Self::Write,
+            4..FIRST_TTL => Self::Permit(word - 3),
+            _ => Self::Ttl(word - FIRST_TTL),
+        }
+    }
+
     /// In spans.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -122,6 +148,20 @@ impl fmt::Display for Kind {
             Self::Write => f.write_str("a write lock"),
             Self::Permit(permits) => write!(f, "one of {permits} permits"),
             Self::Ttl(_) => f.write_str("a lock with a `ttl`"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Kind::*, *};
+
+    #[test]
+    fn every_kind_fits_into_a_word() {
+        for kind in
+            [Fair, Unfair, Read, Write, Permit(1), Permit(*PERMITS.end()), Ttl(*TTL.start()), Ttl(*TTL.end())]
+        {
+            assert_eq!(Kind::unpack(kind.pack()), kind);
         }
     }
 }

@@ -230,13 +230,7 @@ impl Table {
     ) -> Arc<Hold> {
         let (grant, number) = grants.next(now, path, options);
         let hold = Hold::registered(now, grant, self.clone());
-        queue.add(Holder {
-            id: hold.id(),
-            kind: options.kind,
-            number,
-            function: options.function,
-            since: now,
-        });
+        queue.add(options.kind, Holder { id: hold.id(), number, function: options.function, since: now });
         hold
     }
 

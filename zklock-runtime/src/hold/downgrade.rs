@@ -13,9 +13,9 @@ impl Hold {
             let reason = format!("lock \"{}\" cannot go on as a read lock: {reason}", self.path());
             return Err(Error::Config { reason });
         }
-        self.is_downgraded.store(true, Ordering::SeqCst);
+        self.kind.store(Kind::Read.pack(), Ordering::SeqCst);
         for part in self.parts() {
-            part.is_downgraded.store(true, Ordering::SeqCst);
+            part.kind.store(Kind::Read.pack(), Ordering::SeqCst);
             let told = match &mut part.slot().place {
                 Some(Place::Contender(contender)) => contender.downgrade(),
                 Some(Place::Registered(register)) => {

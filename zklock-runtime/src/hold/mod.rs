@@ -55,9 +55,8 @@ use crate::{
 pub(crate) struct Hold {
     id: u64,
     path: LockPath,
-    /// As it was granted.
-    kind: Kind,
-    is_downgraded: AtomicBool,
+    /// Packed. A downgrade changes it.
+    kind: AtomicU32,
     function: &'static str,
     token: FencingToken,
     attempt: Uuid,
@@ -174,8 +173,7 @@ impl Hold {
         Self {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             path,
-            kind: options.kind,
-            is_downgraded: AtomicBool::new(false),
+            kind: AtomicU32::new(options.kind.pack()),
             function: options.function,
             token,
             attempt,
@@ -262,7 +260,7 @@ impl Hold {
     }
 
     pub(crate) fn kind(&self) -> Kind {
-        if self.is_downgraded.load(Ordering::SeqCst) { Kind::Read } else { self.kind }
+        Kind::unpack(self.kind.load(Ordering::SeqCst))
     }
 
     pub(crate) fn token(&self) -> FencingToken {

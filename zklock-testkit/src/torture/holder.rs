@@ -69,7 +69,7 @@ pub(super) async fn open(holding: &Holding) -> Result<Arc<Desk>, Error> {
         match builder.pool(pool.clone()).connect().await {
             Ok(locks) => return Ok(Arc::new(Desk { locks, direct, log, has_ttl })),
             Err(LockError::Unavailable { .. } | LockError::Backend { .. }) => {
-                tokio::time::sleep(Duration::from_millis(50)).await
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
             Err(error) => return Err(Error::io("connecting")(std::io::Error::other(error))),
         }

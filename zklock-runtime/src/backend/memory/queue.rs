@@ -10,15 +10,21 @@ use crate::{backend::Request, clock::Tick, hold::Hold, kind::Kind};
 /// One path. It exists while somebody holds or waits.
 pub(super) struct Queue {
     pub(super) fair: bool,
-    /// Apart from the sharers, so that a mutex allocates nothing here.
-    sole: Option<Holder>,
-    sharers: BTreeMap<u64, Holder>,
+    holders: Holders,
     pub(super) waiters: VecDeque<Waiter>,
 }
 
+enum Holders {
+    /// A mutex allocates nothing here.
+    Sole(Holder),
+    /// With the kind that the latest of them declared.
+    Shared(Kind, BTreeMap<u64, Holder>),
+}
+
+const NOBODY: Holders = Holders::Shared(Kind::Read, BTreeMap::new());
+
 pub(super) struct Holder {
     pub(super) id: u64,
-    pub(super) kind: Kind,
     /// Of its token, which all else is the same for.
     pub(super) number: u64,
     pub(super) function: &'static str,
@@ -34,25 +40,28 @@ pub(super) struct Waiter {
 
 impl Queue {
     pub(super) fn new(fair: bool) -> Self {
-        Self { fair, sole: None, sharers: BTreeMap::new(), waiters: VecDeque::new() }
+        Self { fair, holders: NOBODY, waiters: VecDeque::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.sole.is_none() && self.sharers.is_empty() && self.waiters.is_empty()
+        matches!(&self.holders, Holders::Shared(_, all) if all.is_empty()) && self.waiters.is_empty()
     }
 
     pub(super) fn holders(&self) -> impl Iterator<Item = &Holder> {
-        self.sole.iter().chain(self.sharers.values())
+        let (sole, sharers) = match &self.holders {
+            Holders::Sole(holder) => (Some(holder), None),
+            Holders::Shared(_, all) => (None, Some(all.values())),
+        };
+        sole.into_iter().chain(sharers.into_iter().flatten())
     }
 
     pub(super) fn sole_holder(&self) -> Option<u64> {
-        self.sole.as_ref().map(|holder| holder.id)
+        if let Holders::Sole(holder) = &self.holders { Some(holder.id) } else { None }
     }
 
     /// Whether `kind` may hold beside those who do.
     pub(super) fn admits(&self, kind: Kind) -> bool {
-        let all_share = self.holders().next().is_none_or(|holder| kind.shares_with(holder.kind));
-        kind.may_hold(usize::from(self.sole.is_some()) + self.sharers.len(), all_share)
+        matches!(&self.holders, Holders::Shared(theirs, all) if kind.may_hold(all.len(), kind.shares_with(*theirs)))
     }
 
     /// Takes the first waiter out, if it is its turn.
@@ -67,27 +76,38 @@ impl Queue {
     /// The number of permits that those in the queue declare.
     pub(super) fn declared_permits(&self) -> Option<u32> {
         let waiting = self.waiters.iter().rev().map(|waiter| waiter.request.options.kind);
-        let mut kinds = waiting.chain(self.holders().next().map(|holder| holder.kind));
+        let held = match &self.holders {
+            Holders::Shared(kind, all) if !all.is_empty() => Some(*kind),
+            _ => None,
+        };
+        let mut kinds = waiting.chain(held);
         kinds.find_map(|kind| if let Kind::Permit(permits) = kind { Some(permits) } else { None })
     }
 
-    pub(super) fn add(&mut self, holder: Holder) {
-        if holder.kind.is_shared() {
-            self.sharers.insert(holder.id, holder);
-        } else {
-            self.sole = Some(holder);
+    /// For one that is [admitted](Self::admits).
+    pub(super) fn add(&mut self, kind: Kind, holder: Holder) {
+        match &mut self.holders {
+            Holders::Shared(latest, all) if kind.is_shared() => {
+                *latest = kind;
+                all.insert(holder.id, holder);
+            }
+            holders => *holders = Holders::Sole(holder),
         }
     }
 
     pub(super) fn release(&mut self, hold: u64) {
-        if self.sole.take_if(|holder| holder.id == hold).is_none() {
-            self.sharers.remove(&hold);
+        match &mut self.holders {
+            Holders::Sole(holder) if holder.id == hold => self.holders = NOBODY,
+            Holders::Sole(_) => {}
+            Holders::Shared(_, all) => _ = all.remove(&hold),
         }
     }
 
     pub(super) fn downgrade(&mut self, hold: u64) {
-        if let Some(writer) = self.sole.take_if(|holder| holder.id == hold) {
-            self.add(Holder { kind: Kind::Read, ..writer });
+        if self.sole_holder() == Some(hold)
+            && let Holders::Sole(writer) = std::mem::replace(&mut self.holders, NOBODY)
+        {
+            self.add(Kind::Read, writer);
         }
     }
 
