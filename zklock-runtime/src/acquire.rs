@@ -135,7 +135,15 @@ fn first_look(
     let grant = if let By::Transaction(once) = by
         && Chain::of(frame.as_ref()).under().is_empty()
     {
-        crate::transaction::take_first(locks, &own, options, once, grant)
+        crate::transaction::take_first(
+            locks.backend(),
+            locks.databases(),
+            locks.grace(),
+            &own,
+            options,
+            once,
+            grant,
+        )
     } else {
         grant
     };

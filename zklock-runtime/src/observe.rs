@@ -9,7 +9,6 @@ use std::{
 use tracing::{Span, field};
 
 use crate::{
-    backend::Deletes,
     clock::{Clock, Tick},
     error::{Error, LostReason},
     hold::{Hold, State},
@@ -159,4 +158,33 @@ impl fmt::Display for HoldPhase {
             Self::Ending => "ending",
         })
     }
+}
+
+/// How the deletes of nodes fare: what was given up or lost must go, or it blocks others until the session ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Deletes {
+    /// Nodes that are still to go.
+    pub pending: usize,
+    /// Deletes that had to be repeated, since the session began.
+    pub retried: u64,
+    /// Deletes that the server refused for lack of rights, since the session began.
+    pub refused: u64,
+}
+
+/// One contender in the queue of a path.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct QueueEntry {
+    /// Whether it holds the lock; else it waits.
+    pub is_holder: bool,
+    /// Who it is: what its `Locks` was given as `identity`. `None` for a contender that is not zklock's.
+    pub identity: Option<String>,
+    /// The function that locks, where known. Of an unfair lock that was passed on within a process, and of its `since`,
+    /// the first one that had it there.
+    pub function: Option<String>,
+    /// Since when it has been in the queue, by the clock of the server.
+    pub since: Option<SystemTime>,
+    /// The server's name for it.
+    pub name: String,
 }

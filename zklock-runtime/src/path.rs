@@ -12,6 +12,7 @@ use std::{
 use self::encoding::Encoder;
 use crate::error::Error;
 
+pub use self::encoding::Part;
 pub(crate) use self::encoding::fill;
 
 /// Names one lock: an absolute path such as `/orders/42`.

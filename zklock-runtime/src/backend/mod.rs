@@ -1,6 +1,6 @@
 //! Where locks live. Everything above knows only [`Backend`].
 
-use std::{fmt, future::Future, pin::Pin, sync::Arc, time::SystemTime};
+use std::{fmt, future::Future, pin::Pin, sync::Arc};
 
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
@@ -24,6 +24,8 @@ pub(crate) mod redis;
 pub(crate) mod sql;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;
+
+pub use crate::observe::{Deletes, QueueEntry};
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -147,33 +149,4 @@ impl Request {
             overseer.granted(hold);
         }
     }
-}
-
-/// How the deletes of nodes fare: what was given up or lost must go, or it blocks others until the session ends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Deletes {
-    /// Nodes that are still to go.
-    pub pending: usize,
-    /// Deletes that had to be repeated, since the session began.
-    pub retried: u64,
-    /// Deletes that the server refused for lack of rights, since the session began.
-    pub refused: u64,
-}
-
-/// One contender in the queue of a path.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct QueueEntry {
-    /// Whether it holds the lock; else it waits.
-    pub is_holder: bool,
-    /// Who it is: what its `Locks` was given as `identity`. `None` for a contender that is not zklock's.
-    pub identity: Option<String>,
-    /// The function that locks, where known. Of an unfair lock that was passed on within a process, and of its `since`,
-    /// the first one that had it there.
-    pub function: Option<String>,
-    /// Since when it has been in the queue, by the clock of the server.
-    pub since: Option<SystemTime>,
-    /// The server's name for it.
-    pub name: String,
 }

@@ -6,7 +6,16 @@ use std::{
 use sha2::{Digest, Sha256};
 
 use super::{LockPath, look_alike};
-use crate::{error::Error, private::Part};
+use crate::error::Error;
+
+/// One part of a segment of a template.
+#[derive(Debug)]
+pub enum Part {
+    /// Text as it stands.
+    Text(&'static str),
+    /// The next value; what stands between the braces.
+    Value(&'static str),
+}
 
 /// Fills a template, whose texts the macro has checked. `values` holds one for each [`Part::Value`].
 pub(crate) fn fill(template: &[&[Part]], values: &[&dyn Display]) -> Result<LockPath, Error> {

@@ -47,7 +47,7 @@ pub use crate::{
     kind::Kind,
     locks::Locks,
     outcome::{Commits, FromLockError},
-    path::IntoLockPath,
+    path::{IntoLockPath, Part},
     paths::Paths,
 };
 
@@ -104,15 +104,6 @@ impl IntoLimit for Option<Duration> {
 /// The limit of one call where the annotation holds an expression.
 pub fn limit(limit: impl IntoLimit) -> Limit {
     limit.into_limit()
-}
-
-/// One part of a segment of a template.
-#[derive(Debug)]
-pub enum Part {
-    /// Text as it stands.
-    Text(&'static str),
-    /// The next value; what stands between the braces.
-    Value(&'static str),
 }
 
 /// The path of one call. `template` holds segments of parts, `values` one value for each `Part::Value`.

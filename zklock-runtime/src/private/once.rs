@@ -3,35 +3,19 @@
 use std::{
     fmt::{self, Display},
     sync::Arc,
-    time::Duration,
 };
 
 use super::{
-    Boxed, Call, Part,
+    Boxed, Call,
     transaction::{self, Connections, End, Verdict},
 };
-pub use crate::transaction::{Once, Replay};
+pub use crate::transaction::{Once, OnceSpec, Replay};
 use crate::{
     error::{Cause, Error},
     path::LockPath,
     paths::Paths,
     transaction::{Database, NOTHING, Record, State, Tx, TxParam, TxSpec, Unkept, keep, replay},
 };
-
-/// What an annotation says of `once`, in a constant.
-#[derive(Debug)]
-pub struct OnceSpec {
-    /// Module and name of the function.
-    pub function: &'static str,
-    /// That of the path with `{}` for each value; `None` where it has none.
-    pub template: Option<&'static str>,
-    /// `once = ".."`; empty for once a path.
-    pub key: &'static [Part],
-    /// `same`; empty where it is not given.
-    pub same: &'static [Part],
-    /// `keep`; `None` for ever.
-    pub keep: Option<Duration>,
-}
 
 /// Names the effect of one call. `key` and `same` hold one value for each `Part::Value`.
 pub fn once(

@@ -55,7 +55,7 @@ pub(crate) use self::{
 pub use self::{
     database::Database,
     lent::TestTransaction,
-    once::{Once, Replay},
+    once::{Once, OnceSpec, Replay},
     param::TxParam,
     source::Source,
 };

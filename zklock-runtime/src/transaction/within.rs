@@ -16,18 +16,18 @@ use uuid::Uuid;
 use super::{
     begin::{Begun, linger},
     database::{Database, Limits},
+    databases::Databases,
     fence::{Fence, Row},
     once::Once,
 };
 use crate::{
     backend::{
-        BoxFuture,
+        Backend, BoxFuture,
         sql::{Standby, Within},
     },
     clock::Tick,
     error::Error,
     hold::{Contender, Done, Grant, Hold, Validity},
-    locks::Locks,
     options::LockOptions,
     path::LockPath,
     token::FencingToken,
@@ -77,43 +77,47 @@ type Granted = BoxFuture<Result<Arc<Hold>, Error>>;
 
 /// Takes the lock in a transaction of the installed pool, where that is possible and it is free; else by `in_line`.
 pub(crate) fn take_first(
-    locks: &Locks,
+    backend: &dyn Backend,
+    databases: &Databases,
+    grace: Duration,
     path: &LockPath,
     options: LockOptions,
     once: Option<Arc<Once>>,
     in_line: Granted,
 ) -> Granted {
-    match locks.backend().takes() {
+    match backend.takes() {
         #[cfg(feature = "postgres")]
         Some(database) if database == TypeId::of::<sqlx::Postgres>() => {
-            take_on::<sqlx::Postgres>(locks, path, options, once, in_line)
+            take_on::<sqlx::Postgres>(backend, databases, grace, path, options, once, in_line)
         }
         #[cfg(feature = "mysql")]
         Some(database) if database == TypeId::of::<sqlx::MySql>() => {
-            take_on::<sqlx::MySql>(locks, path, options, once, in_line)
+            take_on::<sqlx::MySql>(backend, databases, grace, path, options, once, in_line)
         }
         _ => in_line,
     }
 }
 
 fn take_on<DB: Takes>(
-    locks: &Locks,
+    backend: &dyn Backend,
+    databases: &Databases,
+    grace: Duration,
     path: &LockPath,
     options: LockOptions,
     once: Option<Arc<Once>>,
     in_line: Granted,
 ) -> Granted {
-    let (Some(pool), Ok(runtime)) = (locks.databases().pool::<DB>(), Handle::try_current()) else {
+    let (Some(pool), Ok(runtime)) = (databases.pool::<DB>(), Handle::try_current()) else {
         return in_line;
     };
-    let Some(within) = locks.backend().within(path) else { return in_line };
+    let Some(within) = backend.within(path) else { return in_line };
     let standby = Standby::new(in_line);
     if options.wait != Some(Duration::ZERO) {
         within.keep_turn(&standby);
     }
-    let fence = locks.databases().fence().clone();
+    let fence = databases.fence().clone();
     // So the idle limit outlasts the `timeout` of every grant that counts.
-    let grace = locks.grace().max(FRESH);
+    let grace = grace.max(FRESH);
     let limits = Limits { remaining: options.timeout, grace, isolation: None, fenced: true };
     let attempt = Try { pool, fence, options, limits, once, runtime };
     Box::pin(async move {

@@ -8,8 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     error::Error,
-    path::LockPath,
-    private::{OnceSpec, Part},
+    path::{LockPath, Part},
 };
 
 /// Names the effect of one call: two calls with the same template and key have it once between them.
@@ -28,6 +27,21 @@ pub struct Once {
     pub(crate) path: LockPath,
     /// How long it is remembered; `None` for ever.
     pub(crate) keep: Option<Duration>,
+}
+
+/// What an annotation says of `once`, in a constant.
+#[derive(Debug)]
+pub struct OnceSpec {
+    /// Module and name of the function.
+    pub function: &'static str,
+    /// That of the path with `{}` for each value; `None` where it has none.
+    pub template: Option<&'static str>,
+    /// `once = ".."`; empty for once a path.
+    pub key: &'static [Part],
+    /// `same`; empty where it is not given.
+    pub same: &'static [Part],
+    /// `keep`; `None` for ever.
+    pub keep: Option<Duration>,
 }
 
 impl Once {

@@ -11,7 +11,10 @@ mod null;
 mod record;
 mod running;
 
-pub use self::{answer::Replay, key::Once};
+pub use self::{
+    answer::Replay,
+    key::{Once, OnceSpec},
+};
 pub(crate) use self::{
     answer::{NOTHING, keep, replay},
     clean::clean_up_soon,
