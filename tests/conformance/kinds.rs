@@ -105,7 +105,8 @@ pub(crate) async fn a_writer_goes_on_as_a_reader_before_the_next_writer(world: W
     let inner = writer.run(hold(one.write(PATH))).await??;
     let readers = [join(&one, one.read(PATH), 2).await?, join(&other, other.read(PATH), 3).await?];
     let next = join(&one, one.write(PATH), 4).await?;
-    let downgraded = writer.downgrade().await?;
+    let (_, downgraded) = tokio::join!(soon("the inner writer to be told", inner.lost()), writer.downgrade());
+    let downgraded = downgraded?;
     assert!(!inner.is_held(), "a writer is left beside readers");
     for reader in readers {
         granted(reader).await?.release().await?;
@@ -137,7 +138,8 @@ pub(crate) async fn g10_a_writer_may_read_and_a_reader_cannot_upgrade(world: Wor
     let locks = world.locks().await?;
     let answer = || async { Ok(42) };
     assert_eq!(writing(&locks, reading(&locks, reading(&locks, answer()))).await?, 42);
-    let error = reading(&locks, writing(&locks, answer())).await.unwrap_err();
+    assert_eq!(writing(&locks, reading(&locks, writing(&locks, answer()))).await?, 42);
+    let error = reading(&locks, writing(&locks, answer())).await.expect_err("it is refused");
     assert!(matches!(error, Error::WrongKind { .. }) && error.to_string().contains("upgraded"), "{error}");
     Ok(())
 }
@@ -164,7 +166,7 @@ pub(crate) async fn g09_whichever_permit_is_freed_goes_to_the_first_waiter(world
 pub(crate) async fn the_number_of_permits_is_agreed_or_stored(world: World) -> Outcome {
     let (one, other) = (world.locks().await?, world.locks().await?);
     let first = hold(one.semaphore(PATH, 1)).await?;
-    let error = permitted(&other, 2).await.unwrap_err();
+    let error = permitted(&other, 2).await.expect_err("it is refused");
     assert!(matches!(error, Error::WrongKind { .. }) && error.to_string().contains("permits = 1"), "{error}");
     queued(&one, PATH, 1).await?;
     let second = join(&one, one.semaphore(PATH, 1), 2).await?;
@@ -229,7 +231,7 @@ pub(crate) async fn g15_what_cannot_be_had_is_refused(world: World) -> Outcome {
         refused.push((locks.mutex(PATH).ttl(ttl), "only ZooKeeper"));
     }
     for (lock, why) in refused {
-        let error = lock.acquire().await.unwrap_err();
+        let error = lock.acquire().await.expect_err("it is refused");
         assert!(matches!(&error, Error::Config { reason } if reason.contains(why)), "{error}");
     }
     assert!(matches!(locks.set_permits(PATH, 0).await, Err(Error::Config { .. })));

@@ -190,6 +190,14 @@ async fn g07_a_server_that_evicts_is_refused_and_a_key_that_is_gone_is_a_loss() 
     let guard = locks.mutex(PATH).acquire().await?;
     server.command("DEL zklock:line")?;
     assert_eq!(soon("the loss", guard.lost()).await, LostReason::NodeGone);
+    drop(guard);
+    for pattern in ["zklock:places:*", "zklock:sessions"] {
+        let guard = locks.mutex(PATH).acquire().await?;
+        server.command(&format!("DEL {}", server.command(&format!("KEYS {pattern}"))?))?;
+        soon("the loss", guard.lost()).await;
+        drop(guard);
+        locks.mutex(PATH).acquire().await?.release().await?;
+    }
     server.command("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru")?;
     let error = at(&server.url()).await.unwrap_err();
     assert!(matches!(&error, Error::Config { reason } if reason.contains("allkeys-lru")), "{error}");

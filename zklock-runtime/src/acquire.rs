@@ -195,11 +195,11 @@ async fn wait(
 }
 
 fn enter_again(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc<Hold>, Error> {
-    if !outer.kind().covers(options.kind) {
-        let is_upgrade = outer.kind() == Kind::Read && !options.kind.is_shared();
+    if !outer.granted_kind().covers(options.kind) {
+        let is_upgrade = outer.granted_kind() == Kind::Read && !options.kind.is_shared();
         let found = format!(
             "{} held by `{}` in this call chain{}",
-            outer.kind(),
+            outer.granted_kind(),
             outer.function(),
             if is_upgrade {
                 ", which cannot be upgraded, since two readers would wait for each other (take the write lock first)"

@@ -16,6 +16,7 @@ impl Hold {
         self.kind.store(Kind::Read.pack(), Ordering::SeqCst);
         for part in self.parts() {
             part.kind.store(Kind::Read.pack(), Ordering::SeqCst);
+            part.notify();
             let told = match &mut part.slot().place {
                 Some(Place::Contender(contender)) => contender.downgrade(),
                 Some(Place::Registered(register)) => {
@@ -47,8 +48,13 @@ impl Hold {
         }
     }
 
+    /// The kind that the store knows, whichever entry into the grant this is.
+    pub(crate) fn granted_kind(&self) -> Kind {
+        self.root().kind()
+    }
+
     /// It entered a write lock again, and its guard has outlived the downgrade of that lock.
     pub(super) fn is_writer_in_reader(&self) -> bool {
-        self.parents().iter().any(|parent| parent.kind() == Kind::Read) && self.kind() != Kind::Read
+        self.is_nested() && self.granted_kind() == Kind::Read && self.kind() != Kind::Read
     }
 }

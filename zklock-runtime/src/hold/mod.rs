@@ -60,8 +60,6 @@ pub(crate) struct Hold {
     function: &'static str,
     token: FencingToken,
     attempt: Uuid,
-    /// None of a backend without sessions.
-    validity: Option<Arc<Validity>>,
     since: Tick,
     deadline: AtomicU64,
     /// Where its overseer finds it: for that one alone to read and write.
@@ -138,7 +136,9 @@ impl Hold {
     fn granted(now: Tick, grant: Grant<Option<Arc<Validity>>>, place: Place) -> Self {
         let deadline = grant.options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
         let slot = Slot { place: Some(place), overseer: None, work: None };
-        Self::build(grant, now, deadline, slot, Parents::None)
+        let Grant { path, options, token, attempt, validity } = grant;
+        let grant = Grant { path, options, token, attempt, validity: Parents::None(validity) };
+        Self::build(grant, now, deadline, slot)
     }
 
     /// The same grant entered again by the task that has it: no contender of its own, and never longer than the
@@ -155,21 +155,15 @@ impl Hold {
             options,
             token: outer.token,
             attempt: outer.attempt,
-            validity: outer.validity.clone(),
+            validity: Parents::Again(outer.clone()),
         };
         let slot = Slot { place: None, overseer: outer.overseer(), work: None };
-        Arc::new(Self::build(grant, now, own.min(outer.deadline()), slot, Parents::Again(outer.clone())))
+        Arc::new(Self::build(grant, now, own.min(outer.deadline()), slot))
     }
 
-    fn build(
-        grant: Grant<Option<Arc<Validity>>>,
-        since: Tick,
-        deadline: Tick,
-        slot: Slot,
-        parents: Parents,
-    ) -> Self {
+    fn build(grant: Grant<Parents>, since: Tick, deadline: Tick, slot: Slot) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(1);
-        let Grant { path, options, token, attempt, validity } = grant;
+        let Grant { path, options, token, attempt, validity: parents } = grant;
         Self {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             path,
@@ -177,7 +171,6 @@ impl Hold {
             function: options.function,
             token,
             attempt,
-            validity,
             since,
             deadline: AtomicU64::new(deadline.as_nanos()),
             due: AtomicU64::new(NOWHERE.as_nanos()),
@@ -251,7 +244,7 @@ impl Hold {
     /// have no transaction.
     #[cfg(any(feature = "sqlx", test))]
     pub(crate) fn fence_key(&self) -> String {
-        let chroot = self.validity.as_ref().map_or("", |validity| validity.chroot());
+        let chroot = self.validity().map_or("", Validity::chroot);
         format!("{chroot}{}", self.path)
     }
 
@@ -287,7 +280,7 @@ impl Hold {
 
     /// The clock of its `Locks`. It is kept in the validity, so that a hold is no larger for it.
     pub(crate) fn clock(&self) -> &Clock {
-        self.validity.as_ref().map_or(&Clock::System, |validity| validity.clock())
+        self.validity().map_or(&Clock::System, Validity::clock)
     }
 
     pub(crate) fn deadline(&self) -> Tick {
@@ -302,6 +295,10 @@ impl Hold {
 
     pub(crate) fn is_nested(&self) -> bool {
         !self.parents().is_empty()
+    }
+
+    fn validity(&self) -> Option<&Validity> {
+        if let Parents::None(validity) = &self.root().parents { validity.as_deref() } else { None }
     }
 
     fn parents(&self) -> &[Arc<Self>] {
@@ -385,12 +382,12 @@ impl Hold {
         }
         let now = self.clock().now();
         let late = || (now >= self.deadline()).then_some(LostReason::Overrun);
-        self.validity.as_ref().and_then(|validity| validity.verdict(now)).or_else(late)
+        self.validity().and_then(|validity| validity.verdict(now)).or_else(late)
     }
 
     /// The connection to the server is known to be down.
     pub(crate) fn is_cut_off(&self) -> bool {
-        self.validity.as_ref().is_some_and(|validity| !validity.is_connected())
+        self.validity().is_some_and(|validity| !validity.is_connected())
             || self.parents().iter().any(|parent| parent.is_cut_off())
     }
 
@@ -539,6 +536,7 @@ impl Hold {
 
     fn over(&self) -> Option<LostReason> {
         match self.state() {
+            State::Held if self.is_writer_in_reader() => Some(LostReason::Released),
             State::Held | State::Committing => None,
             State::Released => Some(LostReason::Released),
             State::Ended(reason) => Some(reason),

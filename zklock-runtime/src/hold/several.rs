@@ -2,12 +2,13 @@
 
 use std::{slice, sync::Arc};
 
-use super::{Hold, Slot};
+use super::{Hold, Slot, Validity};
 use crate::{clock::Tick, error::LostReason, hold::Grant, options::LockOptions};
 
 /// What a hold is nested in.
 pub(super) enum Parents {
-    None,
+    /// The grant itself, with the validity of its session where the backend has sessions.
+    None(Option<Arc<Validity>>),
     /// The hold that was entered again.
     Again(Arc<Hold>),
     /// One for each path, in their order.
@@ -20,7 +21,7 @@ pub(super) struct Parts(Vec<Arc<Hold>>);
 impl Parents {
     pub(super) fn as_slice(&self) -> &[Arc<Hold>] {
         match self {
-            Self::None => &[],
+            Self::None(_) => &[],
             Self::Again(parent) => slice::from_ref(parent),
             Self::Several(parts) => &parts.0,
         }
@@ -40,11 +41,10 @@ impl Hold {
             options,
             token: first.token,
             attempt: first.attempt,
-            validity: first.validity.clone(),
+            validity: Parents::Several(Box::new(Parts(parts.to_vec()))),
         };
         let slot = Slot { place: None, overseer: None, work: None };
-        let parents = Parents::Several(Box::new(Parts(parts.to_vec())));
-        Arc::new(Self::build(grant, first.clock().now(), Tick::NEVER, slot, parents))
+        Arc::new(Self::build(grant, first.clock().now(), Tick::NEVER, slot))
     }
 
     /// The holds of its single paths: itself, where it has one.

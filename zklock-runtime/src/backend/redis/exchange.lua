@@ -12,6 +12,7 @@ local standings, places, beats = {}, {}, {}
 local state = call('HMGET', SERVER, 'beat:' .. own, 'ticket')
 -- A request that arrives after a later one does nothing.
 if not state[1] or beat > 0 and tonumber(state[1]) >= beat then return nil end
+if ARGV[3] == '1' and call('HEXISTS', SESSIONS, own) == 0 then return nil end
 local ticket = 0
 if beat > 0 then
   -- With full memory Redis refuses a script whose first write adds something. New places are refused so, heartbeats are not.
@@ -37,6 +38,17 @@ local function last_before(prefix, number)
   return call('ZREVRANGEBYLEX', LINE, '(' .. prefix .. number, '(' .. prefix, 'LIMIT', '0', '1')[1]
 end
 
+-- A holder whose other keys were deleted is found by no clean-up, so it is removed here. The next look gets past it.
+local function holder_of(path)
+  local first = line_of(path, '', '0', '1')[1]
+  local _, number, session, kind, place = parse(first)
+  if call('HEXISTS', 'zklock:places:' .. session, place) == 0 or call('HEXISTS', SESSIONS, session) == 0 then
+    call('ZREM', LINE, first, among(path, kind) .. number .. ' ' .. kind)
+    call('HDEL', 'zklock:places:' .. session, place)
+  end
+  return table.concat({ describe(first) }, ' in ')
+end
+
 local function judge(path, number, kind, is_joining)
   local before = last_before(path .. '\1', number)
   if not before then return 0 end
@@ -49,7 +61,7 @@ local function judge(path, number, kind, is_joining)
     local all_share = ahead == call('ZLEXCOUNT', LINE, '(' .. alike, '(' .. alike .. number)
     if all_share and (kind < 0 or ahead < tonumber(stored or kind)) then return 0 end
   end
-  holders[path] = holders[path] or table.concat({ describe(line_of(path, '', '0', '1')[1]) }, ' in ')
+  holders[path] = holders[path] or holder_of(path)
   return tonumber(string.sub(before, #path + 2, #path + 17)), holders[path]
 end
 

@@ -137,8 +137,8 @@ impl Server for Redis {
     }
 
     async fn inspect(&self, link: &mut Link, path: &LockPath) -> RedisResult<Vec<(Kind, QueueEntry)>> {
-        let line: Vec<(u64, i64, _, _)> = link.errand(Uuid::nil(), ("inspect", path.as_str())).await?;
-        let entries = line.into_iter().map(|(ticket, kind, identity, function)| {
+        let members: Vec<(u64, i64, _, _)> = link.errand(Uuid::nil(), ("inspect", path.as_str())).await?;
+        let entries = members.into_iter().map(|(ticket, kind, identity, function)| {
             let since = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(ticket));
             let name = format!("ticket {ticket}");
             (Kind::of_code(kind), QueueEntry { is_holder: false, identity, function, since, name })
@@ -196,8 +196,13 @@ impl Redis {
     /// until those have run out.
     async fn settle(&self, link: &mut Link, info: &InfoDict) -> Result<(), Error> {
         let is_first = !self.has_connected.load(Ordering::Relaxed);
+        let was_promoted = info.get::<i64>("second_repl_offset").is_some_and(|offset| offset >= 0);
         // It counts the changes of the second. Where we have seen data and there is none now, its start says nothing.
-        let uptime = info.get::<u64>("uptime_in_seconds").filter(|_| is_first).unwrap_or(0).saturating_sub(1);
+        let uptime = info
+            .get::<u64>("uptime_in_seconds")
+            .filter(|_| is_first && !was_promoted)
+            .unwrap_or(0)
+            .saturating_sub(1);
         let run = info.get::<String>("run_id").unwrap_or_default();
         let settled = link.errand(Uuid::nil(), ("settle", run, uptime.saturating_mul(1000))).await;
         let (age, longest): (u64, u64) = settled.map_err(|error| self.not_connected(error))?;

@@ -32,7 +32,7 @@ pub(super) type Tried = Result<Birth, Setback>;
 /// the server or at once.
 pub(super) fn try_once(attempt: &Attempt<'_>, then: impl FnOnce(Tried) + Send + Sync + 'static) {
     let presence = attempt.session.directories.enter(attempt.node());
-    let uuid = names::attempt();
+    let uuid = crate::backend::attempt::attempt();
     birth(attempt, presence.way(), presence, uuid, then);
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
     let directory = attempt.node();
     let presence = session.directories.enter(directory);
     let mut first = first;
-    let mut uuid = names::attempt();
+    let mut uuid = crate::backend::attempt::attempt();
     // We may not create in the node above, so the directory must have been made by somebody else.
     let mut only_join = false;
     let mut backoff = Backoff::of_request();
@@ -73,7 +73,7 @@ pub(super) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
             Birth::Born(contender) => return Ok(contender),
             // Under the old uuid the stray would be found again, in place of the next node; and in a directory made
             // anew the next node could have the stray's name, so that the stray's delete took it away.
-            Birth::Stray => uuid = names::attempt(),
+            Birth::Stray => uuid = crate::backend::attempt::attempt(),
             Birth::NotMade | Birth::Refused(_, zk::Error::Throttled) => backoff.pause().await,
             Birth::Refused(Step::Directory, error @ (zk::Error::NodeExists | zk::Error::NoAuth)) => {
                 look_for_data(session, &presence).await?;

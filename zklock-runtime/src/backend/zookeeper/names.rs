@@ -2,8 +2,6 @@ use std::fmt::{self, Write as _};
 
 use uuid::{Uuid, fmt::Hyphenated};
 
-pub(super) use crate::backend::attempt::attempt;
-
 /// How much longer the path of a contender is than that of its directory, at most: a slash, `_c_`, the uuid, `-lock-`, and a
 /// sequence of eleven characters.
 pub(super) const LENGTH: usize = 1 + 3 + Hyphenated::LENGTH + 6 + 11;

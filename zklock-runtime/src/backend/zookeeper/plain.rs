@@ -14,7 +14,7 @@ use super::{
     contender::{OwnNode, Place as Stands},
     group::{self, Created, Failure, Write, Written},
     local::{Arrived, Asking, LocalQueue, Newcomer, Place, Standing},
-    names, parents,
+    parents,
     session::{Node, Session},
     tag::Tag,
     unread::{self, Unread},
@@ -50,7 +50,7 @@ pub(super) fn start(call: &Arc<Call>, session: &Arc<Session>) {
     }
     let attempt = Attempt { session, call };
     let queue = session.local.queue(attempt.node());
-    let (place, first) = queue.arrive(call.claim(names::attempt()));
+    let (place, first) = queue.arrive(call.claim(crate::backend::attempt::attempt()));
     let stand = Stand(place);
     match first {
         // What was granted would be taken back if the session is not confirmed: no use in asking before it is.
@@ -99,7 +99,7 @@ pub(super) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
     let place = match stand {
         Some(Stand(place)) => place,
         None if passes_by => queue.pass_by(),
-        None => queue.enter(attempt.call.claim(names::attempt())),
+        None => queue.enter(attempt.call.claim(crate::backend::attempt::attempt())),
     };
     let over = session.ended();
     tokio::pin!(over);
@@ -143,7 +143,7 @@ pub(super) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
                     session.answers().await?;
                     let (sender, answered) = oneshot::channel();
                     let whom = if passes_by {
-                        For::This(place.newcomer(attempt.call.claim(names::attempt())))
+                        For::This(place.newcomer(attempt.call.claim(crate::backend::attempt::attempt())))
                     } else {
                         For::First(queue.ask())
                     };
@@ -335,7 +335,7 @@ fn ask(
 ) {
     let session = attempt.session;
     // A new one each time: what an earlier try has left behind must not be taken for this one's.
-    let uuid = names::attempt();
+    let uuid = crate::backend::attempt::attempt();
     let reserved = match session.reserve(attempt.node(), false) {
         Ok(reserved) => reserved,
         Err(full) => {

@@ -17,7 +17,6 @@ use crate::{
             call::{Call, Home},
             group::Created,
             janitor::{self, Removal},
-            names,
             session::{Node, Session},
         },
     },
@@ -67,7 +66,7 @@ struct State {
 
 impl Own {
     async fn create(session: Arc<Session>, call: Arc<Call>) -> Result<Arc<Self>, Setback> {
-        let (uuid, path) = (names::attempt(), &call.request.path);
+        let (uuid, path) = (crate::backend::attempt::attempt(), &call.request.path);
         let longest = format!("{path}/{}{}", line::marker_prefix(uuid, call.request.options.kind), i32::MIN);
         let _reserved = (session.reserve(path.as_str(), true)?, session.reserve(&longest, false)?);
         let pair = Pair::create(&Attempt { session: &session, call: &call }, uuid, b"").await?;

@@ -13,7 +13,6 @@ use super::{
     record::State,
 };
 use crate::{
-    backend::zookeeper::names,
     clock::Tick,
     error::{Error, LostReason},
     hold::{Contender, Done, Grant, Hold, Validity},
@@ -38,7 +37,7 @@ pub(super) async fn grant(mut lease: Lease, ensemble: Ensemble) -> Result<Option
         path: nodes.pair.path.clone(),
         options: nodes.options,
         token: FencingToken::new(ensemble, nodes.pair.czxid.cast_unsigned(), 0, nodes.record.resumed),
-        attempt: names::attempt(),
+        attempt: crate::backend::attempt::attempt(),
         validity: validity.clone(),
     };
     let (end, ended) = oneshot::channel();

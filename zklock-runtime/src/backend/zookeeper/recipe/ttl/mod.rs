@@ -16,7 +16,7 @@ use self::{
 use super::{pair::Pair, turn, uncancelled};
 use crate::{
     backend::zookeeper::{
-        answer::Setback, attempt::Attempt, call::Call, heard::without_slack, names, session::Session,
+        answer::Setback, attempt::Attempt, call::Call, heard::without_slack, session::Session,
     },
     clock::Tick,
     hold::Hold,
@@ -39,7 +39,7 @@ pub(super) async fn contend(attempt: &Attempt<'_>, millis: u32) -> Result<Option
 }
 
 async fn create(session: Arc<Session>, call: Arc<Call>, periods: Periods) -> Result<Lease, Setback> {
-    let (home, uuid) = (call.home.clone(), names::attempt());
+    let (home, uuid) = (call.home.clone(), crate::backend::attempt::attempt());
     let open = home.recipe.persistent.subscribe();
     let record = Record { owner: uuid.to_string(), ..Record::default() };
     let expires = Tick::now() + without_slack(periods.ttl, periods.ttl);

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     backend::{
         Request,
-        zookeeper::{after, answer::Setback, call::Home, heard::without_slack, names, session::Session},
+        zookeeper::{after, answer::Setback, call::Home, heard::without_slack, session::Session},
     },
     clock::Tick,
     error::{Error, LostReason},
@@ -91,7 +91,7 @@ async fn try_once(
         home: home.clone(),
         pair,
         periods,
-        record: Record { state: State::Held, owner: names::attempt().to_string(), resumed },
+        record: Record { state: State::Held, owner: crate::backend::attempt::attempt().to_string(), resumed },
         options,
         // Of two who resume at once, only the first writes at this version.
         version: stat.version,
