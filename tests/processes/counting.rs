@@ -131,7 +131,7 @@ fn is_first_come_first_served(log: &[Entry]) {
     let log: Vec<_> = log.iter().filter(|entry| entry.node != "transaction").collect();
     // The number behind `-lock-` of a node, or that of a ticket.
     let place =
-        |entry: &Entry| entry.node.rsplit(['-', ' ']).next().and_then(|place| place.parse::<u32>().ok());
+        |entry: &Entry| entry.node.rsplit(['-', ' ']).next().and_then(|place| place.parse::<u64>().ok());
     for pair in log.windows(2) {
         let (first, second) = (place(pair[0]), place(pair[1]));
         assert!(first.is_some() && first < second, "overtaken: {pair:?}");

@@ -36,9 +36,12 @@ impl Store {
             Self::Postgres => (database.clone(), None, None),
             Self::MariaDb => (MariaDb::shared().await?.create_database(name).await?, None, None),
             Self::Redis => {
-                let url = Redis::shared().await?.new_database();
-                // A new server keeps its first client waiting.
+                let server = Redis::shared().await?;
+                let url = server.new_database();
+                // As if it had been running for long: a new server keeps clients waiting for most of their session timeout.
                 zklock::Locks::builder(&url).connect_timeout(SOON).await?.close().await;
+                let number = url.rsplit('/').next().unwrap_or_default();
+                server.command(&format!("-n {number} HSET zklock:server since 0"))?;
                 (url, None, None)
             }
             Self::Sqlite => {
