@@ -7,7 +7,6 @@ use crate::{
     kind::Kind,
     locks::Locks,
     options::LockOptions,
-    path::LockPath,
     paths::Paths,
 };
 
@@ -36,7 +35,7 @@ impl Lock {
     }
 
     #[cfg(feature = "sqlx")]
-    pub(crate) fn path(&self) -> Result<LockPath, Error> {
+    pub(crate) fn path(&self) -> Result<crate::path::LockPath, Error> {
         self.paths.as_ref().map(|paths| paths.first().clone()).map_err(Clone::clone)
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Validity {
 
 impl Validity {
     /// As if there were no session.
-    #[cfg(any(test, feature = "sqlx"))]
+    #[cfg(any(test, feature = "postgres", feature = "mysql"))]
     pub(crate) fn unlimited() -> Arc<Self> {
         Self::unlimited_on(Clock::System)
     }

@@ -203,6 +203,7 @@ impl fmt::Debug for Queued {
 }
 
 /// Opens the locks of a store, once.
+#[cfg_attr(not(feature = "sqlx"), allow(unreachable_pub, reason = "`LockDatabase` needs it public"))]
 pub struct Connect(Box<Open>);
 
 type Open = dyn FnOnce(Arc<Engine>, Settings) -> BoxFuture<Connected> + Send + Sync;
