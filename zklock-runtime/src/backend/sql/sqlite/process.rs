@@ -13,7 +13,7 @@ pub(super) fn has_ended(process: &str) -> bool {
         process::{Pid, test_kill_process},
     };
     let Some((there, id)) = process.rsplit_once(' ') else { return false };
-    let id = id.parse().ok().and_then(Pid::from_raw);
+    let id = id.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
     world() == Some(there) && id.is_some_and(|id| test_kill_process(id) == Err(Errno::SRCH))
 }
 
