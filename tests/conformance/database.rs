@@ -7,7 +7,7 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Connection, PgConnection, PgPool, Postgres as Db, postgres::PgPoolOptions},
     zk_lock,
 };
-use zklock_testkit::{Direction, Postgres, Proxy};
+use zklock_testkit::{Direction, PgBouncer, Postgres, Proxy};
 
 use crate::{
     granting,
@@ -54,6 +54,29 @@ async fn g01_the_defaults_of_a_database_do_not_matter() -> Outcome {
     ] {
         server.sql(&server.url(), &format!("ALTER DATABASE \"{name}\" SET {setting}")).await?;
     }
+    granting::g01_one_holder_at_a_time_fair(World::at(url)).await
+}
+
+/// Its one connection first lacks what a session has prepared, then has what the next ones want to prepare.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn g01_a_pooler_may_lose_and_share_prepared_statements() -> Outcome {
+    let server = Postgres::shared().await?;
+    let (direct, pooler) = (database().await?, PgBouncer::start(server, 1).await?);
+    let name = direct.rsplit('/').next().ok_or("it has a name")?;
+    let url = format!("postgres://postgres@127.0.0.1:{}/{name}", pooler.port());
+    let locks = patient(&url).connect().await?;
+    let first = locks.mutex("/a").acquire().await?;
+    assert!(count(&url, "SELECT count(*) FROM pg_prepared_statements").await? > 0);
+    server.sql(&url, "DEALLOCATE ALL").await?;
+    let second = soon("a lock", locks.write("/$1").acquire()).await?;
+    for _ in 0..2 {
+        let other = patient(&url).connect().await?;
+        assert!(other.mutex("/a").try_acquire().await?.is_none());
+        assert!(other.read("/$1").try_acquire().await?.is_none());
+        assert!(other.semaphore("/permits", 2).try_acquire().await?.is_some());
+    }
+    assert!(first.is_held() && second.is_held());
+    first.release().await?;
     granting::g01_one_holder_at_a_time_fair(World::at(url)).await
 }
 
@@ -260,7 +283,7 @@ async fn g08_lost_answers_leave_nothing_in_the_line() -> Outcome {
     let proxy = Proxy::start(&url).await?;
     let [locks, other] = [patient(&proxy.url(&url)).connect().await?, patient(&url).connect().await?];
     for arrives in [true, false] {
-        for request in ["INSERT INTO zklock_line", "DELETE FROM zklock_line"] {
+        for request in ["EXECUTE zklock_join", "EXECUTE zklock_leave"] {
             let lost = if arrives { proxy.swallow_reply(request, 1) } else { proxy.drop_request(request, 1) };
             let guard = soon("the lock", locks.mutex("/a").acquire()).await?;
             assert!(other.mutex("/a").try_acquire().await?.is_none());

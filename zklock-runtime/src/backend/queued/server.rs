@@ -24,7 +24,7 @@ use crate::{
 /// - Tickets of a path become visible in their order: a place with a lower ticket is never committed after one with a higher
 ///   ticket. Otherwise both would believe to be the first. Let those who join one path wait for each other.
 /// - No clock of the server or of another machine decides anything.
-/// - It keeps no state of its own between two calls: the link may lead through a pooler.
+/// - It relies on no state of the connection between two calls: the link may lead through a pooler.
 pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     /// A connection of our own. The service's pool may be used up by those who wait for us.
     type Link: Send;

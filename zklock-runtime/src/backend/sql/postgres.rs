@@ -1,3 +1,5 @@
+mod exchange;
+mod prepared;
 mod text;
 
 use std::{
@@ -17,6 +19,7 @@ use sqlx::{
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use self::prepared::{Prepared, Statement};
 pub(crate) use self::text::STARTED;
 use super::{
     home::{Connect, Home, Options},
@@ -101,6 +104,7 @@ pub(super) struct Link {
     listener: PgListener,
     /// The session that it hears of.
     listens_for: Option<Uuid>,
+    prepared: Prepared,
 }
 
 impl Server for Postgres {
@@ -171,8 +175,7 @@ impl Server for Postgres {
         if !listens {
             text::listen(&mut text, session);
         }
-        text::exchange(&mut text, session, exchange);
-        let rows = link.run(text).await?;
+        let rows = link.execute(text, &exchange::statements(session, exchange)).await?;
         link.listens_for = Some(session);
         let mut answer = Answer { is_over: exchange.beat.is_some(), ..Answer::default() };
         let mut has_run = true;
@@ -293,7 +296,7 @@ impl Postgres {
         };
         listener.ignore_pool_close_event(true);
         listener.eager_reconnect(false);
-        Ok(Link { listener, listens_for: None })
+        Ok(Link { listener, listens_for: None, prepared: Prepared::default() })
     }
 
     async fn create_tables(&self, link: &mut Link) -> Result<(), Error> {
@@ -324,6 +327,25 @@ impl Link {
             raw_sql("ROLLBACK").execute(&mut self.listener).await?;
         }
         ran
+    }
+
+    /// Runs `text` and then the statements, as one transaction.
+    async fn execute(&mut self, text: String, statements: &[Statement]) -> sqlx::Result<Vec<PgRow>> {
+        let new = self.prepared.prepare(statements);
+        if !new.is_empty() {
+            match self.run(text::begin() + &new).await {
+                Err(sqlx::Error::Database(_)) => self.prepared.give_up(),
+                prepared => drop(prepared?),
+            }
+        }
+        match self.run(self.prepared.execute(text.clone(), statements)).await {
+            // No such statement: a pooler has chosen another connection. All was rolled back.
+            Err(error) if code(&error).as_deref() == Some("26000") => {
+                self.prepared.give_up();
+                self.run(self.prepared.execute(text, statements)).await
+            }
+            rows => rows,
+        }
     }
 
     /// Whose tokens are given out. A server that was started, or has taken over, since the last run begins another one.

@@ -9,9 +9,9 @@ use uuid::Uuid;
 use super::Keys;
 use crate::{
     backend::sql::{
-        kinds::{self, KIND, Rule},
-        server::{Amendment, Beat, Exchange, Join, Session},
-        text::{list, numbers},
+        kinds::KIND,
+        server::{Amendment, Beat, Session},
+        text::list,
     },
     path::LockPath,
 };
@@ -28,8 +28,10 @@ pub(crate) const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()
 
 /// The run of the tokens, if it goes on. It does not after a crash, which may take the last numbers back and leaves the server's
 /// start as it was: then `zklock_run` is empty. Nor in a restored copy, where that table may be full: there the start differs.
-fn run() -> String {
-    format!("(SELECT run FROM zklock_server JOIN zklock_run USING (run) WHERE started = {STARTED})")
+pub(super) fn run() -> String {
+    format!(
+        "(SELECT run FROM zklock_run WHERE run = (SELECT run FROM zklock_server WHERE only_row) AND started = {STARTED})"
+    )
 }
 
 /// Whatever the role and the database have as defaults.
@@ -40,7 +42,7 @@ fn run() -> String {
 pub(super) fn begin() -> String {
     "BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL synchronous_commit = on; \
      SET LOCAL lock_timeout = 2000; SET LOCAL enable_seqscan = off; \
-     SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; "
+     SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_generic_plan; "
         .to_owned()
 }
 
@@ -89,108 +91,15 @@ pub(super) fn listen(text: &mut String, session: Uuid) {
     let _ = write!(text, "LISTEN zklock_{}; ", session.simple());
 }
 
-pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange) {
-    let Exchange { beat, leaves, joins, looks, census } = exchange;
-    if let Some(beat) = beat {
-        let _ = write!(
-            text,
-            "UPDATE zklock_session SET beat = {beat} WHERE id = '{session}' AND beat < {beat} RETURNING {ALIVE}; "
-        );
-    }
-    if !leaves.is_empty() {
-        let gone = format!(
-            "WITH free AS (SELECT path, ticket FROM zklock_line WHERE session = '{session}' AND place IN ({}) \
-             FOR UPDATE SKIP LOCKED), gone AS (DELETE FROM zklock_line l USING free \
-             WHERE l.path = free.path AND l.ticket = free.ticket RETURNING l.path, l.ticket, l.kind)",
-            numbers(leaves)
-        );
-        leave(text, &gone, Some(session));
-    }
-    if let Some(beat) = beat
-        && !joins.is_empty()
-    {
-        join(text, session, *beat, joins);
-    }
-    let standing = joins.iter().map(|join| (join.place, &join.path));
-    let standing: Vec<_> = standing.chain(looks.iter().map(|look| (look.place, &look.path))).collect();
-    let rule = Rule::of(exchange);
-    if !standing.is_empty() {
-        look(text, session, &standing, &rule);
-    }
-    for (places, refused) in
-        [(kinds::tries(joins), &rule.waits_for), (kinds::permits(joins), &rule.disagrees)]
-    {
-        if !places.is_empty() {
-            let _ = write!(
-                text,
-                "DELETE FROM zklock_line l WHERE session = '{session}' AND place IN ({}) AND {refused} IS NOT NULL \
-                 RETURNING {REMOVED}, place; ",
-                numbers(&places)
-            );
-        }
-    }
-    if let Some(oldest) = census {
-        let _ = write!(
-            text,
-            "SELECT {PLACE}, place FROM zklock_line WHERE session = '{session}' AND place >= {oldest}; \
-             SELECT {BEAT}, id::text, beat, lease FROM zklock_session; "
-        );
-    }
-}
-
-/// Those who join a path wait for each other, since the order of tickets must be that of commits. The locks are taken in one
-/// order by all. A ticket is above those of its path even where the sequence has gone back, as after a move by logical replication,
-/// which does not copy it.
-fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
-    let mut keys: Vec<i64> = joins.iter().map(|join| Keys::of(&join.path).joining).collect();
-    keys.sort_unstable();
-    keys.dedup();
-    let before = joins.iter().map(|join| join.place - 1).min().unwrap_or_default();
-    let _ = write!(
-        text,
-        "SELECT {NOTHING}, pg_advisory_xact_lock(key) FROM (VALUES {}) v(key); \
-         INSERT INTO zklock_line (path, ticket, session, place, kind, function) \
-         SELECT path, greatest(nextval('zklock_ticket'), place - {before} + coalesce((SELECT max(ticket) \
-         FROM zklock_line l WHERE l.path = v.path), 0)), '{session}', place, kind, function FROM (\
-         SELECT * FROM (VALUES {}) v(path, place, kind, function) \
-         WHERE EXISTS (SELECT FROM zklock_session WHERE id = '{session}' AND beat = {beat}) ORDER BY place) v; ",
-        list(&keys, |text, key| write!(text, "({key}::int8)")),
-        list(joins, |text, Join { path, place, kind, function, .. }| {
-            write!(text, "({}, {place}::int8, {}, {})", Quoted(path.as_str()), kind.code(), Quoted(function))
-        })
-    );
-}
-
-/// It is the turn of the first, if no transaction has the path. Its lock is tried, and kept until the end of this one: whoever
-/// takes it next finds the place in the line.
-fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &Rule) {
-    let Rule { waits_for, disagrees } = rule;
-    let _ = write!(
-        text,
-        "SELECT {STANDING}, l.place, l.ticket, a.ticket, f.holder, \
-         CASE WHEN a.ticket IS NULL THEN CASE WHEN pg_try_advisory_xact_lock_shared(v.key) \
-         THEN nextval('zklock_ticket') END END, \
-         {run}, ({disagrees})::int8 \
-         FROM (VALUES {}) v(place, key) JOIN zklock_line l ON l.session = '{session}' AND l.place = v.place \
-         LEFT JOIN LATERAL (SELECT {waits_for} AS ticket OFFSET 0) a ON true \
-         LEFT JOIN LATERAL (SELECT s.identity || ' in ' || f.function AS holder FROM zklock_line f \
-         JOIN zklock_session s ON s.id = f.session WHERE f.path = l.path AND f.ticket < l.ticket \
-         ORDER BY f.ticket LIMIT 1) f ON true; ",
-        list(standing, |text, (place, path)| write!(text, "({place}::int8, {}::int8)", Keys::of(path).held)),
-        run = run()
-    );
-}
-
-/// Wakes who is next behind places that are `gone`; behind a permit so many as there are permits. `own` needs no waking.
-fn leave(text: &mut String, gone: &str, own: Option<Uuid>) {
-    let own = own.map(|own| format!("WHERE next.session <> '{own}'")).unwrap_or_default();
-    let _ = write!(
-        text,
+/// Wakes who is next behind places that are `gone`; behind a permit so many as there are permits. The session `own` needs no waking.
+pub(super) fn wake_next(gone: &str, own: Option<&str>) -> String {
+    let own = own.map(|own| format!("WHERE next.session <> {own}")).unwrap_or_default();
+    format!(
         "{gone} SELECT {NOTHING}, pg_notify('zklock_' || replace(next.session::text, '-', ''), '') FROM (\
          SELECT DISTINCT next.session FROM gone CROSS JOIN LATERAL (\
          SELECT l.session FROM zklock_line l WHERE l.path = gone.path AND l.ticket > gone.ticket \
-         ORDER BY l.ticket LIMIT CASE WHEN gone.kind > 0 THEN gone.kind ELSE 1 END) next {own}) next; "
-    );
+         ORDER BY l.ticket LIMIT CASE WHEN gone.kind > 0 THEN gone.kind ELSE 1 END) next {own}) next"
+    )
 }
 
 /// One that beats at this moment has its row locked, and is passed over. Since nobody joins without a beat, all places of one that
@@ -203,7 +112,7 @@ pub(super) fn bury(text: &mut String, dead: &[Beat]) {
          ended AS (DELETE FROM zklock_session s USING dead WHERE s.id = dead.id), \
          gone AS (DELETE FROM zklock_line l USING dead WHERE l.session = dead.id RETURNING l.path, l.ticket, l.kind)"
     );
-    leave(text, &gone, None);
+    let _ = write!(text, "{}; ", wake_next(&gone, None));
 }
 
 pub(super) fn close(text: &mut String, session: Uuid) {
@@ -211,7 +120,7 @@ pub(super) fn close(text: &mut String, session: Uuid) {
         "WITH ended AS (DELETE FROM zklock_session WHERE id = '{session}'), \
          gone AS (DELETE FROM zklock_line WHERE session = '{session}' RETURNING path, ticket, kind)"
     );
-    leave(text, &gone, Some(session));
+    let _ = write!(text, "{}; ", wake_next(&gone, Some(&format!("'{session}'"))));
 }
 
 pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
@@ -249,7 +158,7 @@ pub(super) fn inspect(text: &mut String, path: &LockPath) {
 }
 
 /// Text that means the same whatever the server takes a backslash for.
-struct Quoted<'a>(&'a str);
+pub(super) struct Quoted<'a>(pub(super) &'a str);
 
 impl std::fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
