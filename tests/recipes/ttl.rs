@@ -62,6 +62,18 @@ async fn g01_of_two_who_resume_at_once_one_holds() -> Outcome {
 }
 
 #[tokio::test]
+async fn g07_a_lock_that_was_deleted_is_not_called_detached() -> Outcome {
+    let scene = Scene::new().await?;
+    let held = take(&scene.near, "ttl").await?;
+    for node in scene.nodes().await? {
+        assert!(scene.server.delete_node(&node).await?);
+    }
+    let detached = held.detach().await;
+    assert!(matches!(detached, Err(Error::Lost { .. })), "{detached:?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn closing_releases_holders_and_waiters() -> Outcome {
     let scene = Scene::new().await?;
     let held = take(&scene.far, "ttl").await?;

@@ -5,7 +5,13 @@ use std::{fmt, str::FromStr, time::Duration};
 use uuid::Uuid;
 
 use crate::{
-    acquire, error::Error, guard::Guard, kind::Kind, locks::Locks, options::LockOptions, path::LockPath,
+    acquire,
+    error::{Error, LostReason},
+    guard::Guard,
+    kind::Kind,
+    locks::Locks,
+    options::LockOptions,
+    path::LockPath,
 };
 
 /// Names a held lock with a [`ttl`](crate::Lock::ttl), for [`Locks::resume`]. Store it with `to_string`, read it with `parse`.
@@ -86,6 +92,9 @@ impl Guard {
         let hold = self.hold().clone();
         drop(self);
         hold.given_back().await;
+        if hold.was_not_detached() {
+            return Err(hold.error(LostReason::NodeGone));
+        }
         Ok(token)
     }
 }

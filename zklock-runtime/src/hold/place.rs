@@ -103,6 +103,11 @@ impl Hold {
         }
     }
 
+    /// Whether it turned out to be gone when it was detached.
+    pub(crate) fn was_not_detached(&self) -> bool {
+        self.validity().is_some_and(super::Validity::has_ended)
+    }
+
     fn mark_gone(&self) {
         self.gone.store(true, Ordering::SeqCst);
         self.notify();
@@ -112,6 +117,16 @@ impl Hold {
 /// Dropped when a contender is gone.
 #[derive(Debug)]
 pub(crate) struct Done(pub(super) Option<Arc<Hold>>);
+
+#[cfg(feature = "zookeeper")]
+impl Done {
+    /// A contender that was to stay is gone. Such a one has a validity of its own, which carries the news.
+    pub(crate) fn not_detached(self) {
+        if let Some(validity) = self.0.as_deref().and_then(Hold::validity) {
+            validity.end();
+        }
+    }
+}
 
 impl Drop for Done {
     fn drop(&mut self) {

@@ -93,13 +93,17 @@ impl Validity {
         &self.chroot
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended.load(Ordering::Acquire)
+    }
+
     pub(crate) fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Acquire)
     }
 
     /// Why nothing of this session is held any more, if so.
     pub(crate) fn verdict(&self, now: Tick) -> Option<LostReason> {
-        if self.ended.load(Ordering::Acquire) {
+        if self.has_ended() {
             Some(LostReason::SessionExpired)
         } else if now >= Tick::from_nanos(self.until.load(Ordering::Acquire)) {
             Some(LostReason::Unconfirmed)

@@ -44,9 +44,13 @@ impl Drop for Lease {
             let ended = timeout(nodes.periods.ttl, nodes.end(detach));
             tokio::pin!(ended);
             // The caller of `release` does not wait out a long outage. The attempt goes on without it.
-            if timeout(patience, &mut ended).await.is_err() {
-                drop(done);
-                let _ = ended.await;
+            match (timeout(patience, &mut ended).await, done) {
+                (Ok(Ok(false) | Err(_)), Some(done)) if detach => done.not_detached(),
+                (Ok(_), _) => {}
+                (Err(_), done) => {
+                    drop(done);
+                    let _ = ended.await;
+                }
             }
             drop(pending);
         });
@@ -91,14 +95,17 @@ impl Nodes {
         Ok(is_renewed)
     }
 
-    async fn end(&mut self, detach: bool) {
+    /// Whether the nodes stay, as far as is known.
+    async fn end(&mut self, detach: bool) -> bool {
         let is_kept = if detach { self.renew(State::Detached).await } else { Ok(false) };
-        let ended = if matches!(is_kept, Ok(false)) { self.write(None).await } else { is_kept };
+        let stays = !matches!(is_kept, Ok(false));
+        let ended = if stays { is_kept } else { self.write(None).await };
         if let Err(error) = ended {
             tell(
                 || warn!(target: "zklock", path = %self.pair.path, %error, "the lock stays taken until its TTL is over"),
             );
         }
+        stays
     }
 
     /// Writes the state, or deletes the nodes for `None`. False if they are not ours any more.
