@@ -11,13 +11,14 @@ use std::{
 use tokio::task::{JoinSet, yield_now};
 use zklock::{Error, Locks};
 
-use crate::support::{DropAt, Outcome, Random, World, poll_times, queued, soon, until};
+use crate::support::{DropAt, Outcome, Random, SOON, World, poll_times, queued, soon, until};
 
 pub(crate) async fn several_paths_are_one_lock(world: World) -> Outcome {
     let (locks, others) = (world.locks().await?, world.locks().await?);
     for fair in [true, false] {
         let (one, other) = if fair { ("/one", "/other") } else { ("/quick", "/quicker") };
-        let guard = locks.all([other, one, other]).fair(fair).acquire().await?;
+        let guard =
+            locks.all([other, one, other]).fair(fair).timeout(Duration::MAX).wait(SOON).acquire().await?;
         let paths: Vec<_> = guard.tokens().map(|(path, _)| path.as_str()).collect();
         assert_eq!(paths, [one, other], "each once, and in their order");
         assert_eq!(guard.path().as_str(), one);
@@ -39,7 +40,9 @@ pub(crate) async fn several_paths_are_had_by_all_or_none(world: World) -> Outcom
     let held = others.mutex("/b").timeout(None).acquire().await?;
     for wait in [Duration::ZERO, Duration::from_millis(50)] {
         match locks.all(["/a", "/b", "/c"]).wait(wait).acquire().await {
-            Err(Error::Busy { path, .. }) => assert_eq!(path.as_str(), "/b", "what was waited for"),
+            Err(Error::Busy { path, waited, .. }) => {
+                assert!(path.as_str() == "/b" && waited >= wait, "{path}, {waited:?}");
+            }
             other => panic!("{other:?}"),
         }
         queued(&others, "/a", 0).await?;

@@ -40,11 +40,20 @@ async fn all(
     // The lowest path, since that one may be against the order of what the caller holds.
     let limit = Wait { limit: options.wait, is_default: wait_is_default };
     let until = nested_wait::wait_until(limit, asked, paths.first(), context::current().as_deref());
+    let busy = |path, holder| Error::Busy { path, waited: locks.clock().now().since(asked), holder };
     loop {
-        match one_by_one(locks, paths, options, asked, until).await? {
+        let taken = one_by_one(locks, paths, options, asked, until).await.map_err(|error| match error {
+            Error::Busy { path, holder, .. } => busy(path, holder),
+            error => error,
+        })?;
+        match taken {
             Ok(hold) => return Ok(hold),
             // As whoever waits for one path queues anew after the end of a session.
             Err(gone) if gone.may_be_taken_anew() && locks.clock().now() < until => {}
+            // No body has run: it is the wait that took too long.
+            Err(gone @ Gone { reason: LostReason::Overrun, .. }) if gone.may_be_taken_anew() => {
+                return Err(busy(paths.first().clone(), None));
+            }
             Err(Gone { hold, reason }) => return Err(hold.error(reason).with_rolled_back(true)),
         }
     }
@@ -77,7 +86,7 @@ async fn one_by_one(
             timeout: options
                 .timeout
                 .filter(|_| until != Tick::NEVER)
-                .map(|timeout| until.since(locks.clock().now()) + timeout),
+                .map(|timeout| until.since(locks.clock().now()).saturating_add(timeout)),
             wait: (until != Tick::NEVER).then(|| until.since(asked)),
             ..options
         };
