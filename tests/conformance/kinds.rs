@@ -163,6 +163,24 @@ pub(crate) async fn g09_whichever_permit_is_freed_goes_to_the_first_waiter(world
     Ok(())
 }
 
+/// A database counts only near the front of the line, and what is near follows from the declared number.
+pub(crate) async fn g01_a_long_line_holds_as_many_permits_as_count(world: World) -> Outcome {
+    let locks = world.locks().await?;
+    let mut waiters: JoinSet<_> =
+        (0..48).map(|_| locks.semaphore(PATH, 32).timeout(None).wait(None).acquire()).collect();
+    queued(&locks, PATH, 48).await?;
+    let mut held = Vec::new();
+    for permits in [32, 40] {
+        while held.len() < permits {
+            held.push(soon("a permit", waiters.join_next()).await.ok_or("no waiter")???);
+        }
+        assert!(is_busy(&locks, locks.semaphore(PATH, 32)).await?);
+        assert!(waiters.try_join_next().is_none());
+        locks.set_permits(PATH, 40).await?;
+    }
+    Ok(())
+}
+
 pub(crate) async fn the_number_of_permits_is_agreed_or_stored(world: World) -> Outcome {
     let (one, other) = (world.locks().await?, world.locks().await?);
     let first = hold(one.semaphore(PATH, 1)).await?;

@@ -122,6 +122,7 @@ macro_rules! cases {
                 a_writer_goes_on_as_a_reader_before_the_next_writer
                 g10_a_writer_may_read_and_a_reader_cannot_upgrade
                 g09_whichever_permit_is_freed_goes_to_the_first_waiter
+                g01_a_long_line_holds_as_many_permits_as_count
                 the_number_of_permits_is_agreed_or_stored
                 g01_a_crowd_of_all_kinds_keeps_to_the_rule
                 g15_what_cannot_be_had_is_refused

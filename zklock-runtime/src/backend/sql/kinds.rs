@@ -8,32 +8,36 @@ use crate::kind::Kind;
 pub(super) const KIND: &str = "CASE WHEN l.kind > 0 \
      THEN coalesce((SELECT p.permits FROM zklock_permits p WHERE p.path = l.path), l.kind) ELSE l.kind END";
 
+const LINE: &str = "FROM zklock_line a WHERE a.path = l.path";
 const AHEAD: &str = "FROM zklock_line a WHERE a.path = l.path AND a.ticket < l.ticket";
 
 /// The expressions for one exchange. Where nobody in it shares, they are the short ones.
 pub(super) struct Rule {
     /// The ticket right before `l`; null if it may hold.
     pub(super) waits_for: String,
-    /// Another number of permits that somebody ahead of `l` declares, where none is stored; else null.
+    /// Another number of permits that the first permit of the line declares, where none is stored; else null.
     pub(super) disagrees: String,
 }
 
 impl Rule {
     pub(super) fn of(exchange: &Exchange) -> Self {
         let before = format!("(SELECT a.ticket {AHEAD} ORDER BY a.ticket DESC LIMIT 1)");
-        let mut kinds =
+        let kinds =
             exchange.joins.iter().map(|join| join.kind).chain(exchange.looks.iter().map(|look| look.kind));
-        if !kinds.any(Kind::is_shared) {
+        let Some(permits) = kinds.filter(|kind| kind.is_shared()).map(Kind::code).max() else {
             return Self { waits_for: before, disagrees: "NULL".to_owned() };
-        }
+        };
+        // Spares those far back in a long line the counting. Rounded, so that there are few texts to prepare.
+        let far = permits.unsigned_abs().max(32).next_power_of_two();
         Self {
             waits_for: format!(
-                "CASE WHEN EXISTS (SELECT 1 {AHEAD} AND a.kind * l.kind <= 0) \
+                "CASE WHEN {KIND} BETWEEN 1 AND {far} AND (SELECT a.ticket {LINE} ORDER BY a.ticket LIMIT 1 OFFSET {far}) <= l.ticket \
+                 OR EXISTS (SELECT 1 {AHEAD} AND a.kind * l.kind <= 0) \
                  OR l.kind > 0 AND (SELECT count(*) {AHEAD}) >= {KIND} THEN {before} END"
             ),
             disagrees: format!(
                 "CASE WHEN l.kind > 0 AND NOT EXISTS (SELECT 1 FROM zklock_permits p WHERE p.path = l.path) \
-                 THEN (SELECT a.kind {AHEAD} AND a.kind > 0 AND a.kind <> l.kind LIMIT 1) END"
+                 THEN nullif((SELECT a.kind {LINE} AND a.kind > 0 ORDER BY a.ticket LIMIT 1), l.kind) END"
             ),
         }
     }

@@ -20,6 +20,9 @@ const MOST_LEAVES: usize = 300;
 /// thousand, for all together.
 pub(super) const MOST_LOOKS: usize = 300;
 
+/// So many sharers of one path are let in by one transaction. A database reads the line for each of them, and heartbeats wait meanwhile.
+const MOST_ADMITTED: usize = 64;
+
 /// What is left to be done after an answer, with nothing locked.
 #[derive(Debug)]
 pub(crate) struct Outcome<W, H, D> {
@@ -142,7 +145,7 @@ impl<W, H, D> Lines<W, H, D> {
                 outcome.has_turn |= has_waited;
                 if has_waited && place.kind.is_shared() {
                     let next = self.admitting.entry(path).or_default();
-                    *next = (*next + 4).min(MOST_LOOKS);
+                    *next = (*next + 4).min(MOST_ADMITTED);
                 }
                 if !self.pass_to(number, ticket, Granted { place: number, token, handover: 0 }, now, grant) {
                     self.leave(number);

@@ -163,7 +163,7 @@ fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &
          SELECT {STANDING}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
          theirs FROM (\
          SELECT l.place, l.ticket, l.path, {waits_for} ahead, {disagrees} theirs, \
-         (SELECT CONCAT(s.identity, ' in ', f.caller) FROM zklock_line f JOIN zklock_session s ON s.id = f.session \
+         (SELECT CONCAT((SELECT identity FROM zklock_session WHERE id = f.session), ' in ', f.caller) FROM zklock_line f \
          WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1) holder \
          FROM {PLACES} WHERE l.session = {} AND l.place IN ({places})) standing; \
          SELECT {PATH}, path FROM zklock_path WHERE path IN ({paths}); \
