@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use tokio::task::JoinHandle;
 use zklock::{
     Error, FencingToken, Guard, Locks, LocksBuilder, LostReason,
     sqlx::{self, AssertSqlSafe, Connection, PgConnection, PgPool, Postgres as Db, postgres::PgPoolOptions},
@@ -11,7 +12,7 @@ use zklock_testkit::{Direction, PgBouncer, Postgres, Proxy};
 
 use crate::{
     granting,
-    support::{Outcome, Pause, Problem, SOON, World, pause, queued, soon, until},
+    support::{Outcome, Pause, Paused, Problem, SOON, World, pause, queued, soon, until},
 };
 
 async fn database() -> Outcome<String> {
@@ -134,24 +135,8 @@ async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome 
     let url = database().await?;
     let till = Till::open(&url).await?;
     let other = patient(&url).connect().await?;
-    let count_line = || count(&url, "SELECT count(*) FROM zklock_line");
-    for round in 0..3 {
-        let mut tries = 0;
-        let (call, mut body) = loop {
-            let (here, mut body) = pause();
-            let till = till.clone();
-            let call = tokio::spawn(async move { till.pay(Some(here), Ok(())).await });
-            body.reached().await?;
-            if count_line().await? == 0 {
-                break (call, body);
-            }
-            // Where the pool has no connection at hand, the call stands in line. That can be on a busy machine, and not for ever.
-            tries += 1;
-            assert!(tries < 100, "a row for each free lock, round {round}");
-            body.go_on();
-            soon("the call", call).await??;
-            queued(&other, "/till", 0).await?;
-        };
+    for _ in 0..3 {
+        let (call, mut body) = till.pause_in_a_transaction(&url).await?;
         let till = till.clone();
         assert!(other.mutex("/till").try_acquire().await?.is_none());
         let waiter = tokio::spawn(other.mutex("/till").acquire());
@@ -167,6 +152,35 @@ async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome 
         assert!(soon("the next call", next).await?? > last);
         queued(&other, "/till", 0).await?;
     }
+    Ok(())
+}
+
+/// A transaction that tries at the same moment would give way to that row, and nobody get a free lock.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn g03_a_try_that_a_transaction_refuses_is_never_seen_in_the_line() -> Outcome {
+    let url = database().await?;
+    let (till, proxy) = (Till::open(&url).await?, Proxy::start(&url).await?);
+    let other = patient(&proxy.url(&url)).connect().await?;
+    let (_call, _body) = till.pause_in_a_transaction(&url).await?;
+    let _leave = proxy.hold_request("EXECUTE zklock_leave", 1);
+    assert!(other.mutex("/till").try_acquire().await?.is_none());
+    assert_eq!(count(&url, "SELECT count(*) FROM zklock_line").await?, 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn g07_an_outage_ends_a_transactions_lock_and_the_wait_for_a_release() -> Outcome {
+    let url = database().await?;
+    let proxy = Proxy::start(&url).await?;
+    let pool = Till::open(&proxy.url(&url)).await?.pool;
+    let till = Till { locks: Locks::database(pool.clone()).default_timeout(None).await?, pool };
+    let guard = till.locks.mutex("/other").acquire().await?;
+    let (call, _body) = till.pause_in_a_transaction(&url).await?;
+    proxy.black_hole(Direction::ToClient);
+    soon("the release", guard.release()).await?;
+    proxy.heal()?;
+    let outcome = soon("the call", call).await?;
+    assert!(matches!(outcome, Err(Problem::Lock(Error::Lost { .. }))), "{outcome:?}");
     Ok(())
 }
 
@@ -214,6 +228,26 @@ impl Till {
         sqlx::query("CREATE TABLE IF NOT EXISTS till AS SELECT 0::int8 AS value").execute(&pool).await?;
         let locks = Locks::database(pool.clone()).default_timeout(SOON).default_wait(None).await?;
         Ok(Self { locks, pool })
+    }
+
+    /// A call whose transaction has taken the lock. Where the pool has no connection at hand, a call stands in line: that can be on a
+    /// busy machine, and not for ever.
+    async fn pause_in_a_transaction(
+        &self,
+        url: &str,
+    ) -> Outcome<(JoinHandle<Result<FencingToken, Problem>>, Paused)> {
+        for _ in 0..100 {
+            let ((here, mut body), till) = (pause(), self.clone());
+            let call = tokio::spawn(async move { till.pay(Some(here), Ok(())).await });
+            body.reached().await?;
+            if count(url, "SELECT count(*) FROM zklock_line WHERE path = '/till'").await? == 0 {
+                return Ok((call, body));
+            }
+            body.go_on();
+            soon("the call", call).await??;
+            queued(&self.locks, "/till", 0).await?;
+        }
+        Err("a row for each free lock".into())
     }
 
     #[zk_lock(path = "/till", locks = self.locks, transactional)]

@@ -374,8 +374,8 @@ impl fmt::Display for Error {
             Self::CommitUnknown { path, source } => commit_unknown(f, path, source),
             Self::TransactionEnded { path, source } => write!(
                 f,
-                "the transaction under lock \"{path}\" had ended before its COMMIT (by a COMMIT, by DDL, or by the \
-                 database's own rollback followed by more statements), so some of what the body wrote may stand and \
+                "the transaction under lock \"{path}\" had ended before its COMMIT (by a COMMIT, by DDL, by the \
+                 database's own rollback followed by more statements, or with its connection), so some of what the body wrote may stand and \
                  some not; look before you repeat the call: {source}"
             ),
             Self::InvalidPath { path, argument: Some(argument), reason } => {

@@ -157,7 +157,7 @@ impl<DB: Takes> Try<DB> {
         match DB::take(&mut begun.connection, &wanted).await {
             Ok(Tried::Taken { token, is_claimed }) => {
                 begun.is_claimed = is_claimed;
-                // The lock lasts as long as the transaction, whatever becomes of our session.
+                // The lock lasts as long as the transaction: its COMMIT need not wait for the session's connection.
                 let grant = Grant {
                     path: within.path.clone(),
                     options,
@@ -165,10 +165,10 @@ impl<DB: Takes> Try<DB> {
                     attempt,
                     validity: Validity::unlimited(),
                 };
-                let runtime = open.runtime.clone();
+                let (runtime, table) = (open.runtime.clone(), within.table.clone());
                 let hold = Hold::new(grant, Box::new(Inside { open, within }));
                 // After the hold has read the clock, so that no pause fits in between.
-                if sent.elapsed() < FRESH {
+                if table.watch(&hold) && sent.elapsed() < FRESH {
                     return Some(hold);
                 }
                 Open::<DB> { begun: hold.take_connection(), runtime }.roll_back().await;

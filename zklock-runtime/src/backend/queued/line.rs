@@ -231,6 +231,12 @@ impl<W, H, D> Lines<W, H, D> {
         (self.ask_again(all), left)
     }
 
+    /// Gives what was to be dropped with places that leave. They are still to be removed.
+    #[must_use = "they must not be dropped with anything locked"]
+    pub(super) fn take_done(&mut self) -> Vec<D> {
+        self.leaving.values_mut().filter_map(|leaving| leaving.done.take()).collect()
+    }
+
     /// All holds of this process.
     pub(super) fn holds(&self) -> impl Iterator<Item = &H> {
         self.places.values().filter_map(|place| match &place.stage {

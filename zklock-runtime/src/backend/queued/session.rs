@@ -134,7 +134,7 @@ impl<S: Server> Keeper<S> {
 
     /// Ends when the table is closed.
     pub(super) async fn run(mut self, mut session: Session<S>) {
-        let table = self.table.clone();
+        let (table, lease) = (self.table.clone(), self.lease);
         let keep = async {
             loop {
                 let end = self.serve(&mut session).await;
@@ -171,7 +171,7 @@ impl<S: Server> Keeper<S> {
         };
         tokio::select! {
             () = keep => {}
-            () = lapse(&table) => {}
+            () = lapse(&table, lease) => {}
         }
         table.end();
     }
@@ -284,7 +284,11 @@ impl<S: Server> Keeper<S> {
                 return Ok(());
             }
             Ok(Err(error)) => return Err(End::Broken(refusal(error, &*self.server))),
-            Err(_) => return Err(End::Broken(self.unavailable(sent))),
+            Err(_) => {
+                // It may have been too much at once.
+                self.joins = 0;
+                return Err(End::Broken(self.unavailable(sent)));
+            }
         };
         if answer.is_over {
             return Err(End::Over);
@@ -410,7 +414,7 @@ fn mark_holders(line: Vec<(Kind, QueueEntry)>) -> Vec<QueueEntry> {
 }
 
 /// Ends the holds when the session is in doubt, whatever the connection does meanwhile.
-async fn lapse(table: &Table) {
+async fn lapse(table: &Table, lease: Duration) {
     let mut has_lapsed = false;
     loop {
         let validity = table.validity();
@@ -424,6 +428,9 @@ async fn lapse(table: &Table) {
             table.revoke(LostReason::Unconfirmed);
         }
         has_lapsed = true;
+        if validity.valid_until().elapsed() >= lease.saturating_sub(valid_for(lease)) {
+            table.end_releases();
+        }
         sleep(Duration::from_millis(50)).await;
     }
 }

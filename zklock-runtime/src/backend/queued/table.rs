@@ -54,7 +54,7 @@ struct State {
     session: Uuid,
     /// The paths whose locks transactions of this process have taken by themselves, or try to.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    within: HashMap<LockPath, Weak<Standby>>,
+    within: HashMap<LockPath, Reserved>,
     /// Transactions cannot take locks by themselves.
     is_unfit: bool,
     /// One of those has ended: whoever waits behind it is to be looked at.
@@ -65,6 +65,14 @@ struct State {
 struct Waiter {
     request: Arc<Request>,
     turn: oneshot::Sender<Result<Arc<Hold>, Error>>,
+}
+
+/// A path whose lock a transaction tries to take, or has taken.
+#[derive(Debug, Default)]
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+struct Reserved {
+    standby: Weak<Standby>,
+    holder: Option<Holder>,
 }
 
 /// What a transaction finds in the database that has the locks.
@@ -131,7 +139,11 @@ impl Table {
     pub(super) fn wait(self: &Arc<Self>, request: Request, once: bool) -> Result<Waiting, Error> {
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         if !once {
-            let earlier = self.lock().within.get_mut(&request.path).map(std::mem::take);
+            let earlier = self
+                .lock()
+                .within
+                .get_mut(&request.path)
+                .map(|reserved| std::mem::take(&mut reserved.standby));
             if let Some(earlier) = earlier.as_ref().and_then(Weak::upgrade) {
                 earlier.join();
             }
@@ -198,7 +210,7 @@ impl Table {
         let mut state = self.lock();
         let may_try = !state.is_closed && !state.is_unfit && !state.lines.is_wanted(path);
         match state.within.entry(path.clone()) {
-            Entry::Vacant(free) if may_try => free.insert(Weak::new()),
+            Entry::Vacant(free) if may_try => free.insert(Reserved::default()),
             _ => return None,
         };
         Some(Expected {
@@ -211,7 +223,17 @@ impl Table {
     /// For a path that is reserved.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn keep_turn(&self, path: &LockPath, standby: &Arc<Standby>) {
-        self.lock().within.insert(path.clone(), Arc::downgrade(standby));
+        self.lock().within.entry(path.clone()).or_default().standby = Arc::downgrade(standby);
+    }
+
+    /// The hold of a reserved path is to end with the others, when the session is in doubt. False if it is so already.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn watch(&self, hold: &Arc<Hold>) -> bool {
+        let mut state = self.lock();
+        if let Some(reserved) = state.within.get_mut(hold.path()) {
+            reserved.holder = Some(Holder { hold: Arc::downgrade(hold), function: hold.function() });
+        }
+        state.validity.verdict(Tick::now()).is_none()
     }
 
     /// The transaction has ended, or has not got the lock.
@@ -348,6 +370,18 @@ impl Table {
     pub(super) fn revoke(&self, reason: LostReason) {
         let holds: Vec<_> = self.lock().lines.holds().cloned().collect();
         end(&holds, reason);
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        {
+            let holds: Vec<_> =
+                self.lock().within.values().filter_map(|reserved| reserved.holder.clone()).collect();
+            end(&holds, reason);
+        }
+    }
+
+    /// The lease is over, so others may remove our places: nobody need wait for a release any longer.
+    pub(super) fn end_releases(&self) {
+        let done = self.lock().lines.take_done();
+        drop(done);
     }
 
     pub(super) fn close(&self) {

@@ -17,7 +17,7 @@ use crate::{
 /// The right to try it for a path. One task of a process has it at a time: others stand in line.
 #[derive(Debug)]
 pub(crate) struct Within {
-    table: Arc<Table>,
+    pub(crate) table: Arc<Table>,
     pub(crate) path: LockPath,
     pub(crate) expected: Expected,
 }

@@ -49,17 +49,15 @@ pub(super) fn statements(session: Uuid, exchange: &Exchange) -> Vec<Statement> {
     let standing: Vec<_> = standing.chain(looks.iter().map(|look| (look.place, &look.path))).collect();
     let rule = Rule::of(exchange);
     if !standing.is_empty() {
-        all.push(look(&session, &standing, &rule));
+        all.push(without_tries(look(&session, &standing, &rule), kinds::tries(joins)));
     }
-    for (places, refused) in
-        [(kinds::tries(joins), &rule.waits_for), (kinds::permits(joins), &rule.disagrees)]
-    {
-        if !places.is_empty() {
-            let text = format!(
-                "DELETE FROM zklock_line l WHERE {OURS} AND {refused} IS NOT NULL RETURNING {REMOVED}, place"
-            );
-            all.push(with("refuse", text, array(places)));
-        }
+    let permits = kinds::permits(joins);
+    if !permits.is_empty() {
+        let text = format!(
+            "DELETE FROM zklock_line l WHERE {OURS} AND {} IS NOT NULL RETURNING {REMOVED}, place",
+            rule.disagrees
+        );
+        all.push(with("refuse", text, array(permits)));
     }
     if let Some(oldest) = census {
         let text = format!("SELECT {PLACE}, place FROM zklock_line WHERE session = $1 AND place >= $2");
@@ -111,15 +109,29 @@ fn look(session: &str, standing: &[(i64, &LockPath)], rule: &Rule) -> Statement 
          CASE WHEN l.ahead IS NOT NULL THEN (SELECT (SELECT identity FROM zklock_session WHERE id = f.session) \
          || ' in ' || f.function FROM zklock_line f WHERE f.path = l.path ORDER BY f.ticket LIMIT 1) END, \
          CASE WHEN l.ahead IS NULL THEN CASE WHEN pg_try_advisory_xact_lock_shared(v.key) \
-         THEN nextval('zklock_ticket') END END, \
-         {run}, ({disagrees})::int8 \
-         FROM unnest($2::int8[], $3::int8[]) v(place, key), LATERAL (SELECT path, ticket, place, kind, {waits_for} AS ahead \
+         THEN nextval('zklock_ticket') END END AS number, \
+         {run}, ({disagrees})::int8, l.row \
+         FROM unnest($2::int8[], $3::int8[]) v(place, key), LATERAL (SELECT ctid AS row, path, ticket, place, kind, {waits_for} AS ahead \
          FROM zklock_line l WHERE session = $1 AND place = v.place OFFSET 0) l",
         run = run()
     );
     let places = array(standing.iter().map(|(place, _)| *place));
     let keys = array(standing.iter().map(|(_, path)| Keys::of(path).held));
     Statement { label: "look", text, values: vec![session.to_owned(), places, keys] }
+}
+
+/// Removes the tries that `look` does not grant, before anybody sees them. A transaction that is in their way may be trying too, and
+/// would give way to them in turn.
+fn without_tries(mut look: Statement, tries: Vec<i64>) -> Statement {
+    if !tries.is_empty() {
+        look.text = format!(
+            "WITH standing AS ({}), gone AS (DELETE FROM zklock_line WHERE ctid = ANY (ARRAY(\
+             SELECT s.row FROM standing s WHERE number IS NULL AND place = ANY ($4::int8[])))) SELECT * FROM standing",
+            look.text
+        );
+        look.values.push(array(tries));
+    }
+    look
 }
 
 fn array(items: impl IntoIterator<Item = i64>) -> String {
