@@ -13,9 +13,12 @@ impl Service {
         let once = ::zklock::__private::once(
             const {
                 &::zklock::__private::OnceSpec {
-                    function: ::zklock::__private::core::concat!(
-                        ::zklock::__private::core::module_path!(), "::", "pay"
-                    ),
+                    function: {
+                        fn here() -> &'static ::zklock::__private::core::primitive::str {
+                            ::zklock::__private::core::any::type_name_of_val(&here)
+                        }
+                        here
+                    },
                     template: ::zklock::__private::core::option::Option::Some(
                         "/accounts/{}/x",
                     ),

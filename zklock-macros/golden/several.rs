@@ -15,9 +15,12 @@ impl Service {
         let once = ::zklock::__private::once_all(
             const {
                 &::zklock::__private::OnceSpec {
-                    function: ::zklock::__private::core::concat!(
-                        ::zklock::__private::core::module_path!(), "::", "pay"
-                    ),
+                    function: {
+                        fn here() -> &'static ::zklock::__private::core::primitive::str {
+                            ::zklock::__private::core::any::type_name_of_val(&here)
+                        }
+                        here
+                    },
                     template: ::zklock::__private::core::option::Option::None,
                     key: &[::zklock::__private::Part::Value("key")],
                     same: &[],

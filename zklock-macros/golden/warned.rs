@@ -43,32 +43,40 @@ impl Service {
             .await
         {
             ::zklock::__private::core::result::Result::Ok(call) => {
-                let kept = {
+                if let ::zklock::__private::core::result::Result::Err(error) = {
                     #[allow(unused_imports)]
-                    use ::zklock::__private::{AnythingElse as _, Connection as _};
-                    ((&::zklock::__private::Argument(&*outer)).keep(&call),)
-                };
-                let out = ::zklock::__private::run(
-                        &call,
-                        async move {
-                            #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                            if let ::zklock::__private::core::option::Option::Some(
-                                ret,
-                            ) = ::zklock::__private::core::option::Option::None::<
-                                Result<(), AppError>,
-                            > {
-                                return ret;
-                            }
-                            #[allow(unused_braces)] { mark(seat, outer).await }
-                        },
-                    )
-                    .await;
-                ::zklock::__private::core::mem::drop(kept);
-                let error = match ::zklock::__private::leave(call, out) {
-                    ::zklock::__private::core::result::Result::Ok(out) => return out,
-                    ::zklock::__private::core::result::Result::Err(error) => error,
-                };
-                ::zklock::__private::core::result::Result::Err(error.await)
+                    use ::zklock::__private::Unwatched as _;
+                    ::zklock::__private::Snapshot(&mut *outer).watch(&call).await
+                } {
+                    ::zklock::__private::core::result::Result::Err(error)
+                } else {
+                    let kept = {
+                        #[allow(unused_imports)]
+                        use ::zklock::__private::{AnythingElse as _, Connection as _};
+                        ((&::zklock::__private::Argument(&*outer)).keep(&call),)
+                    };
+                    let out = ::zklock::__private::run(
+                            &call,
+                            async move {
+                                #[allow(unreachable_code, clippy::diverging_sub_expression)]
+                                if let ::zklock::__private::core::option::Option::Some(
+                                    ret,
+                                ) = ::zklock::__private::core::option::Option::None::<
+                                    Result<(), AppError>,
+                                > {
+                                    return ret;
+                                }
+                                #[allow(unused_braces)] { mark(seat, outer).await }
+                            },
+                        )
+                        .await;
+                    ::zklock::__private::core::mem::drop(kept);
+                    let error = match ::zklock::__private::leave(call, out) {
+                        ::zklock::__private::core::result::Result::Ok(out) => return out,
+                        ::zklock::__private::core::result::Result::Err(error) => error,
+                    };
+                    ::zklock::__private::core::result::Result::Err(error.await)
+                }
             }
             ::zklock::__private::core::result::Result::Err(error) => {
                 ::zklock::__private::core::result::Result::Err(error)

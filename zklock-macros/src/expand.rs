@@ -88,17 +88,20 @@ impl Expansion<'_> {
             None => {
                 let body = self.body(brace, &quote!(#bind_guard), body);
                 let (keep, kept) = self.keep(&call);
-                quote! {
-                    #keep
-                    let #out = #rt::run(&#call, #body).await;
-                    #kept
-                    // The error alone is awaited: what the body returns need not be `Send`.
-                    let #error = match #rt::leave(#call, #out) {
-                        #ok(#out) => return #out,
-                        #err(#error) => #error,
-                    };
-                    #err(#error.await)
-                }
+                self.watch(
+                    &call,
+                    quote! {
+                        #keep
+                        let #out = #rt::run(&#call, #body).await;
+                        #kept
+                        // The error alone is awaited: what the body returns need not be `Send`.
+                        let #error = match #rt::leave(#call, #out) {
+                            #ok(#out) => return #out,
+                            #err(#error) => #error,
+                        };
+                        #err(#error.await)
+                    },
+                )
             }
             Some(transaction) => self.transaction(transaction, brace, &quote!(#bind_guard), body),
         };
@@ -158,6 +161,26 @@ impl Expansion<'_> {
             match #out {
                 #ok(#out) => #out,
                 #err(#error) => return #fail,
+            }
+        }
+    }
+
+    /// Before `rest`, looks whether a transaction that the function was handed shows what was there before the lock.
+    fn watch(&self, call: &Ident, rest: TokenStream) -> TokenStream {
+        let Self { handed, rt, .. } = self;
+        if handed.is_empty() {
+            return rest;
+        }
+        let (error, err) = (local("error"), quote!(#rt::core::result::Result::Err));
+        quote! {
+            #(if let #err(#error) = {
+                #[allow(unused_imports)]
+                use #rt::Unwatched as _;
+                #rt::Snapshot(&mut *#handed).watch(&#call).await
+            } {
+                #err(#error)
+            } else)* {
+                #rest
             }
         }
     }
@@ -302,7 +325,7 @@ impl Expansion<'_> {
 
     /// Names the effect of a call that happens once, before anything is done.
     fn once(&self, once: &Once, path: &Ident) -> TokenStream {
-        let Self { name, rt, .. } = self;
+        let rt = &self.rt;
         let core = quote!(#rt::core);
         let Once { template, key, same, span, keep } = once;
         let option = |value: Option<TokenStream>| {
@@ -323,7 +346,12 @@ impl Expansion<'_> {
         quote! {
             let #binding = #once(
                 const { &#rt::OnceSpec {
-                    function: #core::concat!(#core::module_path!(), "::", #name),
+                    function: {
+                        fn here() -> &'static #core::primitive::str {
+                            #core::any::type_name_of_val(&here)
+                        }
+                        here
+                    },
                     template: #template,
                     key: #key,
                     same: #same,

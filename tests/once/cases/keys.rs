@@ -157,3 +157,38 @@ async fn g14_a_key_that_was_used_for_something_else_is_refused() -> Outcome {
     assert_eq!(bank.refund(1, "a").await?, first);
     Ok(())
 }
+
+trait Handler<M> {
+    async fn run(&self) -> Result<i64, Problem>;
+}
+
+struct Charge<'a>(&'a Bank);
+
+impl Charge<'_> {
+    #[zk_lock(path = "/order", once, locks = self.0.locks, transactional)]
+    #[tracing::instrument(skip_all)]
+    async fn run(&self, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+        pay(tx, "a", 1).await
+    }
+}
+
+impl Handler<u8> for Bank {
+    #[zk_lock(path = "/order", once, locks = self.locks, transactional)]
+    async fn run(&self, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+        pay(tx, "a", 1).await
+    }
+}
+
+/// The names are stored, so they are compared in full.
+#[tokio::test]
+async fn g14_methods_of_one_name_are_two_functions() -> Outcome {
+    let bank = Bank::open().await?;
+    Charge(&bank).run().await?;
+    let refused = Handler::run(&bank).await;
+    let Err(Problem::Lock(Error::KeyReused { reason, .. })) = refused else { panic!("{refused:?}") };
+    let (here, bank) = (module_path!(), std::any::type_name::<Bank>());
+    let names =
+        format!("`{here}::Charge::run` has used it, and this is `<{bank} as {here}::Handler<u8>>::run`");
+    assert!(reason.starts_with(&names), "{reason}");
+    Ok(())
+}

@@ -79,6 +79,8 @@ async fn g14_without_the_attribute_it_is_the_same() -> Outcome {
     assert!(matches!(refused, Err(Problem::Lock(Error::KeyReused { .. }))), "{refused:?}");
     let refused = call(" ", "1").run(&bank.pool, body).await;
     assert!(matches!(refused, Err(Problem::Lock(Error::InvalidKey { .. }))), "{refused:?}");
+    let refused = call("c", "1").keep(std::time::Duration::ZERO).run(&bank.pool, body).await;
+    assert!(matches!(refused, Err(Problem::Lock(Error::Config { .. }))), "{refused:?}");
     let failed = call("b", "1").run(&bank.pool, async |tx: &mut Connection| pay(tx, "fails", 1).await).await;
     assert!(matches!(failed, Err(Problem::Own(_))), "{failed:?}");
     assert_eq!(bank.count("zklock_once").await?, 1);

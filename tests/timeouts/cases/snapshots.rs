@@ -149,3 +149,38 @@ async fn g02_a_call_that_loses_nothing_is_not_refused() -> Outcome {
     assert_eq!(shop.writer(1).await?, Some(balance + 5));
     soon("a clean pool", shop.pool_is_clean()).await
 }
+
+#[allow(deprecated, reason = "the transaction is one of the attribute's")]
+#[zk_lock(path = "/accounts/1", timeout = "60s", locks = shop.locks)]
+async fn credit_unmarked(shop: &Shop, outer: &mut Connection, by: By) -> Result<(), Problem> {
+    add(outer, by).await
+}
+
+#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
+async fn refund_unmarked(shop: &Arc<Shop>, credits: &[By], #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    if WRITES_SIDE_BY_SIDE {
+        look_and_credit(shop, &[], tx).await?;
+    }
+    for &by in credits {
+        credit_unmarked(shop, tx, by).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update() -> Outcome {
+    let shop = shop_with_an_account().await?;
+    let mut balance = 1;
+    for credits in [&[By::Reading][..], &[By::Adding], &[By::Adding, By::Reading], &[By::Adding, By::Adding]]
+    {
+        balance += i64::from(WRITES_SIDE_BY_SIDE);
+        match soon("a refund", refund_unmarked(&shop, credits)).await {
+            Ok(()) => balance += i64::try_from(credits.len())?,
+            Err(Problem::Lock(Error::NotCommitted { rolled_back: true, .. }))
+                if credits.contains(&By::Reading) => {}
+            Err(problem) => panic!("{credits:?}: {problem:?}"),
+        }
+        assert_eq!(shop.writer(1).await?, Some(balance), "{credits:?}");
+    }
+    soon("a clean pool", shop.pool_is_clean()).await
+}

@@ -1,12 +1,13 @@
 //! Connections among the arguments of a function that has no transaction of its own.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use tracing::Span;
 
 use super::Call;
 use crate::{
     context::Frame,
+    error::Error,
     guard::Guard,
     hold::Hold,
     options::LockOptions,
@@ -93,5 +94,43 @@ impl Drop for Kept {
 impl std::fmt::Debug for Kept {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Kept").field("guard", &self.guard).finish_non_exhaustive()
+    }
+}
+
+/// An argument that may be in a transaction which shows what was there before the lock: `Snapshot(&mut *tx).watch(&call)`.
+#[derive(Debug)]
+pub struct Snapshot<'a, T: ?Sized>(pub &'a mut T);
+
+/// Any argument but those of MariaDB and MySQL, whose own method is found first.
+pub trait Unwatched: Sized {
+    /// There is nothing to be done.
+    fn watch(self, _: &Call) -> std::future::Ready<Result<(), Error>> {
+        ready(Ok(()))
+    }
+}
+
+impl<T: ?Sized> Unwatched for Snapshot<'_, T> {}
+
+#[cfg(feature = "mysql")]
+impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
+    /// Keeps a transaction of `#[zk_lock]` from committing what it writes by a stale read.
+    pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let connection = transaction::connection_id::<sqlx::MySql>(self.0);
+            let outer = call.frame.with_transaction_on(connection, |_, open| open.running.clone());
+            let Some(outer) = outer.as_ref().and_then(|outer| outer.downcast_ref()) else { return Ok(()) };
+            call.frame.takes_time();
+            let (hold, fence) = (call.guard.hold(), call.guard.locks().databases().fence());
+            let watched = transaction::watch_snapshot::<sqlx::MySql>(self.0, hold, outer, fence).await;
+            watched.map_err(super::transaction::before_the_body)
+        })
+    }
+}
+
+#[cfg(feature = "mysql")]
+impl<'a> Snapshot<'a, sqlx::MySqlTransaction<'_>> {
+    /// As for its connection.
+    pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
+        Snapshot(&mut **self.0).watch(call)
     }
 }

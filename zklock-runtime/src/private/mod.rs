@@ -21,7 +21,7 @@ pub use core;
 
 #[cfg(feature = "sqlx")]
 pub use self::{
-    handed::{AnythingElse, Argument, Connection, Kept, Nothing},
+    handed::{AnythingElse, Argument, Connection, Kept, Nothing, Snapshot, Unwatched},
     once::{
         Answers, Once, OnceSpec, Replay, answers, begin_once, earlier, note, once, once_all, path_of,
         paths_of,

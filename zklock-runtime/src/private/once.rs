@@ -105,9 +105,12 @@ pub fn earlier<R, DB: Database>(
     let reused = |reason| Error::KeyReused { path: path.clone(), key: once.key.clone(), reason };
     if record.function != once.function {
         return Some(Err(reused(format!(
-            "`{}` has used it, and this is `{}` (if that is its new name: UPDATE zklock_once SET function_name = '{1}' WHERE \
-             function_name = '{0}')",
-            record.function, once.function
+            "`{}` has used it, and this is `{}` (if that is its new name: UPDATE zklock_once SET function_name = '{}' WHERE \
+             function_name = '{}')",
+            record.function,
+            once.function,
+            once.function.replace('\'', "''"),
+            record.function.replace('\'', "''")
         ))));
     }
     if let (Some(first), Some(now)) = (&record.parameters, &once.parameters)

@@ -141,7 +141,7 @@ async fn fence_table<DB: Database>(call: &Call, outer: usize) -> Arc<str> {
 }
 
 /// What is said of a call whose body never ran: there was nothing to stop.
-fn before_the_body(error: Error) -> Error {
+pub(super) fn before_the_body(error: Error) -> Error {
     match error {
         Error::Overrun { path, held, .. } => Error::Database {
             path,
@@ -373,13 +373,17 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     let open = call.frame.take_transaction();
     let joined = open.iter().flat_map(|open| &open.joined).map(Guard::hold);
     let hold = call.guard.hold();
-    let cut_off = if hold.is_cut_off() || joined.clone().any(|hold| hold.is_cut_off()) {
+    let refused = if tx.running().is_some_and(|running| running.behind.get().is_some())
+        && let Some(error) = Box::pin(tx.misled()).await
+    {
+        Some(error)
+    } else if hold.is_cut_off() || joined.clone().any(|hold| hold.is_cut_off()) {
         Box::pin(transaction::reconnected(hold, call.guard.locks().engine())).await.err()
     } else {
         None
     };
     // What joined is a part of this commit: from here on nobody can take those locks either.
-    let lost = cut_off.or_else(|| {
+    let lost = refused.or_else(|| {
         joined
             .map(|hold| hold.start_joined_commit().map_err(|reason| hold.error(reason)))
             .find_map(Result::err)

@@ -282,17 +282,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// What to tell when the body has read what was there before its lock.
     pub(crate) async fn misled(&mut self) -> Option<Error> {
         let since = self.behind.take()?;
-        let hold = self.hold.clone();
-        let has_read = tokio::select! {
-            biased;
-            has_read = DB::has_read(&mut self.connection, since) => has_read,
-            reason = session::over(&hold) => return Some(hold.error(reason)),
-        };
-        match has_read {
-            Ok(false) => None,
-            Ok(true) => Some(not_committed(&hold, BEHIND)),
-            Err(error) => Some(failed(&hold, error)),
-        }
+        misled::<DB>(&mut self.connection, &self.hold, since).await
     }
 
     /// Returns to the savepoint: whether all that was done since is known to be undone. The outer transaction is
@@ -341,6 +331,53 @@ impl<'a, DB: Database> Joined<'a, DB> {
         self.open &= levels > 0;
         Ok(levels)
     }
+}
+
+/// The error for a transaction that has read from its old snapshot `since` it got `hold`.
+pub(super) async fn misled<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Arc<Hold>,
+    since: Reads,
+) -> Option<Error> {
+    let has_read = tokio::select! {
+        biased;
+        has_read = DB::has_read(connection, since) => has_read,
+        reason = session::over(hold) => return Some(hold.error(reason)),
+    };
+    match has_read {
+        Ok(false) => None,
+        Ok(true) => Some(not_committed(hold, BEHIND)),
+        Err(error) => Some(failed(hold, error)),
+    }
+}
+
+/// For a call that is handed the connection of `outer`, and does not join it: raises its fence rows there. The body takes the connection
+/// away, so `outer` asks at its own end what was read.
+#[cfg(feature = "mysql")]
+pub(crate) async fn watch_snapshot<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Arc<Hold>,
+    outer: &super::Running<DB>,
+    fence: &Fence,
+) -> Result<(), Error> {
+    const FENCED: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
+    let Some(Row { table, .. }) = outer.row.as_ref().filter(|_| !hold.kind().is_shared()) else {
+        return Ok(());
+    };
+    // First the rows: to raise a missing one locks the gap, in which calls on other new paths would wait.
+    for part in hold.parts() {
+        let row = Row::new(part, Uuid::nil(), table.clone());
+        match fence::create::<DB>(connection, &row, Within::Outer).await {
+            Err(NotReady::Failed(error)) if DB::is_conflict(&error) => return Err(ended(hold, error)),
+            created => created.map_err(|error| not_ready::<DB>(hold, error))?,
+        }
+    }
+    let mut joined =
+        Joined::<DB>::begin(Outer::Given(connection), hold, FENCED, fence, table.clone(), None).await?;
+    if let Some(since) = joined.behind.take() {
+        outer.behind.get_or_init(|| since);
+    }
+    joined.commit().await
 }
 
 const BEHIND: &str = "the body has read what was there before its lock: the transaction that it has joined had read something \

@@ -37,6 +37,8 @@ mod unbroken;
 mod within;
 mod writers;
 
+#[cfg(feature = "mysql")]
+pub(crate) use self::joined::watch_snapshot;
 #[cfg(feature = "sqlite")]
 pub(crate) use self::sqlite::last_fence;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -209,11 +211,15 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// What to tell instead of what the body says, when that was read behind the back of its lock: asked before a rollback,
-    /// while a commit asks by itself.
+    /// What to tell instead of what the body says, when that was read behind the back of its lock. The commit of one
+    /// that has joined asks by itself.
     pub(crate) async fn misled(&mut self) -> Option<Error> {
         match &mut self.0 {
-            Inner::Own(_) => None,
+            Inner::Own(session) => {
+                let session = session.as_mut()?;
+                let (since, hold) = (*session.running().behind.get()?, session.hold().clone());
+                Box::pin(joined::misled::<DB>(session.connection().ok()?, &hold, since)).await
+            }
             Inner::Joined(joined) => joined.misled().await,
         }
     }

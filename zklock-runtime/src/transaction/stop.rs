@@ -1,7 +1,7 @@
 use std::{
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::{
-    database::{Database, Options},
+    database::{Database, Options, Reads},
     fence::Row,
 };
 use crate::{
@@ -35,6 +35,8 @@ pub(crate) struct Running<DB: Database> {
     pub(crate) row: Option<Row>,
     /// The rows of the further paths that its call has locked.
     others: Vec<Row>,
+    /// From where on it must not have read: a call that was handed it got a lock that is newer than its snapshot.
+    pub(crate) behind: OnceLock<Reads>,
     end: Mutex<End>,
     ended: Notify,
 }
@@ -71,6 +73,7 @@ impl<DB: Database> Running<DB> {
             mark,
             row: rows.next(),
             others: rows.collect(),
+            behind: OnceLock::new(),
             end: Mutex::default(),
             ended: Notify::new(),
         })

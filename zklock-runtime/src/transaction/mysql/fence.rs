@@ -44,7 +44,8 @@ impl FenceTable for MySql {
     }
 
     async fn look(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
-        query("SELECT ensemble, token, attempt, writer FROM zklock_fence WHERE path = ?")
+        // Marked, so that it is not taken for a read of the body.
+        query("SELECT /* zklock */ ensemble, token, attempt, writer FROM zklock_fence WHERE path = ?")
             .bind(key.as_bytes())
             .fetch_optional(connection)
             .await?

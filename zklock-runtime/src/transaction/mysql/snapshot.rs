@@ -67,7 +67,7 @@ fn writer(answer: &Answer) -> sqlx::Result<Vec<u8>> {
 /// Has the server note the statements that come next, and returns the number of the last one so far. One that cannot do
 /// so makes no difference between one SELECT and another.
 async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
-    let text = "SET @zklock_profiling = @@profiling, profiling_history_size = 100, profiling = 1";
+    let text = "SET @zklock_profiling = COALESCE(@zklock_profiling, @@profiling), profiling_history_size = 100, profiling = 1";
     match raw_sql(text).execute(&mut *connection).await {
         Ok(_) => Ok(statements(connection).await?.last().map_or(0, |(number, _)| *number)),
         Err(sqlx::Error::Database(_)) => Ok(0),

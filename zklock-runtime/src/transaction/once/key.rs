@@ -20,7 +20,7 @@ pub struct Once {
     pub(crate) template: String,
     /// As it is stored.
     pub(crate) key: String,
-    /// Module and name of the function.
+    /// Module, type and name of the function.
     pub(crate) function: String,
     /// What a repeat must agree in, if that is asked for.
     pub(crate) parameters: Option<String>,
@@ -32,8 +32,8 @@ pub struct Once {
 /// What an annotation says of `once`, in a constant.
 #[derive(Debug)]
 pub struct OnceSpec {
-    /// Module and name of the function.
-    pub function: &'static str,
+    /// The name of an item within the function. Unlike `module_path!` it has the type and the trait of a method.
+    pub function: fn() -> &'static str,
     /// That of the path with `{}` for each value; `None` where it has none.
     pub template: Option<&'static str>,
     /// `once = ".."`; empty for once a path.
@@ -60,7 +60,14 @@ impl Once {
             return Err(blank(key, argument));
         }
         let same = (!spec.same.is_empty()).then(|| fill(spec.same, same).text);
-        Ok(Self::assemble(path, &template, &key.text, spec.function, same.as_deref(), spec.keep))
+        Ok(Self::assemble(
+            path,
+            &template,
+            &key.text,
+            &function_around((spec.function)()),
+            same.as_deref(),
+            spec.keep,
+        ))
     }
 
     /// Without the attribute: `name` stands for the template and for the function.
@@ -75,6 +82,11 @@ impl Once {
             if value.trim().is_empty() {
                 return Err(blank(value.to_owned(), argument));
             }
+        }
+        if keep == Some(Duration::ZERO) {
+            let reason =
+                "what is kept for no time happens again: `keep(None)` remembers it for ever".to_owned();
+            return Err(Error::Config { reason });
         }
         Ok(Self::assemble(path, name, key, name, same, keep))
     }
@@ -98,6 +110,16 @@ impl Once {
             path,
         }
     }
+}
+
+/// The function that an item is in, without what changes while it stays the same one: blocks that other attributes put around its
+/// body, and lifetimes, which only some compilers print.
+fn function_around(item: &str) -> String {
+    let mut function = item.rsplit_once("::").map_or(item, |(around, _)| around);
+    while let Some((around, _)) = function.rsplit_once("::").filter(|(_, last)| last.starts_with('{')) {
+        function = around;
+    }
+    function.replace("'_, ", "").replace("<'_>", "")
 }
 
 fn blank(key: String, argument: &str) -> Error {
