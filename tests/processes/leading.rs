@@ -2,7 +2,10 @@
 
 use std::{
     env,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -11,10 +14,10 @@ use zklock::{
     sqlx::{self, PgConnection},
     zk_lock,
 };
-use zklock_testkit::{Direction, Proxy, Signal};
+use zklock_testkit::{Direction, Proxy, Signal, send_signal};
 
 use crate::{
-    child::{Child, say},
+    child::{Child, hear, say},
     roles::{DATABASE, MODE, SESSION, Shop, URL},
     store::{Place, Store},
     support::{Outcome, Problem, until},
@@ -108,11 +111,12 @@ async fn the_next_one_leads_within_the_session_timeout_of_a_killed_leader(store:
 
 async fn a_leader_that_was_stopped_does_nothing_when_it_goes_on(store: Store) -> Outcome {
     let stage = Stage::set(store).await?;
-    let first = stage.stand_by(1, FENCED).await?;
+    let mut first = stage.stand_by(1, STOPS).await?;
     first.says("leads")?;
     first.says("works")?;
     let second = stage.stand_by(2, FENCED).await?;
-    first.signal(Signal::Stop)?;
+    first.tell("stop")?;
+    first.says("stops")?;
     leads_within(&second, SESSION_TIMEOUT + SLACK)?;
     second.says("works")?;
     first.signal(Signal::Continue)?;
@@ -148,6 +152,16 @@ impl Shop {
     async fn step(&self, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Result<(), Problem> {
         Ok(insert(tx, guard.fencing_token()).await?)
     }
+
+    /// Stops this process in the middle of a step. Its fence row holds up the next leader's first step until `timeout`.
+    #[zk_lock(path = "/indexer", timeout = "5s", locks = self.locks, transactional)]
+    async fn stop_in_a_step(&self, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Outcome {
+        say("stops");
+        send_signal(std::process::id(), Signal::Stop)?;
+        loop {
+            insert(tx, guard.fencing_token()).await?;
+        }
+    }
 }
 
 async fn insert(connection: &mut PgConnection, token: FencingToken) -> sqlx::Result<()> {
@@ -158,14 +172,17 @@ async fn insert(connection: &mut PgConnection, token: FencingToken) -> sqlx::Res
 /// A leader whose work has no transaction.
 const BARE: &str = "bare";
 const FENCED: &str = "fenced";
+/// A fenced one that stops itself in its first term, when it is told to.
+const STOPS: &str = "stops";
 
 /// In a child: takes one step after the other whenever it leads.
 pub(crate) async fn child() -> Outcome {
     let shop = Arc::new(Shop::of_child().await?);
     let locks = shop.locks.clone();
-    let is_fenced = env::var(MODE)? == FENCED;
+    let mode = env::var(MODE)?;
+    let (is_fenced, stops) = (mode != BARE, AtomicBool::new(mode == STOPS));
     let leads = locks.lead("/indexer", move |term| {
-        let shop = shop.clone();
+        let (shop, stops) = (shop.clone(), stops.swap(false, Ordering::Relaxed));
         async move {
             say("leads");
             for step in 0.. {
@@ -176,6 +193,10 @@ pub(crate) async fn child() -> Outcome {
                 }
                 if step == 0 {
                     say("works");
+                }
+                if stops {
+                    tokio::task::spawn_blocking(hear).await??;
+                    shop.stop_in_a_step().await?;
                 }
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
