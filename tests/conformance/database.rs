@@ -279,10 +279,14 @@ async fn add(connection: &mut PgConnection) -> Result<(), Problem> {
 async fn a_thousand_waiters_cost_one_connection_and_few_queries() -> Outcome {
     const WAITERS: usize = 1000;
     let url = database().await?;
-    let [holder, other] = [patient(&url).connect().await?, patient(&url).connect().await?];
+    let (holder, mut others) = (patient(&url).connect().await?, Vec::new());
+    for _ in 0..4 {
+        let proxy = Proxy::start(&url).await?;
+        others.push((patient(&proxy.url(&url)).connect().await?, proxy));
+    }
     let guard = holder.mutex("/a").acquire().await?;
     let mut waiters = Vec::new();
-    for _ in 0..WAITERS {
+    for (other, _) in others.iter().cycle().take(WAITERS) {
         let lock = other.mutex("/a");
         waiters.push(tokio::spawn(async move { lock.acquire().await?.release().await }));
     }
@@ -292,14 +296,18 @@ async fn a_thousand_waiters_cost_one_connection_and_few_queries() -> Outcome {
     })
     .await?;
     let connections = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()";
-    assert_eq!(count(&url, connections).await?, 2, "one for each process");
-    let transactions =
-        "SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = current_database()";
-    let (before, start) = (count(&url, transactions).await?, Instant::now());
+    // The connection of the last look may still be ending.
+    until("one connection for each process", async || {
+        count(&url, connections).await.is_ok_and(|all| all == 5)
+    })
+    .await?;
+    let start = Instant::now();
+    let queries: Vec<_> = others.iter().map(|(_, proxy)| proxy.count("SET LOCAL")).collect();
     tokio::time::sleep(Duration::from_secs(3)).await;
-    // The server counts with a delay of up to a second.
-    let rate = (count(&url, transactions).await? - before) / i64::try_from(start.elapsed().as_secs())?;
-    assert!(rate < 50, "{rate} transactions a second of two processes, with these looks");
+    for queries in queries {
+        let (seen, millis) = (u128::from(queries.seen()), start.elapsed().as_millis());
+        assert!(seen > 0 && seen * 1000 < 50 * millis, "{seen} queries in {millis} ms");
+    }
     guard.release().await?;
     for waiter in waiters {
         soon("a turn", waiter).await??;
