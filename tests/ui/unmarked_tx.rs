@@ -2,7 +2,7 @@
 #![deny(deprecated)]
 use zklock::{
     Error,
-    sqlx::{PgConnection, Postgres, Transaction},
+    sqlx::{Acquire, PgConnection, PgExecutor, Postgres, Transaction},
     zk_lock,
 };
 
@@ -32,6 +32,27 @@ async fn joined(outer: &mut PgConnection, id: i64, #[tx] tx: &mut PgConnection) 
 #[zk_lock(path = "/accounts/{id}")]
 async fn meant(connection: &mut PgConnection, id: i64) -> Result<(), Error> {
     let _ = connection;
+    Ok(())
+}
+
+#[zk_lock(path = "/accounts/{id}")]
+async fn hidden<'a, A: Acquire<'a>, B>(
+    id: i64,
+    opaque: impl PgExecutor<'a>,
+    optional: Option<&mut PgConnection>,
+    declared: A,
+    added: B,
+) -> Result<(), Error>
+where
+    B: Acquire<'a>,
+{
+    let _ = (opaque, optional, declared, added);
+    Ok(())
+}
+
+#[zk_lock(path = "/accounts/{id}", transactional(requires_new))]
+async fn beside(outer: &mut PgConnection, id: i64, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
+    let _ = (outer, tx);
     Ok(())
 }
 

@@ -226,6 +226,7 @@ impl Expansion<'_> {
         let spec = quote! {
             const { &#rt::TxSpec { isolation: #isolation, unfenced: #unfenced, requires_new: #requires_new } }
         };
+        let (keep, kept) = if source.joins() { Default::default() } else { self.keep(&call) };
         // On the expression, where "is no pool" belongs.
         let (source, pool) = match source {
             Source::Installed => (quote!(#rt::Installed), None),
@@ -286,7 +287,9 @@ impl Expansion<'_> {
         quote! {
             match #begin {
                 #ok(mut #tx) => {
+                    #keep
                     let #out = #run;
+                    #kept
                     #rt::finish(#call, #tx, #out).await
                 }
                 #err(#error) => #rt::abandon(#call, #error).await,

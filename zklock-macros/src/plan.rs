@@ -60,6 +60,17 @@ pub(crate) enum Source {
     Pool(Expr),
 }
 
+impl Source {
+    /// Whether it is a transaction of the caller's.
+    pub(crate) fn joins(&self) -> bool {
+        match self {
+            Self::Join(_) => true,
+            Self::Reference(Expr::Reference(reference)) => reference.mutability.is_some(),
+            _ => false,
+        }
+    }
+}
+
 pub(crate) enum Shape {
     Async { output: Box<Type> },
     Boxed(Box<Boxed>),
@@ -113,7 +124,7 @@ impl<'a> Plan<'a> {
         if let Some(path) = &mut path {
             path.take_warnings(&mut warnings);
         }
-        if transaction.is_none() {
+        if !transaction.as_ref().is_some_and(|transaction| transaction.source.joins()) {
             warnings.extend(unmarked::warnings(&function.sig));
         }
         let plan = Self {
@@ -243,11 +254,7 @@ fn transaction<'a>(
             _ => Source::Pool(pool),
         },
     };
-    let joins = match &source {
-        Source::Join(_) => true,
-        Source::Reference(Expr::Reference(reference)) => reference.mutability.is_some(),
-        _ => false,
-    };
+    let joins = source.joins();
     if joins && let Some(requires_new) = &requires_new {
         errors.at(
             requires_new,

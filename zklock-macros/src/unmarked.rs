@@ -1,6 +1,9 @@
 //! Connections and transactions among the parameters that carry no `#[tx]`.
 
-use syn::{FnArg, Pat, PatType, Signature, Type, parse_quote, spanned::Spanned};
+use syn::{
+    FnArg, GenericArgument, Pat, PatType, PathArguments, Signature, Type, TypeParamBound, WherePredicate,
+    parse_quote, spanned::Spanned,
+};
 
 use crate::{
     args::Args,
@@ -18,6 +21,9 @@ const CONNECTIONS: [&str; 7] = [
     "MySqlTransaction",
     "SqliteTransaction",
 ];
+
+/// The traits of sqlx that stand for a connection or a pool.
+const EXECUTORS: [&str; 5] = ["Acquire", "Executor", "PgExecutor", "MySqlExecutor", "SqliteExecutor"];
 
 /// Reports a forgotten `#[tx]`, and puts it there, so that no more is said about the function and its callers.
 pub(crate) fn mark_forgotten(sig: &mut Signature, args: &Args, errors: &mut Errors) {
@@ -47,23 +53,52 @@ pub(crate) fn mark_forgotten(sig: &mut Signature, args: &Args, errors: &mut Erro
     }
 }
 
-/// What to say of a function without a transaction of its own that is handed a connection. For a transaction that we began the
+/// What to say of a function that is handed a connection, and does not join its transaction. For one that we began the
 /// lock is kept; nothing is known of others, which are committed later.
 pub(crate) fn warnings(sig: &Signature) -> impl Iterator<Item = Warning> {
     sig.inputs.iter().filter_map(|input| {
         let FnArg::Typed(param) = input else { return None };
-        let connection = lent(&param.ty).filter(|ty| is_connection(ty))?;
         let name = name(param)?;
-        Some(Warning {
-            name: "lock_may_be_free_before_the_commit",
-            span: connection.span(),
-            message: format!(
-                "a transaction on `{name}` that `#[zk_lock]` did not begin may be committed after the lock is free: write \
-                 `transactional(pool = {name})`, and give the body one more parameter of that type, `#[tx] tx`, to work with; \
-                 if there is no such transaction, write `#[allow(deprecated)]` above the function"
-            ),
-        })
+        let (span, advice) = if let Some(connection) = lent(&param.ty).filter(|ty| is_connection(ty)) {
+            (connection.span(), "that `#[zk_lock]` did not begin may be committed after the lock is free: write")
+        } else if hides_connection(&param.ty, sig) {
+            (param.ty.span(), "may be committed after the lock is free: make its type a `&mut` of the connection, write")
+        } else {
+            return None;
+        };
+        let message = format!(
+            "a transaction on `{name}` {advice} `transactional(pool = {name})`, and give the body one more parameter of that \
+             type, `#[tx] tx`, to work with; if there is no such transaction, write `#[allow(deprecated)]` above the function"
+        );
+        Some(Warning { name: "lock_may_be_free_before_the_commit", span, message })
     })
+}
+
+/// `Option<&mut PgConnection>`, `impl Acquire`, and a type parameter with such a bound. No lock is kept for these.
+fn hides_connection(ty: &Type, sig: &Signature) -> bool {
+    let path = match ungrouped(ty) {
+        Type::ImplTrait(opaque) => return opaque.bounds.iter().any(is_executor),
+        Type::Path(path) => &path.path,
+        _ => return false,
+    };
+    if let Some(last) = path.segments.last().filter(|last| last.ident == "Option")
+        && let PathArguments::AngleBracketed(of) = &last.arguments
+        && let Some(GenericArgument::Type(inner)) = of.args.first()
+    {
+        return lent(inner).is_some_and(is_connection) || hides_connection(inner, sig);
+    }
+    let declared = sig.generics.type_params().filter(|param| path.is_ident(&param.ident));
+    let clauses = sig.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
+    let added = clauses.filter_map(|predicate| match predicate {
+        WherePredicate::Type(of) if ungrouped(&of.bounded_ty) == ungrouped(ty) => Some(&of.bounds),
+        _ => None,
+    });
+    declared.map(|param| &param.bounds).chain(added).flatten().any(is_executor)
+}
+
+fn is_executor(bound: &TypeParamBound) -> bool {
+    let TypeParamBound::Trait(bound) = bound else { return false };
+    bound.path.segments.last().is_some_and(|last| EXECUTORS.iter().any(|name| last.ident == name))
 }
 
 fn name(param: &PatType) -> Option<String> {

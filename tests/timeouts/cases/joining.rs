@@ -475,6 +475,36 @@ async fn g04_the_lock_of_a_call_that_is_handed_a_transaction_is_kept_until_that_
     free(&shop).await
 }
 
+#[allow(deprecated, reason = "the transaction is one of the attribute's")]
+#[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks, transactional(requires_new, unfenced))]
+async fn write_in_both(
+    shop: &Shop,
+    outer: &mut Connection,
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
+    insert(outer, 1, 1).await?;
+    insert(tx, 2, 1).await?;
+    Ok(())
+}
+
+#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
+async fn hand_to_a_transaction(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    write_in_both(shop, tx).await?;
+    is_not_free(shop).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g04_a_call_with_a_transaction_of_its_own_keeps_its_lock_for_one_that_it_is_handed() -> Outcome {
+    if !WRITES_SIDE_BY_SIDE {
+        return Ok(());
+    }
+    let shop = Shop::open(2).await?;
+    soon("a call", hand_to_a_transaction(&shop)).await?;
+    assert_eq!((shop.writer(1).await?, shop.writer(2).await?), (Some(1), Some(1)));
+    free(&shop).await
+}
+
 /// Nobody has begun a transaction of zklock's before, and the outer one is none.
 #[tokio::test]
 async fn g02_who_only_joins_gets_the_fence_table_too() -> Outcome {

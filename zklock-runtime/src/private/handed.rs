@@ -1,4 +1,4 @@
-//! Connections among the arguments of a function that has no transaction of its own.
+//! Connections among the arguments of a function that does not join their transactions.
 
 use std::{future::ready, sync::Arc};
 
