@@ -31,6 +31,9 @@ const LOOK: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(2
 /// The same where the first waits for a transaction, which tells nobody when it ends: soon at first, then less often.
 const BLOCKED: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(25)];
 
+/// News that may wait are sent this long after the last exchange. Else each turn on a busy path would cost the server a transaction.
+const GATHER: Duration = Duration::from_millis(10);
+
 /// After this time the server is asked again for what it could not do at the moment.
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -96,6 +99,7 @@ pub(super) struct Keeper<S: Server> {
     others: Others,
     last_census: Tick,
     last_look: Tick,
+    last_answer: Tick,
     /// Since when the first in some line waits for a transaction.
     blocked_since: Option<Tick>,
     /// The server tells us when it is our turn. It may say that it will, and a pooler in between keep it from us.
@@ -125,6 +129,7 @@ impl<S: Server> Keeper<S> {
             others: Others::default(),
             last_census: now,
             last_look: now,
+            last_answer: now,
             blocked_since: None,
             is_woken: false,
             joins: MOST_JOINS,
@@ -190,7 +195,8 @@ impl<S: Server> Keeper<S> {
             let mut looks = false;
             let next_beat = self.last_census + self.lease / if self.table.is_in_use() { 12 } else { 4 };
             let next_look = self.next_look();
-            let has_work = beats || self.table.has_news();
+            let next_news = self.table.next_news(self.last_answer + GATHER);
+            let has_work = beats || next_news <= Tick::now();
             tokio::select! {
                 // A process that always has something to ask hears of its turn too.
                 biased;
@@ -207,7 +213,7 @@ impl<S: Server> Keeper<S> {
                 }
                 () = std::future::ready(()), if has_work => {}
                 () = self.table.news.notified() => {}
-                () = sleep(next_beat.min(next_look).remaining().min(self.lease)) => {}
+                () = sleep(next_beat.min(next_look).min(next_news).remaining().min(self.lease)) => {}
             }
             if self.table.is_closed() {
                 return End::Closed;
@@ -217,6 +223,9 @@ impl<S: Server> Keeper<S> {
             looks |= self.table.take_freed();
             looks |= now >= next_look;
             beats |= now >= next_beat;
+            if !(has_work || looks || beats) && now < self.table.next_news(self.last_answer + GATHER) {
+                continue;
+            }
             let exchange = self.table.exchange(self.joins, looks, beats);
             self.joins = self.joins.max(1);
             beats = exchange.census.is_some();
@@ -294,6 +303,7 @@ impl<S: Server> Keeper<S> {
             return Err(End::Over);
         }
         let answered = Tick::now();
+        self.last_answer = answered;
         if !exchange.joins.is_empty() {
             self.joins = (self.joins * 2).min(MOST_JOINS);
         }

@@ -264,9 +264,15 @@ impl Table {
         std::mem::take(&mut self.lock().has_freed)
     }
 
-    pub(super) fn has_news(&self) -> bool {
+    /// When there is something to ask: at once, never, or at `gathered` for news that may wait.
+    pub(super) fn next_news(&self, gathered: Tick) -> Tick {
         let state = self.lock();
-        state.has_freed || state.lines.has_news() || !state.errands.is_empty()
+        let may_wait = !state.has_freed && state.errands.is_empty();
+        match (may_wait, state.lines.has_news()) {
+            (true, false) => Tick::NEVER,
+            (true, true) if state.lines.may_gather() => gathered,
+            _ => Tick::from_nanos(0),
+        }
     }
 
     pub(super) fn has_waiting_sharer(&self) -> bool {

@@ -9,6 +9,12 @@ use crate::{clock::Tick, kind::Kind, path::LockPath};
 pub(super) const STAY: Duration = Duration::from_millis(20);
 const STAYS: u32 = 1024;
 
+/// With so many of ours next in line, a path goes on without the server for long enough that news of it may wait.
+pub(super) const RESERVE: usize = 4;
+
+/// More news than this are worth an exchange.
+const MOST_GATHERED: usize = 64;
+
 impl<W, H, D> Lines<W, H, D> {
     /// The hold of a place is over: `done` is to be dropped when nobody has to wait for it any more. `may_pass`: the next one
     /// may get the lock without the server.
@@ -23,9 +29,10 @@ impl<W, H, D> Lines<W, H, D> {
     ) -> Option<D> {
         let Some(place) = self.places.get(&number) else { return Some(done) };
         let Stage::Held { ticket, grant: last, first, .. } = place.stage else { return Some(done) };
-        let next = Granted { handover: last.handover + 1, ..last };
+        let next = Granted { handover: last.handover.saturating_add(1), ..last };
         // Others may still hold beside a sharer: only the server knows who is next.
-        let may_pass = may_pass && !place.kind.is_shared();
+        // At the end of the count the server gives a new token.
+        let may_pass = may_pass && !place.kind.is_shared() && next.handover > last.handover;
         let may_stay =
             may_pass && place.kind == Kind::Unfair && last.handover < STAYS && now.since(first) < STAY;
         if may_stay && self.pass_to(number, ticket, next, first, &mut grant) {
@@ -40,6 +47,35 @@ impl<W, H, D> Lines<W, H, D> {
         let (done, gone) = if is_passed { (None, Some(done)) } else { (Some(done), None) };
         self.leaving.insert(number, Leaving { path: Some(path), done });
         gone
+    }
+
+    /// Whether nobody gets a lock sooner by telling the server the news now: they are all of paths that go from task to task here.
+    pub(crate) fn may_gather(&self) -> bool {
+        let joins =
+            |number| self.places.get(number).is_some_and(|new| !new.once && self.has_reserve(&new.path));
+        let leaves = |leaving: &Leaving<D>| {
+            leaving.done.is_none() && leaving.path.as_ref().is_some_and(|path| self.has_reserve(path))
+        };
+        self.to_look == 0
+            && self.admitting.is_empty()
+            && self.new.len() + self.leaving.len() <= MOST_GATHERED
+            && self.new.iter().all(joins)
+            && self.leaving.values().all(leaves)
+    }
+
+    /// Whether one of ours holds the path alone, and [`RESERVE`] more follow with nobody in between.
+    fn has_reserve(&self, path: &LockPath) -> bool {
+        let (Some(ours), Some(holder)) = (self.paths.get(path), self.holder(path)) else { return false };
+        let Stage::Held { ticket, .. } = holder.stage else { return false };
+        let follow = |before, number| match self.places.get(number)? {
+            Place { kind, stage: Stage::InLine { ticket, ahead, .. }, .. } if !kind.is_shared() => {
+                (*ahead == Some(before)).then_some(*ticket)
+            }
+            _ => None,
+        };
+        !holder.kind.is_shared()
+            && ours.waiting.len() >= RESERVE
+            && ours.waiting.iter().take(RESERVE).try_fold(ticket, follow).is_some()
     }
 
     /// The writer at this place is a reader from now on.

@@ -3,7 +3,7 @@ use std::collections::HashSet;
 use super::{
     super::server::{Answer, Beat, Exchange, Join, Standing, Turn},
     exchange::MOST_LOOKS,
-    handover::STAY,
+    handover::{RESERVE, STAY},
     *,
 };
 
@@ -311,4 +311,56 @@ fn g08_a_place_that_comes_back_with_an_older_copy_of_the_server_is_removed() {
     one.exchange(&mut world);
     one.exchange(&mut world);
     assert_eq!(world.rows, []);
+}
+
+#[test]
+fn g02_at_the_end_of_the_count_of_handovers_the_server_is_asked() {
+    let (mut world, mut process) = (World::default(), Process::new(0));
+    for waiter in [1, 2] {
+        process.wait(waiter, true);
+    }
+    process.exchange(&mut world);
+    let first = process.holds[0].1;
+    let Stage::Held { grant, .. } = &mut process.lines.places.get_mut(&first.place).unwrap().stage else {
+        panic!()
+    };
+    grant.handover = u32::MAX;
+    process.release();
+    assert_eq!(process.holders(), [1]);
+    process.exchange(&mut world);
+    assert!(process.holds[1].1.token.number > first.token.number);
+}
+
+#[test]
+fn g09_news_wait_only_while_enough_of_ours_are_next() {
+    let (mut world, mut process) = (World::default(), Process::new(0));
+    for waiter in (0..).take(RESERVE + 2) {
+        process.wait(waiter, true);
+    }
+    assert!(!process.lines.may_gather(), "nobody holds yet");
+    process.exchange(&mut world);
+    process.release();
+    process.wait(100, true);
+    assert!(process.lines.has_news() && process.lines.may_gather());
+    process.release();
+    assert!(!process.lines.may_gather(), "the reserve runs out");
+    process.exchange(&mut world);
+    process.lines.wait(&LockPath::new("/other").unwrap(), Kind::Fair, false, "test", 101);
+    assert!(!process.lines.may_gather(), "another path");
+}
+
+#[test]
+fn g09_no_news_wait_where_another_process_is_among_the_next() {
+    let (mut world, mut process, mut other) = (World::default(), Process::new(0), Process::new(1));
+    process.wait(0, true);
+    process.wait(1, true);
+    process.exchange(&mut world);
+    other.wait(2, true);
+    other.exchange(&mut world);
+    for waiter in (3..).take(RESERVE) {
+        process.wait(waiter, true);
+    }
+    process.exchange(&mut world);
+    process.wait(100, true);
+    assert!(!process.lines.may_gather());
 }
