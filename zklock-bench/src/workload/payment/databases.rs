@@ -24,6 +24,8 @@ use super::{
 };
 use crate::{bench::Bench, contestant::Contestant, warm_up};
 
+const GUARDED: &str = "fence row and savepoint by hand";
+
 /// The ways of one database; the first is the one written by hand.
 pub(super) struct Comparison {
     pub(super) database: String,
@@ -40,8 +42,9 @@ macro_rules! shop {
                 let rows: Vec<_> = (0..ACCOUNTS).map(|id| format!("({id}, 0)")).collect();
                 let text = format!(
                     "CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint NOT NULL) {options}; \
-                     INSERT INTO accounts VALUES {}",
-                    rows.join(", ")
+                     CREATE TABLE fence (id bigint PRIMARY KEY, token bigint NOT NULL) {options}; \
+                     INSERT INTO accounts VALUES {rows}; INSERT INTO fence VALUES {rows}",
+                    rows = rows.join(", ")
                 );
                 raw_sql(AssertSqlSafe(text)).execute(pool).await?;
                 Ok(())
@@ -99,6 +102,16 @@ macro_rules! shop {
                 Ok(tx.commit().await?)
             }
 
+            /// The least that the guards can cost: no limits, and no lock but that of the fence row.
+            pub(super) async fn guarded_by_hand(pool: Pool<$db>, account: i64) -> anyhow::Result<()> {
+                let mut tx = pool.begin_with(concat!($begin, "; SAVEPOINT guard")).await?;
+                let raise = query(concat!("UPDATE fence SET token = token + 1 WHERE id = ", $first));
+                raise.bind(account).execute(&mut *tx).await?;
+                pay(&mut tx, READ, account).await?;
+                raw_sql("RELEASE SAVEPOINT guard").execute(&mut *tx).await?;
+                Ok(tx.commit().await?)
+            }
+
             #[zk_lock(path = "/accounts/{account}", locks = locks, transactional)]
             pub(super) async fn under_lock(
                 locks: Locks,
@@ -146,6 +159,7 @@ pub(super) async fn postgres(bench: &mut Bench<'_>) -> anyhow::Result<Comparison
     let mut ways = vec![
         Way::new("`FOR UPDATE` by hand", Goal::None, &pool, on_postgres::by_hand),
         Way::new("`pg_advisory_xact_lock` by hand", Goal::None, &pool, by_advisory_lock),
+        Way::new(GUARDED, Goal::None, &pool, on_postgres::guarded_by_hand),
     ];
     let mut opened = Vec::new();
     if bench.plan.stores.contains(&Store::Postgres) {
@@ -182,7 +196,10 @@ pub(super) async fn mariadb(bench: &Bench<'_>) -> anyhow::Result<Comparison> {
         PoolOptions::new().max_connections(TASKS).connect(&server.create_database("shop").await?).await?;
     on_mariadb::create(&pool, "ENGINE = InnoDB").await?;
     let locks = Locks::database(pool.clone()).await?;
-    let mut ways = vec![Way::new("`FOR UPDATE` by hand", Goal::None, &pool, on_mariadb::by_hand)];
+    let mut ways = vec![
+        Way::new("`FOR UPDATE` by hand", Goal::None, &pool, on_mariadb::by_hand),
+        Way::new(GUARDED, Goal::None, &pool, on_mariadb::guarded_by_hand),
+    ];
     ways.extend(on_mariadb::under_zklock(&locks, &pool, [0.8; 3]).await?);
     on_mariadb::run(bench, &pool, &mut ways).await?;
     locks.close().await;
@@ -201,7 +218,10 @@ pub(super) async fn sqlite(bench: &Bench<'_>) -> anyhow::Result<Comparison> {
     let pool = PoolOptions::new().max_connections(TASKS).connect_with(options).await?;
     on_sqlite::create(&pool, "WITHOUT ROWID").await?;
     let locks = Locks::database(pool.clone()).await?;
-    let mut ways = vec![Way::new("`BEGIN IMMEDIATE` by hand", Goal::None, &pool, on_sqlite::by_hand)];
+    let mut ways = vec![
+        Way::new("`BEGIN IMMEDIATE` by hand", Goal::None, &pool, on_sqlite::by_hand),
+        Way::new(GUARDED, Goal::None, &pool, on_sqlite::guarded_by_hand),
+    ];
     ways.extend(on_sqlite::under_zklock(&locks, &pool, [0.8; 3]).await?);
     on_sqlite::run(bench, &pool, &mut ways).await?;
     locks.close().await;

@@ -25,6 +25,7 @@ pub(super) fn page(bench: &Bench<'_>, comparisons: &[Comparison]) -> String {
          within a turn; all figures are medians.\n\
          - Servers run on the same machine, with fsync {}. SQLite is in WAL mode.\n\
          - Each key has been locked before. Each call with `once` has a new key and returns `()`.\n\
+         - \"Fence row and savepoint by hand\" adds the two round trips that G2 and G12 need, in their plainest form, and no limits.\n\
          - With locks in memory only fence, limits and savepoint are paid for: no store can be much faster than that row.\n\
          - Processor time is that of the client and all servers together.\n\
          - The run fails unless the accounts add up to the number of payments.\n\n{}",
