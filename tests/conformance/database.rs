@@ -155,6 +155,33 @@ async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome 
     Ok(())
 }
 
+/// As by an operator, or a restart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_go_on_taking_their_locks_after_a_connection_was_ended() -> Outcome {
+    let url = database().await?;
+    Till::open(&url).await?;
+    let pool = PgPoolOptions::new().max_connections(1).test_before_acquire(false).connect(&url).await?;
+    let till = Till { locks: patient(&url).pool(pool.clone()).await?, pool };
+    till.pay(None, Ok(())).await?;
+    let process: i32 = sqlx::query_scalar("SELECT pg_backend_pid()").fetch_one(&till.pool).await?;
+    until("the connection is back in the pool", async || till.pool.num_idle() == 1).await?;
+    Postgres::shared().await?.sql(&url, &format!("SELECT pg_terminate_backend({process}, 10000)")).await?;
+    till.pause_in_a_transaction(&url).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn g13_an_outage_is_told_before_the_wait_is_over() -> Outcome {
+    let url = database().await?;
+    let proxy = Proxy::start(&url).await?;
+    let locks = Locks::builder(&proxy.url(&url)).session_timeout(Duration::from_secs(2));
+    let locks = locks.default_wait(None).outage_wait(Duration::ZERO).await?;
+    proxy.black_hole(Direction::ToClient);
+    let told = soon("the outage to be told", locks.mutex("/a").acquire()).await;
+    assert!(matches!(told, Err(Error::Unavailable { .. })), "{told:?}");
+    proxy.heal()?;
+    until("a lock after the outage", async || locks.mutex("/b").acquire().await.is_ok()).await
+}
+
 /// A transaction that tries at the same moment would give way to that row, and nobody get a free lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g03_a_try_that_a_transaction_refuses_is_never_seen_in_the_line() -> Outcome {

@@ -234,6 +234,30 @@ async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome 
     Ok(())
 }
 
+/// Whoever looks whether a transaction has a path must not be taken for one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn g03_a_free_lock_is_free_while_others_look_at_it() -> Outcome {
+    let url = database().await?;
+    let [locks, other] = [patient(&url).connect().await?, patient(&url).connect().await?];
+    MariaDb::shared().await?.sql(&url, "INSERT INTO zklock_path VALUES ('/a')").await?;
+    let look = async {
+        loop {
+            let line = other.inspect("/a").await?;
+            assert!(line.iter().all(|entry| entry.name != "transaction"), "{line:?}");
+        }
+    };
+    let take = async {
+        for _ in 0..200 {
+            locks.mutex("/a").try_acquire().await?.ok_or("a free lock was refused")?.release().await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        failed = look => failed,
+        done = take => done,
+    }
+}
+
 /// All read, give way, and write what they have read plus one. Half of the transactions fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_both_forms_count_exactly_together() -> Outcome {

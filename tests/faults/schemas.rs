@@ -48,6 +48,80 @@ async fn g02_a_body_that_changes_the_search_path_is_fenced_with_all_others() -> 
     Ok(())
 }
 
+/// The pool's own calls look in `public`. With one connection the pool cannot be asked.
+#[tokio::test]
+async fn g02_a_transaction_by_hand_that_looks_elsewhere_is_fenced_with_all_others() -> Outcome {
+    let server = Postgres::shared().await?;
+    for (connections, is_first) in [(1, true), (2, true), (1, false)] {
+        let url = server.create_database("tenants").await?;
+        server.sql(&url, "CREATE SCHEMA tenant").await?;
+        let pool = PgPoolOptions::new().max_connections(connections).connect(&url).await?;
+        let locks = Locks::builder("memory:").pool(pool.clone()).connect().await?;
+        if !is_first {
+            soon("a call", order(&locks, 1, "SELECT 1")).await?;
+        }
+        let mut outer = pool.begin_with("BEGIN; SET LOCAL search_path = tenant").await?;
+        soon("a call", take(&locks, &mut outer, 1)).await?;
+        outer.commit().await?;
+        assert_eq!(fence_tables(&url).await?, "public", "{connections}, {is_first}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_new_password_does_not_move_the_fence() -> Outcome {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("tenants").await?;
+    server.sql(&url, "CREATE SCHEMA tenant").await?;
+    let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
+    let locks = Locks::builder("memory:").pool(pool.clone()).connect().await?;
+    soon("a call", order(&locks, 1, "SET search_path = tenant")).await?;
+    pool.set_connect_options(url.parse()?);
+    soon("a call", order(&locks, 2, "SELECT 1")).await?;
+    assert_eq!(fence_tables(&url).await?, "public");
+    Ok(())
+}
+
+#[zk_lock(path = "/payments", once = "{key}", locks = locks, timeout = "60s", transactional)]
+async fn pay(locks: &Locks, key: &str, sets: &str, #[tx] tx: &mut PgConnection) -> Result<i64, Problem> {
+    sqlx::raw_sql(AssertSqlSafe(sets.to_owned())).execute(&mut *tx).await?;
+    Ok(sqlx::query_scalar("SELECT txid_current()").fetch_one(tx).await?)
+}
+
+#[tokio::test]
+async fn g14_a_body_that_changes_the_search_path_lets_no_key_run_again() -> Outcome {
+    let server = Postgres::shared().await?;
+    for is_in_the_database in [false, true] {
+        let url = server.create_database("tenants").await?;
+        server.sql(&url, "CREATE SCHEMA tenant").await?;
+        let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
+        let locks = Locks::builder(if is_in_the_database { &url } else { "memory:" }).pool(pool).await?;
+        for sets in ["SET LOCAL search_path = tenant", "SET search_path = tenant", "SELECT 1"] {
+            let first = soon("a call", pay(&locks, sets, sets)).await?;
+            assert_eq!(soon("a repeat", pay(&locks, sets, sets)).await?, first, "after {sets}");
+        }
+    }
+    Ok(())
+}
+
+/// They are expected where new tables go, until a migration puts them elsewhere.
+#[tokio::test]
+async fn tables_that_a_later_migration_creates_are_found() -> Outcome {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("migrated").await?;
+    server.sql(&url, "CREATE SCHEMA app").await?;
+    let options = url.parse::<sqlx::postgres::PgConnectOptions>()?.options([("search_path", "app,public")]);
+    let locks =
+        Locks::builder("memory:").migrate(false).pool(sqlx::PgPool::connect_with(options).await?).await?;
+    for table in [zklock::fence_table_sql::<sqlx::Postgres>(), zklock::once_table_sql::<sqlx::Postgres>()] {
+        let refused = soon("an answer", pay(&locks, "a", "SELECT 1")).await;
+        assert!(matches!(refused, Err(Problem::Lock(Error::Config { .. }))), "{refused:?}");
+        server.sql(&url, table).await?;
+    }
+    soon("a call", pay(&locks, "a", "SELECT 1")).await?;
+    Ok(())
+}
+
 /// All that comes from this pool does so as somebody else, and looks elsewhere.
 #[tokio::test]
 async fn g02_what_a_pool_sets_on_its_connections_decides_where_the_fence_is() -> Outcome {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use zklock::{
     Error, Locks,
     sqlx::{
-        AssertSqlSafe, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions, query, query_scalar, raw_sql,
+        AssertSqlSafe, Connection as _, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions, query,
+        query_scalar, raw_sql,
     },
     zk_lock,
 };
@@ -39,6 +40,14 @@ async fn log_and_wait(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<(
     std::future::pending().await
 }
 
+/// Its COMMIT is not sent, since a transaction inside of it is still open.
+#[zk_lock(path = "/log", timeout = "60s", locks = locks, transactional)]
+async fn log_and_forget(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<(), Problem> {
+    query("INSERT INTO log VALUES (1)").execute(&mut *tx).await?;
+    std::mem::forget(tx.begin().await?);
+    Ok(())
+}
+
 /// A caller who is told so repeats the call, and has written twice.
 #[tokio::test]
 async fn g12_what_a_rollback_leaves_is_not_told_as_rolled_back() -> Outcome {
@@ -56,6 +65,12 @@ async fn g12_what_a_rollback_leaves_is_not_told_as_rolled_back() -> Outcome {
             let Err(Problem::Lock(error @ Error::Lost { .. })) = &result else { panic!("{result:?}") };
             let rows: i64 = query_scalar("SELECT COUNT(*) FROM log").fetch_one(&pool).await?;
             assert_eq!((rows == 1, error.is_retryable()), (is_kept, !is_kept), "{engine}: {error}");
+            let result = soon("an answer", log_and_forget(&over(&pool).await?)).await;
+            let Err(Problem::Lock(error @ Error::NotCommitted { .. })) = &result else {
+                panic!("{result:?}")
+            };
+            let rows: i64 = query_scalar("SELECT COUNT(*) FROM log").fetch_one(&pool).await?;
+            assert_eq!((rows == 2, error.is_retryable()), (is_kept, !is_kept), "{engine}: {error}");
         }
     }
     Ok(())

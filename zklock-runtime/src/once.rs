@@ -64,7 +64,8 @@ impl OnceCall {
     /// `source` is a pool, or a connection in a transaction of yours: that one is joined, and what is done and remembered is a
     /// part of it.
     ///
-    /// Errors: those of a function with `#[zk_lock(.., once, transactional)]`. After each of them the call may be repeated.
+    /// Errors: those of a function with `#[zk_lock(.., once, transactional)]`. After each of them but
+    /// [`Error::TransactionEnded`] the call may be repeated.
     /// Cancel-safe: a dropped call is rolled back, or, once COMMIT is on its way, found by the next one.
     pub async fn run<'a, DB, T, E>(
         self,

@@ -1,4 +1,12 @@
-use std::{collections::HashMap, env, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    env,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::task::JoinSet;
 use zklock::{
@@ -98,7 +106,8 @@ async fn kill(locks: Option<&str>, is_fenced: bool) -> Outcome {
 
 struct Payer {
     locks: Locks,
-    random: u64,
+    /// Begins at random.
+    next: AtomicU64,
 }
 
 impl Payer {
@@ -117,9 +126,9 @@ impl Payer {
         self.write(key, tx).await
     }
 
-    /// A number that no other process writes.
+    /// A number that no other call writes.
     async fn write(&self, key: &str, tx: &mut Connection) -> Result<i64, Problem> {
-        let number = (self.random >> 1).cast_signed();
+        let number = (self.next.fetch_add(2, Ordering::Relaxed) >> 1).cast_signed();
         let text = format!("INSERT INTO effects (name, number) VALUES ('{key}', {number})");
         sqlx::query(AssertSqlSafe(text)).execute(&mut *tx).await?;
         Ok(number)
@@ -136,7 +145,7 @@ pub(crate) async fn child() -> Outcome {
         if url == env::var(DATABASE)? { Locks::database(pool) } else { Locks::builder(&url).pool(pool) };
     let locks = locks.session_timeout(Duration::from_secs(3)).default_wait(None);
     let mut random = Random::new();
-    let payer = Arc::new(Payer { locks: locks.connect().await?, random: random.seed });
+    let payer = Arc::new(Payer { locks: locks.connect().await?, next: random.below(u64::MAX).into() });
     let mut order: Vec<usize> = (0..keys).collect();
     for index in (1..keys).rev() {
         order.swap(index, usize::try_from(random.below(index as u64 + 1))?);

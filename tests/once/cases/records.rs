@@ -44,6 +44,20 @@ async fn g14_old_records_go_by_themselves() -> Outcome {
 }
 
 #[tokio::test]
+async fn g14_old_records_go_where_all_calls_join() -> Outcome {
+    let bank = Bank::open().await?;
+    bank.pay_kept("a", "old").await?;
+    bank.run(AGE).await?;
+    let another = bank.another().await?;
+    let call = another.locks.mutex("/a").once("payment", "new").keep(std::time::Duration::from_hours(1));
+    let mut outer = another.pool.begin().await?;
+    call.run(&mut outer, async |tx: &mut Connection| pay(tx, "", 1).await).await?;
+    outer.commit().await?;
+    until("the old one to be deleted", async || bank.count("zklock_once").await.is_ok_and(|left| left == 1))
+        .await
+}
+
+#[tokio::test]
 async fn g14_the_table_is_made_where_it_may_be() -> Outcome {
     let bank = Bank::open().await?;
     let strict = Locks::builder("memory:").migrate(false).pool(bank.pool.clone()).connect().await?;

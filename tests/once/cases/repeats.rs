@@ -1,6 +1,9 @@
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use tokio::{sync::Barrier, task::JoinSet};
+use tokio::{
+    sync::{Barrier, oneshot},
+    task::JoinSet,
+};
 use zklock::{Error, zk_lock};
 
 use super::{
@@ -29,6 +32,73 @@ async fn g14_a_failure_leaves_no_record() -> Outcome {
         assert!(matches!(failed, Err(Problem::Own(_))), "{failed:?}");
         assert_eq!(bank.count("zklock_once").await?, 0);
     }
+    Ok(())
+}
+
+/// How a body ends that has paid and does not return.
+#[derive(Clone, Copy, Debug)]
+enum Cut {
+    Overrun,
+    Panic,
+    Dropped,
+}
+
+impl Bank {
+    #[zk_lock(path = "/cut", once = "{key}", timeout = limit, locks = self.locks, transactional)]
+    async fn pay_until(
+        &self,
+        key: &str,
+        limit: Option<Duration>,
+        cut: Option<(Cut, oneshot::Sender<()>)>,
+        #[tx] tx: &mut Connection,
+    ) -> Result<i64, Problem> {
+        let number = pay(tx, key, 1).await?;
+        let Some((cut, paid)) = cut else { return Ok(number) };
+        let _ = paid.send(());
+        assert!(!matches!(cut, Cut::Panic), "the body panics");
+        std::future::pending().await
+    }
+}
+
+#[tokio::test]
+async fn g14_a_call_that_overruns_panics_or_is_dropped_runs_again() -> Outcome {
+    let bank = Arc::new(Bank::open().await?);
+    for (effects, cut) in (1..).zip([Cut::Panic, Cut::Dropped, Cut::Overrun]) {
+        let ((paid, has_paid), key) = (oneshot::channel(), format!("{cut:?}"));
+        let limit = matches!(cut, Cut::Overrun).then_some(Duration::from_millis(300));
+        let call = tokio::spawn({
+            let (bank, key) = (bank.clone(), key.clone());
+            async move { bank.pay_until(&key, limit, Some((cut, paid))).await }
+        });
+        // A slow machine overruns before that.
+        let _ = soon("the body", has_paid).await;
+        if matches!(cut, Cut::Dropped) {
+            call.abort();
+        }
+        assert!(!matches!(soon("its end", call).await, Ok(Ok(_))), "{cut:?}");
+        let first = soon("the next call", bank.pay_until(&key, None, None)).await?;
+        assert_eq!(bank.pay_until(&key, None, None).await?, first);
+        assert_eq!(bank.count("payments").await?, effects, "{cut:?}");
+    }
+    Ok(())
+}
+
+impl Bank {
+    #[zk_lock(path = ["/from", "/to"], once = "{key}", locks = self.locks, transactional)]
+    async fn pay_both(&self, key: &str, #[tx] tx: &mut Connection) -> Result<i64, Problem> {
+        pay(tx, key, 1).await
+    }
+}
+
+/// The second fence row is missing, so the key is claimed, rolled back, and claimed again.
+#[tokio::test]
+async fn g14_a_transaction_that_is_begun_again_has_its_effect_once() -> Outcome {
+    let bank = Bank::open().await?;
+    bank.pay_both("a").await?;
+    bank.run("DELETE FROM zklock_fence WHERE path = '/to'").await?;
+    let first = bank.pay_both("b").await?;
+    assert_eq!(bank.pay_both("b").await?, first);
+    assert_eq!(bank.count("payments").await?, 2);
     Ok(())
 }
 

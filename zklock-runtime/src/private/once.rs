@@ -168,7 +168,7 @@ pub async fn note<R, DB: Database>(
     let Some(claim) = tx.claim().filter(|_| matches!(end, End::Commit)) else {
         return Ok(Verdict { value, end });
     };
-    let once = claim.once.clone();
+    let (once, table) = (claim.once.clone(), claim.table.clone());
     claim.state = State::Over;
     let answer = (answers.keep)(&value).map_err(|why| Error::Config {
         reason: format!(
@@ -180,7 +180,7 @@ pub async fn note<R, DB: Database>(
         let hold = call.guard.hold();
         let noted = tokio::select! {
             biased;
-            noted = tx.note(&once, &answer) => noted?,
+            noted = tx.note(&table, &once, &answer) => noted?,
             reason = hold.ended() => return Err(hold.error(reason)),
         };
         noted.map_err(|error| Error::NotCommitted {

@@ -11,7 +11,7 @@ use crate::{
     error::{Cause, Error},
     guard::Guard,
     observe,
-    transaction::{self, Database, Lent, Once, Origin, Outer, Running, TABLE},
+    transaction::{self, Database, Lent, Names, Once, Origin, Outer, Running, Whose},
 };
 
 /// A bare `transactional`: the pool that the `Locks` was given for the type of database.
@@ -63,11 +63,11 @@ where
         }
         let begun = match origin {
             Origin::Outer(outer) if is_lent::<DB>(call, outer) => {
-                Tx::join(Outer::Given(outer), hold, UNFENCED, fence, TABLE.into(), once)
+                Tx::join(Outer::Given(outer), hold, UNFENCED, fence, Whose::Ours(Names::default()), once)
             }
             Origin::Outer(outer) => {
-                let table = fence_table::<DB>(call, transaction::connection_id::<DB>(outer)).await;
-                Tx::join(Outer::Given(outer), hold, spec, fence, table, once)
+                let whose = whose::<DB>(call, transaction::connection_id::<DB>(outer), once.as_deref()).await;
+                Tx::join(Outer::Given(outer), hold, spec, fence, whose, once)
             }
             origin => Tx::begin_once(origin, hold, spec, locks.engine(), fence, locks.grace(), once),
         };
@@ -111,7 +111,8 @@ async fn begin_lent<'a, DB: Database>(
     }
     let outer = lent.borrow(hold).await.map_err(before_the_body)?;
     let connection = transaction::connection_id::<DB>(&outer);
-    let tx = Tx::join(outer, hold, UNFENCED, fence, TABLE.into(), once).await.map_err(before_the_body)?;
+    let whose = Whose::Ours(Names::default());
+    let tx = Tx::join(outer, hold, UNFENCED, fence, whose, once).await.map_err(before_the_body)?;
     let (function, joined, inside) = (hold.function(), Vec::new(), call.frame.inside());
     call.frame.set_transaction(OpenTransaction { running: lent, connection, function, joined, inside });
     Ok(tx)
@@ -122,22 +123,27 @@ fn is_lent<DB: Database>(call: &Call, connection: &DB::Connection) -> bool {
     call.frame.with_transaction_on(connection, |_, open| open.running.is::<Lent<DB>>()) == Some(true)
 }
 
-/// The fence table of a transaction that is joined: that of the pool which it came from, where that is known.
-async fn fence_table<DB: Database>(call: &Call, outer: usize) -> Arc<str> {
+/// Who has begun the transaction that is joined. Sees to what cannot be done inside of it.
+async fn whose<DB: Database>(call: &Call, outer: usize, once: Option<&Once>) -> Whose<DB> {
     let databases = call.guard.locks().databases();
-    let pool = call.frame.with_transaction_on(outer, |_, open| {
+    let own = call.frame.with_transaction_on(outer, |_, open| {
         open.running.downcast_ref::<Running<DB>>().map(|running| running.pool().clone())
     });
-    if let Some(pool) = pool.flatten() {
-        return databases.fence().table(&pool);
+    let (own, fence) = (own.flatten(), databases.fence());
+    let is_ours = own.is_some();
+    let Some(pool) = own.or_else(|| databases.pool::<DB>()) else { return Whose::ByHand(None) };
+    let names = fence.tables.of(&pool);
+    if once.is_some_and(|once| once.keep.is_some()) {
+        transaction::clean_up_soon(&pool, &names.once);
     }
-    // Begun by hand. Where the table would commit that transaction, it is created beside it.
-    if !DB::CREATES_WITHIN
-        && let Some(pool) = databases.pool::<DB>()
-    {
-        databases.fence().create_table(&pool).await;
+    if is_ours {
+        return Whose::Ours(names);
     }
-    TABLE.into()
+    // Where the table would commit that transaction, it is created beside it.
+    if !DB::CREATES_WITHIN {
+        fence.create_table(&pool).await;
+    }
+    Whose::ByHand(Some(pool))
 }
 
 /// What is said of a call whose body never ran: there was nothing to stop.
@@ -342,7 +348,7 @@ pub async fn finish<R, DB: Database>(
                 Err(Box::pin(failed(call, error)).await)
             }
         },
-        Err(error) => Err(Box::pin(failed(call, error.with_rolled_back(is_undone))).await),
+        Err(error) => Err(Box::pin(failed(call, transaction::after_rollback::<DB>(error, is_undone))).await),
     }
 }
 
@@ -390,7 +396,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     });
     let committed = match lost {
         None => tx.commit().await,
-        Some(error) => Err(error.with_rolled_back(tx.rollback().await)),
+        Some(error) => Err(transaction::after_rollback::<DB>(error, tx.rollback().await)),
     };
     let Err(error) = committed else {
         drop(open);

@@ -4,7 +4,8 @@ use sqlx::Pool;
 
 use super::{
     database::Database,
-    fence::{self, Borrowed, CLOSED, TABLE},
+    fence::{self, Borrowed, CLOSED},
+    tables::TABLE,
 };
 use crate::token::Ensemble;
 

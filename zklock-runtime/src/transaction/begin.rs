@@ -7,11 +7,11 @@ use uuid::Uuid;
 use super::{
     Tx, TxSpec,
     database::{Database, Limits},
-    databases::pool_id,
     fence::{CLOSED, Fence, NotReady, Row, Stored},
     once::{self, Claim, Once},
     session::{self, Phase, Session},
     stop::Running,
+    tables::pool_id,
     unbroken::Unbroken,
 };
 use crate::{
@@ -104,7 +104,7 @@ impl<DB: Database> Begin<DB> {
                 return;
             }
         };
-        let table = (!self.spec.unfenced).then(|| self.fence.table(&self.pool));
+        let table = (!self.spec.unfenced).then(|| self.fence.tables.of(&self.pool).fence);
         let running = Running::new(&self.pool, &self.hold, &self.engine, table, marked);
         let mut session = Box::new(Session::new(connection, running, &self.hold, self.grace));
         let start = async {
@@ -124,8 +124,8 @@ impl<DB: Database> Begin<DB> {
         };
         match begun {
             Ok(()) => {
-                if self.once.as_ref().is_some_and(|once| once.keep.is_some()) {
-                    once::clean_up_soon(&self.pool);
+                if let Some(claim) = session.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
+                    once::clean_up_soon(&self.pool, &claim.table);
                 }
                 let _ = reply.send(Ok(Tx::own(session)));
             }
@@ -159,11 +159,11 @@ impl<DB: Database> Begin<DB> {
         session.enter(Phase::Open);
         self.hold.check().map_err(|reason| self.hold.error(reason))?;
         let Some(once) = &self.once else { return Ok(()) };
-        let connection = session.connection()?;
+        let (connection, table) = (session.connection()?, self.fence.tables.of(&self.pool).once);
         let claim = if is_claimed {
-            Claim::first::<DB>(connection, once)
+            Claim::first::<DB>(connection, &table, once)
         } else {
-            let claim = once::claim::<DB>(connection, None, None, once).await;
+            let claim = once::claim::<DB>(connection, None, None, &table, once).await;
             claim
                 .and_then(|claim| claim.ok_or(sqlx::Error::RowNotFound))
                 .map_err(|error| self.judge(error))?
@@ -189,10 +189,12 @@ impl<DB: Database> Begin<DB> {
                 ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
                 self.hold.check().map_err(|reason| self.hold.error(reason))?;
             }
+            let names = self.fence.tables.locate(session.connection()?, &self.pool).await;
+            let names = names.map_err(|error| self.judge(error))?;
             let began = DB::begin(session.connection()?, &running.mark, self.limits()).await;
             began.map_err(|error| self.judge(error))?;
             session.enter(Phase::Open);
-            match self.first_statements(session, &running).await {
+            match self.first_statements(session, &running, &names.once).await {
                 Ok(None) => return Ok(()),
                 Ok(Some((hold, row))) => {
                     // Two looks that contradict the refusal are taken for what they may be, and not for ever.
@@ -208,13 +210,17 @@ impl<DB: Database> Begin<DB> {
                 Err(error) if DB::is_missing_once_table(&error) && changed < 3 => {
                     changed += 1;
                     self.undo(session).await?;
-                    self.create_once_table(session).await?;
+                    self.look_again(session).await?;
+                    if self.fence.tables.of(&self.pool).once == names.once {
+                        self.create_once_table(session, &names.once).await?;
+                    }
                 }
                 // Dropped since it was last seen.
                 Err(error) if DB::is_missing_table(&error) && running.row.is_some() && changed < 3 => {
                     changed += 1;
                     self.undo(session).await?;
-                    running.rows().for_each(|row| self.fence.forget_table(&self.pool, row));
+                    self.look_again(session).await?;
+                    running.rows().for_each(|row| self.fence.forget(&self.pool, row));
                 }
                 // Of two that want the row at the strict levels of isolation, one is told to try again.
                 Err(error) if DB::is_conflict(&error) && conflicts < CONFLICTS => {
@@ -238,6 +244,7 @@ impl<DB: Database> Begin<DB> {
         &'r self,
         session: &mut Session<DB>,
         running: &'r Running<DB>,
+        records: &Arc<str>,
     ) -> sqlx::Result<Option<(&'r Arc<Hold>, &'r Row)>> {
         let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
         let mark = &running.mark;
@@ -245,7 +252,7 @@ impl<DB: Database> Begin<DB> {
         let first = rows.next();
         let row = first.map(|(_, row)| row);
         let is_raised = if let Some(once) = &self.once {
-            let claim = once::claim::<DB>(connection, Some(mark), row, once).await?;
+            let claim = once::claim::<DB>(connection, Some(mark), row, records, once).await?;
             let is_claimed = claim.is_some();
             session.claim = claim;
             is_claimed
@@ -269,11 +276,17 @@ impl<DB: Database> Begin<DB> {
     }
 
     /// Outside of a transaction.
-    async fn create_once_table(&self, session: &mut Session<DB>) -> Result<(), Error> {
+    async fn look_again(&self, session: &mut Session<DB>) -> Result<(), Error> {
+        let looked = self.fence.tables.look_again(session.connection()?, &self.pool).await;
+        looked.map_err(|error| self.judge(error))
+    }
+
+    /// Outside of a transaction.
+    async fn create_once_table(&self, session: &mut Session<DB>, table: &str) -> Result<(), Error> {
         if !self.fence.migrates() {
             return Err(once::no_table::<DB>(&self.hold, None));
         }
-        match DB::create_once_table(session.connection()?).await {
+        match DB::create_once_table(session.connection()?, table).await {
             Err(error) if DB::is_forbidden(&error) => Err(once::no_table::<DB>(&self.hold, Some(&error))),
             // Two that create it at once may both fail on the server's own catalogue: the next claim tells.
             Ok(()) | Err(sqlx::Error::Database(_)) => Ok(()),
@@ -283,6 +296,8 @@ impl<DB: Database> Begin<DB> {
 
     /// Rolls back, with the connection kept for the next try.
     async fn undo(&self, session: &mut Session<DB>) -> Result<(), Error> {
+        // Else the next try would take a repeat for a call inside of itself.
+        session.claim = None;
         let running = session.running().clone();
         let connection = session.connection()?;
         let undone = async {

@@ -66,7 +66,7 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
         Ok(()) => {}
         Err(Failed::Known(error)) => {
             let undone = session::roll_back(session).await;
-            let _ = reply.send(Err(error.with_rolled_back(undone)));
+            let _ = reply.send(Err(after_rollback::<DB>(error, undone)));
             return;
         }
         Err(Failed::Cut(source)) => {
@@ -115,8 +115,8 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             }
         }
         Err(Cut::Failed(error)) if DB::is_refusal(&error) => {
-            session::roll_back(session).await;
-            let _ = reply.send(Err(not_committed(&hold, error)));
+            let undone = session::roll_back(session).await;
+            let _ = reply.send(Err(after_rollback::<DB>(not_committed(&hold, error), undone)));
         }
         Err(cut) => {
             let source = match cut {
@@ -185,6 +185,10 @@ async fn release<DB: Database>(
     hold: &Hold,
     remaining: Option<Duration>,
 ) -> Result<(), Failed> {
+    if !DB::UNDOES_ALL && DB::TransactionManager::get_transaction_depth(connection) > 1 {
+        // The rollback needs our savepoint to find out whether tables keep something.
+        return Err(Failed::Known(not_committed(hold, Swallowed::Depth)));
+    }
     let mut released = DB::release_guard(connection, remaining).await;
     while matches!(&released, Err(error) if is_late::<DB>(error, GUARD)) {
         released = DB::release_guard(connection, remaining).await;
@@ -284,7 +288,12 @@ pub(crate) fn not_committed(
     Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::new(source) }
 }
 
-/// The same right after a rollback to where the body began: with what that says has been left.
+/// Adds to an error what the rollback has shown. Where tables may be without transactions, not to commit is not enough.
+pub(crate) fn after_rollback<DB: Database>(error: Error, is_undone: bool) -> Error {
+    if is_undone || DB::UNDOES_ALL { error.with_rolled_back(is_undone) } else { error.with_more_standing() }
+}
+
+/// As [`not_committed`], right after a rollback to where the body began: with what that says has been left.
 pub(crate) async fn undone<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Hold,

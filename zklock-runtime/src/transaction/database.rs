@@ -8,6 +8,7 @@ use super::{
     Isolation,
     fence::{FenceTable, Row},
     once::Records,
+    tables::Found,
 };
 
 /// The options that a pool of `DB` connects with.
@@ -54,6 +55,14 @@ pub trait Driver: sqlx::Database {
 
     /// Whether a rollback undoes all that was written. Else [`has_undone_all`](Self::has_undone_all) tells.
     const UNDOES_ALL: bool = true;
+
+    /// Where the connection finds our tables. `None` where they have only their short names.
+    fn find_tables(
+        connection: &mut Self::Connection,
+    ) -> impl Future<Output = sqlx::Result<Option<Found>>> + Send {
+        let _ = connection;
+        async { Ok(None) }
+    }
 
     /// A mark for a transaction that is about to begin.
     fn mark(writer: Uuid, may_run: MayRun) -> Self::Mark;

@@ -62,8 +62,3 @@ impl fmt::Debug for Databases {
             .finish_non_exhaustive()
     }
 }
-
-/// Tells pools apart. All clones of a pool have one id, for as long as one of them lives.
-pub(crate) fn pool_id<DB: Database>(pool: &Pool<DB>) -> usize {
-    Arc::as_ptr(&pool.connect_options()).addr()
-}

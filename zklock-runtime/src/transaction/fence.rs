@@ -2,11 +2,10 @@ mod sweep;
 mod table;
 
 use std::{
-    any::Any,
     collections::{HashMap, HashSet, hash_map::RandomState},
     fmt::Write,
     hash::BuildHasher,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use sha2::{Digest, Sha256};
@@ -17,7 +16,11 @@ pub(crate) use self::{
     sweep::clean_up,
     table::{FenceTable, Old},
 };
-use super::{database::Database, databases::pool_id, writers::Writers};
+use super::{
+    database::Database,
+    tables::{Found, TABLE, Tables, pool_id},
+    writers::Writers,
+};
 use crate::{
     clock::Tick,
     hold::Hold,
@@ -29,24 +32,12 @@ use crate::{
 pub(crate) struct Fence {
     migrate: bool,
     known: Mutex<Known>,
-    tables: Mutex<HashMap<usize, Table>>,
+    pub(crate) tables: Tables,
     /// When the table of each pool is swept next.
     pub(super) sweeps: Mutex<HashMap<usize, Tick>>,
     pub(super) writers: Writers,
     hasher: RandomState,
 }
-
-/// Where the connections of a pool have found their fence table first. A body may tell one of them to look for tables elsewhere,
-/// and must not get another one there.
-#[derive(Debug)]
-struct Table {
-    name: Arc<str>,
-    /// Keeps the pool's id from being given to another one.
-    _pool: Weak<dyn Any + Send + Sync>,
-}
-
-/// The fence table, as each connection finds it for itself.
-pub(crate) const TABLE: &str = "zklock_fence";
 
 impl Default for Fence {
     fn default() -> Self {
@@ -93,7 +84,7 @@ impl Fence {
         Self {
             migrate,
             known: Mutex::default(),
-            tables: Mutex::default(),
+            tables: Tables::default(),
             sweeps: Mutex::default(),
             writers: Writers::default(),
             hasher: RandomState::new(),
@@ -103,11 +94,6 @@ impl Fence {
     /// Whether the table is created where it is missing.
     pub(crate) fn migrates(&self) -> bool {
         self.migrate
-    }
-
-    /// The name of the fence table for the connections of a pool.
-    pub(crate) fn table<DB: Database>(&self, pool: &Pool<DB>) -> Arc<str> {
-        self.tables().get(&pool_id(pool)).map_or_else(|| TABLE.into(), |table| table.name.clone())
     }
 
     /// Sees to it that the row exists, once per path. It is created outside of the transaction that raises it: two
@@ -122,12 +108,12 @@ impl Fence {
         if self.known().contains(name) {
             return Ok(());
         }
-        create::<DB>(connection, row, Within::Nothing { migrate: self.migrate }).await?;
-        if *row.table == *TABLE
-            && let Some(name) = DB::find_table(connection).await.map_err(NotReady::Failed)?
-        {
-            self.remember(pool, &name);
+        let created = create::<DB>(connection, row, Within::Nothing { migrate: self.migrate }).await;
+        if let Err(NotReady::NoTable(_)) = created {
+            // For the next call.
+            self.tables.look_again(connection, pool).await.map_err(NotReady::Failed)?;
         }
+        created?;
         self.known().insert(name);
         Ok(())
     }
@@ -135,7 +121,7 @@ impl Fence {
     /// Creates the table where it is missing, once for each pool, on a connection of its own: the pool's may all be in use. Where
     /// that fails, whoever uses the table will tell.
     pub(crate) async fn create_table<DB: Database>(&self, pool: &Pool<DB>) {
-        if !self.migrate || self.tables().contains_key(&pool_id(pool)) {
+        if !self.migrate || self.tables.knows(pool) {
             return;
         }
         let Ok(mut connection) = pool.connect_options().connect().await else { return };
@@ -146,15 +132,9 @@ impl Fence {
             looked => looked.is_ok(),
         };
         if is_there {
-            self.remember(pool, TABLE);
+            self.tables.remember(pool, Found::default());
         }
         let _ = connection.close().await;
-    }
-
-    fn remember<DB: Database>(&self, pool: &Pool<DB>, table: &str) {
-        let options: Arc<dyn Any + Send + Sync> = pool.connect_options();
-        let table = Table { name: table.into(), _pool: Arc::downgrade(&options) };
-        self.tables().insert(pool_id(pool), table);
     }
 
     /// The row turned out not to exist.
@@ -162,20 +142,10 @@ impl Fence {
         self.known().remove(self.name(pool, row));
     }
 
-    /// So did the whole table.
-    pub(crate) fn forget_table<DB: Database>(&self, pool: &Pool<DB>, row: &Row) {
-        self.forget(pool, row);
-        self.tables().remove(&pool_id(pool));
-    }
-
     /// That two rows may have one name, or a name outlive its pool, does no harm: what is wrongly believed to exist
     /// is found missing when it is raised.
     fn name<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> u64 {
         self.hasher.hash_one((DB::NAME, pool_id(pool), &row.key))
-    }
-
-    fn tables(&self) -> std::sync::MutexGuard<'_, HashMap<usize, Table>> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn known(&self) -> std::sync::MutexGuard<'_, Known> {

@@ -1,6 +1,6 @@
 use std::{sync::Arc, time::Duration};
 
-use sqlx::Transaction;
+use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
@@ -13,6 +13,7 @@ use super::{
     lent::Outer,
     once::{self, Claim, Once},
     session,
+    tables::Names,
 };
 use crate::{error::Error, hold::Hold};
 
@@ -31,6 +32,16 @@ pub(crate) struct Joined<'a, DB: Database> {
     behind: Option<Reads>,
     /// Of a call that happens once: its record is a part of the outer transaction.
     pub(crate) claim: Option<Claim>,
+    /// How long its rollback waits for the connection.
+    patience: Duration,
+}
+
+/// Who has begun the transaction that is joined.
+pub(crate) enum Whose<DB: Database> {
+    /// With its tables.
+    Ours(Names),
+    /// With the installed pool, if there is one.
+    ByHand(Option<Pool<DB>>),
 }
 
 impl<'a, DB: Database> Joined<'a, DB> {
@@ -39,7 +50,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         hold: &Arc<Hold>,
         spec: TxSpec,
         fence: &Fence,
-        table: Arc<str>,
+        whose: Whose<DB>,
         once: Option<Arc<Once>>,
     ) -> Result<Self, Error> {
         if !DB::COUNTS_AT_ONCE {
@@ -59,8 +70,19 @@ impl<'a, DB: Database> Joined<'a, DB> {
             set = DB::savepoint(&mut connection) => set.map_err(|error| failed(hold, error))?,
             reason = session::over(hold) => return Err(hold.error(reason)),
         }
+        let patience = session::PATIENCE;
         let mut joined =
-            Self { connection, hold: hold.clone(), around, open: true, behind: None, claim: None };
+            Self { connection, hold: hold.clone(), around, open: true, behind: None, claim: None, patience };
+        let Names { fence: table, once: records } = match whose {
+            Whose::Ours(names) => names,
+            Whose::ByHand(pool) => tokio::select! {
+                biased;
+                names = fence.tables.by_hand(&mut *joined.connection, pool.as_ref(), once.is_some()) => {
+                    names.map_err(|error| failed(hold, error))?
+                }
+                reason = session::over(hold) => return Err(hold.error(reason)),
+            },
+        };
         let mut may_create = DB::CREATES_WITHIN && fence.migrates();
         loop {
             if !spec.unfenced {
@@ -71,7 +93,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
             }
             let Some(once) = &once else { return Ok(joined) };
             let is_claimed = tokio::select! {
-                claimed = joined.claim(once, may_create, (!spec.unfenced).then_some(&*table)) => claimed?,
+                claimed = joined.claim(once, &records, may_create, (!spec.unfenced).then_some(&*table)) => claimed?,
                 reason = session::over(hold) => return Err(hold.error(reason)),
             };
             if is_claimed {
@@ -85,10 +107,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
     async fn claim(
         &mut self,
         once: &Arc<Once>,
+        records: &Arc<str>,
         may_create: bool,
         fence_table: Option<&str>,
     ) -> Result<bool, Error> {
-        match once::claim::<DB>(&mut self.connection, None, None, once).await {
+        match once::claim::<DB>(&mut self.connection, None, None, records, once).await {
             Ok(claim) => {
                 self.claim = claim;
                 Ok(true)
@@ -104,7 +127,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 {
                     self.go_back().await?;
                 }
-                match DB::create_once_table(&mut self.connection).await {
+                match DB::create_once_table(&mut self.connection, records).await {
                     Ok(()) => Ok(false),
                     Err(error) if DB::is_forbidden(&error) => {
                         Err(once::no_table::<DB>(&self.hold, Some(&error)))
@@ -246,8 +269,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
             return Err(hold.error(reason).with_rolled_back(self.undo().await));
         }
         if let Some(error) = self.misled().await {
-            // Nothing runs on the connection, which has just answered: a busy server is waited for.
-            let is_undone = self.undo_within(session::RESTORE).await;
+            let is_undone = self.undo().await;
             return Err(if is_undone { error } else { error.with_more_standing() });
         }
         let released = tokio::select! {
@@ -282,17 +304,18 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// What to tell when the body has read what was there before its lock.
     pub(crate) async fn misled(&mut self) -> Option<Error> {
         let since = self.behind.take()?;
-        misled::<DB>(&mut self.connection, &self.hold, since).await
+        let error = misled::<DB>(&mut self.connection, &self.hold, since).await;
+        if let Some(Error::NotCommitted { .. }) = error {
+            // Nothing runs on the connection, which has just answered: a busy server is waited for.
+            self.patience = session::RESTORE;
+        }
+        error
     }
 
     /// Returns to the savepoint: whether all that was done since is known to be undone. The outer transaction is
     /// somebody else's, so a statement that still runs is not ended for it.
     pub(crate) async fn undo(&mut self) -> bool {
-        self.undo_within(session::PATIENCE).await
-    }
-
-    async fn undo_within(&mut self, patience: Duration) -> bool {
-        let savepoint = self.savepoint();
+        let (savepoint, patience) = (self.savepoint(), self.patience);
         let mut is_undone = false;
         let undo = async {
             let levels = self.levels().await?.min(1);
@@ -372,8 +395,8 @@ pub(crate) async fn watch_snapshot<DB: Database>(
             created => created.map_err(|error| not_ready::<DB>(hold, error))?,
         }
     }
-    let mut joined =
-        Joined::<DB>::begin(Outer::Given(connection), hold, FENCED, fence, table.clone(), None).await?;
+    let whose = Whose::Ours(fence.tables.of(outer.pool()));
+    let mut joined = Joined::<DB>::begin(Outer::Given(connection), hold, FENCED, fence, whose, None).await?;
     if let Some(since) = joined.behind.take() {
         outer.behind.get_or_init(|| since);
     }

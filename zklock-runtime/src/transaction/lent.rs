@@ -43,7 +43,8 @@ impl<DB: Database> TestTransaction<DB> {
     /// transaction there.
     pub async fn begin(pool: &Pool<DB>) -> sqlx::Result<Self> {
         if !DB::CREATES_WITHIN
-            && let Err(error) = DB::create_once_table(&mut *pool.acquire().await?).await
+            && let Err(error) =
+                DB::create_once_table(&mut *pool.acquire().await?, super::tables::ONCE_TABLE).await
             && !DB::is_forbidden(&error)
         {
             return Err(error);

@@ -30,6 +30,7 @@ mod source;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod stop;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod unbroken;
@@ -45,14 +46,16 @@ pub(crate) use self::sqlite::last_fence;
 pub(crate) use self::within::take_first;
 pub(crate) use self::{
     adopt::adopt,
-    commit::reconnected,
+    commit::{after_rollback, reconnected},
     databases::Databases,
-    fence::{Fence, TABLE, clean_up},
+    fence::{Fence, clean_up},
+    joined::Whose,
     lent::{Lent, Outer},
-    once::{Claim, NOTHING, Record, State, Unkept, keep, replay},
+    once::{Claim, NOTHING, Record, State, Unkept, clean_up_soon, keep, replay},
     param::{close, open, param},
     source::Origin,
     stop::Running,
+    tables::Names,
 };
 pub use self::{
     database::Database,
@@ -138,7 +141,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
                 Box::pin(std::future::ready(Err(begin::failed(hold, "no pool was looked up"))))
             }
             Origin::Outer(connection) => {
-                Self::join(Outer::Given(connection), hold, spec, fence, TABLE.into(), once)
+                Self::join(Outer::Given(connection), hold, spec, fence, Whose::Ours(Names::default()), once)
             }
         }
     }
@@ -159,20 +162,20 @@ impl<'a, DB: Database> Tx<'a, DB> {
         Self::begin_once(origin, hold, spec, engine, fence, grace, None)
     }
 
-    /// Begins within a transaction of the caller. `table`: the fence table that it uses.
+    /// Begins within a transaction of the caller.
     pub(crate) fn join<'f>(
         connection: Outer<'a, DB>,
         hold: &'f Arc<Hold>,
         spec: TxSpec,
         fence: &'f Arc<Fence>,
-        table: Arc<str>,
+        whose: Whose<DB>,
         once: Option<Arc<Once>>,
     ) -> BoxFuture<'f, Result<Self, Error>>
     where
         'a: 'f,
     {
         Box::pin(async move {
-            let joined = Joined::begin(connection, hold, spec, fence, table, once).await;
+            let joined = Joined::begin(connection, hold, spec, fence, whose, once).await;
             joined.map(|joined| Tx(Inner::Joined(Box::new(joined))))
         })
     }
@@ -233,8 +236,13 @@ impl<'a, DB: Database> Tx<'a, DB> {
     }
 
     /// Writes the answer of a call that happens once to its record.
-    pub(crate) async fn note(&mut self, once: &Once, answer: &str) -> Result<sqlx::Result<()>, Error> {
-        Ok(DB::note(self.connection()?, once, answer).await)
+    pub(crate) async fn note(
+        &mut self,
+        table: &str,
+        once: &Once,
+        answer: &str,
+    ) -> Result<sqlx::Result<()>, Error> {
+        Ok(DB::note(self.connection()?, table, once, answer).await)
     }
 
     /// Whether it is a part of a transaction of the caller's, which decides whether it takes effect. A savepoint in a

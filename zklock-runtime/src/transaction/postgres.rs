@@ -28,6 +28,7 @@ use super::{
     Isolation,
     database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
     fence::Row,
+    tables::{Found, ONCE_TABLE, TABLE},
 };
 
 /// How a transaction is found again: by an advisory lock that it takes before anything that others could wait for, and
@@ -74,6 +75,23 @@ impl Driver for Postgres {
 
     const ENDS_SILENTLY: bool = false;
     const CREATES_WITHIN: bool = true;
+
+    async fn find_tables(connection: &mut PgConnection) -> sqlx::Result<Option<Found>> {
+        let schema = |table| {
+            format!(
+                "(SELECT relnamespace::regnamespace::text FROM pg_class \
+                 WHERE oid = to_regclass('{table}') AND relpersistence <> 't')"
+            )
+        };
+        let text = format!(
+            "SELECT current_database()::text, quote_ident(current_schema()), {}, {}",
+            schema(TABLE),
+            schema(ONCE_TABLE)
+        );
+        let row = raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?;
+        let (database, new) = (row.try_get(0)?, row.try_get(1)?);
+        Ok(Some(Found { database, new, fence: row.try_get(2)?, once: row.try_get(3)? }))
+    }
 
     fn mark(writer: Uuid, _: MayRun) -> Mark {
         let (high, low) = writer.as_u64_pair();

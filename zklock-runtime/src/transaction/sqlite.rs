@@ -299,7 +299,7 @@ mod tests {
     use sqlx::{Connection as _, SqliteConnection, query_scalar};
 
     use super::*;
-    use crate::transaction::fence::TABLE;
+    use crate::transaction::tables::TABLE;
 
     /// Sends what `future` has to say, and does not wait for an answer.
     fn begin_and_drop(future: impl Future) {

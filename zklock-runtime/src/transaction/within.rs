@@ -39,6 +39,9 @@ const PATIENCE: [Duration; 2] = [Duration::from_millis(10), Duration::from_milli
 /// How long a try may take, on a silent link or behind a locked row.
 const ONE_TRY: Duration = Duration::from_secs(1);
 
+/// A shorter `wait` ends it sooner, though not before this time: a try that is cut off costs its connection.
+const SHORTEST_TRY: Duration = Duration::from_millis(100);
+
 /// A grant counts only if its answer is read within this time. The database's idle limit runs from its grant and `timeout` from
 /// ours: a process that was paused in between would start its body under a lock that the database has freed.
 const FRESH: Duration = Duration::from_millis(500);
@@ -51,8 +54,8 @@ pub(super) trait Takes: Database {
         attempt: &Attempt<'_, Self>,
     ) -> impl Future<Output = sqlx::Result<Tried>> + Send;
 
-    /// Whether the next try may succeed after this error of the server.
-    fn is_passing(error: &sqlx::Error) -> bool;
+    /// Whether each further try would get this error too: the server lacks something, or we a right.
+    fn is_lasting(error: &sqlx::Error) -> bool;
 }
 
 pub(super) struct Attempt<'a, DB: Database> {
@@ -62,6 +65,9 @@ pub(super) struct Attempt<'a, DB: Database> {
     pub(super) mark: &'a DB::Mark,
     pub(super) limits: Limits,
     pub(super) once: Option<&'a Once>,
+    /// The table of the records of `once`.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "it has one name on MySQL"))]
+    pub(super) records: &'a str,
 }
 
 pub(super) enum Tried {
@@ -119,10 +125,12 @@ fn take_on<DB: Takes>(
     // So the idle limit outlasts the `timeout` of every grant that counts.
     let grace = grace.max(FRESH);
     let limits = Limits { remaining: options.timeout, grace, isolation: None, fenced: true };
+    let patience =
+        options.wait.filter(|wait| !wait.is_zero()).map_or(ONE_TRY, |wait| wait.clamp(SHORTEST_TRY, ONE_TRY));
     let attempt = Try { pool, fence, options, limits, once, runtime };
     Box::pin(async move {
         // What was begun when the time is over goes with its connection.
-        if let Ok(Some(hold)) = timeout(ONE_TRY, attempt.run(within)).await {
+        if let Ok(Some(hold)) = timeout(patience, attempt.run(within)).await {
             drop(standby.take());
             return Ok(hold);
         }
@@ -143,7 +151,7 @@ impl<DB: Takes> Try<DB> {
     async fn run(self, within: Within) -> Option<Arc<Hold>> {
         let connection = self.connection().await?;
         let Self { pool, fence, options, limits, once, runtime } = self;
-        let (attempt, writer, table) = (Uuid::new_v4(), Uuid::new_v4(), fence.table(&pool));
+        let (attempt, writer, table) = (Uuid::new_v4(), Uuid::new_v4(), fence.tables.of(&pool).fence);
         let row = Row::named(within.path.as_str(), within.expected.ensemble, table);
         let row = Row { attempt: attempt.into_bytes(), writer: writer.into_bytes(), ..row };
         // Only SQLite asks whether a statement may run.
@@ -152,7 +160,9 @@ impl<DB: Takes> Try<DB> {
             Open { begun: Some(Begun::<DB> { connection, writer, mark, is_claimed: false }), runtime };
         let begun = open.begun.as_mut()?;
         fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
-        let wanted = Attempt { within: &within, row: &row, mark: &begun.mark, limits, once: once.as_deref() };
+        let names = fence.tables.locate(&mut *begun.connection, &pool).await.ok()?;
+        let (once, records) = (once.as_deref(), &*names.once);
+        let wanted = Attempt { within: &within, row: &row, mark: &begun.mark, limits, once, records };
         let sent = Tick::now();
         match DB::take(&mut begun.connection, &wanted).await {
             Ok(Tried::Taken { token, is_claimed }) => {
@@ -182,7 +192,7 @@ impl<DB: Takes> Try<DB> {
                 // The call creates these tables when it has stood in line, or says what is wrong with them.
                 let is_mended = |text: &str| text.contains("zklock_fence") || text.contains("zklock_once");
                 if error.as_database_error().is_some_and(|error| !is_mended(error.message()))
-                    && !DB::is_passing(&error)
+                    && DB::is_lasting(&error)
                 {
                     within.mark_unfit();
                 }

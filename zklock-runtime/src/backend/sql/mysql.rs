@@ -223,9 +223,9 @@ impl Server for MySql {
         }
         let tries = kinds::tries(&exchange.joins);
         let is_refused = |standing: &&Standing| match standing.turn {
-            Turn::Behind { .. } => tries.contains(&standing.place),
+            Turn::Behind { .. } | Turn::Blocked => tries.contains(&standing.place),
             Turn::Disagrees(_) => true,
-            Turn::Granted(_) | Turn::Blocked => false,
+            Turn::Granted(_) => false,
         };
         let behind: Vec<i64> =
             answer.standings.iter().filter(is_refused).map(|standing| standing.place).collect();
@@ -306,8 +306,8 @@ impl Server for MySql {
     }
 
     fn is_passing(error: &sqlx::Error) -> bool {
-        // A deadlock, a row that was changed meanwhile, a statement that was stopped or took too long.
-        is_locked(error) || matches!(number(error), Some(1213 | 1020 | 1317 | 1969 | 3024))
+        // A deadlock of rows or of named locks, a row that was changed meanwhile, a statement that was stopped or took too long.
+        is_locked(error) || matches!(number(error), Some(1213 | 3058 | 1020 | 1317 | 1969 | 3024))
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
@@ -369,10 +369,6 @@ async fn free(link: &mut MySqlConnection, session: Uuid, places: &[i64]) -> sqlx
 
 fn uuid(row: &MySqlRow) -> sqlx::Result<Uuid> {
     Uuid::from_slice(row.try_get(1)?).map_err(|error| sqlx::Error::Decode(error.into()))
-}
-
-pub(crate) fn is_passing(error: &sqlx::Error) -> bool {
-    MySql::is_passing(error)
 }
 
 /// The token that a short id stands for, if the run is of this start of the server.

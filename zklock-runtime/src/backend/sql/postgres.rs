@@ -95,10 +95,6 @@ pub(super) struct Postgres {
     migrate: bool,
 }
 
-pub(crate) fn is_passing(error: &sqlx::Error) -> bool {
-    Postgres::is_passing(error)
-}
-
 /// One connection, which also hears what others notify us of.
 pub(super) struct Link {
     listener: PgListener,

@@ -11,12 +11,15 @@ use std::{
 
 use sqlx::Pool;
 
-use super::{BATCH, Borrowed, CLOSED, Fence, NotReady, Old, Row, TABLE, Within, create, floor};
+use super::{BATCH, Borrowed, CLOSED, Fence, NotReady, Old, Row, Within, create, floor};
 use crate::{
     backend::{Backend, InUse},
     clock::Tick,
     token::Ensemble,
-    transaction::{database::Database, databases::pool_id},
+    transaction::{
+        database::Database,
+        tables::{TABLE, pool_id},
+    },
 };
 
 /// How long an unused row is kept.
@@ -39,7 +42,7 @@ impl Fence {
         if !self.is_due(pool_id(pool), Tick::now()) {
             return None;
         }
-        let (pool, table, in_use) = (pool.clone(), self.table(pool), locks.in_use());
+        let (pool, table, in_use) = (pool.clone(), self.tables.of(pool).fence, locks.in_use());
         let sweep = async move {
             let Some(in_use) = in_use.await else { return };
             match sweep(&pool, &table, &in_use).await {

@@ -5,15 +5,6 @@ use crate::transaction::database::Driver;
 
 /// How each database creates, reads and deletes fence rows. Raising one is a part of the transaction: see [`Driver`].
 pub trait FenceTable: Driver {
-    /// The name of the fence table that the connection finds, with all that tells it from others. `None` where there is but the
-    /// short one.
-    fn find_table(
-        connection: &mut Self::Connection,
-    ) -> impl Future<Output = sqlx::Result<Option<String>>> + Send {
-        let _ = connection;
-        async { Ok(None) }
-    }
-
     /// Creates the fence table where it is missing.
     fn create_table(
         connection: &mut Self::Connection,

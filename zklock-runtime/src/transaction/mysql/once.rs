@@ -30,6 +30,7 @@ impl Records for MySql {
         connection: &mut MySqlConnection,
         mark: Option<&Mark>,
         row: Option<&Row>,
+        _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
         // Whoever joins a transaction is not to be found by it, and its SELECTs are counted.
@@ -52,7 +53,7 @@ impl Records for MySql {
         }
     }
 
-    async fn recall(connection: &mut MySqlConnection, once: &Once) -> sqlx::Result<Option<Record>> {
+    async fn recall(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<Option<Record>> {
         let row = query(
             "SELECT CONVERT(function_name USING utf8mb4), CONVERT(parameters USING utf8mb4), CONVERT(path USING utf8mb4), \
              answer, COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE) \
@@ -65,7 +66,7 @@ impl Records for MySql {
         row.as_ref().map(Record::read).transpose()
     }
 
-    async fn note(connection: &mut MySqlConnection, once: &Once, answer: &str) -> sqlx::Result<()> {
+    async fn note(connection: &mut MySqlConnection, _: &str, once: &Once, answer: &str) -> sqlx::Result<()> {
         let savepoint = savepoint(once);
         // Gone when the transaction has ended, and then nothing is noted: a record that the body's own DDL has committed must not
         // look like one of a call that came to its end.
@@ -82,7 +83,7 @@ impl Records for MySql {
         }
     }
 
-    async fn expire(connection: &mut MySqlConnection, once: &Once) -> sqlx::Result<()> {
+    async fn expire(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<()> {
         query("DELETE FROM zklock_once WHERE template = ? AND once_key = ? AND expires_at <= UTC_TIMESTAMP()")
             .bind(once.template.as_bytes())
             .bind(once.key.as_bytes())
@@ -91,7 +92,7 @@ impl Records for MySql {
             .map(drop)
     }
 
-    async fn clean_up_records(connection: &mut MySqlConnection) -> sqlx::Result<u64> {
+    async fn clean_up_records(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<u64> {
         // At this level no gap is locked, into which others insert.
         let text = format!(
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
@@ -112,7 +113,7 @@ impl Records for MySql {
         Ok(old.len() as u64)
     }
 
-    async fn create_once_table(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+    async fn create_once_table(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<()> {
         raw_sql(Self::ONCE_TABLE).execute(connection).await.map(drop)
     }
 

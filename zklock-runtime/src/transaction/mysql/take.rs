@@ -13,7 +13,7 @@ use sqlx_core::transaction::TransactionManager;
 use super::{Hex, IDENTIFY, Origin, number, once, set_limits, update};
 use crate::{
     backend::sql::{
-        mysql::{SERVER, deciding, is_passing, token},
+        mysql::{SERVER, deciding, token},
         numbers,
     },
     clock::Tick,
@@ -26,7 +26,7 @@ use crate::{
 
 impl Takes for MySql {
     async fn take(connection: &mut MySqlConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<Tried> {
-        let &Attempt { within, row, mark, limits, once } = attempt;
+        let &Attempt { within, row, mark, limits, once, .. } = attempt;
         let since = Tick::now();
         let mut rows = lock(connection, &(set_limits(limits) + ","), attempt).await?;
         if let [looked] = &rows[..]
@@ -65,8 +65,10 @@ impl Takes for MySql {
         Ok(Tried::Taken { token, is_claimed })
     }
 
-    fn is_passing(error: &sqlx::Error) -> bool {
-        is_passing(error)
+    fn is_lasting(error: &sqlx::Error) -> bool {
+        // Not understood, a missing table or right; and 1193, no such variable.
+        let state = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
+        state.is_some_and(|state| state.starts_with("42")) || number(error) == Some(1193)
     }
 }
 

@@ -24,12 +24,14 @@ type Known = Weak<dyn Any + Send + Sync>;
 static LAST: Mutex<Vec<(Known, Tick)>> = Mutex::new(Vec::new());
 
 /// Deletes in the background what has been kept for long enough, if that was not done lately.
-pub(crate) fn clean_up_soon<DB: Database>(pool: &Pool<DB>) {
+pub(crate) fn clean_up_soon<DB: Database>(pool: &Pool<DB>, table: &Arc<str>) {
     let options: Arc<dyn Any + Send + Sync> = pool.connect_options();
-    if is_due(&Arc::downgrade(&options)) {
-        let pool = pool.clone();
-        drop(tokio::spawn(async move {
-            if let Err(error) = clean_up(&pool).await {
+    if let Ok(runtime) = tokio::runtime::Handle::try_current()
+        && is_due(&Arc::downgrade(&options))
+    {
+        let (pool, table) = (pool.clone(), table.clone());
+        drop(runtime.spawn(async move {
+            if let Err(error) = clean_up(&pool, &table).await {
                 tracing::debug!(target: "zklock", %error, "old records of `once` are left for later");
             }
         }));
@@ -46,10 +48,10 @@ fn is_due(pool: &Known) -> bool {
     is_due
 }
 
-async fn clean_up<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<()> {
+async fn clean_up<DB: Database>(pool: &Pool<DB>, table: &str) -> sqlx::Result<()> {
     loop {
         let mut borrowed = Borrowed::<DB>::for_a_batch(pool).await?;
-        let deleted = DB::clean_up_records(&mut borrowed.connection).await?;
+        let deleted = DB::clean_up_records(&mut borrowed.connection, table).await?;
         drop(borrowed);
         if deleted < super::BATCH {
             return Ok(());

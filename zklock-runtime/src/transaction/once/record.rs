@@ -13,7 +13,8 @@ use crate::{
     },
 };
 
-/// What each database does in its own way to keep the records. Errors are the driver's own, for the caller to judge.
+/// What each database does in its own way to keep the records. Errors are the driver's own, for the caller to judge. `table`
+/// is the name of their table, with its schema where there are schemas.
 pub trait Records: Driver {
     /// The SQL that creates their table.
     const ONCE_TABLE: &'static str;
@@ -28,19 +29,22 @@ pub trait Records: Driver {
         connection: &mut Self::Connection,
         mark: Option<&Self::Mark>,
         row: Option<&Row>,
+        table: &str,
         once: &Once,
     ) -> impl Future<Output = sqlx::Result<Claimed>> + Send;
 
     /// The record that is there, as it was committed last, whatever the transaction's snapshot shows.
     fn recall(
         connection: &mut Self::Connection,
+        table: &str,
         once: &Once,
     ) -> impl Future<Output = sqlx::Result<Option<Record>>> + Send;
 
-    /// Adds the answer to the record. Where the transaction has ended or failed before, it does nothing and says nothing: the
-    /// check before COMMIT finds out more.
+    /// Adds the answer to the record. Where the transaction has ended or failed before, it says nothing, and replaces no
+    /// other call's answer: the check before COMMIT finds out more.
     fn note(
         connection: &mut Self::Connection,
+        table: &str,
         once: &Once,
         answer: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
@@ -48,14 +52,21 @@ pub trait Records: Driver {
     /// Deletes the record if its time is over.
     fn expire(
         connection: &mut Self::Connection,
+        table: &str,
         once: &Once,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
     /// Deletes some of the records whose time is over, and none that is in use. Returns how many.
-    fn clean_up_records(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<u64>> + Send;
+    fn clean_up_records(
+        connection: &mut Self::Connection,
+        table: &str,
+    ) -> impl Future<Output = sqlx::Result<u64>> + Send;
 
     /// Creates their table where it is missing.
-    fn create_once_table(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
+    fn create_once_table(
+        connection: &mut Self::Connection,
+        table: &str,
+    ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
     /// Whether it is the table of the records that is missing.
     fn is_missing_once_table(error: &sqlx::Error) -> bool;
@@ -106,14 +117,20 @@ impl Record {
 #[derive(Debug)]
 pub(crate) struct Claim {
     pub(crate) once: Arc<Once>,
+    /// Where its record is.
+    pub(crate) table: Arc<str>,
     pub(crate) state: State,
 }
 
 impl Claim {
     /// Of the call that has inserted the record.
-    pub(crate) fn first<DB: Database>(connection: &DB::Connection, once: &Arc<Once>) -> Self {
+    pub(crate) fn first<DB: Database>(
+        connection: &DB::Connection,
+        table: &Arc<str>,
+        once: &Arc<Once>,
+    ) -> Self {
         let running = Running::new(connection_id::<DB>(connection), once.clone());
-        Self { once: once.clone(), state: State::Runs { _running: running } }
+        Self { once: once.clone(), table: table.clone(), state: State::Runs { _running: running } }
     }
 }
 
@@ -134,25 +151,26 @@ pub(crate) async fn claim<DB: Database>(
     connection: &mut DB::Connection,
     mut mark: Option<&DB::Mark>,
     mut row: Option<&Row>,
+    table: &Arc<str>,
     once: &Arc<Once>,
 ) -> sqlx::Result<Option<Claim>> {
     let on = connection_id::<DB>(connection);
     for _ in 0..TRIES {
-        let claimed = DB::claim(connection, mark, row, once).await?;
+        let claimed = DB::claim(connection, mark, row, table, once).await?;
         let state = match claimed {
             // Behind a newer holder who has done it, an answer is still one.
-            Claimed::Refused => match DB::recall(connection, once).await? {
+            Claimed::Refused => match DB::recall(connection, table, once).await? {
                 Some(record) if !record.is_over => State::Repeats(record),
                 _ => return Ok(None),
             },
-            Claimed::First => return Ok(Some(Claim::first::<DB>(connection, once))),
+            Claimed::First => return Ok(Some(Claim::first::<DB>(connection, table, once))),
             Claimed::Repeat if Running::is_around(on, once) => State::Nested,
-            Claimed::Repeat => match DB::recall(connection, once).await? {
+            Claimed::Repeat => match DB::recall(connection, table, once).await? {
                 Some(record) if !record.is_over => State::Repeats(record),
                 // Deleted since, or to be deleted: the next claim finds the key free, or somebody else's.
                 record => {
                     if record.is_some() {
-                        DB::expire(connection, once).await?;
+                        DB::expire(connection, table, once).await?;
                     }
                     // These have been seen to.
                     (mark, row) = (None, None);
@@ -160,7 +178,7 @@ pub(crate) async fn claim<DB: Database>(
                 }
             },
         };
-        return Ok(Some(Claim { once: once.clone(), state }));
+        return Ok(Some(Claim { once: once.clone(), table: table.clone(), state }));
     }
     Err(sqlx::Error::RowNotFound)
 }

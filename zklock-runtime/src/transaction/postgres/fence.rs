@@ -4,20 +4,11 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow, que
 
 use crate::transaction::{
     database::Driver,
-    fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored, TABLE},
+    fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored},
+    tables::TABLE,
 };
 
 impl FenceTable for Postgres {
-    async fn find_table(connection: &mut PgConnection) -> sqlx::Result<Option<String>> {
-        let found = raw_sql(
-            "SELECT format('%I.%I', n.nspname, c.relname) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-             WHERE c.oid = to_regclass('zklock_fence') AND c.relpersistence <> 't'",
-        )
-        .fetch_optional(connection)
-        .await?;
-        found.map(|row| row.try_get(0)).transpose()
-    }
-
     async fn create_table(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
         let text = Self::FENCE_TABLE.replacen(TABLE, table, 1);
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)

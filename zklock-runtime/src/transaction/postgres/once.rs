@@ -8,6 +8,7 @@ use crate::transaction::{
     database::{Driver, code},
     fence::Row,
     once::{BATCH, Claimed, Once, Record, Records},
+    tables::ONCE_TABLE,
 };
 
 impl Records for Postgres {
@@ -28,14 +29,15 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         connection: &mut PgConnection,
         mark: Option<&Mark>,
         row: Option<&Row>,
+        table: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
         // Travels with the fence row, or with the question where the transaction runs.
         let claim = match (mark, row) {
-            (Some(_), Some(row)) => raise::bound(claim_after(&raise::text(mark, row), 8), mark, row),
+            (Some(_), Some(row)) => raise::bound(claim_after(&raise::text(mark, row), 8, table), mark, row),
             (Some(mark), None) => {
                 let [statement, idle] = mark.limits().clone();
-                query(AssertSqlSafe(claim_after(IDENTIFY, 2))).bind(statement).bind(idle)
+                query(AssertSqlSafe(claim_after(IDENTIFY, 2, table))).bind(statement).bind(idle)
             }
             (None, row) => {
                 if let Some(row) = row
@@ -43,7 +45,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
                 {
                     return Ok(Claimed::Refused);
                 }
-                query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {IS_FIRST}", insert(0, ""))))
+                query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {IS_FIRST}", insert(table, 0, ""))))
             }
         };
         let Some(claimed) = bind(claim, once).fetch_optional(connection).await? else {
@@ -60,11 +62,11 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })
     }
 
-    async fn recall(connection: &mut PgConnection, once: &Once) -> sqlx::Result<Option<Record>> {
-        let row = query(
-            "SELECT function_name, parameters, path, answer, coalesce(expires_at <= now(), false) FROM zklock_once \
+    async fn recall(connection: &mut PgConnection, table: &str, once: &Once) -> sqlx::Result<Option<Record>> {
+        let row = query(AssertSqlSafe(format!(
+            "SELECT function_name, parameters, path, answer, coalesce(expires_at <= now(), false) FROM {table} \
              WHERE template = $1 AND once_key = $2",
-        )
+        )))
         .bind(&once.template)
         .bind(&once.key)
         .fetch_optional(connection)
@@ -72,8 +74,11 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         row.as_ref().map(Record::read).transpose()
     }
 
-    async fn note(connection: &mut PgConnection, once: &Once, answer: &str) -> sqlx::Result<()> {
-        let noted = query("UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2")
+    async fn note(connection: &mut PgConnection, table: &str, once: &Once, answer: &str) -> sqlx::Result<()> {
+        let text = format!(
+            "UPDATE {table} SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer IS NULL"
+        );
+        let noted = query(AssertSqlSafe(text))
             .bind(&once.template)
             .bind(&once.key)
             .bind(answer)
@@ -85,27 +90,28 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         }
     }
 
-    async fn expire(connection: &mut PgConnection, once: &Once) -> sqlx::Result<()> {
-        query("DELETE FROM zklock_once WHERE template = $1 AND once_key = $2 AND expires_at <= now()")
-            .bind(&once.template)
-            .bind(&once.key)
-            .execute(connection)
-            .await
-            .map(drop)
+    async fn expire(connection: &mut PgConnection, table: &str, once: &Once) -> sqlx::Result<()> {
+        // A body may follow after all, so it gets the planner back: see `PLANNER`.
+        let text = format!(
+            "WITH gone AS (DELETE FROM {table} WHERE template = $1 AND once_key = $2 AND expires_at <= now()) \
+             SELECT set_config('enable_seqscan', NULL, true)"
+        );
+        query(AssertSqlSafe(text)).bind(&once.template).bind(&once.key).execute(connection).await.map(drop)
     }
 
-    async fn clean_up_records(connection: &mut PgConnection) -> sqlx::Result<u64> {
+    async fn clean_up_records(connection: &mut PgConnection, table: &str) -> sqlx::Result<u64> {
         // Without parameters, as all that runs outside of a transaction.
         let text = format!(
-            "DELETE FROM zklock_once o USING (SELECT template, once_key FROM zklock_once WHERE expires_at <= now() \
+            "DELETE FROM {table} o USING (SELECT template, once_key FROM {table} WHERE expires_at <= now() \
              ORDER BY expires_at LIMIT {BATCH} FOR UPDATE SKIP LOCKED) old \
              WHERE o.template = old.template AND o.once_key = old.once_key",
         );
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected())
     }
 
-    async fn create_once_table(connection: &mut PgConnection) -> sqlx::Result<()> {
-        raw_sql(Self::ONCE_TABLE).execute(connection).await.map(drop)
+    async fn create_once_table(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
+        let text = Self::ONCE_TABLE.replace(&format!(" {ONCE_TABLE} ("), &format!(" {table} ("));
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
     fn is_missing_once_table(error: &sqlx::Error) -> bool {
@@ -115,8 +121,8 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
 }
 
 /// Claims the key if the statement `first`, which has so many parameters, returns a row. Adds `is_first` to that row.
-pub(super) fn claim_after(first: &str, parameters: usize) -> String {
-    let insert = insert(parameters, " FROM told");
+pub(super) fn claim_after(first: &str, parameters: usize, table: &str) -> String {
+    let insert = insert(table, parameters, " FROM told");
     format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {IS_FIRST}, {PLANNER} FROM told")
 }
 
@@ -131,10 +137,10 @@ pub(super) fn bind(claim: Query, once: &Once) -> Query {
 }
 
 /// Inserts the record, with the parameters that come after `before`.
-fn insert(before: usize, from: &str) -> String {
+fn insert(table: &str, before: usize, from: &str) -> String {
     let [template, key, function, parameters, path, keep] = std::array::from_fn(|index| before + index + 1);
     format!(
-        "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) \
+        "INSERT INTO {table} (template, once_key, function_name, parameters, path, expires_at) \
          SELECT ${template}::text, ${key}::text, ${function}::text, ${parameters}::text, ${path}::text, \
          now() + ${keep}::int8 * interval '1 microsecond'{from} ON CONFLICT DO NOTHING RETURNING 1"
     )

@@ -10,22 +10,22 @@ use sqlx_core::transaction::TransactionManager;
 
 use super::{once, raise};
 use crate::{
-    backend::sql::postgres::{Keys, STARTED, is_passing, token},
+    backend::sql::postgres::{Keys, STARTED, token},
     transaction::{
-        database::GUARD,
+        database::{GUARD, code},
         within::{Attempt, Takes, Tried},
     },
 };
 
 impl Takes for Postgres {
     async fn take(connection: &mut PgConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<Tried> {
-        let &Attempt { within, row, mark, limits, once } = attempt;
+        let &Attempt { within, row, mark, limits, once, records } = attempt;
         mark.set_limits(limits);
         PgTransactionManager::begin(connection, Some(AssertSqlSafe(begin(attempt)).into_sql_str())).await?;
         let session = within.expected.session.to_string();
         let mut text = raise::to(row, "drawn.next", &drawn()) + ", drawn.run, drawn.number";
         if once.is_some() {
-            text = once::claim_after(&text, 11);
+            text = once::claim_after(&text, 11, records);
         }
         let mut take = raise::bound(text, Some(mark), row)
             .bind(&session)
@@ -44,8 +44,9 @@ impl Takes for Postgres {
         Ok(Tried::Taken { token, is_claimed: once.is_some() && raised.try_get("is_first")? })
     }
 
-    fn is_passing(error: &sqlx::Error) -> bool {
-        is_passing(error)
+    fn is_lasting(error: &sqlx::Error) -> bool {
+        // Not supported, a value that is not taken, a missing table or right.
+        code(error).is_some_and(|code| ["0A", "22", "42"].iter().any(|class| code.starts_with(class)))
     }
 }
 

@@ -36,6 +36,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         connection: &mut SqliteConnection,
         mark: Option<&Mark>,
         row: Option<&Row>,
+        _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
         if let Some(row) = row
@@ -60,7 +61,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         Ok(if claimed.rows_affected() == 1 { Claimed::First } else { Claimed::Repeat })
     }
 
-    async fn recall(connection: &mut SqliteConnection, once: &Once) -> sqlx::Result<Option<Record>> {
+    async fn recall(connection: &mut SqliteConnection, _: &str, once: &Once) -> sqlx::Result<Option<Record>> {
         let row = query(concat!(
             "SELECT function_name, parameters, path, answer, coalesce(expires_at <= ",
             now!(),
@@ -73,8 +74,8 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         row.as_ref().map(Record::read).transpose()
     }
 
-    async fn note(connection: &mut SqliteConnection, once: &Once, answer: &str) -> sqlx::Result<()> {
-        query("UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2")
+    async fn note(connection: &mut SqliteConnection, _: &str, once: &Once, answer: &str) -> sqlx::Result<()> {
+        query("UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer IS NULL")
             .bind(&once.template)
             .bind(&once.key)
             .bind(answer)
@@ -83,7 +84,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
             .map(drop)
     }
 
-    async fn expire(connection: &mut SqliteConnection, once: &Once) -> sqlx::Result<()> {
+    async fn expire(connection: &mut SqliteConnection, _: &str, once: &Once) -> sqlx::Result<()> {
         query(concat!(
             "DELETE FROM zklock_once WHERE template = $1 AND once_key = $2 AND expires_at <= ",
             now!()
@@ -95,7 +96,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         .map(drop)
     }
 
-    async fn clean_up_records(connection: &mut SqliteConnection) -> sqlx::Result<u64> {
+    async fn clean_up_records(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<u64> {
         query(concat!(
             "DELETE FROM zklock_once WHERE (template, once_key) IN ",
             "(SELECT template, once_key FROM zklock_once WHERE expires_at <= ",
@@ -108,7 +109,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         .map(|done| done.rows_affected())
     }
 
-    async fn create_once_table(connection: &mut SqliteConnection) -> sqlx::Result<()> {
+    async fn create_once_table(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<()> {
         raw_sql(Self::ONCE_TABLE).execute(connection).await.map(drop)
     }
 

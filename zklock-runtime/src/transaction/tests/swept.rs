@@ -15,7 +15,10 @@ use crate::{
     hold::{Hold, Validity},
     options::LockOptions,
     private::{self, Call},
-    transaction::{TABLE, databases::pool_id, fence::BATCH},
+    transaction::{
+        fence::BATCH,
+        tables::{TABLE, pool_id},
+    },
 };
 
 on_each_database!(

@@ -17,7 +17,7 @@ use crate::{
     LockDatabase, Locks,
     path::LockPath,
     private::{self, Call, Enter, Installed, Limit, Spec},
-    transaction::{Once, State, TABLE, Tx},
+    transaction::{Once, State, Tx, tables::TABLE},
 };
 
 on_each_server!(

@@ -103,6 +103,10 @@ pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange, le
     }
 }
 
+/// Passes over the paths that a transaction has. Shared, so that those who look do not take each other for one. MariaDB skips what only
+/// MySQL understands, and the other way round.
+const PROBE: &str = "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */ SKIP LOCKED";
+
 /// By their numbers alone: with a small table the server would rather read it as a whole, and wait for rows of others.
 const PLACES: &str = "zklock_line l FORCE INDEX (place)";
 
@@ -167,8 +171,7 @@ fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &
          WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1) holder \
          FROM {PLACES} WHERE l.session = {} AND l.place IN ({places})) standing; \
          SELECT {PATH}, path FROM zklock_path WHERE path IN ({paths}); \
-         SELECT {FREE_PATH}, path FROM zklock_path FORCE INDEX (PRIMARY) WHERE path IN ({paths}) \
-         FOR UPDATE SKIP LOCKED; ",
+         SELECT {FREE_PATH}, path FROM zklock_path FORCE INDEX (PRIMARY) WHERE path IN ({paths}) {PROBE}; ",
         Hex(session.as_bytes()),
         deciding = deciding(&"(SELECT ensemble FROM zklock_server)", &"path"),
         places = list(standing, |text, (place, _)| write!(text, "{place}")),
@@ -216,7 +219,7 @@ pub(super) fn inspect(text: &mut String, path: &LockPath) {
     let _ = write!(
         text,
         "SELECT {PATH}, path FROM zklock_path WHERE path = {0}; \
-         SELECT {FREE_PATH}, path FROM zklock_path WHERE path = {0} FOR UPDATE SKIP LOCKED; \
+         SELECT {FREE_PATH}, path FROM zklock_path WHERE path = {0} {PROBE}; \
          SELECT {NOTHING}, s.identity, l.caller, CONCAT('ticket ', l.ticket), \
          CAST(UNIX_TIMESTAMP(l.since) * 1000000 AS SIGNED), {KIND} \
          FROM zklock_line l JOIN zklock_session s ON s.id = l.session WHERE l.path = {0} \
