@@ -133,6 +133,40 @@ async fn g01_a_server_that_forgets_a_holder_grants_nothing_until_it_has_given_up
 }
 
 #[tokio::test]
+async fn g01_a_forgotten_holder_is_waited_for_by_a_process_with_a_shorter_lease() -> Outcome {
+    let server = Redis::start(&[]).await?;
+    let url = server.url();
+    let (holders_link, others_link) = (Proxy::start(&url).await?, Proxy::start(&url).await?);
+    // As if it had been running for long.
+    at(&url).await?.close().await;
+    server.command("HSET zklock:server since 0")?;
+    let holder = at(&holders_link.url(&url)).session_timeout(LEASE * 5).await?;
+    let old = holder.mutex(PATH).acquire().await?;
+    holders_link.refuse();
+    server.restart().await?;
+    let scripts_run = || {
+        let stats = server.command("INFO commandstats").ok()?;
+        stats.split_once("cmdstat_eval:calls=")?.1.split(',').next()?.parse::<u32>().ok()
+    };
+    // The other process is told how long to wait before the holder is back.
+    let other = tokio::spawn(at(&others_link.url(&url)).session_timeout(LEASE * 2).connect());
+    until("the other process to ask", async || scripts_run() >= Some(1)).await?;
+    others_link.black_hole(Direction::ToServer);
+    holders_link.heal()?;
+    until("the holder to ask", async || scripts_run() >= Some(2)).await?;
+    others_link.heal()?;
+    take_over(&other.await??, &old).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_node_of_a_cluster_is_refused() -> Outcome {
+    let server = Redis::start_as_cluster_node().await?;
+    let error = at(&server.url()).await.unwrap_err();
+    assert!(matches!(&error, Error::Config { reason } if reason.contains("node of a cluster")), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn g01_a_replica_is_refused_and_waits_for_old_holders_when_it_takes_over() -> Outcome {
     let (primary, link, far, near) = lab().await?;
     far.close().await;

@@ -19,6 +19,8 @@ pub struct Redis {
     server: Server,
     client: PathBuf,
     last_database: AtomicU32,
+    /// Where a node of a cluster listens for the others.
+    _bus: Option<Port>,
 }
 
 impl Redis {
@@ -43,6 +45,14 @@ impl Redis {
         Self::start_on("--tls-port", &settings).await
     }
 
+    /// Starts one with cluster mode on. It has no slots and knows no other node.
+    pub async fn start_as_cluster_node() -> Result<Self, Error> {
+        // The default, 10,000 above its own port, may be somebody else's.
+        let bus = Port::claim()?;
+        let settings = ["--cluster-enabled", "yes", "--cluster-port", &bus.number().to_string()];
+        Ok(Self { _bus: Some(bus), ..Self::start(&settings).await? })
+    }
+
     async fn start_on(port_option: &str, settings: &[&str]) -> Result<Self, Error> {
         let first: Vec<_> = env::var_os("REDIS_BIN").map(PathBuf::from).into_iter().collect();
         let program = find_program(&["redis-server", "valkey-server"], &first).ok_or(MISSING)?;
@@ -58,7 +68,7 @@ impl Redis {
             let server =
                 Server::new("Redis", Process::new(launch), folder, port, "Ready to accept connections");
             match server.start().await {
-                Ok(()) => return Ok(Self { server, client, last_database: AtomicU32::new(0) }),
+                Ok(()) => return Ok(Self { server, client, last_database: AtomicU32::new(0), _bus: None }),
                 Err(error) if attempts < 5 && port_was_taken(&error) => {}
                 Err(error) => return Err(error),
             }

@@ -14,15 +14,20 @@ local function lease_of(session)
 end
 
 -- Gives for how many milliseconds this server has had the data without a break, and the longest lease that it knows of.
--- `age`: what is assumed where there is no data.
-function errands.settle(run, age)
-  local time, state = now(), call('HMGET', SERVER, 'run', 'since')
-  local since, longest = tonumber(state[2]), 0
+-- `age`: what is assumed where there is no data. `lease`: that of a process that may still hold locks, else 0.
+function errands.settle(run, age, lease)
+  local time, state = now(), call('HMGET', SERVER, 'run', 'since', 'longest')
+  local since, longest = tonumber(state[2]), (state[3] or 0) * 1000
   if state[1] ~= run or not since or since > time then
-    since = state[1] and time or time - age * 1000
-    call('HSET', SERVER, 'run', run, 'since', digits(since))
+    since, longest = state[1] and time or time - age * 1000, 0
+    call('HSET', SERVER, 'run', run, 'since', digits(since), 'longest', '0')
   end
   for _, session in ipairs(call('HKEYS', SESSIONS)) do longest = math.max(longest, lease_of(session)) end
+  -- Its session may be forgotten. Written only while it matters: with full memory a write would fail the reconnect.
+  if lease * 1000 > math.max(longest, time - since) then
+    longest = lease * 1000
+    call('HSET', SERVER, 'longest', lease)
+  end
   return { (time - since) / 1000, longest / 1000 }
 end
 

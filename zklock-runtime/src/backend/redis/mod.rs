@@ -204,23 +204,30 @@ impl Redis {
             .unwrap_or(0)
             .saturating_sub(1);
         let run = info.get::<String>("run_id").unwrap_or_default();
-        let settled = link.errand(Uuid::nil(), ("settle", run, uptime.saturating_mul(1000))).await;
-        let (age, longest): (u64, u64) = settled.map_err(|error| self.not_connected(error))?;
-        let left = valid_for(self.lease.max(Duration::from_millis(longest)))
-            .saturating_sub(Duration::from_millis(age));
-        if left.is_zero() {
-            return Ok(());
+        let mut assumed_age = uptime.saturating_mul(1000);
+        // A process that connects again may hold locks, so the others must wait for its lease too.
+        let lease = if is_first { Duration::ZERO } else { self.lease }.as_millis().to_string();
+        // It asks again after each wait: a holder with a longer lease may have come back meanwhile.
+        loop {
+            let settled = link.errand(Uuid::nil(), ("settle", &run, assumed_age, &lease)).await;
+            let (age, longest): (u64, u64) = settled.map_err(|error| self.not_connected(error))?;
+            let left = valid_for(self.lease.max(Duration::from_millis(longest)))
+                .saturating_sub(Duration::from_millis(age));
+            if left.is_zero() {
+                return Ok(());
+            }
+            let reason = format!(
+                "it was just started, promoted or flushed, and grants nothing for {left:.1?} more, until holders that it may \
+                 have forgotten have given up"
+            );
+            if !is_first || left >= self.connect_until.remaining() {
+                return Err(self.unavailable(reason));
+            }
+            tracing::info!(target: "zklock", "waiting for {}: {reason}", self.address());
+            tokio::time::sleep(left).await;
+            // We have seen data now.
+            assumed_age = 0;
         }
-        let reason = format!(
-            "it was just started, promoted or flushed, and grants nothing for {left:.1?} more, until holders that it may have \
-             forgotten have given up"
-        );
-        if !is_first || left >= self.connect_until.remaining() {
-            return Err(self.unavailable(reason));
-        }
-        tracing::info!(target: "zklock", "waiting for {}: {reason}", self.address());
-        tokio::time::sleep(left).await;
-        Ok(())
     }
 
     fn not_connected(&self, error: RedisError) -> Error {
