@@ -72,6 +72,33 @@ pub(crate) async fn g08_an_acquire_dropped_at_any_poll_leaves_nothing(world: Wor
     Ok(())
 }
 
+pub(crate) async fn g08_every_kind_dropped_at_any_poll_leaves_nothing(world: World) -> Outcome {
+    let [locks, other] = [world.locks().await?, world.locks().await?];
+    for (path, lock) in world.kinds(&locks) {
+        let (lock, writer) = (lock.timeout(None), other.write(path).timeout(None));
+        for drop_at in [DropAt::Once, DropAt::Wake] {
+            for polls in 1..POLLS {
+                let granted = soon("the drop", poll_times(polls, drop_at, lock.clone().acquire())).await;
+                let has_ended = granted.transpose()?.is_some();
+                let what = format!("{path} after {polls} polls, {drop_at:?}");
+                soon(&what, writer.clone().acquire()).await?.release().await?;
+                if has_ended {
+                    break;
+                }
+            }
+        }
+        queued(&other, path, 0).await?;
+        let guard = writer.acquire().await?;
+        let waiter = tokio::spawn(lock.acquire());
+        queued(&other, path, 2).await?;
+        waiter.abort();
+        queued(&other, path, 1).await?;
+        guard.release().await?;
+        queued(&other, path, 0).await?;
+    }
+    Ok(())
+}
+
 pub(crate) async fn g08_a_release_dropped_at_any_poll_still_releases(world: World) -> Outcome {
     let [locks, other] = [world.locks().await?, world.locks().await?];
     for fair in [true, false] {

@@ -41,6 +41,38 @@ pub(crate) async fn closing_stops_bodies_and_waiters(world: World) -> Outcome {
     Ok(())
 }
 
+pub(crate) async fn closing_ends_holders_and_waiters_of_every_kind(world: World) -> Outcome {
+    let locks = world.locks().await?;
+    let mut lines = Vec::new();
+    for (path, lock) in world.kinds(&locks) {
+        let lock = lock.timeout(None);
+        let guard = lock.clone().acquire().await?;
+        // The writer in between makes readers and permits wait too.
+        let mut waiters = Vec::new();
+        for lock in [locks.write(path), lock] {
+            waiters.push(tokio::spawn(lock.acquire()));
+            queued(&locks, path, 1 + waiters.len()).await?;
+        }
+        let body = tokio::spawn(async move { guard.run(std::future::pending::<()>()).await });
+        lines.push((path, body, waiters));
+    }
+    soon("closing", locks.close()).await;
+    let other = world.locks().await?;
+    for (path, body, waiters) in lines {
+        let result = soon("the body", body).await?;
+        assert!(matches!(result, Err(Error::Lost { reason: LostReason::Closed, .. })), "{path}: {result:?}");
+        for waiter in waiters {
+            let result = soon("a waiter", waiter).await?;
+            assert!(matches!(result, Err(Error::Closed)), "{path}: {result:?}");
+        }
+        if world.is_shared_by_processes() {
+            let left = other.inspect(path).await?;
+            assert!(left.is_empty(), "{path}: {left:?}");
+        }
+    }
+    Ok(())
+}
+
 pub(crate) async fn closing_twice_and_at_the_same_time_is_fine(world: World) -> Outcome {
     let locks = world.locks().await?;
     let guard = locks.mutex("/a").timeout(None).acquire().await?;

@@ -6,6 +6,8 @@ mod support;
 
 mod cancellation;
 mod closing;
+#[cfg(feature = "mysql")]
+mod crowd_on_mariadb;
 #[cfg(feature = "postgres")]
 mod database;
 mod fairness;
@@ -26,6 +28,8 @@ mod overrun;
 mod reentrancy;
 mod release;
 mod several;
+#[cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))]
+mod shared_transactions;
 #[cfg(feature = "sqlite")]
 mod sqlite_file;
 mod tokens;
@@ -70,6 +74,7 @@ macro_rules! cases {
                 g06_a_blocking_body_is_released_over_its_head
                 g06_a_forgotten_child_task_does_not_keep_the_lock
                 g06_a_guard_that_nobody_runs_is_taken_back
+                g06_every_kind_is_stopped_and_taken_back
                 g06_the_limit_is_not_cut_short
                 g06_the_limit_runs_from_the_grant_not_from_the_call
                 g06_no_limit_is_no_limit
@@ -129,6 +134,7 @@ macro_rules! cases {
             }
             closing {
                 closing_stops_bodies_and_waiters
+                closing_ends_holders_and_waiters_of_every_kind
                 closing_twice_and_at_the_same_time_is_fine
                 closing_may_be_cancelled_and_called_again
                 closing_waits_for_a_body_that_blocks_no_longer_than_the_grace_time
@@ -179,6 +185,7 @@ macro_rules! cases {
             cancellation {
                 g08_a_wait_dropped_at_any_poll_leaves_nothing
                 g08_an_acquire_dropped_at_any_poll_leaves_nothing
+                g08_every_kind_dropped_at_any_poll_leaves_nothing
                 g08_a_release_dropped_at_any_poll_still_releases
                 g05_a_race_of_cancel_and_grant_has_one_outcome_fair
                 g05_a_race_of_cancel_and_grant_has_one_outcome_unfair

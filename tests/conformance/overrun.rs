@@ -135,6 +135,21 @@ pub(crate) async fn g06_a_guard_that_nobody_runs_is_taken_back(world: World) -> 
     Ok(())
 }
 
+pub(crate) async fn g06_every_kind_is_stopped_and_taken_back(world: World) -> Outcome {
+    let [holder, other] = [world.locks().await?, world.locks().await?];
+    for (path, lock) in world.kinds(&holder) {
+        let guard = lock.timeout(BRIEF).acquire().await?;
+        let result = soon("the overrun", guard.run(std::future::pending::<()>())).await;
+        assert!(matches!(result, Err(Error::Overrun { .. })), "{path}: {result:?}");
+        // The guard is kept: only its limit can free the lock.
+        let next = soon(path, other.write(path).timeout(None).acquire()).await?;
+        assert!(!guard.is_held() && next.fencing_token() > guard.fencing_token(), "{path}");
+        next.release().await?;
+        queued(&other, path, 0).await?;
+    }
+    Ok(())
+}
+
 pub(crate) async fn g06_the_limit_is_not_cut_short(world: World) -> Outcome {
     let locks = world.locks().await?;
     for limit in [1, 20, 70, 200].map(Duration::from_millis) {

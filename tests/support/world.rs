@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use zklock::{Locks, LocksBuilder};
+use zklock::{Lock, Locks, LocksBuilder};
 #[cfg(feature = "zookeeper")]
 use zklock_testkit::{Chroot, ZooKeeper};
 
@@ -25,6 +25,13 @@ enum Place {
     /// Files of their own.
     #[cfg(feature = "sqlite")]
     Sqlite(zklock_testkit::Folder),
+}
+
+/// What stores differ in.
+struct Supports {
+    processes: bool,
+    mixed_fairness: bool,
+    ttl: bool,
 }
 
 impl World {
@@ -104,29 +111,46 @@ impl World {
         Ok(handles)
     }
 
+    /// What each store supports.
+    fn supports(&self) -> Supports {
+        match self.0 {
+            Place::Memory(_) => Supports { processes: false, mixed_fairness: false, ttl: false },
+            #[cfg(feature = "zookeeper")]
+            Place::ZooKeeper(_) => Supports { processes: true, mixed_fairness: false, ttl: true },
+            #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
+            Place::Database(_) => Supports { processes: true, mixed_fairness: true, ttl: false },
+            #[cfg(feature = "sqlite")]
+            Place::Sqlite(_) => Supports { processes: true, mixed_fairness: true, ttl: false },
+        }
+    }
+
     /// Whether handles are independent of each other, as those of two processes are.
     pub(crate) fn is_shared_by_processes(&self) -> bool {
-        !matches!(self.0, Place::Memory(_))
+        self.supports().processes
     }
 
     /// Whether fair and unfair locks go together, on one path and above each other.
     pub(crate) fn mixes_kinds(&self) -> bool {
-        match self.0 {
-            #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
-            Place::Database(_) => true,
-            #[cfg(feature = "sqlite")]
-            Place::Sqlite(_) => true,
-            _ => false,
-        }
+        self.supports().mixed_fairness
     }
 
     /// Whether a lock can outlive its process.
     pub(crate) fn has_ttl(&self) -> bool {
-        match self.0 {
-            #[cfg(feature = "zookeeper")]
-            Place::ZooKeeper(_) => true,
-            _ => false,
+        self.supports().ttl
+    }
+
+    /// One lock of each kind that the store has beside the mutex, on a path that is named after the kind.
+    pub(crate) fn kinds(&self, locks: &Locks) -> Vec<(&'static str, Lock)> {
+        let mut kinds = vec![
+            ("/read", locks.read("/read")),
+            ("/write", locks.write("/write")),
+            ("/permits", locks.semaphore("/permits", 2)),
+        ];
+        if self.has_ttl() {
+            // No test waits it out.
+            kinds.push(("/ttl", locks.mutex("/ttl").ttl(Duration::from_hours(1))));
         }
+        kinds
     }
 
     /// Where the locks live on the server.
