@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use zklock::sqlx;
+use zklock::{Lock, sqlx};
 use zklock_testkit::Signal;
 
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
 
 on_every_store! {
     g08_after_a_kill_the_next_one_has_the_lock_within_the_session_timeout
+    g08_after_a_kill_a_permit_is_free_within_the_session_timeout
     closing_hands_over_at_once_however_long_the_session_timeout
     g02_a_stopped_process_cannot_commit_when_it_goes_on
     g02_a_stopped_process_cannot_commit_when_it_goes_on_without_a_fence
@@ -43,22 +44,33 @@ impl Stage {
 
 async fn g08_after_a_kill_the_next_one_has_the_lock_within_the_session_timeout(store: Store) -> Outcome {
     let stage = Stage::set(store).await?;
-    let session = Duration::from_secs(3);
     for (mode, fair) in [("fair", true), ("unfair", false)] {
-        let lock = stage.shop.locks.mutex(format!("/held/{mode}")).fair(fair).timeout(None);
-        let holder = stage.child("hold", mode, session)?;
-        holder.says("held")?;
-        assert!(lock.clone().try_acquire().await?.is_none());
-        let waiter = tokio::spawn(lock.clone().acquire());
-        let killed = Instant::now();
-        holder.signal(Signal::Kill)?;
-        let guard = soon("the lock of the dead", waiter).await??;
-        let took = killed.elapsed();
-        // The last is for a machine that has other things to do.
-        assert!(took <= session + TICK + Duration::from_secs(2), "it took {took:?}");
-        guard.release().await?;
+        follow_the_killed(&stage, mode, stage.shop.locks.mutex(format!("/held/{mode}")).fair(fair)).await?;
     }
     Ok(())
+}
+
+async fn g08_after_a_kill_a_permit_is_free_within_the_session_timeout(store: Store) -> Outcome {
+    let stage = Stage::set(store).await?;
+    let lock = stage.shop.locks.semaphore("/held/permit", 2).timeout(None);
+    let living = lock.clone().acquire().await?;
+    follow_the_killed(&stage, "permit", lock).await?;
+    Ok(living.release().await?)
+}
+
+async fn follow_the_killed(stage: &Stage, mode: &str, lock: Lock) -> Outcome {
+    let (session, lock) = (Duration::from_secs(3), lock.timeout(None));
+    let holder = stage.child("hold", mode, session)?;
+    holder.says("held")?;
+    assert!(lock.clone().try_acquire().await?.is_none());
+    let waiter = tokio::spawn(lock.acquire());
+    let killed = Instant::now();
+    holder.signal(Signal::Kill)?;
+    let guard = soon("the lock of the dead", waiter).await??;
+    let took = killed.elapsed();
+    // The last is for a machine that has other things to do.
+    assert!(took <= session + TICK + Duration::from_secs(2), "it took {took:?}");
+    Ok(guard.release().await?)
 }
 
 /// On one machine the others see that it is gone, and need not wait for heartbeats.

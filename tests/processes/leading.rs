@@ -28,12 +28,14 @@ on_every_store! {
     a_leader_that_was_stopped_does_nothing_when_it_goes_on
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_cut_off_stops_before_the_next_one_begins() -> Outcome {
-    for store in [Store::ZooKeeper, Store::Postgres, Store::MariaDb] {
-        cut_off(store).await?;
-    }
-    Ok(())
+/// A file has no network.
+mod cut_off {
+    use super::a_leader_that_is_cut_off_stops_before_the_next_one_begins;
+
+    on_every_store! { zookeeper: ZooKeeper, a_leader_that_is_cut_off_stops_before_the_next_one_begins }
+    on_every_store! { postgres: Postgres, a_leader_that_is_cut_off_stops_before_the_next_one_begins }
+    on_every_store! { mariadb: MariaDb, a_leader_that_is_cut_off_stops_before_the_next_one_begins }
+    on_every_store! { redis: Redis, a_leader_that_is_cut_off_stops_before_the_next_one_begins }
 }
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -128,7 +130,7 @@ async fn a_leader_that_was_stopped_does_nothing_when_it_goes_on(store: Store) ->
     stage.had_one_leader_at_a_time(3).await
 }
 
-async fn cut_off(store: Store) -> Outcome {
+async fn a_leader_that_is_cut_off_stops_before_the_next_one_begins(store: Store) -> Outcome {
     let stage = Stage::set(store).await?;
     let proxy = Proxy::start(&stage.place.url).await?;
     // The way to the database of its work is open all the time, and there is no fence: it has to stop by its own clock.

@@ -170,8 +170,12 @@ async fn count() -> Outcome {
 async fn hold() -> Outcome {
     let shop = Shop::of_child().await?;
     let mode = env::var(MODE)?;
-    let lock = shop.locks.mutex(format!("/held/{mode}")).fair(mode == "fair").timeout(None);
-    let guard = soon("the lock", lock.acquire()).await?;
+    let path = format!("/held/{mode}");
+    let lock = match mode.as_str() {
+        "permit" => shop.locks.semaphore(path, 2),
+        _ => shop.locks.mutex(path).fair(mode == "fair"),
+    };
+    let guard = soon("the lock", lock.timeout(None).acquire()).await?;
     say("held");
     hear()?;
     // It goes on living, so that only this can free the lock.

@@ -8,6 +8,9 @@ use super::{
 };
 use crate::support::{Outcome, soon, until};
 
+/// Far below the long lease, and above the short one by enough for a machine that has other things to do.
+const WITHIN: Duration = Duration::from_secs(10);
+
 /// A lock that its transaction took does not wait for the lease, which is far longer here than the test waits.
 #[tokio::test(flavor = "multi_thread")]
 async fn g08_a_killed_holder_makes_room() -> Outcome {
@@ -24,7 +27,8 @@ async fn g08_a_killed_holder_makes_room() -> Outcome {
         };
         let (added, killed) = tokio::join!(soon("the next commit", counter.add(false)), kill);
         added?;
-        println!("{form}, session timeout {session:?}: the next commit came after {:?}", killed?.elapsed());
+        let took = killed?.elapsed();
+        assert!(took < WITHIN, "{form}, session timeout {session:?}: the next commit came after {took:?}");
     }
     assert_eq!(counter.value().await?, 2);
     Ok(())
