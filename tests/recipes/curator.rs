@@ -114,6 +114,8 @@ async fn g08_we_follow_a_killed_curator() -> Outcome {
     case("mutex", "mutex", true).await?;
     case("mutex", "mutex", false).await?;
     case("write", "read", true).await?;
+    case("write", "read", false).await?;
+    case("read", "write", true).await?;
     case("read", "write", false).await
 }
 
