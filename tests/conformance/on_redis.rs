@@ -14,9 +14,16 @@ fn at(url: &str) -> LocksBuilder {
     Locks::builder(url).session_timeout(LEASE).connect_timeout(SOON).default_timeout(None)
 }
 
+/// A server that grants locks at once, as if it had been running for long.
+async fn running(settings: &[&str]) -> Outcome<Redis> {
+    let server = Redis::start(settings).await?;
+    server.backdate(&server.url())?;
+    Ok(server)
+}
+
 /// A server, a process whose link can fail, and one whose link does not.
 async fn lab() -> Outcome<(Redis, Proxy, Locks, Locks)> {
-    let server = Redis::start(&[]).await?;
+    let server = running(&[]).await?;
     let proxy = Proxy::start(server.url()).await?;
     let (near, far) = (at(&server.url()).await?, at(&proxy.url(&server.url())).await?);
     Ok((server, proxy, far, near))
@@ -134,12 +141,9 @@ async fn g01_a_server_that_forgets_a_holder_grants_nothing_until_it_has_given_up
 
 #[tokio::test]
 async fn g01_a_forgotten_holder_is_waited_for_by_a_process_with_a_shorter_lease() -> Outcome {
-    let server = Redis::start(&[]).await?;
+    let server = running(&[]).await?;
     let url = server.url();
     let (holders_link, others_link) = (Proxy::start(&url).await?, Proxy::start(&url).await?);
-    // As if it had been running for long.
-    at(&url).await?.close().await;
-    server.command("HSET zklock:server since 0")?;
     let holder = at(&holders_link.url(&url)).session_timeout(LEASE * 5).await?;
     let old = holder.mutex(PATH).acquire().await?;
     holders_link.refuse();
@@ -189,7 +193,7 @@ async fn g01_a_replica_is_refused_and_waits_for_old_holders_when_it_takes_over()
 
 #[tokio::test]
 async fn g07_a_primary_that_is_demoted_ends_its_holds_and_says_why() -> Outcome {
-    let (server, other) = (Redis::start(&[]).await?, Redis::start(&[]).await?);
+    let (server, other) = (running(&[]).await?, Redis::start(&[]).await?);
     let locks = at(&server.url()).default_wait(None).outage_wait(Duration::ZERO).await?;
     let guard = locks.mutex(PATH).acquire().await?;
     server.command(&format!("REPLICAOF 127.0.0.1 {}", other.port()))?;
@@ -201,7 +205,7 @@ async fn g07_a_primary_that_is_demoted_ends_its_holds_and_says_why() -> Outcome 
 
 #[tokio::test]
 async fn full_memory_refuses_new_locks_and_keeps_those_that_are_held() -> Outcome {
-    let server = Redis::start(&["--maxmemory-policy", "volatile-lru"]).await?;
+    let server = running(&["--maxmemory-policy", "volatile-lru"]).await?;
     let locks = at(&server.url()).await?;
     let guard = locks.mutex(PATH).acquire().await?;
     server.command("SCRIPT FLUSH")?;
@@ -219,7 +223,7 @@ async fn full_memory_refuses_new_locks_and_keeps_those_that_are_held() -> Outcom
 
 #[tokio::test]
 async fn g07_a_server_that_evicts_is_refused_and_a_key_that_is_gone_is_a_loss() -> Outcome {
-    let server = Redis::start(&[]).await?;
+    let server = running(&[]).await?;
     let locks = at(&server.url()).await?;
     let guard = locks.mutex(PATH).acquire().await?;
     server.command("DEL zklock:line")?;
@@ -240,7 +244,7 @@ async fn g07_a_server_that_evicts_is_refused_and_a_key_that_is_gone_is_a_loss() 
 
 #[tokio::test]
 async fn the_documented_rights_are_enough_and_text_stays_text() -> Outcome {
-    let server = Redis::start(&[]).await?;
+    let server = running(&[]).await?;
     let rights = "~zklock:* +@hash +@sortedset +@pubsub +@scripting +@connection +info +time";
     server.command(&format!("ACL SETUSER shop on >secret &zklock:* {rights}"))?;
     server.command(&format!("ACL SETUSER deaf on >secret {rights}"))?;

@@ -142,9 +142,10 @@ mod postgres {
     #[cfg(feature = "redis")]
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn g01_sharers_overlap_with_locks_in_redis() -> Outcome {
-        let url = zklock_testkit::Redis::shared().await?.new_database();
-        let builder = |pool| Locks::builder(&url).connect_timeout(crate::support::SOON).pool(pool);
-        overlap(services(&database().await?, builder).await?).await
+        let server = zklock_testkit::Redis::shared().await?;
+        let url = server.new_database();
+        server.backdate(&url)?;
+        overlap(services(&database().await?, |pool| Locks::builder(&url).pool(pool)).await?).await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

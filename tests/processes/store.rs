@@ -1,6 +1,6 @@
 use zklock_testkit::{Chroot, Folder, MariaDb, Postgres, Redis, ZooKeeper};
 
-use crate::support::{Outcome, SOON};
+use crate::support::Outcome;
 
 /// Where the locks of a test live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +38,7 @@ impl Store {
             Self::Redis => {
                 let server = Redis::shared().await?;
                 let url = server.new_database();
-                // As if it had been running for long: a new server keeps clients waiting for most of their session timeout.
-                zklock::Locks::builder(&url).connect_timeout(SOON).await?.close().await;
-                let number = url.rsplit('/').next().unwrap_or_default();
-                server.command(&format!("-n {number} HSET zklock:server since 0"))?;
+                server.backdate(&url)?;
                 (url, None, None)
             }
             Self::Sqlite => {

@@ -52,7 +52,10 @@ impl World {
 
     #[cfg(feature = "redis")]
     pub(crate) async fn redis() -> Outcome<Self> {
-        Ok(Self(Place::Database(zklock_testkit::Redis::shared().await?.new_database())))
+        let server = zklock_testkit::Redis::shared().await?;
+        let url = server.new_database();
+        server.backdate(&url)?;
+        Ok(Self(Place::Database(url)))
     }
 
     #[cfg(feature = "mysql")]

@@ -96,6 +96,15 @@ impl Redis {
         format!("{}/{}", self.url(), self.last_database.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
+    /// Has zklock take the database at `url` for one that has long been running, until the next restart or flush. A new server
+    /// keeps its clients waiting for most of their session timeout.
+    pub fn backdate(&self, url: &str) -> Result<(), Error> {
+        let database = url.strip_prefix(&format!("{}/", self.url())).unwrap_or("0");
+        let info = self.command("INFO server")?;
+        let run = info.lines().find_map(|line| line.strip_prefix("run_id:")).unwrap_or_default();
+        self.command(&format!("-n {database} HSET zklock:server run {run} since 0")).map(drop)
+    }
+
     /// Runs a command, whose words are apart by blanks, in database 0, and gives the answer.
     pub fn command(&self, command: &str) -> Result<String, Error> {
         let launch = Launch::new(&self.client, &env::temp_dir())
