@@ -14,9 +14,16 @@ fn at(url: &str) -> LocksBuilder {
     Locks::builder(url).session_timeout(LEASE).connect_timeout(SOON).default_timeout(None)
 }
 
+/// A server that grants locks at once, as if it had been running for long.
+async fn running(settings: &[&str]) -> Outcome<Redis> {
+    let server = Redis::start(settings).await?;
+    server.backdate(&server.url())?;
+    Ok(server)
+}
+
 /// A server, a process whose link can fail, and one whose link does not.
 async fn lab() -> Outcome<(Redis, Proxy, Locks, Locks)> {
-    let server = Redis::start(&[]).await?;
+    let server = running(&[]).await?;
     let proxy = Proxy::start(server.url()).await?;
     let (near, far) = (at(&server.url()).await?, at(&proxy.url(&server.url())).await?);
     Ok((server, proxy, far, near))
@@ -133,6 +140,37 @@ async fn g01_a_server_that_forgets_a_holder_grants_nothing_until_it_has_given_up
 }
 
 #[tokio::test]
+async fn g01_a_forgotten_holder_is_waited_for_by_a_process_with_a_shorter_lease() -> Outcome {
+    let server = running(&[]).await?;
+    let url = server.url();
+    let (holders_link, others_link) = (Proxy::start(&url).await?, Proxy::start(&url).await?);
+    let holder = at(&holders_link.url(&url)).session_timeout(LEASE * 5).await?;
+    let old = holder.mutex(PATH).acquire().await?;
+    holders_link.refuse();
+    server.restart().await?;
+    let scripts_run = || {
+        let stats = server.command("INFO commandstats").ok()?;
+        stats.split_once("cmdstat_eval:calls=")?.1.split(',').next()?.parse::<u32>().ok()
+    };
+    // The other process is told how long to wait before the holder is back.
+    let other = tokio::spawn(at(&others_link.url(&url)).session_timeout(LEASE * 2).connect());
+    until("the other process to ask", async || scripts_run() >= Some(1)).await?;
+    others_link.black_hole(Direction::ToServer);
+    holders_link.heal()?;
+    until("the holder to ask", async || scripts_run() >= Some(2)).await?;
+    others_link.heal()?;
+    take_over(&other.await??, &old).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_node_of_a_cluster_is_refused() -> Outcome {
+    let server = Redis::start_as_cluster_node().await?;
+    let error = at(&server.url()).await.unwrap_err();
+    assert!(matches!(&error, Error::Config { reason } if reason.contains("node of a cluster")), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn g01_a_replica_is_refused_and_waits_for_old_holders_when_it_takes_over() -> Outcome {
     let (primary, link, far, near) = lab().await?;
     far.close().await;
@@ -155,7 +193,7 @@ async fn g01_a_replica_is_refused_and_waits_for_old_holders_when_it_takes_over()
 
 #[tokio::test]
 async fn g07_a_primary_that_is_demoted_ends_its_holds_and_says_why() -> Outcome {
-    let (server, other) = (Redis::start(&[]).await?, Redis::start(&[]).await?);
+    let (server, other) = (running(&[]).await?, Redis::start(&[]).await?);
     let locks = at(&server.url()).default_wait(None).outage_wait(Duration::ZERO).await?;
     let guard = locks.mutex(PATH).acquire().await?;
     server.command(&format!("REPLICAOF 127.0.0.1 {}", other.port()))?;
@@ -167,7 +205,7 @@ async fn g07_a_primary_that_is_demoted_ends_its_holds_and_says_why() -> Outcome 
 
 #[tokio::test]
 async fn full_memory_refuses_new_locks_and_keeps_those_that_are_held() -> Outcome {
-    let server = Redis::start(&["--maxmemory-policy", "volatile-lru"]).await?;
+    let server = running(&["--maxmemory-policy", "volatile-lru"]).await?;
     let locks = at(&server.url()).await?;
     let guard = locks.mutex(PATH).acquire().await?;
     server.command("SCRIPT FLUSH")?;
@@ -185,7 +223,7 @@ async fn full_memory_refuses_new_locks_and_keeps_those_that_are_held() -> Outcom
 
 #[tokio::test]
 async fn g07_a_server_that_evicts_is_refused_and_a_key_that_is_gone_is_a_loss() -> Outcome {
-    let server = Redis::start(&[]).await?;
+    let server = running(&[]).await?;
     let locks = at(&server.url()).await?;
     let guard = locks.mutex(PATH).acquire().await?;
     server.command("DEL zklock:line")?;
@@ -206,7 +244,7 @@ async fn g07_a_server_that_evicts_is_refused_and_a_key_that_is_gone_is_a_loss() 
 
 #[tokio::test]
 async fn the_documented_rights_are_enough_and_text_stays_text() -> Outcome {
-    let server = Redis::start(&[]).await?;
+    let server = running(&[]).await?;
     let rights = "~zklock:* +@hash +@sortedset +@pubsub +@scripting +@connection +info +time";
     server.command(&format!("ACL SETUSER shop on >secret &zklock:* {rights}"))?;
     server.command(&format!("ACL SETUSER deaf on >secret {rights}"))?;
