@@ -1,6 +1,7 @@
 use zookeeper_client as zk;
 
 use crate::{
+    clock::Tick,
     error::{Cause, Error},
     path::LockPath,
 };
@@ -95,6 +96,16 @@ pub(super) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: z
             )),
         },
         error => Error::Backend { path: path.cloned(), source: Cause::new(error) },
+    }
+}
+
+/// Says in an [`Error::Unavailable`] for how long was waited since `started`.
+pub(super) fn after(started: Tick, error: Error) -> Error {
+    match error {
+        Error::Unavailable { servers, source, .. } => {
+            Error::Unavailable { servers, waited: started.elapsed(), source }
+        }
+        error => error,
     }
 }
 

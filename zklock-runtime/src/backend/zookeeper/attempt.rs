@@ -1,20 +1,10 @@
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU8, AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use uuid::Uuid;
 use zookeeper_client as zk;
 
 use super::{
-    answer::Setback,
-    call::Call,
-    session::{Node, Session},
-    tag::Tag,
-    unread,
+    answer::Setback, call::Call, exists, node::Node, progress::Stage, session::Session, tag::Tag,
     watched::room_to_watch,
 };
 use crate::{clock::Tick, error::Error, path::LockPath};
@@ -24,49 +14,6 @@ use crate::{clock::Tick, error::Error, path::LockPath};
 pub(super) struct Attempt<'a> {
     pub(super) session: &'a Arc<Session>,
     pub(super) call: &'a Arc<Call>,
-}
-
-/// What is being waited for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum Stage {
-    /// The server.
-    Asking,
-    /// Those before us.
-    Queueing,
-    /// The server, to sweep away a directory that stands where a plain node should.
-    BeforeDirectory,
-}
-
-/// The stage, for whoever must say why there was not enough time.
-#[derive(Debug)]
-pub(super) struct Progress {
-    stage: AtomicU8,
-    since: AtomicU64,
-}
-
-impl Progress {
-    /// Of a call that starts now, by asking.
-    pub(super) fn start() -> Self {
-        Self { stage: AtomicU8::new(Stage::Asking as u8), since: AtomicU64::new(Tick::now().as_nanos()) }
-    }
-
-    pub(super) fn is(&self, stage: Stage) {
-        self.stage.store(stage as u8, Ordering::Relaxed);
-        self.since.store(Tick::now().as_nanos(), Ordering::Relaxed);
-    }
-
-    /// For how long this has been waited for.
-    pub(super) fn lasts(&self) -> Duration {
-        Tick::from_nanos(self.since.load(Ordering::Relaxed)).elapsed()
-    }
-
-    pub(super) fn stage(&self) -> Stage {
-        [Stage::Queueing, Stage::BeforeDirectory]
-            .into_iter()
-            .find(|&stage| stage as u8 == self.stage.load(Ordering::Relaxed))
-            .unwrap_or(Stage::Asking)
-    }
 }
 
 impl Attempt<'_> {
@@ -152,7 +99,7 @@ pub(super) async fn watch(
         match client.check_and_watch_stat(path).await {
             Ok((stat, watcher)) => Ok(stat.filter(|stat| stat.czxid == node.czxid).map(|_| watcher)),
             // Another one's, unless somebody has taken the right to read it from us.
-            Err(zk::Error::NoAuth) if !unread::is_own(&client, path).await? => Ok(None),
+            Err(zk::Error::NoAuth) if !exists::is_own(&client, path).await? => Ok(None),
             Err(error) => Err(error),
         }
     });

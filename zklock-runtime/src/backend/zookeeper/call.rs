@@ -5,58 +5,30 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use uuid::Uuid;
 
 use super::{
-    Config,
     answer::Setback,
-    attempt::{Attempt, Progress, Stage},
+    attempt::Attempt,
     bell::Bell,
-    entry, fair, inspect,
-    io::Tasks,
-    live,
-    outlet::{Answer, Claim, Outlet},
+    claim::Claim,
+    entry, fair,
+    home::{Current, Home, live},
+    inspect,
+    outlet::{Answer, Outlet},
     plain,
-    recipe::{self, Recipe},
+    progress::{Progress, Stage},
+    recipe,
     session::Session,
-    supervisor::Current,
 };
 use crate::{
     backend::Request,
     clock::Tick,
-    engine::Engine,
     error::{Cause, Error},
     kind::Kind,
     timers::Sleep,
 };
-
-/// What all calls of one `Locks` share.
-pub(super) struct Home {
-    pub(super) engine: Arc<Engine>,
-    pub(super) tasks: Tasks,
-    pub(super) config: Arc<Config>,
-    pub(super) current: watch::Receiver<Current>,
-    pub(super) recipe: Recipe,
-}
-
-impl Home {
-    /// Runs `task` on the current session, and again on the next one if that ends first.
-    pub(super) async fn on_any_session<T, F>(&self, task: impl Fn(Arc<Session>) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Setback>>,
-    {
-        let mut last = None;
-        loop {
-            let session = live(&self.current, last.as_ref()).await?;
-            match task(session.clone()).await {
-                Ok(done) => return Ok(done),
-                Err(Setback::Failed(error)) => return Err(error),
-                Err(Setback::SessionOver) => last = Some(session),
-            }
-        }
-    }
-}
 
 /// One call of `acquire`.
 ///

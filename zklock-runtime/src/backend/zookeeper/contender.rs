@@ -5,7 +5,8 @@ use super::{
     janitor::{self, Removal},
     line::Line,
     local::{Going, LocalQueue},
-    session::{Node, Session},
+    node::Node,
+    session::Session,
 };
 use crate::hold::{Contender, Done};
 

@@ -2,8 +2,8 @@ use uuid::Uuid;
 use zookeeper_client as zk;
 
 use super::{
-    Config,
     answer::{Kind, kind, refused},
+    config::Config,
 };
 use crate::{
     error::{Cause, Error},

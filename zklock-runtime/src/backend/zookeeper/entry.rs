@@ -7,18 +7,21 @@ use zookeeper_client as zk;
 
 use super::{
     answer::{Kind, Setback, kind, refused},
-    attempt::{Attempt, Stage},
+    attempt::Attempt,
     backoff::Backoff,
     contender::{OwnNode, Place},
     directories::{Presence, Way},
-    group::{self, Created, Failure, Step, Write, Written},
+    exists::is_held,
+    group,
     line::Line,
     names::{self, Name},
+    node::Node,
     order::is_in_order,
     parents,
-    plain::is_held,
-    session::{Node, Session},
+    progress::Stage,
+    session::Session,
     witness,
+    write::{self, Created, Failure, Step, Write, Written},
 };
 use crate::{
     clock::Tick,
@@ -239,7 +242,7 @@ fn birth(
         }
         Way::Join | Way::Found => {
             let founds = way == Way::Found;
-            let way = if founds { group::Way::Founds } else { group::Way::Joins };
+            let way = if founds { write::Way::Founds } else { write::Way::Joins };
             let write = Write::Contender { directory, prefix, tag, way };
             group::write_for(attempt.call, session, write, founds, move |answer| {
                 answered(answer.and_then(|written| match written {

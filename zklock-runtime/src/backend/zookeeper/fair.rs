@@ -5,14 +5,16 @@ use zookeeper_client as zk;
 
 use super::{
     answer::{Setback, refused},
-    attempt::{Attempt, Stage},
+    attempt::Attempt,
     bell::Bell,
     call::{self, Call, First},
     entry::{self, Birth, Contender},
     line::{Claimant, Line, Place, Standing},
+    node::Node,
     order::{Ahead, Before, Theirs, is_in_order},
+    progress::Stage,
     queue::{self, Place as Position},
-    session::{Node, Session},
+    session::Session,
     watched::{Own, Turn, Watched},
 };
 use crate::{

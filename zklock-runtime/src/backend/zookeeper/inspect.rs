@@ -7,8 +7,8 @@ use zookeeper_client as zk;
 
 use super::{
     answer::{Setback, refused},
+    exists::is_held,
     looks::Holder,
-    plain::is_held,
     queue,
     recipe::{line, permits},
     session::Session,

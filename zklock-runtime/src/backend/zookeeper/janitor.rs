@@ -13,9 +13,11 @@ use zookeeper_client as zk;
 use super::{
     answer::{Kind, Setback, kind},
     backoff::Backoff,
-    group::{self, Failure, Step, Write, Written},
+    group,
     local::Going,
-    session::{Node, Session},
+    node::Node,
+    session::Session,
+    write::{Failure, Step, Write, Written},
 };
 use crate::{backend::Deletes, hold::Done, observe::tell};
 

@@ -8,10 +8,11 @@ use std::{
 
 use super::{
     bell::Bell,
+    claim::Claim,
     contender::OwnNode,
+    node::Node,
     order::{Before, Order, Theirs, Waits},
-    outlet::{Claim, unless_it_panics},
-    session::Node,
+    outlet::unless_it_panics,
 };
 
 /// The contenders of this session in one directory, in the order of their sequences, so that a lock goes from one to
@@ -351,7 +352,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::{
-        super::{group::Created, names::Name},
+        super::{names::Name, write::Created},
         *,
     };
 

@@ -21,33 +21,42 @@ mod attempt;
 mod backoff;
 mod bell;
 mod call;
+mod claim;
+mod config;
 mod contender;
 mod directories;
 mod ends;
 mod ensemble;
 mod entry;
+mod exists;
 mod fair;
 mod group;
 mod heard;
+mod home;
 mod inspect;
 mod io;
 mod janitor;
+mod known;
 mod line;
 mod local;
 mod looks;
 #[cfg(test)]
 mod model;
 mod names;
+mod node;
 mod order;
 mod outlet;
 mod parents;
 mod plain;
+mod progress;
 mod queue;
 mod reach;
 mod recipe;
 mod room;
 mod session;
 mod sessions;
+mod share;
+mod store;
 mod supervisor;
 mod tag;
 #[cfg(test)]
@@ -58,325 +67,7 @@ mod watched;
 mod weight;
 mod witness;
 mod worlds;
+mod write;
 
-use std::{fmt, future::Future, sync::Arc, time::Duration};
-
-use tokio::sync::{oneshot, watch};
-use uuid::Uuid;
-use zookeeper_client as zk;
-
-pub(crate) use self::{address::Address, local::Limit, sessions::Sessions, worlds::Known};
-use self::{
-    answer::Setback,
-    backoff::Backoff,
-    call::{Call, Home},
-    io::Io,
-    recipe::Recipe,
-    session::Session,
-    supervisor::Current,
-};
-#[cfg(feature = "sqlx")]
-use crate::token::Ensemble;
-use crate::{
-    backend::{Backend, BoxFuture, Deletes, QueueEntry, Request},
-    clock::Tick,
-    engine::{Engine, sleep_until},
-    error::{Cause, Error},
-    hold::Hold,
-    kind::Kind,
-    path::LockPath,
-};
-
-/// How to connect.
-#[derive(Clone)]
-pub(crate) struct Config {
-    pub(crate) address: Address,
-    /// What is asked for; the server may give another.
-    pub(crate) session_timeout: Duration,
-    /// Who we are, written into every node.
-    pub(crate) identity: Arc<str>,
-    /// Scheme and credentials, such as `digest` and `user:password`.
-    pub(crate) auth: Vec<(String, Vec<u8>)>,
-    pub(crate) acl: Acl,
-    /// For how long an unfair lock stays with one process while others may be waiting for it.
-    pub(crate) share: Limit,
-    /// How long a call waits for a session while there is none; `None` for as long as it waits for the lock.
-    pub(crate) outage_wait: Option<Duration>,
-    pub(crate) known: Known,
-}
-
-/// Who may use the nodes that a `Locks` makes on a server.
-///
-/// All services that share a lock must be able to delete each other's directories, so they need the same choice, and
-/// with [`Creator`](Self::Creator) the same credentials.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Acl {
-    /// Everybody, which is ZooKeeper's own default.
-    #[default]
-    Open,
-    /// Whoever has the credentials that were given with [`LocksBuilder::auth`](crate::LocksBuilder::auth).
-    Creator,
-}
-
-/// Locks on one ensemble.
-pub(crate) struct ZooKeeper {
-    home: Arc<Home>,
-    closing: watch::Sender<bool>,
-}
-
-impl ZooKeeper {
-    /// Connects, trying again until `wait_until`. Cancel-safe: nothing is left behind but a session that times out.
-    pub(crate) async fn connect(
-        engine: Arc<Engine>,
-        config: Config,
-        wait_until: Tick,
-    ) -> Result<Self, Error> {
-        let config = Arc::new(config);
-        let (closing, closed) = watch::channel(false);
-        let started = Tick::now();
-        let handle = engine.handle().clone();
-        let opening = config.clone();
-        let (tasks, current) = on_engine(&engine, move |gone| async move {
-            let io = Io::start(&handle)
-                .map_err(|error| Error::Config { reason: format!("cannot start a thread: {error}") })?;
-            let mut last = None;
-            let opened = tokio::select! {
-                opened = open(&opening, &io, &mut last) => opened,
-                () = sleep_until(&handle, wait_until) => Err(match last {
-                    Some(error @ Error::Unavailable { .. }) => error,
-                    _ => opening.unavailable(None),
-                }),
-                () = gone => Err(Error::Closed),
-            };
-            let first = opened.map_err(|error| after(started, error))?;
-            worlds::first_look(&first.0, wait_until).await?;
-            let (current, receiver) = watch::channel(Current::Live(first.0.clone()));
-            let tasks = io.tasks().clone();
-            handle.spawn(supervisor::supervise(opening, first, io, current, closed));
-            Ok((tasks, receiver))
-        })
-        .await?;
-        Ok(Self {
-            home: Arc::new(Home { engine, tasks, config, current, recipe: Recipe::default() }),
-            closing,
-        })
-    }
-
-    /// Runs `task` on the engine's thread until a session answers it, for one session timeout at most.
-    fn briefly<T, F>(
-        &self,
-        path: &LockPath,
-        task: impl Fn(Arc<Session>, LockPath) -> F + Send + Sync + 'static,
-    ) -> BoxFuture<Result<T, Error>>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, Setback>> + Send,
-    {
-        let (home, path) = (self.home.clone(), path.clone());
-        Box::pin(async move {
-            let (engine, started) = (home.engine.clone(), Tick::now());
-            on_engine(&engine, move |gone| async move {
-                tokio::select! {
-                    done = home.on_any_session(|session| task(session, path.clone())) => done,
-                    () = tokio::time::sleep(home.config.session_timeout) => Err(after(started, home.config.unavailable(None))),
-                    () = gone => Err(Error::Closed),
-                }
-            })
-            .await
-        })
-    }
-}
-
-impl Backend for ZooKeeper {
-    fn supports(&self, _kind: Kind) -> bool {
-        true
-    }
-
-    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
-        self.briefly(path, move |session, path| async move {
-            recipe::permits::store(&session, &path, permits).await
-        })
-    }
-
-    fn resume(&self, request: Request, id: Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        let (tasks, resume) = (self.home.tasks.clone(), recipe::ttl::resume(self.home.clone(), request, id));
-        Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::Closed)) })
-    }
-
-    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        Box::pin(Call::acquire(self.home.clone(), request))
-    }
-
-    #[cfg(feature = "sqlx")]
-    fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<Ensemble, Error>> {
-        let (home, started) = (self.home.clone(), Tick::now());
-        Box::pin(async move {
-            tokio::select! {
-                session = live(&home.current, None) => Ok(session?.home.ensemble),
-                () = home.engine.sleep_until(wait_until) => Err(after(started, home.config.unavailable(None))),
-            }
-        })
-    }
-
-    #[cfg(feature = "sqlx")]
-    fn fence_key(&self, path: &LockPath) -> String {
-        format!("{}{path}", self.home.config.address.chroot())
-    }
-
-    #[cfg(feature = "sqlx")]
-    fn in_use(&self) -> BoxFuture<Option<crate::backend::InUse>> {
-        let current = self.home.current.clone();
-        Box::pin(async move { witness::in_use(&*live(&current, None).await.ok()?).await })
-    }
-
-    fn deletes(&self) -> Deletes {
-        let deletes = match &*self.home.current.borrow() {
-            Current::Live(session) => session.janitor.deletes(),
-            Current::None(_) | Current::Closed => Deletes::default(),
-        };
-        Deletes { pending: deletes.pending + self.home.recipe.pending_deletes(), ..deletes }
-    }
-
-    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
-        self.briefly(path, |session, path| async move { inspect::queue_of(&session, &path).await })
-    }
-
-    fn close(&self) -> BoxFuture<()> {
-        /// How long the session stays open for the deletes of nodes with a TTL, which its end would leave behind.
-        const SETTLING: Duration = Duration::from_secs(5);
-
-        if self.home.recipe.has_persistent_nodes() {
-            let (home, closing) = (self.home.clone(), self.closing.clone());
-            self.home.tasks.spawn(async move {
-                let _ = tokio::time::timeout(SETTLING, home.recipe.settled()).await;
-                closing.send_replace(true);
-            });
-        } else {
-            self.closing.send_replace(true);
-        }
-        let mut current = self.home.current.clone();
-        Box::pin(async move {
-            // The supervisor closes the session within a bound, and then lets go of the other end.
-            while current.changed().await.is_ok() {}
-        })
-    }
-}
-
-/// Without a `close` before it, the session is closed in the background.
-impl Drop for ZooKeeper {
-    fn drop(&mut self) {
-        self.closing.send_replace(true);
-    }
-}
-
-/// The session to use, another one than `last`.
-async fn live(
-    current: &watch::Receiver<Current>,
-    last: Option<&Arc<Session>>,
-) -> Result<Arc<Session>, Error> {
-    let mut current = current.clone();
-    loop {
-        match &*current.borrow_and_update() {
-            Current::Live(session) if last.is_none_or(|last| !Arc::ptr_eq(last, session)) => {
-                return Ok(session.clone());
-            }
-            // Waiting does not help against a wrong password.
-            Current::None(Some(error @ (Error::Refused { .. } | Error::Config { .. }))) => {
-                return Err(error.clone());
-            }
-            Current::Live(_) | Current::None(_) => {}
-            Current::Closed => return Err(Error::Closed),
-        }
-        if current.changed().await.is_err() {
-            return Err(Error::Closed);
-        }
-    }
-}
-
-/// The first session, `last` being what the last try failed with.
-async fn open(
-    config: &Arc<Config>,
-    io: &Io,
-    last: &mut Option<Error>,
-) -> Result<(Arc<Session>, zk::StateWatcher), Error> {
-    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-    loop {
-        match Session::open(config, io.tasks()).await {
-            Err(error @ Error::Unavailable { .. }) => *last = Some(error),
-            opened => return opened,
-        }
-        backoff.pause().await;
-    }
-}
-
-/// Runs a task on the engine's thread, for a caller that may be polled anywhere. The task is told when the caller
-/// is gone.
-async fn on_engine<T, F>(engine: &Engine, task: impl FnOnce(Gone) -> F) -> Result<T, Error>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, Error>> + Send + 'static,
-{
-    let (answer, answered) = oneshot::channel();
-    let (here, gone) = oneshot::channel::<()>();
-    let task = task(Box::pin(async move {
-        // Nothing is ever sent: this resolves when the other end is dropped.
-        let _ = gone.await;
-    }));
-    engine.handle().spawn(async move {
-        // If nobody takes the answer it is dropped here, and a hold with it, which gives it back.
-        let _ = answer.send(task.await);
-    });
-    let answer = answered.await;
-    drop(here);
-    // Without an answer the engine has stopped.
-    answer.unwrap_or(Err(Error::Closed))
-}
-
-type Gone = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
-
-fn after(started: Tick, error: Error) -> Error {
-    match error {
-        Error::Unavailable { servers, source, .. } => {
-            Error::Unavailable { servers, waited: started.elapsed(), source }
-        }
-        error => error,
-    }
-}
-
-impl Config {
-    fn unavailable(&self, error: Option<zk::Error>) -> Error {
-        Error::Unavailable {
-            servers: self.address.servers(),
-            waited: Duration::ZERO,
-            source: error.map(Cause::new),
-        }
-    }
-}
-
-impl Acl {
-    fn acls(&self) -> zk::Acls<'_> {
-        match self {
-            Self::Open => zk::Acls::anyone_all(),
-            Self::Creator => zk::Acls::creator_all(),
-        }
-    }
-}
-
-/// Without the credentials.
-impl fmt::Debug for Config {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Config")
-            .field("address", &self.address)
-            .field("session_timeout", &self.session_timeout)
-            .field("identity", &self.identity)
-            .field("acl", &self.acl)
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for ZooKeeper {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ZooKeeper").field("config", &self.home.config).finish_non_exhaustive()
-    }
-}
+pub use self::config::Acl;
+pub(crate) use self::{address::Address, config::Config, known::Known, sessions::Sessions, share::Limit};

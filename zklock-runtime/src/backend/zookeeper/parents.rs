@@ -4,9 +4,8 @@ use zookeeper_client as zk;
 
 use super::{
     answer::{Setback, refused},
-    ensemble,
+    ensemble, exists,
     session::Session,
-    unread,
 };
 use crate::path::LockPath;
 
@@ -62,7 +61,7 @@ async fn make_below_chroot(
 ) -> Result<(), zk::Error> {
     if directory == "/" {
         // The chroot itself: only to be looked for.
-        return if unread::stands(client, directory).await? { Ok(()) } else { Err(zk::Error::NoNode) };
+        return if exists::stands(client, directory).await? { Ok(()) } else { Err(zk::Error::NoNode) };
     }
     let containers = zk::CreateMode::Container.with_acls(acls);
     let child = format!("{directory}/_c_first");

@@ -7,20 +7,24 @@ use zookeeper_client as zk;
 
 use super::{
     answer::{Kind, Setback, kind, refused},
-    attempt::{Attempt, Stage},
+    attempt::Attempt,
     backoff::Backoff,
     bell::Bell,
     call::{self, Call, First},
     contender::{OwnNode, Place as Stands},
-    group::{self, Created, Failure, Write, Written},
+    exists::{self, is_held},
+    group,
     local::{Arrived, Asking, LocalQueue, Newcomer, Place, Standing},
+    node::Node,
     parents,
-    session::{Node, Session},
+    progress::Stage,
+    session::Session,
     tag::Tag,
     unread::{self, Unread},
     watched::room_to_watch,
     weight::Reserved,
     witness,
+    write::{Created, Failure, Step, Write, Written},
 };
 use crate::{
     backend::BoxFuture,
@@ -302,12 +306,6 @@ async fn unwatched_changed(session: Arc<Session>, node: Arc<str>, czxid: i64) {
     drop(room_to_watch(&session, &session.room.others, &node, Some(czxid)).await);
 }
 
-/// Whether the node is somebody's lock: containers and nodes with a time to live have no owner for clients
-/// (`DataNode.getClientEphemeralOwner`).
-pub(super) fn is_held(stat: &zk::Stat) -> bool {
-    stat.ephemeral_owner != 0
-}
-
 pub(super) fn a_directory(path: &LockPath, node: &str) -> Error {
     Error::WrongKind {
         path: path.clone(),
@@ -375,7 +373,7 @@ impl<T: FnOnce(Tried) + Send + Sync + 'static> Pending<T> {
             Ok(Written::Plain(created)) => return self.born(created),
             // Not what was asked for: look for it.
             Ok(Written::Contender { .. } | Written::Gone) => {
-                Failure { step: group::Step::Node, error: zk::Error::RuntimeInconsistent, place: 0 }
+                Failure { step: Step::Node, error: zk::Error::RuntimeInconsistent, place: 0 }
             }
             Err(failure) => failure,
         };
@@ -426,7 +424,7 @@ async fn find(session: &Session, node: &str, uuid: Uuid) -> Result<Option<zk::St
             // As for a contender: `entry::find`.
             witness::is_majority(session, &client).await?;
             // Others' nodes may have rights of their own; to ask for ours needs none.
-            if unread::is_own(&client, node).await? {
+            if exists::is_own(&client, node).await? {
                 client.get_data(node).await.map(Some)
             } else {
                 Ok(None)

@@ -9,7 +9,7 @@ use std::{
 use tokio::{task::JoinSet, time::timeout};
 use zookeeper_client as zk;
 
-use super::{Address, Config, io::Tasks, valve::Valve};
+use super::{address::Address, config::Config, io::Tasks, valve::Valve};
 use crate::error::Error;
 
 /// How long names are looked up. A name without an answer is left to the client library, which looks again.

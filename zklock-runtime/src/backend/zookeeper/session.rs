@@ -2,10 +2,7 @@ use std::{
     collections::HashMap,
     fmt,
     future::Future,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
@@ -14,22 +11,21 @@ use tracing::warn;
 use zookeeper_client as zk;
 
 use super::{
-    Config,
     answer::{Kind, Setback, kind, refused},
     backoff::Backoff,
-    contender::OwnNode,
+    config::Config,
     directories::Directories,
     ends::Ends,
-    ensemble,
-    group::{Created, Group},
+    ensemble, exists,
+    group::Group,
     heard::{Heard, without_slack},
     io::Tasks,
     janitor::Janitor,
     local::LocalQueues,
     looks::Looks,
-    names::{self, Name},
+    names,
+    node::Node,
     room::{Room, Taken},
-    unread,
     valve::Valve,
     weight::{Reserved, Weight},
     witness::{self, Identity},
@@ -88,26 +84,6 @@ pub(super) struct Live {
     node: Arc<Node>,
     /// None of a node that waits.
     hold: Option<Weak<Hold>>,
-}
-
-/// A node that this session created.
-#[derive(Debug)]
-pub(super) struct Node {
-    /// Below the chroot: its own, or that of the directory that it is in.
-    path: Arc<str>,
-    /// That of a contender, in its directory.
-    name: Option<Name>,
-    pub(super) czxid: i64,
-    /// Which one of those made in that transaction.
-    pub(super) place: u16,
-    /// Nobody writes to it after it was made.
-    pub(super) version: i32,
-    /// When we heard of it.
-    since: Tick,
-    /// Seen to be gone.
-    gone: AtomicBool,
-    /// Somebody waits for it to be gone, whoever of ours has it when that comes.
-    is_watched: AtomicBool,
 }
 
 impl Session {
@@ -216,12 +192,12 @@ impl Session {
 
     /// The node is deleted on the server, or will go with the session at the latest.
     pub(super) fn is_deleted(&self, node: &Node) {
-        self.weight.remove(self.weight_of(&node.path, node.name.is_some()));
+        self.weight.remove(self.weight_of(node.lock_path(), node.name().is_some()));
     }
 
     /// A node of ours came to be.
     pub(super) fn note(&self, node: &Arc<Node>) {
-        self.weight.add(self.weight_of(&node.path, node.name.is_some()));
+        self.weight.add(self.weight_of(node.lock_path(), node.name().is_some()));
         self.nodes().live.insert(node.key(), Live { node: node.clone(), hold: None });
     }
 
@@ -230,14 +206,9 @@ impl Session {
         self.nodes().live.remove(&node.key());
     }
 
-    /// Gives the lock that rests on `own`, if the session is valid at this very moment and the node not seen to be gone;
-    /// else gives `own` back.
-    pub(super) fn grant(&self, own: OwnNode, grant: Grant) -> Result<Arc<Hold>, OwnNode> {
-        self.grant_on(own.node().clone(), own, grant)
-    }
-
-    /// The same for any contender that owns `node`.
-    pub(super) fn grant_on<C: Contender + 'static>(
+    /// Gives the lock that rests on `node`, which `own` owns, if the session is valid at this very moment and the node not seen to
+    /// be gone; else gives `own` back.
+    pub(super) fn grant<C: Contender + 'static>(
         &self,
         node: Arc<Node>,
         own: C,
@@ -408,7 +379,7 @@ impl Session {
     /// A node of ours is seen to be gone: whoever holds it now holds it no more.
     pub(super) fn is_gone(&self, node: &Node) {
         // First, so that a grant after the look sees it.
-        node.gone.store(true, Ordering::Release);
+        node.is_seen_gone();
         let hold = self.nodes().live.get(&node.key()).and_then(Live::hold);
         if let Some(hold) = hold.filter(|hold| hold.end(LostReason::NodeGone)) {
             tell(
@@ -429,7 +400,7 @@ impl Session {
         for (node, hold) in holds {
             if hold.held_for() > Duration::from_secs(1) {
                 let room = self.room.own.try_take(self.length_from_root(&node.path()));
-                node.is_watched.store(room.is_some(), Ordering::Relaxed);
+                node.set_watched(room.is_some());
                 found.push((node, room));
             }
         }
@@ -462,69 +433,6 @@ impl Live {
     }
 }
 
-impl Node {
-    /// One that is the lock itself.
-    pub(super) fn plain(path: Arc<str>, created: Created) -> Arc<Self> {
-        Self::new(path, None, created)
-    }
-
-    pub(super) fn contender(directory: Arc<str>, name: Name, created: Created) -> Arc<Self> {
-        Self::new(directory, Some(name), created)
-    }
-
-    fn new(path: Arc<str>, name: Option<Name>, created: Created) -> Arc<Self> {
-        Arc::new(Self {
-            path,
-            name,
-            czxid: created.czxid,
-            place: created.place,
-            version: created.version,
-            since: Tick::now(),
-            gone: AtomicBool::new(false),
-            is_watched: AtomicBool::new(false),
-        })
-    }
-
-    /// Its address, which nobody else has for as long as the table keeps it.
-    fn key(&self) -> usize {
-        std::ptr::from_ref(self).addr()
-    }
-
-    /// Below the chroot.
-    pub(super) fn path(&self) -> Arc<str> {
-        match self.name {
-            Some(name) => name.path_in(&self.path).into(),
-            None => self.path.clone(),
-        }
-    }
-
-    /// Its name as a contender.
-    pub(super) fn name(&self) -> Option<Name> {
-        self.name
-    }
-
-    pub(super) fn is_named(&self, name: &str) -> bool {
-        self.name.is_some() && self.name == Name::read(name)
-    }
-
-    fn is_watched(&self) -> bool {
-        self.is_watched.load(Ordering::Relaxed)
-    }
-
-    /// For how long we have known it.
-    pub(super) fn age(&self) -> Duration {
-        self.since.elapsed()
-    }
-
-    pub(super) fn is_seen_gone(&self) {
-        self.gone.store(true, Ordering::Release);
-    }
-
-    pub(super) fn is_gone(&self) -> bool {
-        self.gone.load(Ordering::Acquire)
-    }
-}
-
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
@@ -549,7 +457,7 @@ async fn enter_chroot(config: &Config, client: zk::Client) -> Result<zk::Client,
             config.unavailable(Some(error))
         }
     };
-    if !unread::stands(&client, chroot).await.map_err(failed)? {
+    if !exists::stands(&client, chroot).await.map_err(failed)? {
         let options = zk::CreateMode::Persistent.with_acls(config.acl.acls());
         client.mkdir(chroot, &options).await.map_err(failed)?;
     }

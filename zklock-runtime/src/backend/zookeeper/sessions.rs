@@ -7,10 +7,7 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    Config, ZooKeeper, after,
-    call::{Call, Home},
-    outlet::Answer,
-    weight::Full,
+    answer::after, call::Call, config::Config, home::Home, outlet::Answer, store::ZooKeeper, weight::Full,
 };
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;

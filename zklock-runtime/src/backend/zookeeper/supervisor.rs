@@ -12,29 +12,17 @@ use tracing::{debug, info, warn};
 use zookeeper_client as zk;
 
 use super::{
-    Config,
     attempt::node_gone,
     backoff::Backoff,
+    config::Config,
     heard::{Heard, Heartbeat},
+    home::Current,
     io::Io,
     session::Session,
     watched::stands,
     witness, worlds,
 };
-use crate::{
-    clock::Tick,
-    error::{Error, LostReason},
-    observe::tell,
-};
-
-/// The session that is used just now.
-#[derive(Clone, Debug)]
-pub(super) enum Current {
-    Live(Arc<Session>),
-    /// The last one is over, and why there is no new one yet.
-    None(Option<Error>),
-    Closed,
-}
+use crate::{clock::Tick, error::LostReason, observe::tell};
 
 /// How long a closed session is waited for: the server answers in a millisecond, if it is there.
 const CLOSING: Duration = Duration::from_secs(2);

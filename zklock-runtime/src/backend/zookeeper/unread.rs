@@ -66,16 +66,3 @@ async fn changed(
         }
     }
 }
-
-/// Whether there is a node.
-pub(super) async fn stands(client: &zk::Client, path: &str) -> Result<bool, zk::Error> {
-    match client.check_stat(path).await {
-        Err(zk::Error::NoAuth) => Ok(true),
-        stat => Ok(stat?.is_some()),
-    }
-}
-
-/// Whether there is one, and it is of the session that the connection is in.
-pub(super) async fn is_own(client: &zk::Client, path: &str) -> Result<bool, zk::Error> {
-    Ok(client.list_ephemerals(path).await?.iter().any(|own| own == path))
-}

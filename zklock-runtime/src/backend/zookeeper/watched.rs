@@ -5,8 +5,10 @@ use zookeeper_client as zk;
 use super::{
     answer::{Setback, refused},
     attempt::{self, Attempt},
+    exists,
+    node::Node,
     room::{Share, Taken},
-    session::{Node, Session},
+    session::Session,
     unread,
 };
 use crate::backend::BoxFuture;
@@ -217,7 +219,7 @@ pub(super) async fn stands(session: &Session, path: &str, czxid: Option<i64>) ->
         match client.check_stat(path).await {
             Ok(stat) => Ok(stat.is_some_and(|stat| czxid.is_none_or(|czxid| stat.czxid == czxid))),
             // The one that we know we could see, if nobody has taken the right from us.
-            Err(zk::Error::NoAuth) => Ok(czxid.is_none() || unread::is_own(&client, path).await?),
+            Err(zk::Error::NoAuth) => Ok(czxid.is_none() || exists::is_own(&client, path).await?),
             Err(error) => Err(error),
         }
     }));

@@ -11,8 +11,8 @@ use uuid::Uuid;
 use zookeeper_client as zk;
 
 use super::{
-    Config,
     answer::{Kind, kind},
+    config::Config,
     ensemble::Home,
     session::Session,
 };

@@ -3,11 +3,7 @@
 //! Two standalone servers keep locks of their own: who is connected to the one would hold what somebody holds on the other. So each
 //! server of the address is asked once for the id of its ensemble. One that does not answer is asked again until it does.
 
-use std::{
-    future::pending,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::{
     task::JoinSet,
@@ -22,10 +18,6 @@ use super::{
     session::Session,
 };
 use crate::{clock::Tick, error::Error, token::Ensemble};
-
-/// The servers that are known to be one ensemble, for all sessions of a `Locks`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Known(Arc<Mutex<(Option<Ensemble>, Vec<String>)>>);
 
 /// Between two questions to a server that does not answer.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -80,17 +72,6 @@ async fn unknown(session: &Session) -> Vec<String> {
         .known
         .servers(session.home.ensemble, |known| servers.retain(|server| !known.contains(server)));
     servers
-}
-
-impl Known {
-    /// Those of `ensemble`: after the servers were wiped they have another id, and are asked anew.
-    fn servers<T>(&self, ensemble: Ensemble, look: impl FnOnce(&mut Vec<String>) -> T) -> T {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.0 != Some(ensemble) {
-            *known = (Some(ensemble), Vec::new());
-        }
-        look(&mut known.1)
-    }
 }
 
 /// Whether `server` has the id of our ensemble, or does not let us read it. Nothing, if that cannot be told now.

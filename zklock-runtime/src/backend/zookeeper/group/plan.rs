@@ -2,7 +2,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use zookeeper_client as zk;
 
-use super::{Created, Step, Way, Wish, Write, Written};
+use super::Wish;
+use crate::backend::zookeeper::write::{Created, Step, Way, Write, Written};
 
 /// How several wishes become the operations of one multi, and its results their outcomes.
 ///

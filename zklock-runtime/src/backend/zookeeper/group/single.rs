@@ -1,7 +1,9 @@
 use zookeeper_client as zk;
 
-use super::{Created, Failure, Step, Way, Write, Written};
-use crate::backend::zookeeper::session::Session;
+use crate::backend::zookeeper::{
+    session::Session,
+    write::{Created, Failure, Step, Way, Write, Written},
+};
 
 /// Has a single write done that takes no plan, which is most of what is asked for after a pause. `None` for the rest.
 pub(super) async fn ask(session: &Session, write: &Write) -> Option<Result<Written, Failure>> {

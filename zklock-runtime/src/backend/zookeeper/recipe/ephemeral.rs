@@ -13,11 +13,14 @@ use crate::{
         BoxFuture,
         zookeeper::{
             answer::Setback,
-            attempt::{Attempt, Stage},
-            call::{Call, Home},
-            group::Created,
+            attempt::Attempt,
+            call::Call,
+            home::Home,
             janitor::{self, Removal},
-            session::{Node, Session},
+            node::Node,
+            progress::Stage,
+            session::Session,
+            write::Created,
         },
     },
     error::{Error, LostReason},
@@ -38,7 +41,7 @@ pub(super) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
             attempt: pair.uuid,
             validity: session.validity.clone(),
         };
-        if let Ok(hold) = session.grant_on(own.lock.clone(), own.clone(), grant) {
+        if let Ok(hold) = session.grant(own.lock.clone(), own.clone(), grant) {
             session.share_hold(&own.lock, &own.state().marker);
             return Ok(Some(hold));
         }

@@ -21,7 +21,8 @@ use zookeeper_client as zk;
 use self::listing::Listings;
 use super::{
     answer::{Setback, refused},
-    attempt::{Attempt, Stage},
+    attempt::Attempt,
+    progress::Stage,
     session::Session,
 };
 use crate::{error::Error, hold::Hold, kind::Kind, path::LockPath};

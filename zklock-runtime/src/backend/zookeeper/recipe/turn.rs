@@ -6,8 +6,9 @@ use super::{line::Entry, pair::Pair, refusal, ttl};
 use crate::{
     backend::zookeeper::{
         answer::Setback,
-        attempt::{Attempt, Stage},
+        attempt::Attempt,
         order::is_in_order,
+        progress::Stage,
         session::Session,
         watched::{Turn, Watched},
     },

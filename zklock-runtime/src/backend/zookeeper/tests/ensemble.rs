@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use zklock_testkit::{Direction, Ensemble, Op, ZooKeeper as Server};
 
 use super::{
-    super::Config,
+    super::config::Config,
     support::{Peer, SESSION, SOON, config, fair, plain, release, until, within},
 };
 use crate::error::LostReason;

@@ -13,11 +13,14 @@ use tokio::{
 use zklock_testkit::{Chroot, Direction, Op, Proxy, Request as Any, Rule, ZooKeeper as Server};
 use zookeeper_client as zk;
 
-use super::support::{
-    Peer, SESSION, SOON, chroot, count, fair, is_queued, is_watching, plain, release, request, until, within,
+use super::{
+    super::{ensemble, session::Session, share::Limit},
+    support::{
+        Peer, SESSION, SOON, chroot, count, fair, is_queued, is_watching, plain, release, request, until,
+        within,
+    },
 };
 use crate::{
-    backend::zookeeper::{Limit, ensemble, session::Session},
     error::{Error, LostReason},
     hold::{Hold, State},
     token::FencingToken,

@@ -1,10 +1,6 @@
 use std::mem::size_of;
 
-use super::super::{
-    contender::OwnNode,
-    line::Line,
-    session::{Live, Node},
-};
+use super::super::{contender::OwnNode, line::Line, node::Node, session::Live};
 use crate::hold::Hold;
 
 /// What each fair lock that is held has for itself, in bytes; beside it there is one text of its path. The tables are twice

@@ -1,7 +1,6 @@
 //! What many callers at a time ask of the server.
 
 use std::{
-    future::Future,
     pin::pin,
     task::{Context, Waker},
     time::Duration,
@@ -9,12 +8,11 @@ use std::{
 
 use zklock_testkit::{Op, Proxy};
 
-use super::support::{Peer, SOON, chroot, config, fair, is_queued, is_watching, release, until, within};
-use crate::{
-    backend::zookeeper::{Config, group::MANY, inspect, names},
-    error::Error,
-    path::LockPath,
+use super::{
+    super::{config::Config, group::MANY, inspect, names},
+    support::{Peer, SOON, chroot, config, fair, is_queued, is_watching, release, until, within},
 };
+use crate::{error::Error, path::LockPath};
 
 /// So long that no answer which is kept back ends a connection.
 const LONG_SESSION: Duration = Duration::from_secs(10);

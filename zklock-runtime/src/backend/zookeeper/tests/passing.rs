@@ -16,9 +16,9 @@ use zklock_testkit::{Op, Proxy, ZooKeeper as Server};
 
 use super::{
     super::{
-        Limit,
         contender::{OwnNode, Place},
         local::Standing,
+        share::Limit,
     },
     support::{Peer, SOON, chroot, is_watching, made_up, panicking, plain, release, until, within},
 };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use zklock_testkit::{Direction, Ensemble, Proxy, ZooKeeper as Server};
 
 use super::{
-    super::Config,
+    super::config::Config,
     support::{Peer, SESSION, SOON, chroot, config, fair, release, until, within},
 };
 use crate::{backend::Backend, error::Error, path::LockPath};

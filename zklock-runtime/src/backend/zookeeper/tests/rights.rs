@@ -3,14 +3,11 @@ use std::time::Duration;
 use uuid::Uuid;
 use zookeeper_client::{self as zk, Permission as P};
 
-use super::support::{Peer, SOON, chroot, config, fair, plain, release, until, within};
-use crate::{
-    backend::{
-        Backend,
-        zookeeper::{Acl, local::Limit},
-    },
-    error::Error,
+use super::{
+    super::{config::Acl, share::Limit},
+    support::{Peer, SOON, chroot, config, fair, plain, release, until, within},
 };
+use crate::{backend::Backend, error::Error};
 
 /// A client with all rights, to set up what the peer may not do.
 async fn admin(server: &zklock_testkit::ZooKeeper, chroot: &zklock_testkit::Chroot) -> zk::Client {

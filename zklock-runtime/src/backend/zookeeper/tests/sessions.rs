@@ -1,5 +1,4 @@
 use std::{
-    future::Future,
     task::Context,
     time::{Duration, Instant},
 };
@@ -9,7 +8,7 @@ use zookeeper_client as zk;
 
 use super::{
     super::{
-        Config,
+        config::Config,
         contender::{OwnNode, Place},
         group,
         janitor::OLD,

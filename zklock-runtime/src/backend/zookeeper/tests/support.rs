@@ -10,12 +10,17 @@ use tokio::sync::oneshot;
 use zklock_testkit::{Chroot, ZooKeeper as Server};
 
 use super::super::{
-    Acl, Address, Config, Known, Limit, ZooKeeper,
+    address::Address,
     call::Call,
-    group::Created,
+    config::{Acl, Config},
+    home::Current,
+    known::Known,
+    node::Node,
     outlet::Answer,
-    session::{Node, Session},
-    supervisor::Current,
+    session::Session,
+    share::Limit,
+    store::ZooKeeper,
+    write::Created,
 };
 use crate::{
     backend::{Backend, Request},

@@ -14,7 +14,7 @@ use super::{
     record::{Periods, Record, State},
 };
 use crate::{
-    backend::zookeeper::{call::Home, heard::without_slack, tag::Tag},
+    backend::zookeeper::{heard::without_slack, home::Home, tag::Tag},
     clock::Tick,
     error::Error,
     hold::Done,

@@ -14,7 +14,12 @@ use super::{
 use crate::{
     backend::{
         Request,
-        zookeeper::{after, answer::Setback, call::Home, heard::without_slack, session::Session},
+        zookeeper::{
+            answer::{Setback, after},
+            heard::without_slack,
+            home::Home,
+            session::Session,
+        },
     },
     clock::Tick,
     error::{Error, LostReason},
