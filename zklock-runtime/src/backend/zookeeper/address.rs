@@ -1,4 +1,4 @@
-use self::spelling::{corrected, is_blank, is_escaped, is_quote, repeats_its_path};
+use self::spelling::{SCHEME, guess, is_blank, is_escaped, is_quote, repeats_its_path};
 
 mod spelling;
 
@@ -19,7 +19,6 @@ struct Fault {
 }
 
 impl Address {
-    const SCHEME: &str = "zk://";
     const DEFAULT_PORT: u16 = 2181;
 
     /// Errors: what is wrong with `url`, and the right spelling.
@@ -31,7 +30,7 @@ impl Address {
             Ok(address) => return Ok(address),
             Err(fault) => fault,
         };
-        let right = corrected(url);
+        let right = Self::corrected(url);
         let meant = right.as_ref().and_then(|right| Self::read(right).ok());
         let mut message = match right {
             Some(right) => format!("{reason}; write {right:?}, if that is what is meant"),
@@ -48,12 +47,17 @@ impl Address {
 
     /// The right spelling of what does not even begin like an address.
     pub(crate) fn meant_by(url: &str) -> Option<String> {
-        corrected(url).filter(|_| url.contains([':', '/']))
+        Self::corrected(url).filter(|_| url.contains([':', '/']))
+    }
+
+    /// The address that `url` was most likely meant to be, if that can be told.
+    fn corrected(url: &str) -> Option<String> {
+        guess(url).filter(|right| right != url && Self::read(right).is_ok())
     }
 
     fn read(url: &str) -> Result<Self, Fault> {
         let wrong = |reason| Fault { reason, taken_for: None };
-        let rest = url.strip_prefix(Self::SCHEME).ok_or_else(|| wrong("it does not start with zk://"))?;
+        let rest = url.strip_prefix(SCHEME).ok_or_else(|| wrong("it does not start with zk://"))?;
         if rest.contains('@') {
             // Passwords in addresses end up in logs.
             return Err(wrong("credentials do not belong in it, give them with `auth`"));
@@ -261,11 +265,11 @@ mod tests {
             ("zk://h1//shop", "zk://h1/shop"),
             ("zk://me:12,3@h1/shop", "zk://h1/shop"),
         ] {
-            assert_eq!(corrected(url).as_deref(), Some(right), "{url}");
+            assert_eq!(Address::corrected(url).as_deref(), Some(right), "{url}");
             assert!(!Address::parse(url).unwrap_err().contains("must be stopped"), "{url}");
         }
         for url in ["redis://h1", "zk://a:1@b:2@c", "zk://h1/a,h2/b", "", "zk://"] {
-            assert_eq!(corrected(url), None, "{url}");
+            assert_eq!(Address::corrected(url), None, "{url}");
         }
     }
 
@@ -310,7 +314,7 @@ mod tests {
                 let path = rest.find('/').map_or("", |slash| &rest[slash..]);
                 prop_assert_eq!(address.chroot(), path.strip_suffix('/').unwrap_or(path));
             }
-            if let Some(right) = corrected(&url) {
+            if let Some(right) = Address::corrected(&url) {
                 prop_assert!(Address::parse(&right).is_ok(), "{}", right);
             }
         }

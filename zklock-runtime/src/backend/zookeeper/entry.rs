@@ -19,8 +19,8 @@ use super::{
     order::is_in_order,
     parents,
     progress::Stage,
+    reserved::Reserved,
     session::Session,
-    witness,
     write::{self, Created, Failure, Step, Write, Written},
 };
 use crate::{
@@ -207,7 +207,7 @@ fn birth(
     let tag = attempt.tag(uuid);
     let directory = presence.path().clone();
     let prefix = names::prefix_in(&directory, uuid);
-    let reserved = match session.reserve(&directory, true) {
+    let reserved = match Reserved::of(session, &directory, true) {
         Ok(reserved) => reserved,
         Err(full) => return then(Err(full)),
     };
@@ -291,7 +291,7 @@ async fn find(session: &Arc<Session>, directory: &str, prefix: &str, place: u16)
         .ask(|client| async move {
             // The server that we are on now may not have heard of it yet. Nor may its leader, if the others have left that one: it
             // answers a `sync` all the same.
-            witness::is_majority(session, &client).await?;
+            session.is_majority(&client).await?;
             // Needs no right, where listing the directory does. Before 3.6 a server does not know the question.
             let own = match client.list_ephemerals(prefix).await {
                 Err(zk::Error::Unimplemented) => None,

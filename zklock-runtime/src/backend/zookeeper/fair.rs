@@ -15,7 +15,7 @@ use super::{
     progress::Stage,
     queue::{self, Place as Position},
     session::Session,
-    watched::{Own, Turn, Watched},
+    watched::{self, Own, Turn, Watched},
 };
 use crate::{
     clock::Tick,
@@ -98,7 +98,7 @@ pub(super) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
 async fn queue_up(attempt: &Attempt<'_>, stand: &Stand) -> Result<bool, Setback> {
     let Stand { place, node, sequence, since } = stand;
     let (node, sequence) = (&**node, *sequence);
-    let gone = attempt.gone(node, *since);
+    let gone = watched::gone(attempt.session, node, *since);
     let over = attempt.session.ended();
     tokio::pin!(gone, over);
     let mut ahead = Watched::default();
@@ -156,7 +156,7 @@ async fn queue_up(attempt: &Attempt<'_>, stand: &Stand) -> Result<bool, Setback>
                 )?;
                 if own.is_watched() {
                     // It may have begun to ask, with others behind it.
-                    gone.set(attempt.gone(node, *since));
+                    gone.set(watched::gone(attempt.session, node, *since));
                 }
                 if !next_stands {
                     settle(attempt, stand, &theirs, &mut own).await?;

@@ -9,7 +9,7 @@ use std::{
 use async_executor::Executor;
 use tokio::{runtime::Handle, sync::oneshot};
 
-use super::valve::{Spawner, Valve};
+use super::valve::{Valve, Valved};
 
 /// The thread that speaks with the servers.
 ///
@@ -118,6 +118,18 @@ impl Tasks {
 impl fmt::Debug for Tasks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tasks").field("is_over", &(self.executor.strong_count() == 0)).finish_non_exhaustive()
+    }
+}
+
+/// For the library: what it spawns goes through a valve.
+struct Spawner {
+    tasks: Tasks,
+    valve: Arc<Valve>,
+}
+
+impl spawns_core::Spawn for Spawner {
+    fn spawn(&self, task: spawns_core::Task) {
+        self.tasks.detach(Valved { valve: self.valve.clone(), task: Box::into_pin(task.future) });
     }
 }
 

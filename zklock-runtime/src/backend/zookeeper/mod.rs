@@ -52,6 +52,7 @@ mod progress;
 mod queue;
 mod reach;
 mod recipe;
+mod reserved;
 mod room;
 mod session;
 mod sessions;

@@ -18,12 +18,11 @@ use super::{
     node::Node,
     parents,
     progress::Stage,
+    reserved::Reserved,
     session::Session,
     tag::Tag,
     unread::{self, Unread},
     watched::room_to_watch,
-    weight::Reserved,
-    witness,
     write::{Created, Failure, Step, Write, Written},
 };
 use crate::{
@@ -334,7 +333,7 @@ fn ask(
     let session = attempt.session;
     // A new one each time: what an earlier try has left behind must not be taken for this one's.
     let uuid = crate::backend::attempt::attempt();
-    let reserved = match session.reserve(attempt.node(), false) {
+    let reserved = match Reserved::of(session, attempt.node(), false) {
         Ok(reserved) => reserved,
         Err(full) => {
             // First: whoever is told looks where it stands.
@@ -422,7 +421,7 @@ async fn find(session: &Session, node: &str, uuid: Uuid) -> Result<Option<zk::St
     let found = session
         .ask(|client| async move {
             // As for a contender: `entry::find`.
-            witness::is_majority(session, &client).await?;
+            session.is_majority(&client).await?;
             // Others' nodes may have rights of their own; to ask for ours needs none.
             if exists::is_own(&client, node).await? {
                 client.get_data(node).await.map(Some)

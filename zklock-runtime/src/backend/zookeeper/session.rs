@@ -25,9 +25,10 @@ use super::{
     looks::Looks,
     names,
     node::Node,
+    reach,
     room::{Room, Taken},
     valve::Valve,
-    weight::{Reserved, Weight},
+    weight::Weight,
     witness::{self, Identity},
 };
 use crate::{
@@ -92,10 +93,10 @@ impl Session {
         config: &Arc<Config>,
         tasks: &Tasks,
     ) -> Result<(Arc<Self>, zk::StateWatcher), Error> {
-        let servers = super::reach::servers(&config.address).await;
+        let servers = reach::servers(&config.address).await;
         let asked = Tick::now();
         let valve = Arc::default();
-        let client = super::reach::connect(config, tasks, &valve, &servers).await?;
+        let client = reach::connect(config, tasks, &valve, &servers).await?;
         let root = client.clone();
         let client = enter_chroot(config, client).await?;
         let sent = Tick::now();
@@ -179,12 +180,7 @@ impl Session {
         }
     }
 
-    /// Room for a node that is to be asked for: a contender in the directory `path`, or a plain one.
-    pub(super) fn reserve(self: &Arc<Self>, path: &str, is_contender: bool) -> Result<Reserved, Setback> {
-        Reserved::of(self, self.weight_of(path, is_contender))
-    }
-
-    fn weight_of(&self, path: &str, is_contender: bool) -> usize {
+    pub(super) fn weight_of(&self, path: &str, is_contender: bool) -> usize {
         /// In front of each path.
         const LENGTH: usize = 4;
         LENGTH + self.length_from_root(path) + if is_contender { names::LENGTH } else { 0 }
@@ -314,8 +310,13 @@ impl Session {
         !self.nodes().live.is_empty()
     }
 
+    /// Has a majority of the servers commit a transaction that changes nothing. False: only one is known to have answered.
+    pub(super) fn is_majority(&self, client: &zk::Client) -> impl Future<Output = Result<bool, zk::Error>> {
+        witness::is_majority(&self.identity, self.any_node(), client)
+    }
+
     /// The path of a node of ours that stands, as far as is known.
-    pub(super) fn any_node(&self) -> Option<Arc<str>> {
+    fn any_node(&self) -> Option<Arc<str>> {
         self.nodes().live.values().find(|live| !live.node.is_gone()).map(|live| live.node.path())
     }
 

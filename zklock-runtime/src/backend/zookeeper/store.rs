@@ -135,7 +135,11 @@ impl Backend for ZooKeeper {
     #[cfg(feature = "sqlx")]
     fn in_use(&self) -> BoxFuture<Option<crate::backend::InUse>> {
         let current = self.home.current.clone();
-        Box::pin(async move { witness::in_use(&*live(&current, None).await.ok()?).await })
+        Box::pin(async move {
+            let session = live(&current, None).await.ok()?;
+            let client = zk::Client::clone(&*session.client().ok()?);
+            witness::in_use(client, &session.home).await
+        })
     }
 
     fn deletes(&self) -> Deletes {

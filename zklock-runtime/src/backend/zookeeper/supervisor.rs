@@ -12,14 +12,13 @@ use tracing::{debug, info, warn};
 use zookeeper_client as zk;
 
 use super::{
-    attempt::node_gone,
     backoff::Backoff,
     config::Config,
     heard::{Heard, Heartbeat},
     home::Current,
     io::Io,
     session::Session,
-    watched::stands,
+    watched::{node_gone, stands},
     witness, worlds,
 };
 use crate::{clock::Tick, error::LostReason, observe::tell};
@@ -371,15 +370,12 @@ const LOOKS: usize = 200;
 async fn beat(session: Arc<Session>, unproven: bool, is_write: bool) -> Beat {
     let sent = Tick::now();
     let Ok(client) = session.client() else { return Beat::Failed };
-    let answered = if is_write {
-        witness::is_majority(&session, &client).await
-    } else {
-        client.sync("/").await.map(|()| false)
-    };
+    let answered =
+        if is_write { session.is_majority(&client).await } else { client.sync("/").await.map(|()| false) };
     let beat = Heartbeat { sent, answered: Tick::now() };
     match answered {
         Ok(is_write) if !unproven => Beat::Answered { beat, is_write },
-        Ok(is_write) => match witness::is_same(&session, &client).await {
+        Ok(is_write) => match witness::is_same(&session.identity, &client).await {
             Ok(true) => Beat::Proven { beat, is_write },
             Ok(false) => Beat::Changed,
             Err(_) => Beat::Failed,

@@ -5,8 +5,6 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use super::io::Tasks;
-
 /// Stops what the client library does for one session, for as long as that is of no use.
 ///
 /// While no answer comes the library connects again and again, for seven fifths of the session timeout. Where its requests
@@ -52,21 +50,10 @@ impl Valve {
     }
 }
 
-/// For the library: what it spawns goes through a valve.
-pub(super) struct Spawner {
-    pub(super) tasks: Tasks,
+/// A task that stands still while its valve is shut.
+pub(super) struct Valved {
     pub(super) valve: Arc<Valve>,
-}
-
-impl spawns_core::Spawn for Spawner {
-    fn spawn(&self, task: spawns_core::Task) {
-        self.tasks.detach(Valved { valve: self.valve.clone(), task: Box::into_pin(task.future) });
-    }
-}
-
-struct Valved {
-    valve: Arc<Valve>,
-    task: Pin<Box<dyn Future<Output = ()> + Send>>,
+    pub(super) task: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 impl Future for Valved {

@@ -1,17 +1,17 @@
-use std::{future::poll_fn, sync::Arc, task::Poll};
+use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use zookeeper_client as zk;
 
 use super::{
     answer::{Setback, refused},
-    attempt::{self, Attempt},
+    attempt::Attempt,
     exists,
     node::Node,
     room::{Share, Taken},
     session::Session,
     unread,
 };
-use crate::backend::BoxFuture;
+use crate::{backend::BoxFuture, clock::Tick};
 
 /// A contender of somebody else that is being watched.
 #[derive(Default)]
@@ -89,7 +89,7 @@ impl Own {
         let path = node.path();
         let Some(room) = session.room.own.try_take(session.length_from_root(&path)) else { return Ok(()) };
         let states = session.client()?.state_watcher();
-        if let Ok(Some(watcher)) = attempt::watch(session, node).await? {
+        if let Ok(Some(watcher)) = watch_own(session, node).await? {
             let event = Box::pin(async move {
                 let _room = room;
                 watcher.changed().await.event_type
@@ -225,4 +225,61 @@ pub(super) async fn stands(session: &Session, path: &str, czxid: Option<i64>) ->
     }));
     // What is refused is no proof that the node is gone.
     Ok(asked.await?.unwrap_or(true))
+}
+
+/// Resolves when the node is gone while the session lives. Watches it only when it has been there for a second,
+/// since most locks are held more briefly.
+pub(super) async fn gone(session: &Session, node: &Node, since: Tick) {
+    tokio::time::sleep((since + Duration::from_secs(1)).remaining()).await;
+    let path = node.path();
+    let gone = match room_to_watch(session, &session.room.own, &path, Some(node.czxid)).await {
+        Ok(Some(_room)) => node_gone(session, node).await,
+        Ok(None) => Ok(()),
+        Err(setback) => Err(setback),
+    };
+    if gone.is_err() {
+        // Whoever waits besides hears of the end of the session by itself.
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Resolves when the node is gone, or another one in its place. Room for the watch is there.
+pub(super) async fn node_gone(session: &Session, node: &Node) -> Result<(), Setback> {
+    loop {
+        // Each lock that is held for long is watched, and ten thousand that were taken together ask together: so only some at
+        // a time, and in a box, which does not outlive the question, since it is four times as large as what lasts.
+        let turn = session.looks.at_a_node().await;
+        let asked = Box::pin(watch_own(session, node)).await?;
+        drop(turn);
+        let event = match asked {
+            Ok(Some(watcher)) => watcher.changed().await.event_type,
+            Ok(None) => break,
+            // No proof that the node is gone.
+            Err(_) => std::future::pending().await,
+        };
+        match event {
+            zk::EventType::NodeDeleted => break,
+            zk::EventType::Session => return Err(Setback::SessionOver),
+            _ => {}
+        }
+    }
+    node.is_seen_gone();
+    Ok(())
+}
+
+/// Watches the node; `None` if it is gone already, or another one in its place.
+async fn watch_own(
+    session: &Session,
+    node: &Node,
+) -> Result<Result<Option<zk::OneshotWatcher>, zk::Error>, Setback> {
+    let path = &*node.path();
+    let asked = session.ask(|client| async move {
+        match client.check_and_watch_stat(path).await {
+            Ok((stat, watcher)) => Ok(stat.filter(|stat| stat.czxid == node.czxid).map(|_| watcher)),
+            // Another one's, unless somebody has taken the right to read it from us.
+            Err(zk::Error::NoAuth) if !exists::is_own(&client, path).await? => Ok(None),
+            Err(error) => Err(error),
+        }
+    });
+    asked.await
 }

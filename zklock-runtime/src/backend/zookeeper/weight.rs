@@ -1,12 +1,8 @@
 use std::{
     fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
 };
 
-use super::{answer::Setback, session::Session};
 use crate::error::{Cause, Error};
 
 /// How many bytes the nodes of a session take in the transaction that ends it, those included that were asked for.
@@ -19,10 +15,11 @@ pub(super) struct Weight(AtomicUsize);
 
 impl Weight {
     /// Less than half of what servers read by default, since their operators may have lowered it.
-    const MOST: usize = 1_000_000;
+    pub(super) const MOST: usize = 1_000_000;
 
-    pub(super) fn add(&self, bytes: usize) {
-        self.0.fetch_add(bytes, Ordering::Relaxed);
+    /// Returns the new weight.
+    pub(super) fn add(&self, bytes: usize) -> usize {
+        self.0.fetch_add(bytes, Ordering::Relaxed) + bytes
     }
 
     pub(super) fn remove(&self, bytes: usize) {
@@ -36,34 +33,12 @@ impl Weight {
     }
 }
 
-/// Room for a node that was asked for. To be kept until the session knows of the node, or that there will be none.
-pub(super) struct Reserved {
-    session: Arc<Session>,
-    bytes: usize,
-}
-
-impl Reserved {
-    /// Fails with [`Full`] if the session must not have another node of this weight.
-    pub(super) fn of(session: &Arc<Session>, bytes: usize) -> Result<Self, Setback> {
-        let reserved = Self { session: session.clone(), bytes };
-        let before = session.weight.0.fetch_add(bytes, Ordering::Relaxed);
-        // If not, it is given back here.
-        if before + bytes <= Weight::MOST { Ok(reserved) } else { Err(Full::error().into()) }
-    }
-}
-
-impl Drop for Reserved {
-    fn drop(&mut self) {
-        self.session.weight.remove(self.bytes);
-    }
-}
-
 /// Why a session is asked for no further lock: another one must be.
 #[derive(Debug)]
 pub(super) struct Full;
 
 impl Full {
-    fn error() -> Error {
+    pub(super) fn error() -> Error {
         Error::Backend { path: None, source: Cause::new(Self) }
     }
 

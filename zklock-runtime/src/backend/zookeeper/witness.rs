@@ -7,6 +7,8 @@
 //!
 //! Asking for just any node that we know of would not do: some may have been made in the new session already.
 
+use std::sync::Arc;
+
 use uuid::Uuid;
 use zookeeper_client as zk;
 
@@ -14,7 +16,6 @@ use super::{
     answer::{Kind, kind},
     config::Config,
     ensemble::Home,
-    session::Session,
 };
 use crate::error::Error;
 
@@ -51,22 +52,26 @@ const EPHEMERAL_ON_LOCAL_SESSION: i32 = -120;
 
 /// Whether the connection is to the session that it was to at first. What cannot be told counts as a change: that
 /// costs the holds, and the other would cost what they guard.
-pub(super) async fn is_same(session: &Session, client: &zk::Client) -> Result<bool, zk::Error> {
+pub(super) async fn is_same(identity: &Identity, client: &zk::Client) -> Result<bool, zk::Error> {
     let root = client.clone().chroot("/").unwrap_or_else(|client| client);
-    match owner(&session.identity, &root).await {
-        Ok(owner) => Ok(proves(session.identity.id, owner)),
+    match owner(identity, &root).await {
+        Ok(owner) => Ok(proves(identity.id, owner)),
         // Before 3.6 a server does not know the question.
         Err(zk::Error::Unimplemented) => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// Has a majority of the servers commit a transaction that changes nothing: a check whether a node of ours stands. False: one
-/// server has answered, and that says nothing of the others.
-pub(super) async fn is_majority(session: &Session, client: &zk::Client) -> Result<bool, zk::Error> {
+/// Has a majority of the servers commit a transaction that changes nothing: a check whether the witness or `node` stands.
+/// False: one server has answered, and that says nothing of the others.
+pub(super) async fn is_majority(
+    identity: &Identity,
+    node: Option<Arc<str>>,
+    client: &zk::Client,
+) -> Result<bool, zk::Error> {
     let root = client.clone().chroot("/").unwrap_or_else(|client| client);
     // The witness may be missing, or deleted by somebody.
-    let (witness, node) = (session.identity.witness.as_deref(), session.any_node());
+    let witness = identity.witness.as_deref();
     for (client, node) in [(&root, witness), (client, node.as_deref())] {
         let Some(node) = node else { continue };
         match check(client, node).await {
@@ -114,9 +119,9 @@ pub(super) fn proves(id: i64, owner: Option<i64>) -> bool {
 /// create one: a session without a witness would be missed. Also `None` on servers with TTL nodes: those locks keep their
 /// tokens beyond their sessions.
 #[cfg(feature = "sqlx")]
-pub(super) async fn in_use(session: &Session) -> Option<crate::backend::InUse> {
-    let root = zk::Client::clone(&*session.client().ok()?).chroot("/").ok()?;
-    let Home { ensemble, ref node } = session.home;
+pub(super) async fn in_use(client: zk::Client, home: &Home) -> Option<crate::backend::InUse> {
+    let root = client.chroot("/").ok()?;
+    let Home { ensemble, ref node } = *home;
     // Its parent is missing, so it is never created.
     let probe = zk::CreateMode::Persistent
         .with_acls(zk::Acls::anyone_all())

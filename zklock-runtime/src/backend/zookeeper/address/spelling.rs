@@ -1,7 +1,7 @@
-use super::Address;
+pub(super) const SCHEME: &str = "zk://";
 
-/// The address that `url` was most likely meant to be, if that can be told. Nothing of a password is in it.
-pub(crate) fn corrected(url: &str) -> Option<String> {
+/// What `url` was most likely meant to be, which may be no address either. Nothing of a password is in it.
+pub(super) fn guess(url: &str) -> Option<String> {
     let text = url.trim_matches(|c: char| is_blank(c) || is_quote(c));
     let text = match text.split_once("://") {
         Some((scheme, rest)) if is_ours(scheme) => rest,
@@ -17,7 +17,7 @@ pub(crate) fn corrected(url: &str) -> Option<String> {
     let text = if repeats_its_path(&text) { text.replace(' ', ",") } else { text };
     let (mut servers, mut path) = (Vec::new(), String::new());
     for part in text.split([',', ';']).map(str::trim).filter(|part| !part.is_empty()) {
-        let part = part.strip_prefix(Address::SCHEME).unwrap_or(part);
+        let part = part.strip_prefix(SCHEME).unwrap_or(part);
         let (server, below) = part.find('/').map_or((part, ""), |slash| part.split_at(slash));
         servers.push(server);
         let below = below.split('/').map(str::trim).filter(|segment| !segment.is_empty());
@@ -27,8 +27,7 @@ pub(crate) fn corrected(url: &str) -> Option<String> {
         }
         path.push_str(if path.is_empty() { &below } else { "" });
     }
-    let right = format!("{}{}{}", Address::SCHEME, servers.join(","), unescaped(&path)?);
-    (right != url && Address::read(&right).is_ok()).then_some(right)
+    Some(format!("{SCHEME}{}{}", servers.join(","), unescaped(&path)?))
 }
 
 /// Whether `h1/shop h2/shop` stands there: a list, with blanks for commas.

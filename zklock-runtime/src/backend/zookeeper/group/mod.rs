@@ -394,7 +394,7 @@ async fn send(session: &Arc<Session>, mut wishes: Vec<Wish>) {
     let sent = Tick::now();
     if let [wish] = &wishes[..]
         && let Some(answer) = session
-            .answer(single::ask(session, &wish.write))
+            .answer(single::ask(session.client().ok(), session.config.acl, &wish.write))
             .await
             .unwrap_or_else(|| Some(Err(single::too_late())))
     {
@@ -423,8 +423,9 @@ async fn ask(
 ) -> Result<Vec<Written>, (Option<Op>, zk::Error)> {
     let client = session.client().map_err(|_| (None, zk::Error::SessionExpired))?;
     let mut writer = client.new_multi_writer();
+    let write_of = |index: usize| wishes.get(index).map(|wish| &wish.write);
     for op in plan.ops() {
-        op.add(wishes, plan, &mut writer, session.config.acl.acls()).map_err(|error| (Some(*op), error))?;
+        op.add(write_of, plan, &mut writer, session.config.acl.acls()).map_err(|error| (Some(*op), error))?;
     }
     let results = writer.commit().await.map_err(|error| match error {
         zk::MultiWriteError::OperationFailed { index, source } => (plan.ops().get(index).copied(), source),

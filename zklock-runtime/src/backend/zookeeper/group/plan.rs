@@ -2,7 +2,6 @@ use std::{collections::HashMap, sync::Arc};
 
 use zookeeper_client as zk;
 
-use super::Wish;
 use crate::backend::zookeeper::write::{Created, Step, Way, Write, Written};
 
 /// How several wishes become the operations of one multi, and its results their outcomes.
@@ -194,10 +193,10 @@ impl Op {
         }
     }
 
-    /// Adds it to a multi of `wishes`.
-    pub(super) fn add(
+    /// Adds it to a multi. `write_of` gives the write of each wish, by its index.
+    pub(super) fn add<'a>(
         self,
-        wishes: &[Wish],
+        write_of: impl Fn(usize) -> Option<&'a Write>,
         plan: &Plan,
         writer: &mut zk::MultiWriter<'_>,
         acls: zk::Acls<'_>,
@@ -205,7 +204,7 @@ impl Op {
         let unfit = || zk::Error::BadArguments(&"not what was planned");
         let directory =
             |number: usize| plan.directories.get(number).map(|entered| &*entered.path).ok_or_else(unfit);
-        let write = |wish: usize| wishes.get(wish).map(|wish| &wish.write).ok_or_else(unfit);
+        let write = |wish: usize| write_of(wish).ok_or_else(unfit);
         match self {
             Self::MakeDirectory(number) => {
                 writer.add_create(directory(number)?, b"", &zk::CreateMode::Container.with_acls(acls))

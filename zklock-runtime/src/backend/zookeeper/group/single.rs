@@ -1,16 +1,23 @@
+use std::sync::Arc;
+
 use zookeeper_client as zk;
 
 use crate::backend::zookeeper::{
-    session::Session,
+    config::Acl,
     write::{Created, Failure, Step, Way, Write, Written},
 };
 
 /// Has a single write done that takes no plan, which is most of what is asked for after a pause. `None` for the rest.
-pub(super) async fn ask(session: &Session, write: &Write) -> Option<Result<Written, Failure>> {
-    let Ok(client) = session.client() else {
+/// There is no `client` when the session is over.
+pub(super) async fn ask(
+    client: Option<Arc<zk::Client>>,
+    acl: Acl,
+    write: &Write,
+) -> Option<Result<Written, Failure>> {
+    let Some(client) = client else {
         return Some(Err(too_late()));
     };
-    let acls = session.config.acl.acls();
+    let acls = acl.acls();
     match write {
         Write::Contender { directory, prefix, tag, way: Way::Joins } => {
             Some(join(&client, directory, prefix, tag, acls).await)

@@ -19,6 +19,7 @@ use crate::{
             janitor::{self, Removal},
             node::Node,
             progress::Stage,
+            reserved::Reserved,
             session::Session,
             write::Created,
         },
@@ -71,7 +72,8 @@ impl Own {
     async fn create(session: Arc<Session>, call: Arc<Call>) -> Result<Arc<Self>, Setback> {
         let (uuid, path) = (crate::backend::attempt::attempt(), &call.request.path);
         let longest = format!("{path}/{}{}", line::marker_prefix(uuid, call.request.options.kind), i32::MIN);
-        let _reserved = (session.reserve(path.as_str(), true)?, session.reserve(&longest, false)?);
+        let _reserved =
+            (Reserved::of(&session, path.as_str(), true)?, Reserved::of(&session, &longest, false)?);
         let pair = Pair::create(&Attempt { session: &session, call: &call }, uuid, b"").await?;
         let lock = noted(&session, &pair.lock, pair.czxid);
         let state = Mutex::new(State { marker: noted(&session, &pair.marker, pair.czxid), done: None });

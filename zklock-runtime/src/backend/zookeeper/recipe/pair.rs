@@ -13,7 +13,6 @@ use crate::{
         backoff::Backoff,
         names, parents,
         session::Session,
-        witness,
     },
     clock::Tick,
     error::{Error, LostReason},
@@ -122,7 +121,7 @@ impl Pair {
         let _turn = session.looks.turn(path.as_str()).await;
         let found = session.ask(|client| async move {
             // A write first: this server may not have heard of the create yet.
-            witness::is_majority(session, &client).await?;
+            session.is_majority(&client).await?;
             let line = line::read(&client.list_children(path.as_str()).await?);
             let entry = line.iter().find(|entry| entry.uuid == uuid).ok_or(zk::Error::NoNode)?;
             let stat = client.check_stat(&format!("{path}/{}", entry.name)).await?;
