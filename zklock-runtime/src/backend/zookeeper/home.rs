@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{answer::Setback, config::Config, io::Tasks, recipe::Recipe, session::Session};
+use super::{answer::Setback, config::Config, io::Tasks, recipe::state::Recipe, session::Session};
 use crate::{engine::Engine, error::Error};
 
 /// What all calls of one `Locks` share.

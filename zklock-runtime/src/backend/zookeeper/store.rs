@@ -12,7 +12,7 @@ use super::{
     home::{Current, Home, live},
     inspect,
     io::Io,
-    recipe::{self, Recipe},
+    recipe::{self, state::Recipe, ttl::resume::resume},
     session::Session,
     supervisor, witness, worlds,
 };
@@ -108,7 +108,7 @@ impl Backend for ZooKeeper {
     }
 
     fn resume(&self, request: Request, id: Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        let (tasks, resume) = (self.home.tasks.clone(), recipe::ttl::resume(self.home.clone(), request, id));
+        let (tasks, resume) = (self.home.tasks.clone(), resume(self.home.clone(), request, id));
         Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::Closed)) })
     }
 

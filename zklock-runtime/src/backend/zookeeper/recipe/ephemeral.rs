@@ -7,7 +7,7 @@ use std::{
 
 use zookeeper_client as zk;
 
-use super::{line, pair::Pair, refusal, turn, uncancelled};
+use super::{line, pair::Pair, refusal::refusal, turn, uncancelled::uncancelled};
 use crate::{
     backend::{
         BoxFuture,

@@ -10,22 +10,16 @@ mod listing;
 mod pair;
 pub(super) mod permits;
 mod probe;
+mod refusal;
+pub(super) mod state;
 pub(super) mod ttl;
 mod turn;
+mod uncancelled;
 
 use std::sync::Arc;
 
-use tokio::sync::{oneshot, watch};
-use zookeeper_client as zk;
-
-use self::listing::Listings;
-use super::{
-    answer::{Setback, refused},
-    attempt::Attempt,
-    progress::Stage,
-    session::Session,
-};
-use crate::{error::Error, hold::Hold, kind::Kind, path::LockPath};
+use super::{answer::Setback, attempt::Attempt, progress::Stage};
+use crate::{hold::Hold, kind::Kind};
 
 /// Queues until the lock is granted, and hands the hold to the caller. Dropping the future withdraws.
 pub(super) async fn acquire(attempt: &Attempt<'_>) -> Result<(), Setback> {
@@ -46,44 +40,4 @@ pub(super) async fn acquire(attempt: &Attempt<'_>) -> Result<(), Setback> {
         let _ = answer.send(Ok(hold));
     }
     Ok(())
-}
-
-/// What the recipe keeps across sessions.
-#[derive(Default)]
-pub(super) struct Recipe {
-    listings: Listings,
-    /// Has a receiver for each contender whose nodes are being deleted.
-    deletes: watch::Sender<()>,
-    /// Has a receiver for each contender whose nodes would outlive the session.
-    persistent: watch::Sender<()>,
-}
-
-impl Recipe {
-    pub(super) fn pending_deletes(&self) -> usize {
-        self.deletes.receiver_count()
-    }
-
-    pub(super) fn has_persistent_nodes(&self) -> bool {
-        !self.persistent.is_closed()
-    }
-
-    /// Resolves when all nodes with a TTL are deleted or detached.
-    pub(super) async fn settled(&self) {
-        self.persistent.closed().await;
-    }
-}
-
-/// Runs `write` to its end even if the caller leaves. Its result is then dropped, which deletes any new nodes.
-async fn uncancelled<T: Send + 'static>(
-    session: &Session,
-    write: impl Future<Output = Result<T, Setback>> + Send + 'static,
-) -> Result<T, Setback> {
-    let (answer, answered) = oneshot::channel();
-    session.tasks.spawn(async move { drop(answer.send(write.await)) });
-    answered.await.map_err(|_| Error::Closed)?
-}
-
-/// The error for a refused request in the directory of `path`.
-fn refusal(session: &Session, path: &LockPath, right: &str, error: zk::Error) -> Setback {
-    refused(Some(path), right, &format!("{}{path}", session.config.address.chroot()), error).into()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use uuid::Uuid;
 use zookeeper_client as zk;
 
-use super::{line, probe, refusal};
+use super::{line, probe, refusal::refusal};
 use crate::{
     backend::zookeeper::{
         answer::{self, Setback},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use zookeeper_client as zk;
 
-use super::refusal;
+use super::refusal::refusal;
 use crate::{
     backend::zookeeper::{answer::Setback, parents, session::Session},
     error::Error,

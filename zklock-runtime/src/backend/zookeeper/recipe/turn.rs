@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
-use super::{line::Entry, pair::Pair, refusal, ttl};
+use super::{line::Entry, listing, pair::Pair, refusal::refusal, ttl::record::expire};
 use crate::{
     backend::zookeeper::{
         answer::Setback,
@@ -27,10 +27,10 @@ pub(super) async fn wait(attempt: &Attempt<'_>, own: &Pair) -> Result<bool, Setb
 
 async fn decide(attempt: &Attempt<'_>, own: &Pair) -> Result<bool, Setback> {
     let declared = attempt.call.request.options.kind;
-    let lister = attempt.call.home.recipe.listings.of(attempt.session, attempt.path());
+    let lister = attempt.call.home.recipe.listings.of(attempt.session.id(), attempt.path());
     let mut is_new = true;
     loop {
-        let listing = lister.list().await?;
+        let listing = listing::list(attempt.session, &lister).await?;
         let Some(ahead) = ahead_of(attempt.session, own, &listing.line).await? else { return Ok(false) };
         if std::mem::take(&mut is_new)
             && listing.permits.is_none()
@@ -96,7 +96,7 @@ fn other_permits(declared: Kind, ahead: &[Entry]) -> Option<u32> {
 /// Resolves when `blocker` may be gone, downgraded or expired.
 async fn wait_for(attempt: &Attempt<'_>, blocker: &Entry) -> Result<(), Setback> {
     let left = match blocker.kind {
-        Kind::Ttl(millis) => ttl::expire(attempt.session, attempt.path(), blocker, millis).await?,
+        Kind::Ttl(millis) => expire(attempt.session, attempt.path(), blocker, millis).await?,
         _ => Some(Duration::MAX),
     };
     let Some(left) = left else { return Ok(()) };

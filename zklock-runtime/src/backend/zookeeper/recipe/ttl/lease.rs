@@ -10,7 +10,7 @@ use tracing::warn;
 use zookeeper_client as zk;
 
 use super::{
-    super::{pair::Pair, refusal},
+    super::{pair::Pair, refusal::refusal},
     record::{Periods, Record, State},
 };
 use crate::{

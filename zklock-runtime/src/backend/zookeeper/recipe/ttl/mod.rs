@@ -2,18 +2,16 @@
 
 mod holder;
 mod lease;
-mod record;
-mod resume;
+pub(super) mod record;
+pub(in super::super) mod resume;
 
 use std::sync::Arc;
 
-pub(super) use self::record::expire;
-pub(in super::super) use self::resume::resume;
 use self::{
     lease::{Ending, Lease, Nodes},
     record::{Periods, Record},
 };
-use super::{pair::Pair, turn, uncancelled};
+use super::{pair::Pair, turn, uncancelled::uncancelled};
 use crate::{
     backend::zookeeper::{
         answer::Setback, attempt::Attempt, call::Call, heard::without_slack, session::Session,

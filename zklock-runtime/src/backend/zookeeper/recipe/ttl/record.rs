@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use zookeeper_client as zk;
 
-use super::super::{line::Entry, pair::Pair, probe, refusal};
+use super::super::{line::Entry, pair::Pair, probe, refusal::refusal};
 use crate::{
     backend::zookeeper::{answer::Setback, session::Session},
     path::LockPath,
