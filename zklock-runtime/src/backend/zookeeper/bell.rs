@@ -17,7 +17,8 @@ enum Listener {
     None,
     /// Whoever listens next hears it.
     Rung,
-    Call(Arc<Call>),
+    /// With the function that gives it a task.
+    Call(Arc<Call>, fn(&Arc<Call>)),
     Task(Waker),
 }
 
@@ -27,7 +28,7 @@ impl Bell {
         let listener = std::mem::replace(&mut *self.listener(), Listener::Rung);
         match listener {
             Listener::None | Listener::Rung => {}
-            Listener::Call(call) => call.is_told(),
+            Listener::Call(call, tell) => tell(&call),
             Listener::Task(waker) => waker.wake(),
         }
     }
@@ -40,13 +41,13 @@ impl Bell {
         }
     }
 
-    /// Has `call` go on when it rings. False: it has rung already.
-    pub(super) fn is_heard_by(&self, call: &Arc<Call>) -> bool {
+    /// Has `tell` called with `call` when it rings. False: it has rung already.
+    pub(super) fn is_heard_by(&self, call: &Arc<Call>, tell: fn(&Arc<Call>)) -> bool {
         let mut listener = self.listener();
         match *listener {
             Listener::Rung => false,
-            Listener::None | Listener::Call(_) | Listener::Task(_) => {
-                let replaced = std::mem::replace(&mut *listener, Listener::Call(call.clone()));
+            Listener::None | Listener::Call(..) | Listener::Task(_) => {
+                let replaced = std::mem::replace(&mut *listener, Listener::Call(call.clone(), tell));
                 drop(listener);
                 drop(replaced);
                 true

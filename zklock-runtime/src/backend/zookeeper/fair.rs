@@ -6,9 +6,8 @@ use zookeeper_client as zk;
 use super::{
     answer::{Setback, refused},
     attempt::Attempt,
-    bell::Bell,
-    call::{self, Call, First},
-    entry::{self, Birth, Contender},
+    call::{Call, FairStand},
+    entry::{self, Contender},
     line::{Claimant, Line, Place, Standing},
     node::Node,
     order::{Ahead, Before, Theirs, is_in_order},
@@ -22,70 +21,25 @@ use crate::{
     error::{Cause, Error},
 };
 
-/// The place of a contender in its line. Dropping it withdraws, if it has not been granted.
-pub(super) struct Stand {
-    place: Place,
-    node: Arc<Node>,
-    sequence: i32,
-    since: Tick,
-}
-
-impl Stand {
-    /// Enters the line, which grants if it is our turn.
-    fn enter(call: &Arc<Call>, contender: Contender) -> Self {
-        let Contender { own, line, name, is_alone } = contender;
-        let node = own.node().clone();
-        let place = line.enter(name.sequence, is_alone, Claimant { claim: call.claim(name.uuid), own });
-        Self { place, node, sequence: name.sequence, since: Tick::now() }
-    }
-
-    /// Rings when its standing may be another one, unless it is granted.
-    pub(super) fn bell(&self) -> Arc<Bell> {
-        self.place.bell()
-    }
-}
-
-/// Asks for a contender, on the caller's thread. When it has come it is granted, or waits for one of ours; a task takes
-/// over if it must do anything else.
-pub(super) fn start(call: &Arc<Call>, session: &Arc<Session>) {
-    if !session.may_ask() {
-        return call.takes_task(None);
-    }
-    let (called, asked) = (call.clone(), session.clone());
-    entry::try_once(&Attempt { session, call }, move |tried| {
-        if !called.outlet.is_open() {
-            return;
-        }
-        let contender = match tried {
-            Ok(Birth::Born(contender)) => contender,
-            tried => return called.takes_task(Some((asked, First::Fair(tried)))),
-        };
-        let stand = Stand::enter(&called, contender);
-        match stand.place.standing() {
-            Standing::Granted => {}
-            Standing::Behind(Before::Ours(_)) if !called.tries_once() => {
-                called.progress.is(Stage::Queueing);
-                called.waits(&asked, call::Stand::Fair(stand));
-            }
-            Standing::Gone | Standing::Behind(_) => {
-                called.takes_task(Some((asked, First::Stand(call::Stand::Fair(stand)))));
-            }
-        }
-    });
+/// What was done for a call before it had a task.
+pub(super) enum First {
+    Stand(FairStand),
+    /// What came of the first try.
+    Tried(entry::Tried),
 }
 
 /// Stands in the queue of a fair lock until it is our turn, which the outlet is told of. Dropping the future withdraws: the
 /// node belongs to a value that takes it away when dropped, from before the server made it.
 pub(super) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Result<(), Setback> {
     let (mut stand, mut tried) = match first {
-        Some(First::Stand(call::Stand::Fair(stand))) => (Some(stand), None),
-        Some(First::Fair(tried)) => (None, Some(tried)),
-        Some(First::Stand(call::Stand::Plain(_)) | First::Plain(..)) | None => (None, None),
+        Some(First::Stand(stand)) => (Some(stand), None),
+        Some(First::Tried(tried)) => (None, Some(tried)),
+        None => (None, None),
     };
     loop {
         let stand = match stand.take() {
             Some(stand) => stand,
-            None => Stand::enter(attempt.call, entry::enter(attempt, tried.take()).await?),
+            None => enter(attempt.call, entry::enter(attempt, tried.take()).await?),
         };
         if queue_up(attempt, &stand).await? {
             return Ok(());
@@ -94,9 +48,17 @@ pub(super) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
     }
 }
 
+/// Enters the line, which grants if it is our turn.
+pub(super) fn enter(call: &Arc<Call>, contender: Contender) -> FairStand {
+    let Contender { own, line, name, is_alone } = contender;
+    let node = own.node().clone();
+    let place = line.enter(name.sequence, is_alone, Claimant { claim: call.claim(name.uuid), own });
+    FairStand { place, node, sequence: name.sequence, since: Tick::now() }
+}
+
 /// Waits for our turn. False: the node is gone, before that.
-async fn queue_up(attempt: &Attempt<'_>, stand: &Stand) -> Result<bool, Setback> {
-    let Stand { place, node, sequence, since } = stand;
+async fn queue_up(attempt: &Attempt<'_>, stand: &FairStand) -> Result<bool, Setback> {
+    let FairStand { place, node, sequence, since } = stand;
     let (node, sequence) = (&**node, *sequence);
     let gone = watched::gone(attempt.session, node, *since);
     let over = attempt.session.ended();
@@ -206,7 +168,12 @@ async fn is_granted_before(attempt: &Attempt<'_>, place: &Place, node: &Node) ->
 
 /// The one before us is gone. If nobody was before it, nobody is before us: what came later stands behind us, as long as
 /// we stand there.
-async fn settle(attempt: &Attempt<'_>, stand: &Stand, theirs: &Theirs, own: &mut Own) -> Result<(), Setback> {
+async fn settle(
+    attempt: &Attempt<'_>,
+    stand: &FairStand,
+    theirs: &Theirs,
+    own: &mut Own,
+) -> Result<(), Setback> {
     if theirs.is_first() && own.stood(attempt.session, &stand.node).await? {
         stand.place.is_first();
     } else {

@@ -1,14 +1,18 @@
 //! Locks on a ZooKeeper ensemble.
 //!
-//! One session for a `Locks`, shared by all its locks ([`session`], kept by [`supervisor`]), which speaks with the server on a
-//! thread of its own ([`io`]); more of them where there are very many locks ([`sessions`]). Each [`call`] starts on the thread
-//! of its caller and has a task of its own only where it must do more than wait. A fair lock is a directory of contenders
+//! One session for a `Locks` ([`store`]), shared by all its locks ([`session`], kept by [`supervisor`]), which speaks with the server
+//! on a thread of its own ([`io`]); more of them where there are very many locks ([`sessions`]). Each [`call`] [`start`]s on the
+//! thread of its caller and has a [`task`] of its own only where it must do more than wait. A fair lock is a directory of contenders
 //! ([`fair`], whose decision is [`queue`]), an unfair one a plain node ([`plain`], wanted by the tasks of a session in a queue
 //! of their own, [`local`]). What was created ([`entry`]) is owned by a value ([`contender`]) that hands it to the
 //! [`janitor`] when dropped; what is written travels together ([`group`]). One persistent
 //! node at the root of the server is ours and stays, whatever the chroot: the id of the ensemble ([`ensemble::NODE`]).
 //!
 //! Read-write locks, permits and locks with a TTL use the same sessions, and a simpler [`recipe`].
+//!
+//! Imports point down, except among the files whose values own each other, so that a lock passes on without a task. A [`session`]
+//! owns its queues ([`directories`], [`line`](mod@line), [`local`], [`group`]). These keep the calls that wait ([`claim`], [`bell`],
+//! [`call`]) and their nodes ([`contender`], [`janitor`]), which keep their session ([`home`]). None of them imports the steps of an acquire.
 //!
 //! **Assumed**: all servers of an ensemble have the same limits for session timeouts (`minSessionTimeout`,
 //! `maxSessionTimeout`, `tickTime`). The timeout is agreed upon anew with each connection, and zookeeper-client (0.11.2)
@@ -57,9 +61,11 @@ mod room;
 mod session;
 mod sessions;
 mod share;
+mod start;
 mod store;
 mod supervisor;
 mod tag;
+mod task;
 #[cfg(test)]
 mod tests;
 mod unread;

@@ -9,12 +9,10 @@ use super::{
     answer::{Kind, Setback, kind, refused},
     attempt::Attempt,
     backoff::Backoff,
-    bell::Bell,
-    call::{self, Call, First},
     contender::{OwnNode, Place as Stands},
     exists::{self, is_held},
     group,
-    local::{Arrived, Asking, LocalQueue, Newcomer, Place, Standing},
+    local::{Asking, LocalQueue, Newcomer, Place, Standing},
     node::Node,
     parents,
     progress::Stage,
@@ -32,56 +30,23 @@ use crate::{
     path::LockPath,
 };
 
-/// The place of a call in the queue of this process. Dropping it withdraws, if it has not been granted.
-pub(super) struct Stand(Place);
-
-impl Stand {
-    /// Rings when its standing may be another one, unless it is granted.
-    pub(super) fn bell(&self) -> Arc<Bell> {
-        self.0.bell()
-    }
+/// What was done for a call before it had a task.
+pub(super) struct First {
+    pub(super) place: Place,
+    pub(super) tried: Option<Tried>,
 }
 
 /// What came of one try.
 pub(super) type Tried = Result<Birth, Setback>;
 
-/// Enters the queue of this process, on the caller's thread, and asks for the node if nobody else does. A task takes over if
-/// it must do anything else.
-pub(super) fn start(call: &Arc<Call>, session: &Arc<Session>) {
-    if call.tries_once() {
-        return call.takes_task(None);
-    }
-    let attempt = Attempt { session, call };
-    let queue = session.local.queue(attempt.node());
-    let (place, first) = queue.arrive(call.claim(crate::backend::attempt::attempt()));
-    let stand = Stand(place);
-    match first {
-        // What was granted would be taken back if the session is not confirmed: no use in asking before it is.
-        Arrived::First(asking) if session.may_ask() => {
-            call.waits(session, call::Stand::Plain(stand));
-            let (called, asked) = (call.clone(), session.clone());
-            let then = move |tried| {
-                // If it is not there, the caller is gone or has a task.
-                let Some((_, call::Stand::Plain(stand))) = called.takes_stand() else { return };
-                match (stand.0.standing(false), tried) {
-                    (Standing::Granted, _) => {}
-                    (Standing::Waits, Ok(_)) => {
-                        called.progress.is(Stage::Queueing);
-                        called.waits(&asked, call::Stand::Plain(stand));
-                    }
-                    (_, tried) => called.takes_task(Some((asked, First::Plain(stand, tried)))),
-                }
-            };
-            ask(&attempt, queue, For::First(asking), Company::default(), then);
-        }
-        Arrived::Behind => {
-            call.progress.is(Stage::Queueing);
-            call.waits(session, call::Stand::Plain(stand));
-        }
-        Arrived::First(_) | Arrived::Late => {
-            call.takes_task(Some((session.clone(), First::Stand(call::Stand::Plain(stand)))));
-        }
-    }
+/// Asks once for the node, for whoever is first in `queue`. From any thread.
+pub(super) fn ask_first(
+    attempt: &Attempt<'_>,
+    queue: Arc<LocalQueue>,
+    asking: Asking,
+    then: impl FnOnce(Tried) + Send + Sync + 'static,
+) {
+    ask(attempt, queue, For::First(asking), Company::default(), then);
 }
 
 /// Runs for the plain node of a `fair = false` lock: whoever creates it holds, and the outlet is told. Dropping the future
@@ -93,14 +58,13 @@ pub(super) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
     let session = attempt.session;
     let queue = session.local.queue(attempt.node());
     let (stand, mut outcome) = match first {
-        Some(First::Stand(call::Stand::Plain(stand))) => (Some(stand), None),
-        Some(First::Plain(stand, tried)) => (Some(stand), Some(tried)),
-        Some(First::Stand(call::Stand::Fair(_)) | First::Fair(_)) | None => (None, None),
+        Some(First { place, tried }) => (Some(place), tried),
+        None => (None, None),
     };
     // A single try does not wait for those beside it: it adds one request, and watches nothing.
     let mut passes_by = stand.is_none() && attempt.call.tries_once();
     let place = match stand {
-        Some(Stand(place)) => place,
+        Some(place) => place,
         None if passes_by => queue.pass_by(),
         None => queue.enter(attempt.call.claim(crate::backend::attempt::attempt())),
     };

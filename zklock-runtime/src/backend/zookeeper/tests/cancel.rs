@@ -8,8 +8,12 @@ use std::{
 
 use super::{
     super::{
-        answer::Setback, attempt::Attempt, call::Call, fair as fair_lock, plain as plain_lock,
+        answer::Setback,
+        attempt::Attempt,
+        call::Call,
+        fair as fair_lock, plain as plain_lock,
         session::Session,
+        start::{start_fair, start_plain},
     },
     support::{Peer, SOON, chroot, count, release, request, until, within},
 };
@@ -279,9 +283,9 @@ async fn nothing_keeps_a_call_whose_caller_has_left() {
 /// What the caller's thread does first, without the timer.
 fn started(call: &Arc<Call>, session: &Arc<Session>) {
     if call.request.options.kind.is_fair() {
-        fair_lock::start(call, session);
+        start_fair(call, session);
     } else {
-        plain_lock::start(call, session);
+        start_plain(call, session);
     }
 }
 
