@@ -12,7 +12,8 @@
 //!
 //! Imports point down, except among the files whose values own each other, so that a lock passes on without a task. A [`session`]
 //! owns its queues ([`directories`], [`line`](mod@line), [`local`], [`group`]). These keep the calls that wait ([`claim`], [`bell`],
-//! [`call`]) and their nodes ([`contender`], [`janitor`]), which keep their session ([`home`]). None of them imports the steps of an acquire.
+//! [`call`]) and their nodes ([`contender`], [`janitor`]), which keep their session ([`home`]). None of them imports
+//! the steps of an acquire.
 //!
 //! **Assumed**: all servers of an ensemble have the same limits for session timeouts (`minSessionTimeout`,
 //! `maxSessionTimeout`, `tickTime`). The timeout is agreed upon anew with each connection, and zookeeper-client (0.11.2)

@@ -4,6 +4,8 @@ use tokio::sync::{oneshot, watch};
 use uuid::Uuid;
 use zookeeper_client as zk;
 
+#[cfg(feature = "sqlx")]
+use super::witness;
 use super::{
     answer::{Setback, after},
     backoff::Backoff,
@@ -14,7 +16,7 @@ use super::{
     io::Io,
     recipe::{self, state::Recipe, ttl::resume::resume},
     session::Session,
-    supervisor, witness, worlds,
+    supervisor, worlds,
 };
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
@@ -27,6 +29,7 @@ use crate::{
     kind::Kind,
     path::LockPath,
 };
+
 /// Locks on one ensemble.
 pub(crate) struct ZooKeeper {
     pub(super) home: Arc<Home>,

@@ -27,8 +27,8 @@ pub(super) async fn list(session: &Arc<Session>, lister: &Lister) -> Result<Arc<
         return Ok(listing.clone());
     }
     let asked = Tick::now();
-    let listed = session.ask(|client| async move { client.get_children(path.as_str()).await });
-    let (children, pzxid) = match listed.await? {
+    let answer = session.ask(|client| async move { client.get_children(path.as_str()).await });
+    let (children, pzxid) = match answer.await? {
         Ok((children, stat)) => (children, stat.pzxid),
         Err(zk::Error::NoNode) => (Vec::new(), 0),
         Err(error) => return Err(refusal(session, path, "READ", error)),
