@@ -17,11 +17,19 @@ const LOOK_UP: Duration = Duration::from_secs(1);
 
 /// `host:port` of each server, and each address of a name that has several.
 pub(super) async fn servers(address: &Address) -> Vec<String> {
+    servers_by(address, |name| name.to_socket_addrs().map(Iterator::collect).unwrap_or_default()).await
+}
+
+/// The same, with the addresses that `resolve` finds for a `host:port`. It may block.
+pub(super) async fn servers_by(
+    address: &Address,
+    resolve: impl Fn(&str) -> Vec<SocketAddr> + Copy + Send + 'static,
+) -> Vec<String> {
     let mut looks = JoinSet::new();
     for name in address.servers().split(',').filter(|server| server.parse::<SocketAddr>().is_err()) {
         let name = name.to_owned();
         looks.spawn_blocking(move || {
-            let found = name.to_socket_addrs().map(Iterator::collect).unwrap_or_default();
+            let found = resolve(&name);
             (name, found)
         });
     }

@@ -1,11 +1,15 @@
 //! Servers that are not one ensemble, not there, or busy: what is told, and how soon.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use tokio::runtime::Handle;
 use zklock_testkit::{Direction, Ensemble, Proxy, ZooKeeper as Server};
 
 use super::{
-    super::config::Config,
+    super::{config::Config, io::Io, reach},
     support::{Peer, SESSION, SOON, chroot, config, fair, release, until, within},
 };
 use crate::{backend::Backend, error::Error, path::LockPath};
@@ -89,6 +93,31 @@ async fn a_server_that_does_not_answer_delays_nobody_for_long() {
     let url = format!("zk://{},{}{}", server.connect_string(), silent.addr(), chroot.path());
     let peer = Peer::connect(&url, "a").await;
     release(peer.lock("/a").await).await;
+}
+
+/// The client library resolves the name too, and finds only the dead address.
+#[tokio::test]
+async fn a_name_whose_first_address_is_dead_is_reached_by_the_next() {
+    let server = Server::shared().await.unwrap();
+    let live = Proxy::start(server.connect_string()).await.unwrap();
+    let io = Io::start(&Handle::current()).unwrap();
+    // The library shuffles the servers: again, until it has begun with the dead one and gone on from there.
+    within(12 * SOON, async {
+        loop {
+            let dead = Proxy::start(server.connect_string()).await.unwrap();
+            dead.black_hole(Direction::Both);
+            let config = config(&format!("zk://localhost:{}", dead.addr().port()), "a");
+            let addresses = [dead.addr(), live.addr()];
+            let servers = reach::servers_by(&config.address, move |_| addresses.to_vec()).await;
+            match reach::connect(&config, io.tasks(), &Arc::default(), &servers).await {
+                Ok(client) if dead.connections() > 0 => break client.sync("/").await.unwrap(),
+                // A slow machine may run out of time for one pass, which a session repeats too.
+                Ok(_) | Err(Error::Unavailable { .. }) => {}
+                Err(error) => panic!("{error:?}"),
+            }
+        }
+    })
+    .await;
 }
 
 #[tokio::test]
