@@ -305,6 +305,41 @@ async fn who_gets_no_answers_stops_asking_when_it_has_given_up_its_locks() {
     assert!(seen.len() <= 3, "kept alive: {seen:?}");
 }
 
+/// The bound is taken on the server's clock: a second session falls silent after the holder has given up, so the server ends
+/// that one a timeout later, rounded up to its tick. The holder's must not end after it.
+#[tokio::test]
+async fn g08_a_one_way_link_keeps_a_lock_no_longer_than_a_timeout_and_a_tick() {
+    let server = Server::start().await.unwrap();
+    let proxy = Proxy::start(server.connect_string()).await.unwrap();
+    let silenced = Proxy::start(server.connect_string()).await.unwrap();
+    let peer = Peer::connect(&format!("zk://{}", proxy.addr()), "a").await;
+    let (hold, session) = (peer.lock("/a").await, peer.session().unwrap());
+    proxy.black_hole(Direction::ToClient);
+    within(SOON, session.ended()).await;
+    assert!(!hold.is_held());
+
+    let connector = zk::Client::connector().with_session_timeout(session.timeout);
+    let yardstick = connector.connect(&silenced.addr().to_string()).await.unwrap();
+    assert_eq!(yardstick.session_timeout(), session.timeout);
+    silenced.black_hole(Direction::Both);
+    until("the server ends the holder's session", async || {
+        let dump = server.word("dump").await.unwrap();
+        let Some(ends) = tick_of_end(&dump, session.id()) else { return true };
+        let bound = tick_of_end(&dump, yardstick.session_id().0);
+        assert!(bound.is_some_and(|bound| ends <= bound), "{:#x} is kept alive: {dump}", session.id());
+        false
+    })
+    .await;
+    until("the lock is free", async || server.children("/a").await.unwrap().is_empty()).await;
+    release(Peer::connect(&server.url(), "b").await.lock("/a").await).await;
+}
+
+/// At which of the ticks that `dump` lists, earliest first, the server ends the session. `None` if it has.
+fn tick_of_end(dump: &str, session: i64) -> Option<usize> {
+    let id = format!("{session:#x}");
+    dump.split("expire at").position(|tick| tick.lines().any(|line| line.trim() == id))
+}
+
 /// It would stand first, and could not have the lock.
 #[tokio::test]
 async fn who_cannot_have_the_lock_yet_does_not_queue_for_it() {
