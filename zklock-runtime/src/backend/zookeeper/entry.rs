@@ -7,18 +7,21 @@ use zookeeper_client as zk;
 
 use super::{
     answer::{Kind, Setback, kind, refused},
-    attempt::{Attempt, Stage},
+    attempt::Attempt,
     backoff::Backoff,
     contender::{OwnNode, Place},
     directories::{Presence, Way},
-    group::{self, Created, Failure, Step, Write, Written},
+    exists::is_held,
+    group,
     line::Line,
     names::{self, Name},
+    node::Node,
     order::is_in_order,
     parents,
-    plain::is_held,
-    session::{Node, Session},
-    witness,
+    progress::Stage,
+    reserved::Reserved,
+    session::Session,
+    write::{self, Created, Failure, Step, Write, Written},
 };
 use crate::{
     clock::Tick,
@@ -204,7 +207,7 @@ fn birth(
     let tag = attempt.tag(uuid);
     let directory = presence.path().clone();
     let prefix = names::prefix_in(&directory, uuid);
-    let reserved = match session.reserve(&directory, true) {
+    let reserved = match Reserved::of(session, &directory, true) {
         Ok(reserved) => reserved,
         Err(full) => return then(Err(full)),
     };
@@ -239,7 +242,7 @@ fn birth(
         }
         Way::Join | Way::Found => {
             let founds = way == Way::Found;
-            let way = if founds { group::Way::Founds } else { group::Way::Joins };
+            let way = if founds { write::Way::Founds } else { write::Way::Joins };
             let write = Write::Contender { directory, prefix, tag, way };
             group::write_for(attempt.call, session, write, founds, move |answer| {
                 answered(answer.and_then(|written| match written {
@@ -288,7 +291,7 @@ async fn find(session: &Arc<Session>, directory: &str, prefix: &str, place: u16)
         .ask(|client| async move {
             // The server that we are on now may not have heard of it yet. Nor may its leader, if the others have left that one: it
             // answers a `sync` all the same.
-            witness::is_majority(session, &client).await?;
+            session.is_majority(&client).await?;
             // Needs no right, where listing the directory does. Before 3.6 a server does not know the question.
             let own = match client.list_ephemerals(prefix).await {
                 Err(zk::Error::Unimplemented) => None,

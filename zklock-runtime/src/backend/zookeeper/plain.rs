@@ -7,20 +7,21 @@ use zookeeper_client as zk;
 
 use super::{
     answer::{Kind, Setback, kind, refused},
-    attempt::{Attempt, Stage},
+    attempt::Attempt,
     backoff::Backoff,
-    bell::Bell,
-    call::{self, Call, First},
     contender::{OwnNode, Place as Stands},
-    group::{self, Created, Failure, Write, Written},
-    local::{Arrived, Asking, LocalQueue, Newcomer, Place, Standing},
+    exists::{self, is_held},
+    group,
+    local::{Asking, LocalQueue, Newcomer, Place, Standing},
+    node::Node,
     parents,
-    session::{Node, Session},
+    progress::Stage,
+    reserved::Reserved,
+    session::Session,
     tag::Tag,
     unread::{self, Unread},
     watched::room_to_watch,
-    weight::Reserved,
-    witness,
+    write::{Created, Failure, Step, Write, Written},
 };
 use crate::{
     backend::BoxFuture,
@@ -29,56 +30,23 @@ use crate::{
     path::LockPath,
 };
 
-/// The place of a call in the queue of this process. Dropping it withdraws, if it has not been granted.
-pub(super) struct Stand(Place);
-
-impl Stand {
-    /// Rings when its standing may be another one, unless it is granted.
-    pub(super) fn bell(&self) -> Arc<Bell> {
-        self.0.bell()
-    }
+/// What was done for a call before it had a task.
+pub(super) struct First {
+    pub(super) place: Place,
+    pub(super) tried: Option<Tried>,
 }
 
 /// What came of one try.
 pub(super) type Tried = Result<Birth, Setback>;
 
-/// Enters the queue of this process, on the caller's thread, and asks for the node if nobody else does. A task takes over if
-/// it must do anything else.
-pub(super) fn start(call: &Arc<Call>, session: &Arc<Session>) {
-    if call.tries_once() {
-        return call.takes_task(None);
-    }
-    let attempt = Attempt { session, call };
-    let queue = session.local.queue(attempt.node());
-    let (place, first) = queue.arrive(call.claim(crate::backend::attempt::attempt()));
-    let stand = Stand(place);
-    match first {
-        // What was granted would be taken back if the session is not confirmed: no use in asking before it is.
-        Arrived::First(asking) if session.may_ask() => {
-            call.waits(session, call::Stand::Plain(stand));
-            let (called, asked) = (call.clone(), session.clone());
-            let then = move |tried| {
-                // If it is not there, the caller is gone or has a task.
-                let Some((_, call::Stand::Plain(stand))) = called.takes_stand() else { return };
-                match (stand.0.standing(false), tried) {
-                    (Standing::Granted, _) => {}
-                    (Standing::Waits, Ok(_)) => {
-                        called.progress.is(Stage::Queueing);
-                        called.waits(&asked, call::Stand::Plain(stand));
-                    }
-                    (_, tried) => called.takes_task(Some((asked, First::Plain(stand, tried)))),
-                }
-            };
-            ask(&attempt, queue, For::First(asking), Company::default(), then);
-        }
-        Arrived::Behind => {
-            call.progress.is(Stage::Queueing);
-            call.waits(session, call::Stand::Plain(stand));
-        }
-        Arrived::First(_) | Arrived::Late => {
-            call.takes_task(Some((session.clone(), First::Stand(call::Stand::Plain(stand)))));
-        }
-    }
+/// Asks once for the node, for whoever is first in `queue`. From any thread.
+pub(super) fn ask_first(
+    attempt: &Attempt<'_>,
+    queue: Arc<LocalQueue>,
+    asking: Asking,
+    then: impl FnOnce(Tried) + Send + Sync + 'static,
+) {
+    ask(attempt, queue, For::First(asking), Company::default(), then);
 }
 
 /// Runs for the plain node of a `fair = false` lock: whoever creates it holds, and the outlet is told. Dropping the future
@@ -90,14 +58,13 @@ pub(super) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
     let session = attempt.session;
     let queue = session.local.queue(attempt.node());
     let (stand, mut outcome) = match first {
-        Some(First::Stand(call::Stand::Plain(stand))) => (Some(stand), None),
-        Some(First::Plain(stand, tried)) => (Some(stand), Some(tried)),
-        Some(First::Stand(call::Stand::Fair(_)) | First::Fair(_)) | None => (None, None),
+        Some(First { place, tried }) => (Some(place), tried),
+        None => (None, None),
     };
     // A single try does not wait for those beside it: it adds one request, and watches nothing.
     let mut passes_by = stand.is_none() && attempt.call.tries_once();
     let place = match stand {
-        Some(Stand(place)) => place,
+        Some(place) => place,
         None if passes_by => queue.pass_by(),
         None => queue.enter(attempt.call.claim(crate::backend::attempt::attempt())),
     };
@@ -302,12 +269,6 @@ async fn unwatched_changed(session: Arc<Session>, node: Arc<str>, czxid: i64) {
     drop(room_to_watch(&session, &session.room.others, &node, Some(czxid)).await);
 }
 
-/// Whether the node is somebody's lock: containers and nodes with a time to live have no owner for clients
-/// (`DataNode.getClientEphemeralOwner`).
-pub(super) fn is_held(stat: &zk::Stat) -> bool {
-    stat.ephemeral_owner != 0
-}
-
 pub(super) fn a_directory(path: &LockPath, node: &str) -> Error {
     Error::WrongKind {
         path: path.clone(),
@@ -336,7 +297,7 @@ fn ask(
     let session = attempt.session;
     // A new one each time: what an earlier try has left behind must not be taken for this one's.
     let uuid = crate::backend::attempt::attempt();
-    let reserved = match session.reserve(attempt.node(), false) {
+    let reserved = match Reserved::of(session, attempt.node(), false) {
         Ok(reserved) => reserved,
         Err(full) => {
             // First: whoever is told looks where it stands.
@@ -375,7 +336,7 @@ impl<T: FnOnce(Tried) + Send + Sync + 'static> Pending<T> {
             Ok(Written::Plain(created)) => return self.born(created),
             // Not what was asked for: look for it.
             Ok(Written::Contender { .. } | Written::Gone) => {
-                Failure { step: group::Step::Node, error: zk::Error::RuntimeInconsistent, place: 0 }
+                Failure { step: Step::Node, error: zk::Error::RuntimeInconsistent, place: 0 }
             }
             Err(failure) => failure,
         };
@@ -424,9 +385,9 @@ async fn find(session: &Session, node: &str, uuid: Uuid) -> Result<Option<zk::St
     let found = session
         .ask(|client| async move {
             // As for a contender: `entry::find`.
-            witness::is_majority(session, &client).await?;
+            session.is_majority(&client).await?;
             // Others' nodes may have rights of their own; to ask for ours needs none.
-            if unread::is_own(&client, node).await? {
+            if exists::is_own(&client, node).await? {
                 client.get_data(node).await.map(Some)
             } else {
                 Ok(None)

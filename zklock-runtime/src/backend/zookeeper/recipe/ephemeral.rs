@@ -7,17 +7,21 @@ use std::{
 
 use zookeeper_client as zk;
 
-use super::{line, pair::Pair, refusal, turn, uncancelled};
+use super::{line, pair::Pair, refusal::refusal, turn, uncancelled::uncancelled};
 use crate::{
     backend::{
         BoxFuture,
         zookeeper::{
             answer::Setback,
-            attempt::{Attempt, Stage},
-            call::{Call, Home},
-            group::Created,
+            attempt::Attempt,
+            call::Call,
+            home::Home,
             janitor::{self, Removal},
-            session::{Node, Session},
+            node::Node,
+            progress::Stage,
+            reserved::Reserved,
+            session::Session,
+            write::Created,
         },
     },
     error::{Error, LostReason},
@@ -38,7 +42,7 @@ pub(super) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
             attempt: pair.uuid,
             validity: session.validity.clone(),
         };
-        if let Ok(hold) = session.grant_on(own.lock.clone(), own.clone(), grant) {
+        if let Ok(hold) = session.grant(own.lock.clone(), own.clone(), grant) {
             session.share_hold(&own.lock, &own.state().marker);
             return Ok(Some(hold));
         }
@@ -68,7 +72,8 @@ impl Own {
     async fn create(session: Arc<Session>, call: Arc<Call>) -> Result<Arc<Self>, Setback> {
         let (uuid, path) = (crate::backend::attempt::attempt(), &call.request.path);
         let longest = format!("{path}/{}{}", line::marker_prefix(uuid, call.request.options.kind), i32::MIN);
-        let _reserved = (session.reserve(path.as_str(), true)?, session.reserve(&longest, false)?);
+        let _reserved =
+            (Reserved::of(&session, path.as_str(), true)?, Reserved::of(&session, &longest, false)?);
         let pair = Pair::create(&Attempt { session: &session, call: &call }, uuid, b"").await?;
         let lock = noted(&session, &pair.lock, pair.czxid);
         let state = Mutex::new(State { marker: noted(&session, &pair.marker, pair.czxid), done: None });

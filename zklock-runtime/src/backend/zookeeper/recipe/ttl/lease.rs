@@ -10,11 +10,11 @@ use tracing::warn;
 use zookeeper_client as zk;
 
 use super::{
-    super::{pair::Pair, refusal},
+    super::{pair::Pair, refusal::refusal},
     record::{Periods, Record, State},
 };
 use crate::{
-    backend::zookeeper::{call::Home, heard::without_slack, tag::Tag},
+    backend::zookeeper::{heard::without_slack, home::Home, tag::Tag},
     clock::Tick,
     error::Error,
     hold::Done,
