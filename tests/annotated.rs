@@ -102,3 +102,23 @@ async fn a_handler_with_a_transaction_may_be_debugged() -> Outcome {
     assert_eq!(answer.map_err(|failure| failure.0)?, "42: 100");
     Ok(())
 }
+
+#[zk_lock(path = "/measured", locks = locks, transactional)]
+async fn measured(
+    locks: &Locks,
+    #[cfg(any())] absent: &mut u32,
+    present: &mut u32,
+    #[tx] _tx: &mut zklock::sqlx::SqliteConnection,
+) -> Result<(), zklock::Error> {
+    *present += 1;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_parameter_may_be_configured_away() -> anyhow::Result<()> {
+    let pool = zklock::sqlx::SqlitePool::connect("sqlite::memory:").await?;
+    let mut calls = 0;
+    measured(&Locks::builder("memory:").pool(pool).await?, &mut calls).await?;
+    assert_eq!(calls, 1);
+    Ok(())
+}

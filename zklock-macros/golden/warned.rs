@@ -70,6 +70,7 @@ impl Service {
                             },
                         )
                         .await;
+                    #[allow(clippy::drop_non_drop)]
                     ::zklock::__private::core::mem::drop(kept);
                     let error = match ::zklock::__private::leave(call, out) {
                         ::zklock::__private::core::result::Result::Ok(out) => return out,

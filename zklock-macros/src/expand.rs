@@ -11,7 +11,6 @@ use syn::{
 };
 
 use crate::{
-    args::Limit,
     boxed::Boxed,
     errors::Warning,
     function::{Body, Function},
@@ -20,12 +19,16 @@ use crate::{
     once::Once,
     plan::{Path, Plan, Shape, Source, Transaction},
     template::{Part, Template},
+    values::Limit,
 };
 
 /// The function with its body under the lock.
 pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> TokenStream {
     // Without a database there are none.
-    let handed = if cfg!(feature = "transactional") { handed(&function.sig) } else { Vec::new() };
+    let mut handed = if cfg!(feature = "transactional") { handed(&function.sig) } else { Vec::new() };
+    if let Some(transaction) = &plan.transaction {
+        handed.retain(|name| !transaction.source.lends(&name.to_string()));
+    }
     let name = function.sig.ident.unraw().to_string();
     let expansion = Expansion { plan, name, handed, rt: runtime(plan.krate.as_ref()) };
     let body = match &plan.shape {
@@ -199,7 +202,7 @@ impl Expansion<'_> {
                 (#((&#rt::Argument(&*#handed)).keep(&#call),)*)
             };
         };
-        (keep, quote!(#rt::core::mem::drop(#kept);))
+        (keep, quote!(#[allow(clippy::drop_non_drop)] #rt::core::mem::drop(#kept);))
     }
 
     /// From BEGIN to the end of the lock.
@@ -226,7 +229,7 @@ impl Expansion<'_> {
         let spec = quote! {
             const { &#rt::TxSpec { isolation: #isolation, unfenced: #unfenced, requires_new: #requires_new } }
         };
-        let (keep, kept) = if source.joins() { Default::default() } else { self.keep(&call) };
+        let (keep, kept) = self.keep(&call);
         // On the expression, where "is no pool" belongs.
         let (source, pool) = match source {
             Source::Installed => (quote!(#rt::Installed), None),

@@ -8,6 +8,10 @@ use crate::injected::{is_mutable, ungrouped};
 pub(crate) fn handed(sig: &Signature) -> Vec<Ident> {
     let name = |input: &FnArg| {
         let FnArg::Typed(param) = input else { return None };
+        // It may not be there.
+        if param.attrs.iter().any(|attr| attr.path().is_ident("cfg") || attr.path().is_ident("cfg_attr")) {
+            return None;
+        }
         match (&*param.pat, ungrouped(&param.ty)) {
             (Pat::Ident(pat), Type::Reference(reference)) if is_mutable(reference) => Some(pat.ident.clone()),
             _ => None,

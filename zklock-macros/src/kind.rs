@@ -1,12 +1,12 @@
 //! `read`, `write`, `permits` and `ttl`: the kinds of lock beside the mutex.
 
-use proc_macro2::{Ident, TokenStream};
+use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
 use syn::{Expr, ExprLit, Lit, Token, parse::ParseStream};
 
 use crate::{
-    args::{Limit, Transactional, limit, value},
     errors::Errors,
+    values::{Limit, limit, value},
 };
 
 pub(crate) struct KindArg {
@@ -40,21 +40,16 @@ impl KindArg {
     }
 
     /// Reports the other arguments that do not go with it.
-    pub(crate) fn check(
-        &self,
-        fair: Option<bool>,
-        transactional: Option<&Transactional>,
-        errors: &mut Errors,
-    ) {
+    pub(crate) fn check(&self, fair: Option<bool>, fenced: Option<Span>, errors: &mut Errors) {
         let key = &self.key;
         if fair == Some(false) {
             errors.at(key, format!("a lock with `{key}` is always fair: leave out `fair = false`"));
         }
         if matches!(self.kind, Kind::Read | Kind::Permits(_))
-            && let Some(transactional) = transactional.filter(|transactional| !transactional.unfenced)
+            && let Some(transactional) = fenced
         {
             errors.on(
-                transactional.span,
+                transactional,
                 format!(
                     "with `{key}` several hold the lock at once, and the fence lets one transaction in at a time: write \
                      `transactional(unfenced)`"

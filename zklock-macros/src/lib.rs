@@ -15,6 +15,7 @@ mod once;
 mod plan;
 mod template;
 mod unmarked;
+mod values;
 
 use proc_macro2::TokenStream;
 

@@ -4,10 +4,10 @@ use proc_macro2::{Ident, Span};
 use syn::{LitStr, Signature, Token, parse::ParseStream, token::Paren};
 
 use crate::{
-    args::{self, Limit, Transactional},
     errors::Errors,
     injected::Injected,
     template::{self, Part},
+    values::{self, Limit},
 };
 
 /// `once`, `same` and `keep` as they are written.
@@ -37,16 +37,16 @@ impl OnceArgs {
             "once" if input.peek(Token![=]) => {
                 let what = "`once` takes what tells one effect from the next, such as `once = \"{key}\"`; alone it means once for \
                             each path";
-                self.once = Some((key.span(), Some(args::text(key, input, what)?)));
+                self.once = Some((key.span(), Some(values::text(key, input, what)?)));
             }
             "once" if input.peek(Paren) => return Err(input.error("write `once`, or `once = \"{key}\"`")),
             "once" => self.once = Some((key.span(), None)),
             "same" => {
                 let what = "`same` takes what a repeat must agree in with the first call, such as `same = \"{amount} {account}\"`";
-                self.same = Some(args::text(key, input, what)?);
+                self.same = Some(values::text(key, input, what)?);
             }
             _ => {
-                let keep = args::limit(key, input)?;
+                let keep = values::limit(key, input)?;
                 if let Limit::Some(Duration::ZERO) = keep {
                     let message = "what is kept for no time happens again: write `\"none\"`, or leave `keep` out, to remember it for \
                                    ever";
@@ -67,7 +67,7 @@ impl OnceArgs {
     pub(crate) fn plan(
         self,
         template: Option<String>,
-        transactional: Option<&Transactional>,
+        is_transactional: bool,
         sig: &Signature,
         injected: &Injected,
         errors: &mut Errors,
@@ -84,7 +84,7 @@ impl OnceArgs {
             }
             return None;
         };
-        if transactional.is_none() {
+        if !is_transactional {
             errors.on(
                 span,
                 "what happens once is what the transaction writes, since the record of it is committed with it: add \

@@ -1,8 +1,9 @@
-use proc_macro2::{Ident, Span};
+use proc_macro2::{Ident, Span, TokenStream, TokenTree};
+use quote::ToTokens;
 use syn::{Expr, ExprPath, FnArg, Pat, ReturnType, Signature, Type, parse_quote_spanned, spanned::Spanned};
 
 use crate::{
-    args::{Args, Isolation, Limit, PathArg, Transactional},
+    args::{Args, Isolation, PathArg, Transactional},
     boxed::Boxed,
     errors::{Errors, Warning},
     function::Function,
@@ -11,6 +12,7 @@ use crate::{
     once::Once,
     template::Template,
     unmarked,
+    values::Limit,
 };
 
 /// All that the expansion needs. Nothing in it can be wrong any more, as far as a macro can see.
@@ -62,12 +64,25 @@ pub(crate) enum Source {
 
 impl Source {
     /// Whether it is a transaction of the caller's.
-    pub(crate) fn joins(&self) -> bool {
+    fn joins(&self) -> bool {
         match self {
             Self::Join(_) => true,
             Self::Reference(Expr::Reference(reference)) => reference.mutability.is_some(),
             _ => false,
         }
+    }
+
+    /// Whether the transaction that is joined comes from this parameter.
+    pub(crate) fn lends(&self, parameter: &str) -> bool {
+        fn names(tokens: TokenStream, parameter: &str) -> bool {
+            tokens.into_iter().any(|token| match token {
+                TokenTree::Ident(name) => name == parameter,
+                TokenTree::Group(group) => names(group.stream(), parameter),
+                _ => false,
+            })
+        }
+        let (Self::Join(source) | Self::Reference(source) | Self::Pool(source)) = self else { return false };
+        self.joins() && names(source.to_token_stream(), parameter)
     }
 }
 
@@ -91,9 +106,10 @@ impl<'a> Plan<'a> {
         }
         let mut path = path.map(|path| Path::new(path, &function.sig, injected, errors));
         let template = path.as_ref().and_then(Path::without_values);
-        let once = once.plan(template, transactional.as_ref(), &function.sig, injected, errors);
+        let once = once.plan(template, transactional.is_some(), &function.sig, injected, errors);
         if let Some(kind) = &kind {
-            kind.check(fair, transactional.as_ref(), errors);
+            let fenced = transactional.as_ref().filter(|transactional| !transactional.unfenced);
+            kind.check(fair, fenced.map(|transactional| transactional.span), errors);
         }
         let shape = shape(function, on_error.is_some(), errors);
         if let Some(transactional) = transactional.as_ref()
@@ -124,9 +140,9 @@ impl<'a> Plan<'a> {
         if let Some(path) = &mut path {
             path.take_warnings(&mut warnings);
         }
-        if !transaction.as_ref().is_some_and(|transaction| transaction.source.joins()) {
-            warnings.extend(unmarked::warnings(&function.sig));
-        }
+        let is_joined =
+            |name: &str| transaction.as_ref().is_some_and(|transaction| transaction.source.lends(name));
+        warnings.extend(unmarked::warnings(&function.sig, is_joined));
         let plan = Self {
             krate,
             path: path?,

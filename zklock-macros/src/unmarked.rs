@@ -55,10 +55,10 @@ pub(crate) fn mark_forgotten(sig: &mut Signature, args: &Args, errors: &mut Erro
 
 /// What to say of a function that is handed a connection, and does not join its transaction. For one that we began the
 /// lock is kept; nothing is known of others, which are committed later.
-pub(crate) fn warnings(sig: &Signature) -> impl Iterator<Item = Warning> {
-    sig.inputs.iter().filter_map(|input| {
+pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> impl Iterator<Item = Warning> {
+    sig.inputs.iter().filter_map(move |input| {
         let FnArg::Typed(param) = input else { return None };
-        let name = name(param)?;
+        let name = name(param).filter(|name| !is_joined(name))?;
         let (span, advice) = if let Some(connection) = lent(&param.ty).filter(|ty| is_connection(ty)) {
             (connection.span(), "that `#[zk_lock]` did not begin may be committed after the lock is free: write")
         } else if hides_connection(&param.ty, sig) {
