@@ -73,12 +73,8 @@ impl Drive {
         self.fact("both have paid", [first.0, second.0] == [200, 200]);
         self.fact(
             format_args!("{left} had the lock only after {right} had committed"),
-            self.in_order(&[
-                (right, Step::Holds),
-                (left, Step::Waits),
-                (right, Step::Ended),
-                (left, Step::Holds),
-            ]),
+            self.in_order(&[(right, Step::Holds), (left, Step::Waits), (right, Step::Ended)])
+                && self.follows(right, 800, left),
         );
         self.owes(42, before + 200).await?;
 
@@ -90,8 +86,7 @@ impl Drive {
         self.fact("the one that hung got 504, the other has paid", [first.0, second.0] == [504, 200]);
         self.fact(
             format_args!("{left} had the lock only after {right} was rolled back"),
-            // That it is being stopped may be noted only when it has ended.
-            self.in_order(&[(right, Step::Holds), (right, Step::Ended), (left, Step::Holds)]),
+            self.follows(right, 2000, left),
         );
         self.owes(42, before + 300).await?;
 
@@ -133,15 +128,7 @@ impl Drive {
         let second = self.post(right, "/orders/7/pay-unfair?ms=300");
         let (first, second) = (self.answer(left, first).await?, self.answer(right, second).await?);
         self.fact("both have paid", [first.0, second.0] == [200, 200]);
-        let one_by_one = |one, other| {
-            self.in_order(&[
-                (one, Step::Holds),
-                (one, Step::Ended),
-                (other, Step::Holds),
-                (other, Step::Ended),
-            ])
-        };
-        self.fact("one after the other", one_by_one(left, right) || one_by_one(right, left));
+        self.fact("one after the other", self.follows(left, 300, right) || self.follows(right, 300, left));
         self.owes(7, before + 200).await
     }
 
@@ -167,6 +154,16 @@ impl Drive {
     fn in_order(&self, steps: &[(u16, Step)]) -> bool {
         let mut events = self.seen.iter();
         steps.iter().all(|&step| events.any(|event| (event.port, event.step) == step))
+    }
+
+    /// Whether `next` got the lock only when `first` was done, whose body takes `millis`. A transaction that has taken its lock by
+    /// itself frees it in the database, so the next holder may hear of that a moment before its own caller does.
+    fn follows(&self, first: u16, millis: u16, next: u16) -> bool {
+        let at = |step| self.seen.iter().find(|event| (event.port, event.step) == step).map(|event| event.at);
+        let (Some(asked), Some(granted)) = (at((first, Step::Waits)), at((next, Step::Holds))) else {
+            return false;
+        };
+        self.in_order(&[(first, Step::Holds), (next, Step::Holds)]) && granted - asked >= f64::from(millis)
     }
 
     /// Waits for a step of this scene.

@@ -23,7 +23,8 @@ use tracing_subscriber::{Layer, filter, layer::Context, prelude::*, registry::Lo
 /// anything.
 ///
 /// The steps of a call become known by the fields of its span, `token` with the grant and `outcome` before the lock is
-/// given back, so what is seen here is in the order in which it happened.
+/// given back, so what is seen here is in the order in which it happened. Only a transaction that has taken its lock by itself
+/// frees it a moment before that.
 #[derive(Clone)]
 pub(crate) struct Timeline(Arc<Shared>);
 
