@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sqlx::Pool;
 
 pub(super) use crate::backend::queued::Connect;
-use crate::{error::Error, transaction::Database};
+use crate::transaction::Database;
 
 /// A database that locks can live in: `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, each with the feature of its name. Nobody
 /// else can implement it.
@@ -30,24 +30,6 @@ pub trait Home: sqlx::Database {
 /// Several statements, each ended by a semicolon.
 pub const fn lock_tables_sql<DB: LockDatabase>() -> &'static str {
     DB::LOCK_TABLES
-}
-
-/// The locks at an address, if it is one of a database.
-pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
-    let (scheme, rest) = url.split_once(':')?;
-    let connect = match scheme {
-        #[cfg(feature = "sqlite")]
-        "sqlite" => url.parse().map(super::sqlite::connect),
-        _ if !rest.starts_with("//") => return None,
-        #[cfg(feature = "postgres")]
-        "postgres" | "postgresql" => url.parse().map(super::postgres::connect),
-        #[cfg(feature = "mysql")]
-        "mysql" | "mariadb" => url.parse().map(super::mysql::connect),
-        _ => return None,
-    };
-    Some(connect.map_err(|error: sqlx::Error| Error::Config {
-        reason: format!("the address of the locks is not one of a database: {error}"),
-    }))
 }
 
 /// How to connect to the database of the locks.

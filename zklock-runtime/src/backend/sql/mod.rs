@@ -1,6 +1,7 @@
 //! Locks in the rows of a database: what each of them is told for the [queue](super::queued), and locks that a transaction takes by
 //! itself.
 
+mod address;
 mod home;
 mod kinds;
 #[cfg(feature = "mysql")]
@@ -14,7 +15,7 @@ mod text;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod within;
 
-pub(crate) use self::home::at_address;
+pub(crate) use self::address::at_address;
 pub use self::home::{LockDatabase, lock_tables_sql};
 #[cfg(feature = "mysql")]
 pub(crate) use self::text::numbers;
