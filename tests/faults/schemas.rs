@@ -104,6 +104,36 @@ async fn g14_a_body_that_changes_the_search_path_lets_no_key_run_again() -> Outc
     Ok(())
 }
 
+/// An earlier release may have left a fence table in a tenant's schema.
+#[tokio::test]
+async fn g02_the_first_call_with_once_does_not_move_the_fence() -> Outcome {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("tenants").await?;
+    let stray = zklock::fence_table_sql::<sqlx::Postgres>().replace("zklock_fence", "tenant.zklock_fence");
+    server.sql(&url, &format!("CREATE SCHEMA tenant; {stray}")).await?;
+    let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
+    let locks = Locks::builder("memory:").pool(pool).await?;
+    soon("a call", order(&locks, 1, "SET search_path = tenant")).await?;
+    soon("a call", pay(&locks, "a", "SELECT 1")).await?;
+    soon("a call", order(&locks, 2, "SELECT 1")).await?;
+    assert_eq!(server.sql(&url, "SELECT count(*) FROM tenant.zklock_fence").await?, "0");
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_transaction_by_hand_on_another_pool_is_fenced_with_that_pool() -> Outcome {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("tenants").await?;
+    server.sql(&url, "CREATE SCHEMA tenant").await?;
+    let locks = Locks::builder("memory:").pool(sqlx::PgPool::connect(&url).await?).await?;
+    let options = url.parse::<sqlx::postgres::PgConnectOptions>()?.options([("search_path", "tenant")]);
+    let mut outer = sqlx::PgPool::connect_with(options).await?.begin().await?;
+    soon("a call", take(&locks, &mut outer, 1)).await?;
+    outer.commit().await?;
+    assert_eq!(fence_tables(&url).await?, "tenant");
+    Ok(())
+}
+
 /// They are expected where new tables go, until a migration puts them elsewhere.
 #[tokio::test]
 async fn tables_that_a_later_migration_creates_are_found() -> Outcome {

@@ -294,7 +294,7 @@ impl Error {
             self,
             Self::Overrun { rolled_back: true, .. }
                 | Self::Lost { rolled_back: true, .. }
-                | Self::NotCommitted { .. }
+                | Self::NotCommitted { rolled_back: true, .. }
                 | Self::Fenced { .. }
         )
     }

@@ -11,7 +11,7 @@ use crate::{
     error::{Cause, Error},
     guard::Guard,
     observe,
-    transaction::{self, Database, Lent, Names, Once, Origin, Outer, Running, Whose},
+    transaction::{self, Database, Lent, Once, Origin, Outer, Running, Whose},
 };
 
 /// A bare `transactional`: the pool that the `Locks` was given for the type of database.
@@ -61,12 +61,16 @@ where
         {
             return Box::pin(begin_lent(call, spec, lent, once)).await;
         }
+        let mut joined_in = None;
         let begun = match origin {
             Origin::Outer(outer) if is_lent::<DB>(call, outer) => {
-                Tx::join(Outer::Given(outer), hold, UNFENCED, fence, Whose::Ours(Names::default()), once)
+                Tx::join(Outer::Given(outer), hold, UNFENCED, fence, Whose::Lent, once)
             }
             Origin::Outer(outer) => {
-                let whose = whose::<DB>(call, transaction::connection_id::<DB>(outer), once.as_deref()).await;
+                let whose = whose::<DB>(call, transaction::connection_id::<DB>(outer)).await;
+                if let Whose::Ours(pool) | Whose::ByHand(Some(pool)) = &whose {
+                    joined_in = Some(pool.clone());
+                }
                 Tx::join(Outer::Given(outer), hold, spec, fence, whose, once)
             }
             origin => Tx::begin_once(origin, hold, spec, locks.engine(), fence, locks.grace(), once),
@@ -75,6 +79,9 @@ where
         if let Some(nested) = nested(call, spec, &tx) {
             tx.rollback().await;
             return Err(nested);
+        }
+        if let (Some(pool), Some(claim)) = (joined_in, tx.claim().filter(|claim| claim.once.keep.is_some())) {
+            transaction::clean_up_soon(&pool, &claim.table);
         }
         if let (Some(running), Some(connection)) = (tx.running().cloned(), tx.connection_id()) {
             if running.row.is_some() {
@@ -111,8 +118,7 @@ async fn begin_lent<'a, DB: Database>(
     }
     let outer = lent.borrow(hold).await.map_err(before_the_body)?;
     let connection = transaction::connection_id::<DB>(&outer);
-    let whose = Whose::Ours(Names::default());
-    let tx = Tx::join(outer, hold, UNFENCED, fence, whose, once).await.map_err(before_the_body)?;
+    let tx = Tx::join(outer, hold, UNFENCED, fence, Whose::Lent, once).await.map_err(before_the_body)?;
     let (function, joined, inside) = (hold.function(), Vec::new(), call.frame.inside());
     call.frame.set_transaction(OpenTransaction { running: lent, connection, function, joined, inside });
     Ok(tx)
@@ -124,26 +130,20 @@ fn is_lent<DB: Database>(call: &Call, connection: &DB::Connection) -> bool {
 }
 
 /// Who has begun the transaction that is joined. Sees to what cannot be done inside of it.
-async fn whose<DB: Database>(call: &Call, outer: usize, once: Option<&Once>) -> Whose<DB> {
+async fn whose<DB: Database>(call: &Call, outer: usize) -> Whose<DB> {
     let databases = call.guard.locks().databases();
     let own = call.frame.with_transaction_on(outer, |_, open| {
         open.running.downcast_ref::<Running<DB>>().map(|running| running.pool().clone())
     });
-    let (own, fence) = (own.flatten(), databases.fence());
-    let is_ours = own.is_some();
-    let Some(pool) = own.or_else(|| databases.pool::<DB>()) else { return Whose::ByHand(None) };
-    let names = fence.tables.of(&pool);
-    if once.is_some_and(|once| once.keep.is_some()) {
-        transaction::clean_up_soon(&pool, &names.once);
+    if let Some(pool) = own.flatten() {
+        return Whose::Ours(pool);
     }
-    if is_ours {
-        return Whose::Ours(names);
-    }
+    let installed = databases.pool::<DB>();
     // Where the table would commit that transaction, it is created beside it.
-    if !DB::CREATES_WITHIN {
-        fence.create_table(&pool).await;
+    if let Some(pool) = installed.as_ref().filter(|_| !DB::CREATES_WITHIN) {
+        databases.fence().create_table(pool).await;
     }
-    Whose::ByHand(Some(pool))
+    Whose::ByHand(installed)
 }
 
 /// What is said of a call whose body never ran: there was nothing to stop.

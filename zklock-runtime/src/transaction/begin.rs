@@ -11,7 +11,7 @@ use super::{
     once::{self, Claim, Once},
     session::{self, Phase, Session},
     stop::Running,
-    tables::pool_id,
+    tables::{Needs, pool_id},
     unbroken::Unbroken,
 };
 use crate::{
@@ -96,7 +96,7 @@ impl<DB: Database> Begin<DB> {
                 return linger(acquire).await;
             }
         };
-        let connection = match connection {
+        let mut connection = match connection {
             Ok(connection) => connection,
             Err(error) => {
                 let error = self.unreachable().await.unwrap_or(error);
@@ -104,13 +104,32 @@ impl<DB: Database> Begin<DB> {
                 return;
             }
         };
-        let table = (!self.spec.unfenced).then(|| self.fence.tables.of(&self.pool).fence);
+        // A transaction that has taken its lock has used them already.
+        let names = if is_claimed.is_some() {
+            Ok(self.fence.tables.of(&self.pool))
+        } else {
+            let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
+            tokio::select! {
+                biased;
+                names = self.fence.tables.locate(&mut *connection, &self.pool, needs) => names.map_err(|error| self.judge(error)),
+                reason = &mut over => Err(self.hold.error(reason)),
+            }
+        };
+        let names = match names {
+            Ok(names) => names,
+            Err(error) => {
+                connection.close_on_drop();
+                let _ = reply.send(Err(error));
+                return;
+            }
+        };
+        let table = (!self.spec.unfenced).then(|| names.fence.clone());
         let running = Running::new(&self.pool, &self.hold, &self.engine, table, marked);
         let mut session = Box::new(Session::new(connection, running, &self.hold, self.grace));
         let start = async {
             match is_claimed {
-                Some(is_claimed) => self.go_on(&mut session, is_claimed).await,
-                None => self.start(&mut session).await,
+                Some(is_claimed) => self.go_on(&mut session, &names.once, is_claimed).await,
+                None => self.start(&mut session, &names.once).await,
             }
         };
         let begun = tokio::select! {
@@ -155,15 +174,20 @@ impl<DB: Database> Begin<DB> {
     }
 
     /// Goes on with the transaction that has taken the lock. It is never begun again: the lock would be gone.
-    async fn go_on(&self, session: &mut Session<DB>, is_claimed: bool) -> Result<(), Error> {
+    async fn go_on(
+        &self,
+        session: &mut Session<DB>,
+        records: &Arc<str>,
+        is_claimed: bool,
+    ) -> Result<(), Error> {
         session.enter(Phase::Open);
         self.hold.check().map_err(|reason| self.hold.error(reason))?;
         let Some(once) = &self.once else { return Ok(()) };
-        let (connection, table) = (session.connection()?, self.fence.tables.of(&self.pool).once);
+        let connection = session.connection()?;
         let claim = if is_claimed {
-            Claim::first::<DB>(connection, &table, once)
+            Claim::first::<DB>(connection, records, once)
         } else {
-            let claim = once::claim::<DB>(connection, None, None, &table, once).await;
+            let claim = once::claim::<DB>(connection, None, None, records, once).await;
             claim
                 .and_then(|claim| claim.ok_or(sqlx::Error::RowNotFound))
                 .map_err(|error| self.judge(error))?
@@ -173,7 +197,7 @@ impl<DB: Database> Begin<DB> {
     }
 
     /// BEGIN and the first statement.
-    async fn start(&self, session: &mut Session<DB>) -> Result<(), Error> {
+    async fn start(&self, session: &mut Session<DB>, records: &Arc<str>) -> Result<(), Error> {
         let running = session.running().clone();
         if DB::ONE_WRITER {
             session.turn = self.fence.writers.turn(pool_id(&self.pool)).await;
@@ -189,12 +213,10 @@ impl<DB: Database> Begin<DB> {
                 ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
                 self.hold.check().map_err(|reason| self.hold.error(reason))?;
             }
-            let names = self.fence.tables.locate(session.connection()?, &self.pool).await;
-            let names = names.map_err(|error| self.judge(error))?;
             let began = DB::begin(session.connection()?, &running.mark, self.limits()).await;
             began.map_err(|error| self.judge(error))?;
             session.enter(Phase::Open);
-            match self.first_statements(session, &running, &names.once).await {
+            match self.first_statements(session, &running, records).await {
                 Ok(None) => return Ok(()),
                 Ok(Some((hold, row))) => {
                     // Two looks that contradict the refusal are taken for what they may be, and not for ever.
@@ -210,16 +232,12 @@ impl<DB: Database> Begin<DB> {
                 Err(error) if DB::is_missing_once_table(&error) && changed < 3 => {
                     changed += 1;
                     self.undo(session).await?;
-                    self.look_again(session).await?;
-                    if self.fence.tables.of(&self.pool).once == names.once {
-                        self.create_once_table(session, &names.once).await?;
-                    }
+                    self.create_once_table(session, records).await?;
                 }
                 // Dropped since it was last seen.
                 Err(error) if DB::is_missing_table(&error) && running.row.is_some() && changed < 3 => {
                     changed += 1;
                     self.undo(session).await?;
-                    self.look_again(session).await?;
                     running.rows().for_each(|row| self.fence.forget(&self.pool, row));
                 }
                 // Of two that want the row at the strict levels of isolation, one is told to try again.
@@ -273,12 +291,6 @@ impl<DB: Database> Begin<DB> {
             }
         }
         Ok(None)
-    }
-
-    /// Outside of a transaction.
-    async fn look_again(&self, session: &mut Session<DB>) -> Result<(), Error> {
-        let looked = self.fence.tables.look_again(session.connection()?, &self.pool).await;
-        looked.map_err(|error| self.judge(error))
     }
 
     /// Outside of a transaction.

@@ -56,12 +56,19 @@ pub trait Driver: sqlx::Database {
     /// Whether a rollback undoes all that was written. Else [`has_undone_all`](Self::has_undone_all) tells.
     const UNDOES_ALL: bool = true;
 
-    /// Where the connection finds our tables. `None` where they have only their short names.
+    /// Where our tables are along `search_path`, or along that of the connection. `None` where they have only their short names.
     fn find_tables(
         connection: &mut Self::Connection,
+        search_path: Option<&str>,
     ) -> impl Future<Output = sqlx::Result<Option<Found>>> + Send {
-        let _ = connection;
+        let _ = (connection, search_path);
         async { Ok(None) }
+    }
+
+    /// Whether the search path was set since the login.
+    fn looks_elsewhere(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<bool>> + Send {
+        let _ = connection;
+        async { Ok(false) }
     }
 
     /// A mark for a transaction that is about to begin.

@@ -108,12 +108,7 @@ impl Fence {
         if self.known().contains(name) {
             return Ok(());
         }
-        let created = create::<DB>(connection, row, Within::Nothing { migrate: self.migrate }).await;
-        if let Err(NotReady::NoTable(_)) = created {
-            // For the next call.
-            self.tables.look_again(connection, pool).await.map_err(NotReady::Failed)?;
-        }
-        created?;
+        create::<DB>(connection, row, Within::Nothing { migrate: self.migrate }).await?;
         self.known().insert(name);
         Ok(())
     }

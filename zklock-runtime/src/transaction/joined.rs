@@ -13,7 +13,7 @@ use super::{
     lent::Outer,
     once::{self, Claim, Once},
     session,
-    tables::Names,
+    tables::{Names, Needs},
 };
 use crate::{error::Error, hold::Hold};
 
@@ -38,8 +38,10 @@ pub(crate) struct Joined<'a, DB: Database> {
 
 /// Who has begun the transaction that is joined.
 pub(crate) enum Whose<DB: Database> {
-    /// With its tables.
-    Ours(Names),
+    /// With the pool that it came from.
+    Ours(Pool<DB>),
+    /// A test's, whose connection finds the tables for itself.
+    Lent,
     /// With the installed pool, if there is one.
     ByHand(Option<Pool<DB>>),
 }
@@ -73,15 +75,20 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let patience = session::PATIENCE;
         let mut joined =
             Self { connection, hold: hold.clone(), around, open: true, behind: None, claim: None, patience };
-        let Names { fence: table, once: records } = match whose {
-            Whose::Ours(names) => names,
-            Whose::ByHand(pool) => tokio::select! {
-                biased;
-                names = fence.tables.by_hand(&mut *joined.connection, pool.as_ref(), once.is_some()) => {
-                    names.map_err(|error| failed(hold, error))?
+        let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
+        let names = async {
+            match &whose {
+                Whose::Ours(pool) => fence.tables.locate(&mut *joined.connection, pool, needs).await,
+                Whose::Lent => Ok(Names::default()),
+                Whose::ByHand(pool) => {
+                    fence.tables.by_hand(&mut *joined.connection, pool.as_ref(), needs).await
                 }
-                reason = session::over(hold) => return Err(hold.error(reason)),
-            },
+            }
+        };
+        let Names { fence: table, once: records } = tokio::select! {
+            biased;
+            names = names => names.map_err(|error| failed(hold, error))?,
+            reason = session::over(hold) => return Err(hold.error(reason)),
         };
         let mut may_create = DB::CREATES_WITHIN && fence.migrates();
         loop {
@@ -395,7 +402,7 @@ pub(crate) async fn watch_snapshot<DB: Database>(
             created => created.map_err(|error| not_ready::<DB>(hold, error))?,
         }
     }
-    let whose = Whose::Ours(fence.tables.of(outer.pool()));
+    let whose = Whose::Ours(outer.pool().clone());
     let mut joined = Joined::<DB>::begin(Outer::Given(connection), hold, FENCED, fence, whose, None).await?;
     if let Some(since) = joined.behind.take() {
         outer.behind.get_or_init(|| since);

@@ -55,7 +55,6 @@ pub(crate) use self::{
     param::{close, open, param},
     source::Origin,
     stop::Running,
-    tables::Names,
 };
 pub use self::{
     database::Database,
@@ -141,7 +140,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
                 Box::pin(std::future::ready(Err(begin::failed(hold, "no pool was looked up"))))
             }
             Origin::Outer(connection) => {
-                Self::join(Outer::Given(connection), hold, spec, fence, Whose::Ours(Names::default()), once)
+                Self::join(Outer::Given(connection), hold, spec, fence, Whose::ByHand(None), once)
             }
         }
     }

@@ -23,7 +23,10 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use self::raise::{IDENTIFY, default_may_be_serializable};
+use self::{
+    fence::Text,
+    raise::{IDENTIFY, default_may_be_serializable},
+};
 use super::{
     Isolation,
     database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
@@ -76,21 +79,32 @@ impl Driver for Postgres {
     const ENDS_SILENTLY: bool = false;
     const CREATES_WITHIN: bool = true;
 
-    async fn find_tables(connection: &mut PgConnection) -> sqlx::Result<Option<Found>> {
+    async fn find_tables(
+        connection: &mut PgConnection,
+        search_path: Option<&str>,
+    ) -> sqlx::Result<Option<Found>> {
+        let path =
+            search_path.map_or("current_schemas(false)".to_owned(), |path| format!("{}::name[]", Text(path)));
         let schema = |table| {
             format!(
-                "(SELECT relnamespace::regnamespace::text FROM pg_class \
-                 WHERE oid = to_regclass('{table}') AND relpersistence <> 't')"
+                "(SELECT quote_ident(s.name) FROM unnest(path) WITH ORDINALITY s(name, nth) WHERE EXISTS (SELECT FROM pg_class \
+                 WHERE relname = '{table}' AND relnamespace = to_regnamespace(quote_ident(s.name)) AND relpersistence <> 't') \
+                 ORDER BY nth LIMIT 1)"
             )
         };
         let text = format!(
-            "SELECT current_database()::text, quote_ident(current_schema()), {}, {}",
+            "SELECT current_database()::text, path::text, quote_ident(path[1]), {}, {} FROM (SELECT {path} AS path) given",
             schema(TABLE),
             schema(ONCE_TABLE)
         );
         let row = raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?;
-        let (database, new) = (row.try_get(0)?, row.try_get(1)?);
-        Ok(Some(Found { database, new, fence: row.try_get(2)?, once: row.try_get(3)? }))
+        let (database, search_path, new) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
+        Ok(Some(Found { database, search_path, new, fence: row.try_get(3)?, once: row.try_get(4)? }))
+    }
+
+    async fn looks_elsewhere(connection: &mut PgConnection) -> sqlx::Result<bool> {
+        let text = "SELECT setting <> reset_val FROM pg_settings WHERE name = 'search_path'";
+        raw_sql(text).fetch_one(connection).await?.try_get(0)
     }
 
     fn mark(writer: Uuid, _: MayRun) -> Mark {

@@ -1,7 +1,7 @@
 //! Where the fence table and the records of `once` are.
 //!
 //! A body may tell its connection to look for tables in another schema. A second fence table there would keep nobody out, and a
-//! second table of records would let a key run again. So the names are taken from the first connection of a pool, and kept.
+//! second table of records would let a key run again. So tables are looked for where the first connection of a pool looked.
 
 use std::{
     collections::HashMap,
@@ -46,11 +46,20 @@ pub(crate) struct Names {
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     pub(crate) database: String,
+    /// Where it has looked, as the server writes that.
+    pub(crate) search_path: String,
     /// The schema that new tables go to.
     pub(crate) new: Option<String>,
     /// The schema of each table, if it exists.
     pub(crate) fence: Option<String>,
     pub(crate) once: Option<String>,
+}
+
+/// The tables that a call is about to use.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Needs {
+    pub(super) fence: bool,
+    pub(super) once: bool,
 }
 
 impl Tables {
@@ -63,54 +72,48 @@ impl Tables {
         self.with(pool, |_| ()).is_some()
     }
 
-    /// Asks a connection of the pool, unless one was asked before. To be called before a body gets the connection.
+    /// Asks the server, unless all that is needed was seen before: a migration may have created it since. The first time, no body
+    /// may have had the connection.
     pub(super) async fn locate<DB: Driver>(
         &self,
         connection: &mut DB::Connection,
         pool: &Pool<DB>,
+        needs: Needs,
     ) -> sqlx::Result<Names> {
-        if let Some(names) = self.with(pool, |known| known.names.clone()) {
-            return Ok(names);
-        }
-        if let Some(found) = DB::find_tables(connection).await? {
+        let seen = self.with(pool, |Known { found, names, .. }| {
+            if found.has(needs) { Ok(names.clone()) } else { Err(found.search_path.clone()) }
+        });
+        let search_path = match seen.transpose() {
+            Ok(Some(names)) => return Ok(names),
+            Ok(None) => None,
+            Err(search_path) => Some(search_path),
+        };
+        let found = DB::find_tables(connection, search_path.as_deref()).await?;
+        // Without any schema there is nothing to go by.
+        if let Some(found) = found.filter(|found| found.new.is_some()) {
             self.remember(pool, found);
         }
         Ok(self.of(pool))
     }
 
-    /// A table is not where it was expected. A migration may have put it elsewhere; if the connection finds none, its name stays.
-    pub(super) async fn look_again<DB: Driver>(
-        &self,
-        connection: &mut DB::Connection,
-        pool: &Pool<DB>,
-    ) -> sqlx::Result<()> {
-        let Some(now) = DB::find_tables(connection).await? else { return Ok(()) };
-        self.with(pool, |Known { found, names, .. }| {
-            found.fence = now.fence.or(found.fence.take());
-            found.once = now.once.or(found.once.take());
-            found.new = found.new.take().or(now.new);
-            *names = found.names();
-        });
-        Ok(())
-    }
-
-    /// For a transaction that was begun by hand: the tables that it finds. Where it finds none, those of the installed pool, if that
-    /// is of the same database.
+    /// For a transaction that was begun by hand: the tables that it finds. Where it was told to look elsewhere and finds none, those
+    /// of the installed pool, if that is of the same database.
     pub(super) async fn by_hand<DB: Driver>(
         &self,
         connection: &mut DB::Connection,
         installed: Option<&Pool<DB>>,
-        needs_once: bool,
+        needs: Needs,
     ) -> sqlx::Result<Names> {
-        let Some(own) = DB::find_tables(connection).await? else { return Ok(Names::default()) };
-        let is_complete = own.fence.is_some() && (own.once.is_some() || !needs_once);
-        let Some(pool) = installed.filter(|_| !is_complete) else { return Ok(own.names()) };
-        Ok(match self.ask(pool).await? {
-            Some(Found { database, new, fence, once }) if database == own.database => {
-                Found { database, new, fence: own.fence.or(fence), once: own.once.or(once) }.names()
-            }
-            _ => own.names(),
-        })
+        let Some(mut own) = DB::find_tables(connection, None).await? else { return Ok(Names::default()) };
+        if let Some(pool) = installed.filter(|_| !own.has(needs))
+            && DB::looks_elsewhere(connection).await?
+            && let Some(usual) = self.ask(pool).await?.filter(|usual| usual.database == own.database)
+            && let Some(found) = DB::find_tables(connection, Some(&usual.search_path)).await?
+        {
+            own.new.clone_from(&found.new);
+            own.add(found);
+        }
+        Ok(own.names())
     }
 
     async fn ask<DB: Driver>(&self, pool: &Pool<DB>) -> sqlx::Result<Option<Found>> {
@@ -118,20 +121,25 @@ impl Tables {
             let Ok(pooled) = tokio::time::timeout(PATIENCE, pool.acquire()).await else {
                 // Not remembered: it lacks what the pool sets on its own connections.
                 let mut fresh = pool.connect_options().connect().await?;
-                let found = DB::find_tables(&mut fresh).await;
+                let found = DB::find_tables(&mut fresh, None).await;
                 let _ = fresh.close().await;
                 return found;
             };
-            self.locate(&mut *pooled?, pool).await?;
+            self.locate(&mut *pooled?, pool, Needs { fence: false, once: false }).await?;
         }
         Ok(self.with(pool, |known| known.found.clone()))
     }
 
-    /// The first answer stays.
     pub(super) fn remember<DB: Driver>(&self, pool: &Pool<DB>, found: Found) {
         let mut all = self.lock();
         all.retain(|_, known| !known.is_over());
-        all.entry(pool_id(pool)).or_insert(Known { names: found.names(), found, end: pool.close_event() });
+        let end = pool.close_event();
+        let first = Known { found: found.clone(), names: Names::default(), end };
+        let known = all.entry(pool_id(pool)).or_insert(first);
+        if known.found.search_path == found.search_path {
+            known.found.add(found);
+        }
+        known.names = known.found.names();
     }
 
     fn with<DB: Driver, T>(&self, pool: &Pool<DB>, work: impl FnOnce(&mut Known) -> T) -> Option<T> {
@@ -153,6 +161,16 @@ impl Known {
 }
 
 impl Found {
+    fn has(&self, needs: Needs) -> bool {
+        (self.fence.is_some() || !needs.fence) && (self.once.is_some() || !needs.once)
+    }
+
+    /// Fills in the tables that are missing. The others never move.
+    fn add(&mut self, other: Self) {
+        self.fence = self.fence.take().or(other.fence);
+        self.once = self.once.take().or(other.once);
+    }
+
     fn names(&self) -> Names {
         let name = |schema: Option<&String>, table: &str| match schema.or(self.new.as_ref()) {
             Some(schema) => format!("{schema}.{table}").into(),

@@ -19,6 +19,7 @@ use super::{
     databases::Databases,
     fence::{Fence, Row},
     once::Once,
+    tables::Needs,
 };
 use crate::{
     backend::{
@@ -151,16 +152,17 @@ impl<DB: Takes> Try<DB> {
     async fn run(self, within: Within) -> Option<Arc<Hold>> {
         let connection = self.connection().await?;
         let Self { pool, fence, options, limits, once, runtime } = self;
-        let (attempt, writer, table) = (Uuid::new_v4(), Uuid::new_v4(), fence.tables.of(&pool).fence);
-        let row = Row::named(within.path.as_str(), within.expected.ensemble, table);
-        let row = Row { attempt: attempt.into_bytes(), writer: writer.into_bytes(), ..row };
+        let (attempt, writer) = (Uuid::new_v4(), Uuid::new_v4());
         // Only SQLite asks whether a statement may run.
         let mark = DB::mark(writer, Arc::new(|| true));
         let mut open =
             Open { begun: Some(Begun::<DB> { connection, writer, mark, is_claimed: false }), runtime };
         let begun = open.begun.as_mut()?;
+        let needs = Needs { fence: true, once: once.is_some() };
+        let names = fence.tables.locate(&mut *begun.connection, &pool, needs).await.ok()?;
+        let row = Row::named(within.path.as_str(), within.expected.ensemble, names.fence);
+        let row = Row { attempt: attempt.into_bytes(), writer: writer.into_bytes(), ..row };
         fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
-        let names = fence.tables.locate(&mut *begun.connection, &pool).await.ok()?;
         let (once, records) = (once.as_deref(), &*names.once);
         let wanted = Attempt { within: &within, row: &row, mark: &begun.mark, limits, once, records };
         let sent = Tick::now();

@@ -146,7 +146,7 @@ fn is_old(old: &Old<'_>) -> String {
 
 /// A value in the text of a statement. Without a quote or a backslash in it, it means the same whatever the session's settings.
 struct Bytes<'a>(&'a [u8]);
-struct Text<'a>(&'a str);
+pub(super) struct Text<'a>(pub(super) &'a str);
 
 impl fmt::Display for Bytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
