@@ -29,7 +29,8 @@ impl Ids {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// On one thread, so that no other one reads an answer before the call has waited for it.
+#[tokio::test]
 async fn g05_a_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
     let shop = Shop::open(&any_store().await?, 1).await?;
     let ids = Ids::default();
