@@ -23,15 +23,15 @@ if beat > 0 then
   call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, digits(time), 'ticket', digits(ticket + joins))
 end
 
-if leaves > 0 then remove(own, { unpack(ARGV, 6, 5 + leaves) }) end
+local free = leaves > 0 and remove(own, { unpack(ARGV, 6, 5 + leaves) }) or {}
 
 -- New places are written together, unless one must see those before it.
-local new, owned, is_new, holders = {}, {}, {}, {}
+local new, news, owned, owns, is_new, holders = {}, 0, {}, 0, {}, {}
 local function write()
-  if #new == 0 then return end
+  if news == 0 then return end
   call('ZADD', LINE, unpack(new))
   call('HSET', PLACES, unpack(owned))
-  new, owned, is_new = {}, {}, {}
+  new, news, owned, owns, is_new = {}, 0, {}, 0, {}
 end
 
 local function last_before(prefix, number)
@@ -67,16 +67,21 @@ end
 
 local looks = 6 + leaves + 5 * joins
 for at = 6 + leaves, looks - 1, 5 do
-  local path, place, kind = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2])
+  local path, place, kind = ARGV[at], ARGV[at + 1], ARGV[at + 2] == '0' and 0 or tonumber(ARGV[at + 2])
   if is_new[path] then write() end
   ticket = ticket + 1
   local number = digits(ticket)
-  local verdict, holder = judge(path, number, kind, true)
+  local verdict, holder = 0, nil
+  if free[path] then
+    free[path] = false
+  elseif not is_empty(path) then
+    verdict, holder = judge(path, number, kind, true)
+  end
   if verdict == 0 or verdict > 0 and ARGV[at + 3] == '0' then
     local member = path .. '\1' .. number .. ' ' .. own .. ' ' .. ARGV[at + 2] .. ' ' .. place .. ' ' .. ARGV[at + 4]
-    new[#new + 1], new[#new + 2] = '0', member
-    owned[#owned + 1], owned[#owned + 2] = place, member
-    if kind ~= 0 then new[#new + 1], new[#new + 2] = '0', among(path, kind) .. number .. ' ' .. kind end
+    new[news + 1], new[news + 2], news = '0', member, news + 2
+    owned[owns + 1], owned[owns + 2], owns = place, member, owns + 2
+    if kind ~= 0 then new[news + 1], new[news + 2], news = '0', among(path, kind) .. number .. ' ' .. kind, news + 2 end
     is_new[path] = true
   end
   if verdict ~= 0 then standings[#standings + 1] = { tonumber(place), ticket, verdict, holder or '' } end

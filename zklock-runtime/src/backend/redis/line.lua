@@ -7,7 +7,9 @@
 -- No path holds such bytes. Tickets have 16 digits. A kind is 0 for one who holds alone, -1 for a reader, else the number of permits.
 
 local LINE, SERVER, SESSIONS, PERMITS = 'zklock:line', 'zklock:server', 'zklock:sessions', 'zklock:permits'
-local call, own = redis.call, ARGV[1]
+-- Locals are found faster than globals.
+local ARGV, call, byte, find, format, sub = ARGV, redis.call, string.byte, string.find, string.format, string.sub
+local own = ARGV[1]
 
 local function parse(member)
   local path, ticket, session, kind, place = string.match(member, '^([^\1]*)\1(%d+) (%x+) (%-?%d+) (%d+) ')
@@ -27,7 +29,12 @@ end
 local function digits(number)
   -- In halves: `%d` may have 32 bits, and `%f` is slow.
   local low = number % 1e8
-  return string.format('%08d%08d', (number - low) / 1e8, low)
+  return format('%08d%08d', (number - low) / 1e8, low)
+end
+
+-- A count costs half of what a listing does, and most lines are empty.
+local function is_empty(path)
+  return call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '(' .. path .. '\2') == 0
 end
 
 local function line_of(path, after, skip, count)
@@ -52,10 +59,9 @@ local function wake(members)
   end
 end
 
--- Tells whose turn it is, now that a contender is gone. Sharers that are missed look by themselves.
+-- Tells whose turn it is in a line that is not empty, now that a contender is gone. Sharers that are missed look by themselves.
 local function pass_on(path, member)
   local first = line_of(path, '', '0', '1')[1]
-  if not first then return end
   local _, gone, _, gone_kind = parse(member)
   local _, ticket, session, kind, place = parse(first)
   if kind == 0 then
@@ -69,26 +75,31 @@ local function pass_on(path, member)
   end
 end
 
--- Removes up to 1000 places of one session, and nobody else's.
+-- Removes up to 1000 places of one session, and nobody else's. Gives the set of paths that are free now.
 local function remove(session, places)
-  local key, members, gone = 'zklock:places:' .. session, {}, {}
+  local key, members, count, gone, free = 'zklock:places:' .. session, {}, 0, {}, {}
   for _, member in ipairs(call('HMGET', key, unpack(places))) do
     if member then
-      local at = string.find(member, '\1', 1, true)
-      local path = string.sub(member, 1, at - 1)
-      members[#members + 1] = member
-      -- Behind ticket and session stands the kind.
-      if string.sub(member, at + 51, at + 51) ~= '0' then
+      local at = find(member, '\1', 1, true)
+      local path = sub(member, 1, at - 1)
+      count = count + 1
+      members[count] = member
+      -- Behind ticket and session stands the kind; 48 is its 0.
+      if byte(member, at + 51) ~= 48 then
         local _, ticket, _, kind = parse(member)
-        members[#members + 1] = among(path, kind) .. ticket .. ' ' .. kind
+        count = count + 1
+        members[count] = among(path, kind) .. ticket .. ' ' .. kind
       end
       gone[path] = gone[path] or member
     end
   end
-  if #members == 0 then return end
+  if count == 0 then return free end
   call('HDEL', key, unpack(places))
   call('ZREM', LINE, unpack(members))
-  for path, first in pairs(gone) do pass_on(path, first) end
+  for path, first in pairs(gone) do
+    if is_empty(path) then free[path] = true else pass_on(path, first) end
+  end
+  return free
 end
 
 -- `unpack` takes some thousand values at most.
