@@ -122,3 +122,20 @@ async fn a_parameter_may_be_configured_away() -> anyhow::Result<()> {
     assert_eq!(calls, 1);
     Ok(())
 }
+
+#[zk_lock(path = "/memory/{depth}", locks = locks, transactional(pool = pools[depth]))]
+async fn nested(
+    locks: &Locks,
+    pools: &[zklock::sqlx::SqlitePool],
+    depth: usize,
+    #[tx] _tx: &mut zklock::sqlx::SqliteConnection,
+) -> Result<usize, zklock::Error> {
+    if depth + 1 == pools.len() { Ok(depth) } else { Box::pin(nested(locks, pools, depth + 1)).await }
+}
+
+#[tokio::test]
+async fn a_transaction_in_memory_may_be_inside_of_one_in_another_memory() -> anyhow::Result<()> {
+    let open = || zklock::sqlx::SqlitePool::connect("sqlite::memory:");
+    assert_eq!(nested(&Locks::memory(), &[open().await?, open().await?], 0).await?, 1);
+    Ok(())
+}

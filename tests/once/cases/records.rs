@@ -46,7 +46,9 @@ async fn g14_old_records_go_by_themselves() -> Outcome {
 #[tokio::test]
 async fn g14_old_records_go_where_all_calls_join() -> Outcome {
     let bank = Bank::open().await?;
-    bank.pay_kept("a", "old").await?;
+    // Without `keep`, so that this call starts no clean-up.
+    bank.pay(1, "old", 1).await?;
+    bank.run("UPDATE zklock_once SET expires_at = created_at").await?;
     bank.run(AGE).await?;
     let another = bank.another().await?;
     let call = another.locks.mutex("/a").once("payment", "new").keep(std::time::Duration::from_hours(1));
