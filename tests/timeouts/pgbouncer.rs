@@ -39,11 +39,12 @@ async fn create() -> Outcome<Options> {
     Ok(Postgres::shared().await?.create_database("pooled").await?.parse()?)
 }
 
-/// By way of the pooler, which [`create`] has started.
+/// By way of the pooler, which [`create`] has started. With the cache of statements, where the pooler can follow them.
 fn pool(options: Options, size: u32) -> Pool<Database> {
-    let port = PgBouncer::running().map_or(0, PgBouncer::port);
+    let (port, statements) =
+        PgBouncer::running().map_or((0, 0), |pooler| (pooler.port(), pooler.statements()));
     PgPoolOptions::new()
         .max_connections(size)
         .acquire_timeout(Duration::from_mins(1))
-        .connect_lazy_with(options.port(port).statement_cache_capacity(0))
+        .connect_lazy_with(options.port(port).statement_cache_capacity(statements))
 }

@@ -1,4 +1,6 @@
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 
 use tokio::sync::OnceCell;
 
@@ -17,18 +19,21 @@ const MISSING: Error = Error::NotInstalled { what: "PgBouncer", how: "`apt-get i
 #[derive(Debug)]
 pub struct PgBouncer {
     server: Server,
+    statements: usize,
 }
 
 impl PgBouncer {
     /// Starts one that keeps up to `connections` of the server's for each database and user.
     pub async fn start(postgres: &Postgres, connections: u32) -> Result<Self, Error> {
         let to = postgres.port().ok_or(NOT_OURS)?;
+        let program = find_program(&["pgbouncer"], &[]).ok_or(MISSING)?;
+        let statements = if version(&program)? >= vec![1, 21] { 100 } else { 0 };
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let server = prepare(to, connections)?;
+            let server = prepare(&program, to, connections, statements)?;
             match server.start().await {
-                Ok(()) => return Ok(Self { server }),
+                Ok(()) => return Ok(Self { server, statements }),
                 Err(error) if attempts < 5 && port_was_taken(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -49,12 +54,34 @@ impl PgBouncer {
     pub fn port(&self) -> u16 {
         self.server.port()
     }
+
+    /// How many prepared statements it follows from one of the server's connections to the next: none before `PgBouncer` 1.21.
+    pub fn statements(&self) -> usize {
+        self.statements
+    }
 }
 
 static SHARED: OnceCell<PgBouncer> = OnceCell::const_new();
 
-fn prepare(to: u16, connections: u32) -> Result<Server, Error> {
-    let program = find_program(&["pgbouncer"], &[]).ok_or(MISSING)?;
+/// Of `PgBouncer 1.24.1`.
+fn version(program: &Path) -> Result<Vec<u32>, Error> {
+    let said = Command::new(program)
+        .arg("--version")
+        .output()
+        .map_err(Error::io("asking PgBouncer for its version"))?;
+    let said = String::from_utf8_lossy(&said.stdout);
+    Ok(said
+        .split_whitespace()
+        .nth(1)
+        .unwrap_or_default()
+        .split('.')
+        .map_while(|part| part.parse().ok())
+        .collect())
+}
+
+fn prepare(program: &Path, to: u16, connections: u32, statements: usize) -> Result<Server, Error> {
+    let prepared =
+        if statements > 0 { format!("max_prepared_statements = {statements}\n") } else { String::new() };
     let account = Account::unprivileged("postgres")?;
     let folder = Folder::create("pgbouncer")?;
     let port = Port::claim()?;
@@ -63,7 +90,7 @@ fn prepare(to: u16, connections: u32) -> Result<Server, Error> {
         "[databases]\n* = host=127.0.0.1 port={to}\n\
          [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\n\
          auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = {connections}\n\
-         max_client_conn = 500\nignore_startup_parameters = extra_float_digits\n",
+         max_client_conn = 500\nignore_startup_parameters = extra_float_digits\n{prepared}",
         port.number(),
         users.display(),
     );
@@ -75,6 +102,6 @@ fn prepare(to: u16, connections: u32) -> Result<Server, Error> {
             account.own(path)?;
         }
     }
-    let launch = Launch::new(program, folder.path()).arg(&settings).account(account.as_ref());
+    let launch = Launch::new(program.to_owned(), folder.path()).arg(&settings).account(account.as_ref());
     Ok(Server::new("PgBouncer", Process::new(launch), folder, port, "process up: PgBouncer"))
 }
