@@ -23,10 +23,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use self::{
-    fence::Text,
-    raise::{IDENTIFY, default_may_be_serializable},
-};
+use self::{fence::Text, raise::default_may_be_serializable};
 use super::{
     Isolation,
     database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
@@ -45,6 +42,8 @@ pub struct Mark {
     by_index: AtomicBool,
     /// How long a statement may take, and how long it may be idle, as the server writes them. `0` for no limit.
     limits: Mutex<[String; 2]>,
+    /// The server has a limit for whole transactions too.
+    is_17_or_newer: AtomicBool,
     origin: Mutex<Option<Origin>>,
     /// It was ended from outside while it was open, and its end was a rollback.
     undone: AtomicBool,
@@ -115,6 +114,7 @@ impl Driver for Postgres {
             key,
             by_index: AtomicBool::new(false),
             limits: Mutex::default(),
+            is_17_or_newer: AtomicBool::new(false),
             origin: Mutex::new(None),
             undone: AtomicBool::new(false),
         }
@@ -127,7 +127,7 @@ impl Driver for Postgres {
             .map_or_else(default_may_be_serializable, |isolation| isolation == Isolation::Serializable);
         let by_index = limits.fenced && is_serializable;
         mark.by_index.store(by_index, Ordering::Relaxed);
-        mark.set_limits(limits);
+        mark.set_limits(limits, connection);
         let version = connection.server_version_num().unwrap_or(0);
         let checked = version >= 14_00_00 && !CHECK_IS_REFUSED.load(Ordering::Relaxed);
         match begin(connection, mark, limits, checked).await {
@@ -159,7 +159,11 @@ impl Driver for Postgres {
 
     async fn identify(connection: &mut PgConnection, mark: &Mark) -> sqlx::Result<()> {
         let [statement, idle] = mark.limits().clone();
-        let told = query(IDENTIFY).bind(statement).bind(idle).fetch_one(connection).await?;
+        let told = query(AssertSqlSafe(raise::identify(mark)))
+            .bind(statement)
+            .bind(idle)
+            .fetch_one(connection)
+            .await?;
         let (server, database) = (told.try_get(0)?, told.try_get(1)?);
         *mark.origin() = Some(Origin { server, database, xid: None, table: None, role: None });
         Ok(())
@@ -332,7 +336,8 @@ async fn begin(
 }
 
 impl Mark {
-    fn set_limits(&self, limits: Limits) {
+    fn set_limits(&self, limits: Limits, connection: &PgConnection) {
+        self.is_17_or_newer.store(connection.server_version_num() >= Some(17_00_00), Ordering::Relaxed);
         // Whoever ends it from outside at the end of the grace time comes first: he can say what became of it.
         let last = limits.last_millis().map(|millis| millis.saturating_add(500));
         *self.limits() = [limits.millis(), last].map(|millis| {

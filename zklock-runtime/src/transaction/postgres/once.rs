@@ -1,7 +1,7 @@
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
 
 use super::{
-    IDENTIFY, Mark, Origin,
+    Mark, Origin,
     raise::{self, Query},
 };
 use crate::transaction::{
@@ -37,7 +37,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
             (Some(_), Some(row)) => raise::bound(claim_after(&raise::text(mark, row), 8, table), mark, row),
             (Some(mark), None) => {
                 let [statement, idle] = mark.limits().clone();
-                query(AssertSqlSafe(claim_after(IDENTIFY, 2, table))).bind(statement).bind(idle)
+                query(AssertSqlSafe(claim_after(&raise::identify(mark), 2, table))).bind(statement).bind(idle)
             }
             (None, row) => {
                 if let Some(row) = row

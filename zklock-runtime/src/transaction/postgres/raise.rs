@@ -1,6 +1,9 @@
 //! The first statement of a transaction: it raises the fence row, sets the limits, and tells where it runs.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::{
+    fmt::Write,
+    sync::atomic::{AtomicU8, Ordering},
+};
 
 use sqlx::{
     AssertSqlSafe, Postgres, Row as _,
@@ -14,7 +17,7 @@ use crate::transaction::fence::Row;
 pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
 
 pub(super) fn text(mark: Option<&Mark>, row: &Row) -> String {
-    let mut text = to(row, "$3", "");
+    let mut text = to(mark, row, "$3", "");
     if mark.is_some_and(|mark| mark.by_index.load(Ordering::Relaxed)) {
         // Gives the planner back, for the body, what BEGIN took from it.
         text.push_str(", set_config('enable_seqscan', NULL, true)");
@@ -26,15 +29,16 @@ pub(super) fn text(mark: Option<&Mark>, row: &Row) -> String {
 ///
 /// The lock of the mark is taken before the row is waited for, so that the transaction can be stopped while it waits. It is only
 /// tried: whoever has it is about to stop us. A SELECT of its own after BEGIN would be parsed and planned each time.
-pub(super) fn to(row: &Row, token: &str, from: &str) -> String {
+pub(super) fn to(mark: Option<&Mark>, row: &Row, token: &str, from: &str) -> String {
     format!(
         "UPDATE {} SET token = {token}, attempt = $4, writer = $5, updated_at = now() {from} \
          WHERE path = $1 AND ensemble = $2 AND (token < {token} OR (token = {token} AND attempt = $4)) \
          AND pg_try_advisory_xact_lock($6) IS NOT FALSE \
          RETURNING (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8, txid_current(), \
          tableoid::int8, current_database()::text, current_setting('transaction_isolation'), \
-         NULLIF(current_setting('role'), 'none'), {LIMITS}",
-        row.table
+         NULLIF(current_setting('role'), 'none'){}",
+        row.table,
+        mark.map(|mark| limits(mark, "$7", "$8")).unwrap_or_default()
     )
 }
 
@@ -68,30 +72,42 @@ pub(super) fn note(mark: &Mark, raised: &PgRow) -> sqlx::Result<()> {
 
 /// Lowers the session's limits to those of the lock, and leaves those alone that an operator, a role or a database has set
 /// lower. Here and not in BEGIN, where each would be a statement of its own: nobody waits yet for a transaction that has no row.
-macro_rules! limits {
-    ($statement:literal, $idle:literal) => {
-        concat!(
-            limits!("statement_timeout" to $statement), ", ",
-            limits!("lock_timeout" to $statement), ", ",
-            limits!("idle_in_transaction_session_timeout" to $idle), ", ",
-            // From PostgreSQL 17 on.
-            limits!("transaction_timeout" to $idle)
-        )
+///
+/// The server sets up each function in it anew at each run, so it has none that is not needed.
+fn limits(mark: &Mark, statement: &str, idle: &str) -> String {
+    let all = [
+        ("statement_timeout", statement),
+        ("lock_timeout", statement),
+        ("idle_in_transaction_session_timeout", idle),
+        ("transaction_timeout", idle),
+    ];
+    let count = match (mark.limits()[0] == "0", mark.is_17_or_newer.load(Ordering::Relaxed)) {
+        (true, _) => 0,
+        (false, false) => 3,
+        (false, true) => 4,
     };
-    ($name:literal to $limit:literal) => {
-        concat!(
-            "CASE WHEN ", $limit, "::text <> '0' AND current_setting('", $name, "', true)::interval ",
-            "NOT BETWEEN '1ms' AND ", $limit, "::text::interval THEN set_config('", $name, "', ", $limit, "::text, true) END"
-        )
-    };
+    all[..count].iter().fold(String::new(), |mut text, (name, limit)| {
+        // Writing to a string does not fail.
+        let _ = write!(text, ", {}", lower(name, limit));
+        text
+    })
 }
 
-pub(super) const IDENTIFY: &str = concat!(
-    "SELECT (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8, current_database()::text, ",
-    limits!("$1", "$2")
-);
+/// Lowers a setting to `limit`, which is an expression of type text.
+pub(super) fn lower(name: &str, limit: &str) -> String {
+    format!(
+        "CASE WHEN (nullif(current_setting('{name}'), '0')::interval <= {limit}::interval) IS NOT TRUE \
+         THEN set_config('{name}', {limit}, true) END"
+    )
+}
 
-const LIMITS: &str = limits!("$7", "$8");
+/// The first statement where there is no fence. Its parameters are the two limits.
+pub(super) fn identify(mark: &Mark) -> String {
+    let limits = limits(mark, "$1", "$2");
+    format!(
+        "SELECT (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8, current_database()::text{limits}"
+    )
+}
 
 /// Whether transactions that do not say their isolation may be at the strictest, as roles, databases and pools can have it.
 /// Told by the first, and for the whole process: where it is wrong of one pool, some statements are planned anew.

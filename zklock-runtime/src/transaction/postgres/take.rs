@@ -20,10 +20,10 @@ use crate::{
 impl Takes for Postgres {
     async fn take(connection: &mut PgConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<Tried> {
         let &Attempt { within, row, mark, limits, once, records } = attempt;
-        mark.set_limits(limits);
+        mark.set_limits(limits, connection);
         PgTransactionManager::begin(connection, Some(AssertSqlSafe(begin(attempt)).into_sql_str())).await?;
         let session = within.expected.session.to_string();
-        let mut text = raise::to(row, "drawn.next", &drawn()) + ", drawn.run, drawn.number";
+        let mut text = raise::to(Some(mark), row, "drawn.next", &drawn()) + ", drawn.run, drawn.number";
         if once.is_some() {
             text = once::claim_after(&text, 11, records);
         }
@@ -56,12 +56,9 @@ impl Takes for Postgres {
 /// hangs must come before the savepoint too: its mark, and its idle limit. Servers that cannot watch their clients refuse the
 /// interval: there, calls stand in line.
 fn begin(attempt: &Attempt<'_, Postgres>) -> String {
-    const IDLE: &str = "'idle_in_transaction_session_timeout'";
     let limit = match &attempt.mark.limits()[1][..] {
         "0" => String::new(),
-        idle => format!(
-            ", CASE WHEN current_setting({IDLE})::interval NOT BETWEEN '1ms' AND '{idle}' THEN set_config({IDLE}, '{idle}', true) END"
-        ),
+        idle => format!(", {}", raise::lower("idle_in_transaction_session_timeout", &format!("'{idle}'"))),
     };
     format!(
         "BEGIN; SELECT set_config('zklock.taken', 'yes', true), pg_try_advisory_xact_lock({}), \
