@@ -11,7 +11,7 @@ use super::{
     backoff::Backoff,
     call::Call,
     config::Config,
-    home::{Current, Home, live},
+    home::{Current, Home},
     inspect,
     io::Io,
     recipe::{self, state::Recipe, ttl::resume::resume},
@@ -124,7 +124,7 @@ impl Backend for ZooKeeper {
         let (home, started) = (self.home.clone(), Tick::now());
         Box::pin(async move {
             tokio::select! {
-                session = live(&home.current, None) => Ok(session?.home.ensemble),
+                session = super::home::live(&home.current, None) => Ok(session?.home.ensemble),
                 () = home.engine.sleep_until(wait_until) => Err(after(started, home.config.unavailable(None))),
             }
         })
@@ -139,7 +139,7 @@ impl Backend for ZooKeeper {
     fn in_use(&self) -> BoxFuture<Option<crate::backend::InUse>> {
         let current = self.home.current.clone();
         Box::pin(async move {
-            let session = live(&current, None).await.ok()?;
+            let session = super::home::live(&current, None).await.ok()?;
             let client = zk::Client::clone(&*session.client().ok()?);
             witness::in_use(client, &session.home).await
         })
