@@ -133,9 +133,15 @@ async fn a_call_that_is_dropped_leaves_nothing_and_blocks_nobody() {
     for is_fair in [true, false] {
         let path = format!("/{is_fair}");
         // While the answer is on its way.
-        for _ in 0..20 {
+        let (mut dropped, mut tries) = (0, 0..1000);
+        while dropped < 20 {
+            tries.next().expect("nearly each call is granted at once");
             let mut asking = peer.acquire(request(&path, is_fair, SOON));
-            assert!(polled(&mut asking).await.is_none());
+            match polled(&mut asking).await {
+                // On a busy machine the grant may come during the first poll.
+                Some(granted) => release(granted.unwrap()).await,
+                None => dropped += 1,
+            }
         }
         // While it waits, in front of another one and behind it.
         let hold = peer.acquired(&path, is_fair).await;
