@@ -29,8 +29,6 @@ impl Ids {
     }
 }
 
-/// On a busy machine the database may answer before the call waits for it, so only the wait for the grant is certain here. The next
-/// test makes sure of the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
     let shop = Shop::open(&any_store().await?, 1).await?;
@@ -45,7 +43,7 @@ async fn g05_a_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
             break;
         }
     }
-    assert!(polls >= 2, "{polls}");
+    assert!(polls >= 4, "{polls}");
     assert!(shop.is_written(ids.0.load(Ordering::Relaxed)).await?);
     shop.is_clean().await
 }
