@@ -10,7 +10,6 @@ mod golden;
 mod handed;
 mod injected;
 mod kind;
-mod look_alike;
 mod once;
 mod plan;
 mod template;

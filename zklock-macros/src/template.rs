@@ -1,10 +1,11 @@
+mod look_alike;
+
 use proc_macro2::{Ident, Span};
 use syn::{Expr, FnArg, LitStr, Pat, Signature, parse::Parse};
 
 use crate::{
     errors::{Errors, Warning, suggestion},
     injected::Injected,
-    look_alike,
 };
 
 /// A path with placeholders, such as `/orders/{order.id}`.

@@ -2,11 +2,11 @@
 
 use proc_macro2::Ident;
 
-use crate::template::Part;
+use super::Part;
 
 /// The first one that names an argument which the template does not use, as it is written, and what is between the
 /// braces that were meant.
-pub(crate) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, String)> {
+pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, String)> {
     let is_used = |name: &str| {
         segments
             .iter()
