@@ -4,25 +4,26 @@ use std::{
     task::{Poll, Waker},
 };
 
-use super::call::Call;
-
-/// Tells a waiter that its standing may be another one: a call that waits without a task, or the task that it has once there
+/// Tells a waiter that its standing may be another one: a call `C` that waits without a task, or the task that it has once there
 /// was more to do than to wait.
-#[derive(Default)]
-pub(super) struct Bell(Mutex<Listener>);
+pub(super) struct Bell<C>(Mutex<Listener<C>>);
 
-#[derive(Default)]
-enum Listener {
-    #[default]
+enum Listener<C> {
     None,
     /// Whoever listens next hears it.
     Rung,
     /// With the function that gives it a task.
-    Call(Arc<Call>, fn(&Arc<Call>)),
+    Call(Arc<C>, fn(&Arc<C>)),
     Task(Waker),
 }
 
-impl Bell {
+impl<C> Default for Bell<C> {
+    fn default() -> Self {
+        Self(Mutex::new(Listener::None))
+    }
+}
+
+impl<C> Bell<C> {
     /// From any thread, and under the lock of what the waiter stands in.
     pub(super) fn ring(&self) {
         let listener = std::mem::replace(&mut *self.listener(), Listener::Rung);
@@ -42,7 +43,7 @@ impl Bell {
     }
 
     /// Has `tell` called with `call` when it rings. False: it has rung already.
-    pub(super) fn is_heard_by(&self, call: &Arc<Call>, tell: fn(&Arc<Call>)) -> bool {
+    pub(super) fn is_heard_by(&self, call: &Arc<C>, tell: fn(&Arc<C>)) -> bool {
         let mut listener = self.listener();
         match *listener {
             Listener::Rung => false,
@@ -71,7 +72,7 @@ impl Bell {
         .await;
     }
 
-    fn listener(&self) -> MutexGuard<'_, Listener> {
+    fn listener(&self) -> MutexGuard<'_, Listener<C>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

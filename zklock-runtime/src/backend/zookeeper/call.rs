@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::{
     bell::Bell,
-    claim::Claim,
+    claim::{Claim, Claimant},
     home::Home,
     line, local,
     node::Node,
@@ -52,7 +52,7 @@ pub(super) enum Stand {
 
 /// The place of a contender in its line. Dropping it withdraws, if it has not been granted.
 pub(super) struct FairStand {
-    pub(super) place: line::Place,
+    pub(super) place: line::Place<Claimant>,
     pub(super) node: Arc<Node>,
     pub(super) sequence: i32,
     pub(super) since: Tick,
@@ -107,7 +107,7 @@ impl Call {
 
 impl Stand {
     /// Rings when its standing may be another one, unless it is granted.
-    pub(super) fn bell(&self) -> Arc<Bell> {
+    pub(super) fn bell(&self) -> Arc<Bell<Call>> {
         match self {
             Self::Fair(stand) => stand.place.bell(),
             Self::Plain(place) => place.bell(),

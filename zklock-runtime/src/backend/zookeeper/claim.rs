@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{call::Call, contender::OwnNode};
+use super::{call::Call, contender::OwnNode, line::Candidate, node::Node};
 use crate::{hold::Grant, token::FencingToken};
 
 /// What it takes to grant a lock at the moment when its turn has come, on whatever thread that is noticed.
@@ -43,5 +43,23 @@ impl Claim {
             }
             Err(own) => Err((self, own)),
         }
+    }
+}
+
+/// What waits for the turn of its node.
+pub(super) struct Claimant {
+    pub(super) claim: Claim,
+    pub(super) own: OwnNode,
+}
+
+impl Candidate for Claimant {
+    type Call = Call;
+
+    fn node(&self) -> &Arc<Node> {
+        self.own.node()
+    }
+
+    fn grant(self) -> Result<(), Self> {
+        self.claim.grant(self.own).map_err(|(claim, own)| Self { claim, own })
     }
 }

@@ -1,6 +1,7 @@
 use std::{fmt, sync::Arc};
 
 use super::{
+    claim::Claimant,
     directories::Presence,
     janitor::{self, Removal},
     line::Line,
@@ -24,7 +25,7 @@ pub(super) struct OwnNode {
 pub(super) enum Place {
     Fair {
         presence: Presence,
-        line: Arc<Line>,
+        line: Arc<Line<Claimant>>,
         sequence: i32,
     },
     Plain {

@@ -3,7 +3,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::line::Line;
+use super::{claim::Claimant, line::Line};
 
 /// What a session knows of the directories of fair locks, so that the usual acquire is one round trip and a
 /// directory of its own making is taken away with its last contender.
@@ -48,7 +48,7 @@ struct Directory {
     /// Contenders of this session, from before their creation to their end.
     contenders: u32,
     /// Their line, which knows the transaction that made the directory.
-    line: Option<Arc<Line>>,
+    line: Option<Arc<Line<Claimant>>>,
 }
 
 /// Why a directory is not written to.
@@ -113,7 +113,7 @@ impl Directories {
     }
 
     /// All lines that somebody of ours stands in.
-    pub(super) fn lines(&self) -> Vec<Arc<Line>> {
+    pub(super) fn lines(&self) -> Vec<Arc<Line<Claimant>>> {
         self.lock().all.values().filter_map(|directory| directory.line.clone()).collect()
     }
 
@@ -129,7 +129,7 @@ impl Directory {
     }
 
     /// `None` for an answer that is late, about a directory that is gone.
-    fn line(&mut self, czxid: i64) -> Option<&Arc<Line>> {
+    fn line(&mut self, czxid: i64) -> Option<&Arc<Line<Claimant>>> {
         let last = self.line.as_ref().and_then(|line| line.made_in());
         if last > Some(czxid) {
             return None;
@@ -187,7 +187,7 @@ impl Presence {
     }
 
     /// The line of our contenders in the directory that was made in `czxid`.
-    pub(super) fn line(&self, czxid: i64) -> Arc<Line> {
+    pub(super) fn line(&self, czxid: i64) -> Arc<Line<Claimant>> {
         let line = self.with(|directory| directory.line(czxid).cloned());
         line.unwrap_or_else(|| Arc::new(Line::of(Some(czxid))))
     }

@@ -9,6 +9,7 @@ use super::{
     answer::{Kind, Setback, kind, refused},
     attempt::Attempt,
     backoff::Backoff,
+    claim::Claimant,
     contender::{OwnNode, Place},
     directories::{Presence, Way},
     exists::is_held,
@@ -146,7 +147,7 @@ pub(super) enum Birth {
 /// A contender that the server has created.
 pub(super) struct Contender {
     pub(super) own: OwnNode,
-    pub(super) line: Arc<Line>,
+    pub(super) line: Arc<Line<Claimant>>,
     pub(super) name: Name,
     /// Nobody else was there.
     pub(super) is_alone: bool,

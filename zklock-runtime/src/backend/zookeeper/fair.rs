@@ -7,8 +7,9 @@ use super::{
     answer::{Setback, refused},
     attempt::Attempt,
     call::{Call, FairStand},
+    claim::Claimant,
     entry::{self, Contender},
-    line::{Claimant, Line, Place, Standing},
+    line::{Line, Place, Standing},
     node::Node,
     order::{Ahead, Before, Theirs, is_in_order},
     progress::Stage,
@@ -161,7 +162,7 @@ async fn is_gone(own: &mut Own, gone: Pin<&mut impl Future<Output = ()>>) -> boo
 }
 
 /// The node is seen to be gone. Whether it was granted before that.
-async fn is_granted_before(attempt: &Attempt<'_>, place: &Place, node: &Node) -> bool {
+async fn is_granted_before(attempt: &Attempt<'_>, place: &Place<Claimant>, node: &Node) -> bool {
     attempt.session.is_gone(node);
     !place.is_gone().await
 }
@@ -184,7 +185,7 @@ async fn settle(
 
 /// Lists the directory for all of ours that stand in it: whoever comes while another one lists waits for the next
 /// listing, which is one for all of them.
-async fn survey(attempt: &Attempt<'_>, line: &Arc<Line>, synced: bool) -> Result<(), Setback> {
+async fn survey(attempt: &Attempt<'_>, line: &Arc<Line<Claimant>>, synced: bool) -> Result<(), Setback> {
     attempt.is(Stage::Asking);
     let wanted = line.next_survey();
     let turn = line.turn();
@@ -219,7 +220,7 @@ async fn list(attempt: &Attempt<'_>, synced: bool) -> Result<Vec<String>, Setbac
 }
 
 /// Finds the place of a contender whose sequence does not tell it. False: it is gone.
-async fn look(attempt: &Attempt<'_>, place: &Place, node: &Node) -> Result<bool, Setback> {
+async fn look(attempt: &Attempt<'_>, place: &Place<Claimant>, node: &Node) -> Result<bool, Setback> {
     attempt.is(Stage::Asking);
     let Some(name) = node.name() else { return Ok(false) };
     let name = name.to_string();

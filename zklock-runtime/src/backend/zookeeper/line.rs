@@ -8,8 +8,6 @@ use std::{
 
 use super::{
     bell::Bell,
-    claim::Claim,
-    contender::OwnNode,
     node::Node,
     order::{Before, Order, Theirs, Waits},
     outlet::unless_it_panics,
@@ -26,13 +24,13 @@ use super::{
 ///
 /// Every grant asks first whether the session is valid at that moment (`Session::grant`): then the
 /// server has all our nodes, and no other process can have been served meanwhile.
-pub(super) struct Line<C = Claimant> {
+pub(super) struct Line<C: Candidate> {
     /// The transaction that made the directory, where known.
     made_in: Option<i64>,
     state: Mutex<State<C>>,
 }
 
-struct State<C> {
+struct State<C: Candidate> {
     order: Order<Entrant<C>>,
     /// Somebody is granting; whoever else sees a turn come leaves it to that one.
     is_advancing: bool,
@@ -43,33 +41,20 @@ struct State<C> {
 }
 
 /// A contender that waits.
-struct Entrant<C> {
+struct Entrant<C: Candidate> {
     candidate: C,
-    signal: Arc<Signal>,
+    signal: Arc<Signal<C>>,
 }
 
 /// Who can be granted the lock.
 pub(super) trait Candidate: Sized {
+    /// Who listens to its bell while it has no task.
+    type Call;
+
     fn node(&self) -> &Arc<Node>;
 
     /// Gives it the lock, unless its session cannot be relied on at this moment.
     fn grant(self) -> Result<(), Self>;
-}
-
-/// What waits for the turn of its node.
-pub(super) struct Claimant {
-    pub(super) claim: Claim,
-    pub(super) own: OwnNode,
-}
-
-impl Candidate for Claimant {
-    fn node(&self) -> &Arc<Node> {
-        self.own.node()
-    }
-
-    fn grant(self) -> Result<(), Self> {
-        self.claim.grant(self.own).map_err(|(claim, own)| Self { claim, own })
-    }
 }
 
 impl<C: Candidate> Waits for Entrant<C> {
@@ -83,9 +68,8 @@ impl<C: Candidate> Waits for Entrant<C> {
 }
 
 /// Tells a waiter of its end, and of what happens before that.
-#[derive(Default)]
-struct Signal {
-    bell: Arc<Bell>,
+struct Signal<C: Candidate> {
+    bell: Arc<Bell<C::Call>>,
     state: AtomicU8,
 }
 
@@ -95,7 +79,11 @@ const GONE: u8 = 2;
 /// Nobody waits for it any more. Set under the lock of the line.
 const LEFT: u8 = 3;
 
-impl Signal {
+impl<C: Candidate> Signal<C> {
+    fn new() -> Self {
+        Self { bell: Arc::default(), state: AtomicU8::new(WAITS) }
+    }
+
     fn is_granted(&self) {
         self.state.store(GRANTED, Ordering::Release);
         self.bell.is_over();
@@ -111,7 +99,7 @@ impl Signal {
     }
 }
 
-impl<C> Line<C> {
+impl<C: Candidate> Line<C> {
     /// In the directory that was made in this transaction.
     pub(super) fn of(made_in: Option<i64>) -> Self {
         let state = State { order: Order::default(), is_advancing: false, has_company: false, turn: None };
@@ -122,9 +110,7 @@ impl<C> Line<C> {
     pub(super) fn made_in(&self) -> Option<i64> {
         self.made_in
     }
-}
 
-impl<C: Candidate> Line<C> {
     /// Takes the sequence in, to enter, if it comes after all that are known. If not, its answer was late, or the directory
     /// was made anew since.
     pub(super) fn takes(&self, sequence: i32) -> bool {
@@ -133,7 +119,7 @@ impl<C: Candidate> Line<C> {
 
     /// Stands in the line with the contender `sequence`. `is_first`: nobody else was there when it came.
     pub(super) fn enter(self: &Arc<Self>, sequence: i32, is_first: bool, candidate: C) -> Place<C> {
-        let signal = Arc::new(Signal::default());
+        let signal = Arc::new(Signal::new());
         let entrant = Entrant { candidate, signal: signal.clone() };
         if is_first {
             self.state().has_company = false;
@@ -244,10 +230,10 @@ impl<C: Candidate> Line<C> {
 }
 
 /// A contender's place in its line; dropping it withdraws, if it has not been granted.
-pub(super) struct Place<C: Candidate = Claimant> {
+pub(super) struct Place<C: Candidate> {
     line: Arc<Line<C>>,
     sequence: i32,
-    signal: Arc<Signal>,
+    signal: Arc<Signal<C>>,
 }
 
 /// How a wait went on.
@@ -284,7 +270,7 @@ impl<C: Candidate> Place<C> {
     }
 
     /// Rings then, unless it is granted.
-    pub(super) fn bell(&self) -> Arc<Bell> {
+    pub(super) fn bell(&self) -> Arc<Bell<C::Call>> {
         self.signal.bell.clone()
     }
 
@@ -336,7 +322,7 @@ impl<C: Candidate> Drop for Place<C> {
     }
 }
 
-impl<C> fmt::Debug for Line<C> {
+impl<C: Candidate> fmt::Debug for Line<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Line").finish_non_exhaustive()
     }
@@ -382,6 +368,8 @@ mod tests {
     }
 
     impl Candidate for Fake {
+        type Call = ();
+
         fn node(&self) -> &Arc<Node> {
             &self.node
         }

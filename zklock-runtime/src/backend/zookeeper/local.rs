@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use super::{
     bell::Bell,
+    call::Call,
     claim::Claim,
     contender::OwnNode,
     node::Node,
@@ -60,7 +61,7 @@ struct Waiter {
 /// Tells a waiter of what happens.
 #[derive(Default)]
 struct Signal {
-    bell: Arc<Bell>,
+    bell: Arc<Bell<Call>>,
     is_granted: AtomicBool,
     /// Set with the state locked: what is put back into the queue must not stand there with nobody behind it.
     is_withdrawn: AtomicBool,
@@ -375,7 +376,7 @@ impl Place {
     }
 
     /// Rings then, unless it is granted.
-    pub(super) fn bell(&self) -> Arc<Bell> {
+    pub(super) fn bell(&self) -> Arc<Bell<Call>> {
         self.signal.bell.clone()
     }
 

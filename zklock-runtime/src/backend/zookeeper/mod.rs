@@ -11,9 +11,9 @@
 //! Read-write locks, permits and locks with a TTL use the same sessions, and a simpler [`recipe`].
 //!
 //! Imports point down, except among the files whose values own each other, so that a lock passes on without a task. A [`session`]
-//! owns its queues ([`directories`], [`line`](mod@line), [`local`], [`group`]). These keep the calls that wait ([`claim`], [`bell`],
-//! [`call`]) and their nodes ([`contender`], [`janitor`]), which keep their session ([`home`]). None of them imports
-//! the steps of an acquire.
+//! owns its queues ([`directories`], [`local`], [`group`]). These keep the calls that wait ([`claim`], [`call`]) and their nodes
+//! ([`contender`], [`janitor`]), which keep their session ([`home`]). None of them imports the steps of an acquire.
+//! [`line`](mod@line) and [`bell`] stand below them: they are generic over who waits.
 //!
 //! **Assumed**: all servers of an ensemble have the same limits for session timeouts (`minSessionTimeout`,
 //! `maxSessionTimeout`, `tickTime`). The timeout is agreed upon anew with each connection, and zookeeper-client (0.11.2)
