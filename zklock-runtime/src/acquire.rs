@@ -1,9 +1,11 @@
 mod several;
+mod waiter;
 
 use std::{future::poll_fn, sync::Arc, time::Duration};
 
 use tracing::Span;
 
+use self::waiter::Waiter;
 use crate::{
     backend::{self, BoxFuture, Request},
     clock::Tick,
@@ -17,7 +19,6 @@ use crate::{
     observe,
     options::LockOptions,
     path::LockPath,
-    waits::Ticket,
 };
 
 pub(crate) use self::several::ask_all;
@@ -53,8 +54,8 @@ pub(crate) fn ask(
     let call = Call { span: observe::span(&path, &options), asked: locks.clock().now() };
     match first_look(&locks, path, options, wait_is_default, by, call.asked) {
         Ok(Look::Taken(hold)) => Asked::Answered(call.over(locks, Ok(hold))),
-        Ok(Look::Waits(grant, ticket)) => Asked::Waits(Box::pin(async move {
-            let hold = wait(&locks, grant, ticket).await;
+        Ok(Look::Waits(grant, waiter)) => Asked::Waits(Box::pin(async move {
+            let hold = wait(&locks, grant, waiter).await;
             call.over(locks, hold)
         })),
         Err(error) => Asked::Answered(call.over(locks, Err(error))),
@@ -72,10 +73,10 @@ pub(crate) async fn resume(
     let resumed = async {
         refuse_no_time(&path, options)?;
         refuse_kind(&locks, &path, options.kind)?;
-        let ticket = locks.waits().wait(None, &path, options.function, call.asked)?;
+        let waiter = Waiter::new(&locks, None, &path, options.function, call.asked)?;
         let wait_until = options.wait.map_or(Tick::NEVER, |wait| call.asked + wait);
         let request = Request { path, options, wait_until, overseer: Some(locks.reaper().clone()) };
-        wait(&locks, locks.backend().resume(request, id), ticket).await
+        wait(&locks, locks.backend().resume(request, id), waiter).await
     };
     let hold = resumed.await;
     call.over(locks, hold)
@@ -89,7 +90,7 @@ struct Call {
 
 enum Look {
     Taken(Arc<Hold>),
-    Waits(BoxFuture<Result<Arc<Hold>, Error>>, Ticket),
+    Waits(BoxFuture<Result<Arc<Hold>, Error>>, Waiter),
 }
 
 fn first_look(
@@ -122,7 +123,7 @@ fn first_look(
     // A single try does not wait, so it closes no circle.
     let tries_once = options.wait == Some(Duration::ZERO);
     let chain = (!tries_once).then(|| Chain::of(frame.as_ref()));
-    let ticket = locks.waits().wait(chain, &path, options.function, asked)?;
+    let waiter = Waiter::new(locks, chain, &path, options.function, asked)?;
     let wait = Wait { limit: options.wait, is_default: wait_is_default };
     let wait_until = nested_wait::wait_until(wait, asked, &path, frame.as_deref());
     #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -149,7 +150,7 @@ fn first_look(
     };
     #[cfg(not(any(feature = "postgres", feature = "mysql")))]
     let _ = by;
-    Ok(Look::Waits(grant, ticket))
+    Ok(Look::Waits(grant, waiter))
 }
 
 fn refuse_kind(locks: &Locks, path: &LockPath, kind: Kind) -> Result<(), Error> {
@@ -173,7 +174,7 @@ fn refuse_no_time(path: &LockPath, options: LockOptions) -> Result<(), Error> {
 async fn wait(
     locks: &Locks,
     grant: BoxFuture<Result<Arc<Hold>, Error>>,
-    mut ticket: Ticket,
+    mut waiter: Waiter,
 ) -> Result<Arc<Hold>, Error> {
     let closing = locks.closing();
     tokio::pin!(closing);
@@ -186,11 +187,11 @@ async fn wait(
         biased;
         () = closing => return Err(Error::Closed),
         hold = grant => hold?,
-        error = poll_fn(|_| ticket.follow()) => return Err(error),
+        error = poll_fn(|_| waiter.follow()) => return Err(error),
     };
     locks.reaper().watch(&hold);
     locks.waits().held(&hold);
-    drop(ticket);
+    drop(waiter);
     Ok(hold)
 }
 

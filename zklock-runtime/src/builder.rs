@@ -45,8 +45,55 @@ pub struct LocksBuilder {
     databases: crate::transaction::Databases,
 }
 
+impl Locks {
+    /// Locks of this process alone, for tests, a laptop or a single instance: the same semantics with no server.
+    ///
+    /// Every call makes a world of its own.
+    ///
+    /// # Panics
+    ///
+    /// If the system cannot start a thread.
+    pub fn memory() -> Self {
+        #[expect(clippy::expect_used, reason = "as std::thread::spawn does, and documented")]
+        Self::builder("memory:").memory().expect("the system can start a thread")
+    }
+
+    /// Connects with the defaults of [`builder`](Self::builder).
+    pub async fn connect(url: &str) -> Result<Self, Error> {
+        Self::builder(url).connect().await
+    }
+
+    /// How to connect to `url`: `postgres://user@host/database` with the feature `postgres`,
+    /// `mysql://user@host/database` with the feature `mysql`, `sqlite:file.db` with the feature `sqlite`,
+    /// `redis://user:password@host:port/database` or `rediss://..` with the feature `redis`,
+    /// `zk://host:port,host:port/chroot` (port 2181 where none is given) with the feature `zookeeper`, or `memory:`. The
+    /// chroot stands once, after all servers, and is taken as it is written: no options, no percent escapes.
+    pub fn builder(url: &str) -> LocksBuilder {
+        LocksBuilder::new(url)
+    }
+
+    /// Locks in the database that the service has: await it, after setting what is to be other than the default. Transactions
+    /// use the pool too, as after [`pool`](LocksBuilder::pool).
+    ///
+    /// ```no_run
+    /// # use zklock_runtime as zklock;
+    /// # async fn connect(pool: sqlx::PgPool) -> Result<(), zklock::Error> {
+    /// let locks = zklock::Locks::database(pool).await?;
+    /// locks.install();
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Locks take no connection of the pool. They have one of their own, made with its options: heartbeats, and those who wait,
+    /// never wait for the service. `DB` is `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, each with the feature of its name. The
+    /// locks of a SQLite database are in a file beside it, which the processes of one machine share.
+    #[cfg(feature = "sqlx")]
+    pub fn database<DB: LockDatabase>(pool: sqlx::Pool<DB>) -> LocksBuilder {
+        LocksBuilder::of_database(pool)
+    }
+}
+
 impl LocksBuilder {
-    pub(crate) fn new(url: &str) -> Self {
+    fn new(url: &str) -> Self {
         Self {
             url: url.to_owned(),
             #[cfg(feature = "sqlx")]
@@ -65,7 +112,7 @@ impl LocksBuilder {
     }
 
     #[cfg(feature = "sqlx")]
-    pub(crate) fn of_database<DB: LockDatabase>(pool: sqlx::Pool<DB>) -> Self {
+    fn of_database<DB: LockDatabase>(pool: sqlx::Pool<DB>) -> Self {
         let builder = Self { database: Some(DB::connect(pool.clone())), ..Self::new("") };
         builder.pool(pool)
     }
@@ -229,7 +276,7 @@ impl LocksBuilder {
         })
     }
 
-    pub(crate) fn memory(self) -> Result<Locks, Error> {
+    fn memory(self) -> Result<Locks, Error> {
         let engine = match &self.clock {
             Some(clock) => Arc::new(Engine::of_test(clock)),
             None => start_engine()?,

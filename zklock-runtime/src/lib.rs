@@ -15,6 +15,7 @@ mod fences;
 mod guard;
 #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "no database, no transaction"))]
 mod hold;
+mod install;
 mod kind;
 mod lead;
 mod lock;
@@ -29,6 +30,7 @@ mod path;
 mod paths;
 mod reaper;
 mod resume;
+mod run;
 mod timers;
 mod token;
 #[cfg(feature = "sqlx")]

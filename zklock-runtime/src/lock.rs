@@ -7,6 +7,7 @@ use crate::{
     kind::Kind,
     locks::Locks,
     options::LockOptions,
+    path::LockPath,
     paths::Paths,
 };
 
@@ -22,8 +23,89 @@ pub struct Lock {
     wait_is_default: bool,
 }
 
+impl Locks {
+    /// A lock on `path` that one holder at a time can have, for 5 s at most if [`timeout`](Lock::timeout) does not say
+    /// otherwise.
+    ///
+    /// A path that cannot name a lock is reported by `acquire`, as [`Error::InvalidPath`]. One that is made of values is best
+    /// made by [`LockPath::from_segments`], which keeps each in its segment:
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let (locks, id) = (zklock::Locks::memory(), 42);
+    /// use zklock::LockPath;
+    ///
+    /// let lock = locks.mutex(LockPath::from_segments(["orders", &id.to_string()])?);
+    /// assert_eq!(lock.acquire().await?.path().as_str(), "/orders/42");
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
+    pub fn mutex(&self, path: impl TryInto<LockPath, Error: Into<Error>>) -> Lock {
+        Lock::new(self.clone(), path.try_into().map(Paths::from).map_err(Into::into))
+    }
+
+    /// A lock on `path` that any number of readers hold together, while no writer does.
+    ///
+    /// Readers and writers stand in one line: a reader that comes after a waiting writer waits for it, so writers are not starved.
+    /// Asking for the write lock inside of the read lock is [`Error::WrongKind`].
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let writer = locks.write("/prices").acquire().await?;
+    /// assert!(locks.read("/prices").try_acquire().await?.is_none());
+    /// let reader = writer.downgrade().await?;
+    /// assert!(locks.read("/prices").try_acquire().await?.is_some());
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
+    pub fn read(&self, path: impl TryInto<LockPath, Error: Into<Error>>) -> Lock {
+        self.mutex(path).of_kind(Kind::Read)
+    }
+
+    /// A lock on `path` that keeps out [readers](Self::read) and other writers. Its holder may go on as a reader:
+    /// [`Guard::downgrade`](crate::Guard::downgrade).
+    pub fn write(&self, path: impl TryInto<LockPath, Error: Into<Error>>) -> Lock {
+        self.mutex(path).of_kind(Kind::Write)
+    }
+
+    /// One of the `permits` (1 to 10,000) of `path`: so many hold it at a time, first come, first served.
+    ///
+    /// A call that finds others in the line with another number gets [`Error::WrongKind`]. To change the number while services
+    /// run, use [`set_permits`](Self::set_permits).
+    pub fn semaphore(&self, path: impl TryInto<LockPath, Error: Into<Error>>, permits: u32) -> Lock {
+        self.mutex(path).of_kind(Kind::Permit(permits))
+    }
+
+    /// One lock on several paths: whoever has it has all of them, and nobody ever has some while waiting for a holder of others
+    /// that waits for these.
+    ///
+    /// All calls in all processes take their paths in one order, that of the paths as text; one that is there twice counts once.
+    /// What was taken is given back when the rest cannot be had within [`wait`](Lock::wait), which is for all of them together.
+    /// [`timeout`](Lock::timeout) counts from the last grant. Until then the first ones are held, and keep others waiting.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let guard = locks.all(["/accounts/7", "/accounts/3"]).acquire().await?;
+    /// guard.run(async { /* nobody else is at either account */ }).await?;
+    /// guard.release().await?;
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// A path and one below it are two locks, as for [`mutex`](Self::mutex). An empty list, or more than 1000 paths, are
+    /// reported by `acquire`, as [`Error::Config`].
+    pub fn all<P>(&self, paths: impl IntoIterator<Item = P>) -> Lock
+    where
+        P: TryInto<LockPath, Error: Into<Error>>,
+    {
+        Lock::new(self.clone(), Paths::new(paths.into_iter().map(|path| path.try_into().map_err(Into::into))))
+    }
+}
+
 impl Lock {
-    pub(crate) fn new(locks: Locks, paths: Result<Paths, Error>) -> Self {
+    fn new(locks: Locks, paths: Result<Paths, Error>) -> Self {
         let defaults = locks.defaults();
         let options = LockOptions {
             kind: Kind::Fair,
@@ -35,7 +117,7 @@ impl Lock {
     }
 
     #[cfg(feature = "sqlx")]
-    pub(crate) fn path(&self) -> Result<crate::path::LockPath, Error> {
+    pub(crate) fn path(&self) -> Result<LockPath, Error> {
         self.paths.as_ref().map(|paths| paths.first().clone()).map_err(Clone::clone)
     }
 
@@ -70,7 +152,7 @@ impl Lock {
         self
     }
 
-    pub(crate) fn of_kind(mut self, kind: Kind) -> Self {
+    fn of_kind(mut self, kind: Kind) -> Self {
         self.options.kind = kind;
         self.function(kind.name())
     }

@@ -3,10 +3,9 @@
 use std::{
     collections::{HashMap, hash_map::Entry},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
-    task::Poll,
 };
 
-use crate::{backend::Backend, clock::Tick, context::Chain, error::Error, hold::Hold, path::LockPath};
+use crate::{backend::Backend, clock::Tick, error::Error, hold::Hold, path::LockPath};
 
 /// The calls of one `Locks` that wait, and the paths that its holds are on.
 #[derive(Debug)]
@@ -41,24 +40,23 @@ impl Waits {
         Arc::new(Self { backend, graph: Mutex::default() })
     }
 
-    /// Notes that a call waits for `path`, until the returned value is dropped. One that is in no `chain` closes no circle.
+    /// Notes that a call waits for `path`, until the returned value is dropped. One that is `under` no hold closes no circle.
     ///
-    /// Errors with `Deadlock` where a circle of holders leads back to one that the chain is under. Looking when a wait
+    /// Errors with `Deadlock` where a circle of holders leads back to one that the call is under. Looking when a wait
     /// starts, or comes into another chain, is enough: a circle closes with its last wait.
     pub(crate) fn wait(
         self: &Arc<Self>,
-        chain: Option<Chain>,
+        under: Vec<u64>,
         path: &LockPath,
         function: &'static str,
         since: Tick,
     ) -> Result<Ticket, Error> {
-        let under = chain.as_ref().map_or_else(Vec::new, Chain::under);
         let waiting = Waiting { path: path.clone(), function, since, under };
         let mut graph = self.graph();
         graph.last += 1;
         let id = graph.last;
         graph.enter(&*self.backend, id, waiting)?;
-        Ok(Ticket { waits: self.clone(), id, chain })
+        Ok(Ticket { waits: self.clone(), id })
     }
 
     /// Notes that `hold` is on its path, where the backend does not know.
@@ -142,19 +140,14 @@ impl Graph {
 pub(crate) struct Ticket {
     waits: Arc<Waits>,
     id: u64,
-    chain: Option<Chain>,
 }
 
 impl Ticket {
-    /// To be polled with the wait, which may have been given to another task. Resolves where it closes a circle there.
-    pub(crate) fn follow(&mut self) -> Poll<Error> {
-        let Some(under) = self.chain.as_mut().and_then(Chain::follow) else { return Poll::Pending };
+    /// The wait goes on under other holds. Errors with `Deadlock` where it closes a circle there.
+    pub(crate) fn move_under(&self, under: Vec<u64>) -> Result<(), Error> {
         let mut graph = self.waits.graph();
-        let Some(waiting) = graph.waiting.remove(&self.id) else { return Poll::Pending };
-        match graph.enter(&*self.waits.backend, self.id, Waiting { under, ..waiting }) {
-            Ok(()) => Poll::Pending,
-            Err(error) => Poll::Ready(error),
-        }
+        let Some(waiting) = graph.waiting.remove(&self.id) else { return Ok(()) };
+        graph.enter(&*self.waits.backend, self.id, Waiting { under, ..waiting })
     }
 }
 

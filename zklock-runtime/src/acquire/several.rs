@@ -111,7 +111,7 @@ async fn one_by_one(
 async fn take(locks: &Locks, path: LockPath, options: LockOptions, asked: Tick) -> Result<Arc<Hold>, Error> {
     match first_look(locks, path, options, false, By::Us, asked)? {
         Look::Taken(hold) => Ok(hold),
-        Look::Waits(grant, ticket) => wait(locks, grant, ticket).await,
+        Look::Waits(grant, waiter) => wait(locks, grant, waiter).await,
     }
 }
 

@@ -43,12 +43,12 @@ use crate::{
     path::{self, LockPath},
 };
 pub use crate::{
-    guard::{Interrupted, Run},
     kind::Kind,
     locks::Locks,
     outcome::{Commits, FromLockError},
     path::{IntoLockPath, Part},
     paths::Paths,
+    run::{Interrupted, Run},
 };
 
 /// What an annotation says: in a constant, unless a limit is an expression.

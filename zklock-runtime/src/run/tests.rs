@@ -6,16 +6,20 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     task::Waker,
+    time::Duration,
 };
 
+use tracing::Span;
 use uuid::Uuid;
 
 use super::*;
 use crate::clock::Tick;
 use crate::{
     hold::{Contender, Done, Grant, Validity},
+    locks::Locks,
     options::LockOptions,
-    token::Ensemble,
+    path::LockPath,
+    token::{Ensemble, FencingToken},
 };
 
 #[derive(Debug)]
