@@ -112,7 +112,8 @@ async fn hand_over(
     let (start, mut handovers, mut pings) = (Instant::now(), Vec::new(), Vec::new());
     let mut guard = sessions[1].mutex("/handover").acquire().await?;
     for next in sessions.iter().cycle().take_while(|_| start.elapsed() < time) {
-        let waiter = tokio::spawn(next.mutex("/handover").acquire());
+        let acquire = next.mutex("/handover").acquire();
+        let waiter = tokio::spawn(async { acquire.await.map(|guard| (guard, Instant::now())) });
         sleep(HOLD).await;
         let sent = Instant::now();
         cmd("PING").exec_async(&mut connection).await?;
@@ -120,8 +121,9 @@ async fn hand_over(
         sleep(HOLD).await;
         let released = Instant::now();
         drop(guard);
-        guard = waiter.await??;
-        handovers.push(released.elapsed().as_secs_f64() * 1e6);
+        let granted;
+        (guard, granted) = waiter.await??;
+        handovers.push(granted.duration_since(released).as_secs_f64() * 1e6);
     }
     Ok((middle(&handovers), middle(&pings)))
 }

@@ -4,19 +4,20 @@ use std::io;
 
 use redis::{
     AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, InfoDict, PushInfo,
-    PushKind, RedisResult, ToRedisArgs, aio::MultiplexedConnection, cmd,
+    PushKind, RedisResult, ToRedisArgs, Value, aio::MultiplexedConnection, cmd,
 };
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-const EXCHANGE: &str = concat!(include_str!("line.lua"), include_str!("exchange.lua"));
+const EXCHANGE: &str =
+    concat!(include_str!("single.lua"), include_str!("line.lua"), include_str!("exchange.lua"));
 const ERRANDS: &str = concat!(include_str!("line.lua"), include_str!("errands.lua"));
 
 pub(super) struct Link {
     connection: MultiplexedConnection,
     pushes: mpsc::UnboundedReceiver<PushInfo>,
-    /// The session whose wake-ups it hears.
-    listens_for: Option<Uuid>,
+    /// The session whose wake-ups it hears, and their channel.
+    listens_for: Option<(Uuid, String)>,
     /// What the server calls [`EXCHANGE`].
     exchange: String,
 }
@@ -45,9 +46,10 @@ impl Link {
     }
 
     pub(super) async fn listen(&mut self, session: Uuid) -> RedisResult<()> {
-        if self.listens_for != Some(session) {
-            self.connection.subscribe(channel(session)).await?;
-            self.listens_for = Some(session);
+        if self.listens_for.as_ref().is_none_or(|(heard, _)| *heard != session) {
+            let channel = format!("zklock:{}", session.simple());
+            self.connection.subscribe(&channel).await?;
+            self.listens_for = Some((session, channel));
         }
         Ok(())
     }
@@ -57,8 +59,8 @@ impl Link {
         loop {
             match self.pushes.recv().await {
                 Some(PushInfo { kind: PushKind::Message, data }) => {
-                    if let [to, text] = &data[..]
-                        && Some(String::from_redis_value_ref(to)?) == self.listens_for.map(channel)
+                    if let [Value::BulkString(to), text] = &data[..]
+                        && self.listens_for.as_ref().is_some_and(|(_, channel)| channel.as_bytes() == to)
                     {
                         return Ok(String::from_redis_value_ref(text)?);
                     }
@@ -75,7 +77,7 @@ impl Link {
         &mut self,
         session: Uuid,
         arguments: impl FnOnce(&mut Cmd),
-    ) -> RedisResult<redis::Value> {
+    ) -> RedisResult<Value> {
         self.listen(session).await?;
         let mut command = script("EVALSHA", &self.exchange, session);
         arguments(&mut command);
@@ -110,8 +112,4 @@ fn script(verb: &str, script: &str, session: Uuid) -> Cmd {
         .arg((verb, script, 1, "zklock:line"))
         .arg(&*session.simple().encode_lower(&mut Uuid::encode_buffer()));
     command
-}
-
-fn channel(session: Uuid) -> String {
-    format!("zklock:{}", session.simple())
 }

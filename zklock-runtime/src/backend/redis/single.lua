@@ -1,0 +1,48 @@
+-- The usual exchange of a process that is not busy: one who holds alone leaves, or joins a free path, or both. It stands ahead of
+-- `line.lua` and `exchange.lua`, which explain the keys and the arguments, and take longer to set up than this takes to run. Anything
+-- else is left to them, with nothing written.
+
+do
+  local ARGV, call, match, LINE, SERVER = ARGV, redis.call, string.match, 'zklock:line', 'zklock:server'
+  local own, leave, path = ARGV[1], ARGV[4] == '1' and ARGV[6], ARGV[5] == '1' and ARGV[#ARGV - 4]
+  local places = 'zklock:places:' .. own
+  local is_single = ARGV[3] == '0' and #ARGV == (leave and 6 or 5) + (path and 5 or 0)
+    and (path and ARGV[#ARGV - 2] == '0' or leave and not path and ARGV[2] == '0')
+
+  local member, left, follower, ticket, session, place
+  if is_single and leave then
+    member = call('HGET', places, leave)
+    left = member and match(member, '^([^\1]*)\1%d+ %x+ 0 ')
+    local line = left and call('ZRANGEBYLEX', LINE, '(' .. left .. '\1', '(' .. left .. '\2', 'LIMIT', '0', '2')
+    follower = line and line[2]
+    if follower then ticket, session, place = match(follower, '\1(%d+) (%x+) 0 (%d+) ') end
+    is_single = line and line[1] == member and (ticket or not follower)
+  end
+
+  local last = 0
+  if is_single and path then
+    local is_free = path == left and not follower or call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '(' .. path .. '\2') == 0
+    local state = is_free and call('HMGET', SERVER, 'beat:' .. own, 'ticket')
+    is_single = state and state[1] and state[1] + 0 < ARGV[2] + 0
+    if is_single then
+      local time = call('TIME')
+      local heard = time[1] .. string.sub('00000', #time[2]) .. time[2]
+      last = math.max(heard + 0, (state[2] or 0) + 0) + 1
+      local number = string.format('%08d%08d', (last - last % 1e8) / 1e8, last % 1e8)
+      local new = path .. '\1' .. number .. ' ' .. own .. ' 0 ' .. ARGV[#ARGV - 3] .. ' ' .. ARGV[#ARGV]
+      call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, heard, 'ticket', number)
+      call('ZADD', LINE, '0', new)
+      call('HSET', places, ARGV[#ARGV - 3], new)
+    end
+  end
+
+  if is_single then
+    if leave then
+      call('HDEL', places, leave)
+      call('ZREM', LINE, member)
+      if follower and session ~= own then call('PUBLISH', 'zklock:' .. session, place .. ' ' .. ticket) end
+    end
+    return last
+  end
+end
+
