@@ -302,46 +302,6 @@ async fn add(connection: &mut PgConnection) -> Result<(), Problem> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_waiters_cost_one_connection_and_few_queries() -> Outcome {
-    const WAITERS: usize = 1000;
-    let url = database().await?;
-    let (holder, mut others) = (patient(&url).connect().await?, Vec::new());
-    for _ in 0..4 {
-        let proxy = Proxy::start(&url).await?;
-        others.push((patient(&proxy.url(&url)).connect().await?, proxy));
-    }
-    let guard = holder.mutex("/a").acquire().await?;
-    let mut waiters = Vec::new();
-    for (other, _) in others.iter().cycle().take(WAITERS) {
-        let lock = other.mutex("/a");
-        waiters.push(tokio::spawn(async move { lock.acquire().await?.release().await }));
-    }
-    until("all in line", async || {
-        let line: Result<i64, _> = count(&url, "SELECT count(*) FROM zklock_line").await;
-        line.is_ok_and(|line| line == i64::try_from(WAITERS).unwrap_or_default() + 1)
-    })
-    .await?;
-    let connections = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()";
-    // The connection of the last look may still be ending.
-    until("one connection for each process", async || {
-        count(&url, connections).await.is_ok_and(|all| all == 5)
-    })
-    .await?;
-    let start = Instant::now();
-    let queries: Vec<_> = others.iter().map(|(_, proxy)| proxy.count("SET LOCAL")).collect();
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    for queries in queries {
-        let (seen, millis) = (u128::from(queries.seen()), start.elapsed().as_millis());
-        assert!(seen > 0 && seen * 1000 < 50 * millis, "{seen} queries in {millis} ms");
-    }
-    guard.release().await?;
-    for waiter in waiters {
-        soon("a turn", waiter).await??;
-    }
-    queued(&holder, "/a", 0).await
-}
-
 async fn count(url: &str, query: &str) -> Outcome<i64> {
     Ok(Postgres::shared().await?.sql(url, query).await?.parse()?)
 }

@@ -6,8 +6,6 @@ mod support;
 
 mod cancellation;
 mod closing;
-#[cfg(feature = "mysql")]
-mod crowd_on_mariadb;
 #[cfg(feature = "postgres")]
 mod database;
 mod fairness;

@@ -3,23 +3,23 @@
 use std::{
     env, fs,
     io::ErrorKind,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tokio::task::JoinSet;
 use zklock::{Guard, Locks, LocksBuilder};
-use zklock_testkit::ZooKeeper;
+use zklock_testkit::{Folder, MariaDb, MySql, Postgres, Proxy, Request, ZooKeeper};
 
 use crate::{
     child::{Child, hear, say},
-    roles::{ROUNDS, URL},
-    support::Outcome,
+    roles::{ROUNDS, SESSION, URL},
+    store::Store,
+    support::{Outcome, queued, until},
 };
 
 const PROCESSES: usize = 4;
-const EACH: usize = 2_500;
 const PATH: &str = "/busy";
 
 /// Where the register is kept.
@@ -30,50 +30,140 @@ const WATCHDOG: Duration = Duration::from_mins(10);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g09_ten_thousand_waiters_of_several_processes_are_served_in_order() -> Outcome {
+    const EACH: usize = 2_500;
     let zookeeper = ZooKeeper::shared().await?;
     let chroot = zookeeper.chroot("crowd").await?;
-    let folder = Folder::create()?;
-    let register = Register(folder.0.join("register"));
-    let locks = settings(&chroot.url()).connect().await?;
-    let first = locks.mutex(PATH).acquire().await?;
-    register.increment(&first)?;
-
-    let (url, file, each) = (chroot.url(), register.0.to_string_lossy(), EACH.to_string());
-    let settings = [(URL, &*url), (REGISTER, &*file), (ROUNDS, &*each)];
-    let mut children = Vec::new();
-    for _ in 0..PROCESSES {
-        children.push(Child::start("crowd", &settings)?);
-    }
-    for child in &mut children {
-        child.says("ready")?;
-    }
-    for child in &mut children {
-        child.tell("go")?;
-    }
+    let urls = vec![chroot.url(); PROCESSES];
+    let crowd = Crowd::gather(&chroot.url(), &urls, EACH, Duration::from_mins(1)).await?;
     let directory = format!("{}{PATH}", chroot.path());
     let all = i32::try_from(PROCESSES * EACH + 1)?;
     zklock_testkit::wait_until(WATCHDOG, "all to stand in the queue", async || {
         zookeeper.node(&directory).await.is_ok_and(|node| node.is_some_and(|node| node.children == all))
     })
     .await?;
-    assert!(first.is_held());
-    first.release().await?;
-    tokio::task::spawn_blocking(move || {
-        for child in children {
-            child.says_within(WATCHDOG, "served")?;
-            child.ends()?;
-        }
-        Outcome::Ok(())
-    })
-    .await??;
-    assert_eq!(register.read()?.0, PROCESSES * EACH + 1);
+    let locks = crowd.serve().await?;
     assert!(locks.inspect(PATH).await?.is_empty());
     Ok(())
 }
 
+on_every_store! { postgres: Postgres, g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries }
+on_every_store! { mariadb: MariaDb, g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries }
+
+#[tokio::test]
+async fn the_same_holds_on_mysql() -> Outcome {
+    Ok(MySql::repeat("crowd::mariadb::", &[]).await?)
+}
+
+async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries(store: Store) -> Outcome {
+    const EACH: usize = 250;
+    /// The default, since heartbeats are queries too.
+    const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+    const COUNTED_FOR: Duration = Duration::from_secs(3);
+
+    let url = store.place("crowd").await?.url;
+    let mut proxies = Vec::new();
+    for _ in 0..PROCESSES {
+        proxies.push(Proxy::start(&url).await?);
+    }
+    let urls: Vec<_> = proxies.iter().map(|proxy| proxy.url(&url)).collect();
+    let crowd = Crowd::gather(&url, &urls, EACH, SESSION_TIMEOUT).await?;
+    until("all to stand in line", async || {
+        let line = count(store, &url, "SELECT count(*) FROM zklock_line").await;
+        line.is_ok_and(|line| line == PROCESSES * EACH + 1)
+    })
+    .await?;
+    let others = if store == Store::Postgres {
+        "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
+    } else {
+        "SELECT count(*) FROM information_schema.processlist WHERE db = database() AND id <> connection_id()"
+    };
+    // The connection of the last question may still be ending.
+    until("one connection for each process, and the holder's", async || {
+        count(store, &url, others).await.is_ok_and(|all| all == PROCESSES + 1)
+    })
+    .await?;
+
+    let start = Instant::now();
+    let queries: Vec<_> = proxies.iter().map(|proxy| proxy.count(Request::Any)).collect();
+    let mut looks = tokio::time::interval(Duration::from_millis(10));
+    while start.elapsed() < COUNTED_FOR {
+        assert_eq!(proxies.iter().map(Proxy::connections).collect::<Vec<_>>(), [1; PROCESSES]);
+        looks.tick().await;
+    }
+    for queries in queries {
+        let (seen, millis) = (u128::from(queries.seen()), start.elapsed().as_millis());
+        println!("{seen} queries in {millis} ms");
+        assert!(seen > 0 && seen * 1000 < 50 * millis, "{seen} queries in {millis} ms");
+    }
+    queued(&crowd.serve().await?, PATH, 0).await
+}
+
+async fn count(store: Store, url: &str, query: &str) -> Outcome<usize> {
+    let count = if store == Store::Postgres {
+        Postgres::shared().await?.sql(url, query).await?
+    } else {
+        MariaDb::shared().await?.sql(url, query).await?
+    };
+    Ok(count.parse()?)
+}
+
+/// A holder, and processes full of waiters behind it.
+struct Crowd {
+    locks: Locks,
+    first: Guard,
+    children: Vec<Child>,
+    waiters: usize,
+    register: Register,
+    _folder: Folder,
+}
+
+impl Crowd {
+    /// Takes the lock at `url`, and starts a process for each of `ways` to it, with `each` waiters.
+    async fn gather(url: &str, ways: &[String], each: usize, session: Duration) -> Outcome<Self> {
+        let folder = Folder::create("crowd")?;
+        let register = Register(folder.path().join("register"));
+        let locks = settings(url, session).connect().await?;
+        let first = locks.mutex(PATH).acquire().await?;
+        register.increment(&first)?;
+
+        let (file, rounds) = (register.0.display().to_string(), each.to_string());
+        let session = session.as_millis().to_string();
+        let mut children = Vec::new();
+        for way in ways {
+            let settings = [(URL, &**way), (REGISTER, &*file), (ROUNDS, &*rounds), (SESSION, &*session)];
+            children.push(Child::start("crowd", &settings)?);
+        }
+        for child in &mut children {
+            child.says("ready")?;
+        }
+        for child in &mut children {
+            child.tell("go")?;
+        }
+        Ok(Self { locks, first, children, waiters: ways.len() * each, register, _folder: folder })
+    }
+
+    /// Lets go, and sees that each waiter has its turn. Gives the locks of the holder.
+    async fn serve(self) -> Outcome<Locks> {
+        assert!(self.first.is_held());
+        self.first.release().await?;
+        let children = self.children;
+        tokio::task::spawn_blocking(move || {
+            for child in children {
+                child.says_within(WATCHDOG, "served")?;
+                child.ends()?;
+            }
+            Outcome::Ok(())
+        })
+        .await??;
+        assert_eq!(self.register.read()?.0, self.waiters + 1);
+        Ok(self.locks)
+    }
+}
+
 /// In a child: so many tasks that each want the lock once.
 pub(crate) async fn wait() -> Outcome {
-    let locks = settings(&env::var(URL)?).connect().await?;
+    let session = Duration::from_millis(env::var(SESSION)?.parse()?);
+    let locks = settings(&env::var(URL)?, session).connect().await?;
     let (register, each) =
         (Arc::new(Register(env::var(REGISTER)?.into())), env::var(ROUNDS)?.parse::<usize>()?);
     say("ready");
@@ -99,8 +189,7 @@ pub(crate) async fn wait() -> Outcome {
 }
 
 /// With which nothing runs out by itself.
-fn settings(url: &str) -> LocksBuilder {
-    let session = Duration::from_mins(1);
+fn settings(url: &str, session: Duration) -> LocksBuilder {
     Locks::builder(url).session_timeout(session).default_timeout(None).default_wait(None)
 }
 
@@ -126,22 +215,5 @@ impl Register {
         };
         let (value, token) = text.split_once(' ').ok_or("another one is writing")?;
         Ok((value.parse()?, token.to_owned()))
-    }
-}
-
-/// Removed with its contents.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn create() -> Outcome<Self> {
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("crowd-{}", std::process::id()));
-        fs::create_dir_all(&folder)?;
-        Ok(Self(folder))
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
