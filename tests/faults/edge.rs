@@ -1,4 +1,4 @@
-//! The moment at which a lock goes from one who is cut off to the next.
+//! The moment at which a lock goes to the next: from one who is cut off, or to one whose wait ends.
 
 use std::{
     thread,
@@ -6,10 +6,13 @@ use std::{
 };
 
 use tokio::task::{JoinSet, LocalSet};
-use zklock::LostReason;
-use zklock_testkit::{Direction, Proxy, ZooKeeper};
+use zklock::{Error, LostReason};
+use zklock_testkit::{Direction, Proxy};
 
-use crate::support::{Outcome, Random, chroot, patient, queued, soon};
+use crate::{
+    server::{Server, on_each_server},
+    support::{Outcome, Random, patient, queued, soon},
+};
 
 /// Several pairs of processes, each at an edge of its own: the first is cut off from the server, one way or both, and
 /// the second waits. By one clock, the first must have stopped to say that it holds before the second does.
@@ -17,10 +20,12 @@ use crate::support::{Outcome, Random, chroot, patient, queued, soon};
 async fn g01_who_is_cut_off_lets_go_before_the_next_one_holds() -> Outcome {
     let mut random = Random::new();
     let (mut pairs, here) = (JoinSet::new(), LocalSet::new());
-    for direction in [Direction::Both, Direction::ToServer, Direction::ToClient] {
-        for fair in [true, false] {
-            let cut_after = Duration::from_millis(random.below(500));
-            pairs.spawn_local_on(pair(direction, fair, cut_after), &here);
+    for &server in Server::of_this_run() {
+        for direction in [Direction::Both, Direction::ToServer, Direction::ToClient] {
+            for fair in [true, false] {
+                let cut_after = Duration::from_millis(random.below(500));
+                pairs.spawn_local_on(pair(server, direction, fair, cut_after), &here);
+            }
         }
     }
     here.run_until(async {
@@ -32,14 +37,13 @@ async fn g01_who_is_cut_off_lets_go_before_the_next_one_holds() -> Outcome {
     .await
 }
 
-async fn pair(direction: Direction, fair: bool, cut_after: Duration) -> Outcome {
+async fn pair(server: Server, direction: Direction, fair: bool, cut_after: Duration) -> Outcome {
     const SESSION: Duration = Duration::from_secs(4);
-    let case = format!("{direction:?}, fair: {fair}, cut after {cut_after:?}");
-    let server = ZooKeeper::shared().await?.connect_string();
-    let (chroot, proxies) = (chroot().await?, [Proxy::start(server).await?, Proxy::start(server).await?]);
-    let url = |proxy: &Proxy| chroot.via(proxy.addr()).url();
-    let first = patient(&url(&proxies[0])).session_timeout(SESSION).connect().await?;
-    let second = patient(&url(&proxies[1])).connect().await?;
+    let case = format!("{server:?}, {direction:?}, fair: {fair}, cut after {cut_after:?}");
+    let url = server.place().await?;
+    let proxies = [Proxy::start(&url).await?, Proxy::start(&url).await?];
+    let first = patient(&proxies[0].url(&url)).session_timeout(SESSION).connect().await?;
+    let second = patient(&proxies[1].url(&url)).connect().await?;
     let guard = first.mutex("/edge").fair(fair).acquire().await?;
     let waiting = {
         let lock = second.mutex("/edge").fair(fair);
@@ -79,4 +83,40 @@ async fn pair(direction: Direction, fair: bool, cut_after: Duration) -> Outcome 
     assert!(granted.is_held(), "{case}: the late one has released what is not its own");
     granted.release().await?;
     queued(&second, "/edge", 0).await
+}
+
+/// `wait` ends at the moment of the grant: either the call runs and is committed, or it is told that it did not.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn g03_a_wait_that_ends_with_the_grant_has_one_outcome() -> Outcome {
+    on_each_server(wait_against_grant).await
+}
+
+async fn wait_against_grant(server: Server) -> Outcome {
+    let url = server.place().await?;
+    let [holder, waiter] = [patient(&url).connect().await?, patient(&url).connect().await?];
+    let (mut granted, mut busy) = (0, 0);
+    // With which the grant meets the end of the wait, found out on the way. Where the waiter is not woken, the grant comes
+    // with its next look, however early the release was.
+    let (mut wait, mut release_after) = (Duration::from_millis(20), Duration::from_millis(18));
+    for _ in 0..150 {
+        let guard = soon("the lock", holder.mutex("/a").acquire()).await?;
+        let waiting = tokio::spawn(waiter.mutex("/a").wait(wait).acquire());
+        tokio::time::sleep(release_after).await;
+        guard.release().await?;
+        match soon("an answer", waiting).await? {
+            Ok(guard) => {
+                granted += 1;
+                (wait, release_after) = (wait * 19 / 20, release_after * 21 / 20);
+                assert!(guard.is_held());
+                guard.release().await?;
+            }
+            Err(Error::Busy { .. }) => {
+                busy += 1;
+                (wait, release_after) = (wait * 21 / 20, release_after * 19 / 20);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    assert!(granted > 10 && busy > 10, "{granted} granted, {busy} told busy: that was no race");
+    queued(&holder, "/a", 0).await
 }

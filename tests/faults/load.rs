@@ -3,16 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinSet;
-use zklock_testkit::ZooKeeper;
 
-use crate::support::{Outcome, Register, chroot, patient, queued, soon, until};
+use crate::{
+    server::{Server, on_each_server},
+    support::{Outcome, Register, patient, queued, soon, until},
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g09_a_thousand_waiters_of_one_path_are_all_served() -> Outcome {
+    on_each_server(a_thousand_waiters).await
+}
+
+async fn a_thousand_waiters(server: Server) -> Outcome {
     const EACH: usize = 500;
-    let chroot = chroot().await?;
-    let zookeeper = ZooKeeper::shared().await?;
-    let locks = [patient(&chroot.url()).connect().await?, patient(&chroot.url()).connect().await?];
+    let url = server.place().await?;
+    let locks = [patient(&url).connect().await?, patient(&url).connect().await?];
     let register = Arc::new(Register::default());
     let first = locks[0].mutex("/busy").acquire().await?;
     let mut waiters = JoinSet::new();
@@ -26,9 +31,8 @@ async fn g09_a_thousand_waiters_of_one_path_are_all_served() -> Outcome {
             });
         }
     }
-    let directory = format!("{}/busy", chroot.path());
     until("all to stand in the queue", async || {
-        zookeeper.children(&directory).await.is_ok_and(|names| names.len() == 2 * EACH + 1)
+        server.contenders(&url, "/busy").await.is_ok_and(|all| all == 2 * EACH + 1)
     })
     .await?;
     first.release().await?;
@@ -47,11 +51,14 @@ async fn g09_a_thousand_waiters_of_one_path_are_all_served() -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g08_ten_thousand_paths_in_one_session_leave_nothing() -> Outcome {
+    on_each_server(ten_thousand_paths).await
+}
+
+async fn ten_thousand_paths(server: Server) -> Outcome {
     const PATHS: usize = 10_000;
-    let chroot = chroot().await?;
-    let zookeeper = ZooKeeper::shared().await?;
+    let url = server.place().await?;
     // A busy machine is not what this is about.
-    let connect = async || patient(&chroot.url()).session_timeout(Duration::from_mins(1)).connect().await;
+    let connect = async || patient(&url).session_timeout(Duration::from_mins(1)).connect().await;
     let [locks, other] = [connect().await?, connect().await?];
     let mut grants = JoinSet::new();
     for number in 0..PATHS {
@@ -64,8 +71,7 @@ async fn g08_ten_thousand_paths_in_one_session_leave_nothing() -> Outcome {
         guards.push(guard??);
     }
     assert_eq!(locks.snapshot().held.len(), PATHS);
-    let directory = format!("{}/wide/", chroot.path());
-    assert_eq!(contenders(zookeeper, &directory).await?, PATHS);
+    assert_eq!(server.contenders_below(&url, "/wide/").await?, PATHS);
     let mut tokens: Vec<_> = guards.iter().map(zklock::Guard::fencing_token).collect();
     tokens.sort_unstable();
     tokens.dedup();
@@ -91,13 +97,7 @@ async fn g08_ten_thousand_paths_in_one_session_leave_nothing() -> Outcome {
     }
     assert!(locks.snapshot().held.is_empty());
     until("no contender to be left", async || {
-        contenders(zookeeper, &directory).await.is_ok_and(|left| left == 0)
+        server.contenders_below(&url, "/wide/").await.is_ok_and(|left| left == 0)
     })
     .await
-}
-
-/// How many ephemeral nodes there are below a directory, of all sessions.
-async fn contenders(zookeeper: &ZooKeeper, directory: &str) -> Outcome<usize> {
-    let sessions = zookeeper.word("dump").await?;
-    Ok(sessions.lines().filter(|line| line.trim().starts_with(directory)).count())
 }

@@ -2,20 +2,17 @@
 //! when it hurts. Each is named after the promise that it holds, works through annotated functions and guards, and
 //! has real servers behind it.
 //!
-//! What is the same on each database stands in `cases`.
+//! What is the same on each database stands in `cases`. `again` runs the tests once more, with the locks in the database.
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
 #[path = "../support/mod.rs"]
 mod support;
 
+mod again;
 mod answers;
-mod cancelling;
-mod databases;
 mod deadlock;
 mod edge;
-mod endings;
-mod ensembles;
 mod load;
 mod mariadb;
 mod mysql;
@@ -23,6 +20,5 @@ mod pgbouncer;
 mod postgres;
 mod refusals;
 mod schemas;
-mod sessions;
+mod server;
 mod store;
-mod web;

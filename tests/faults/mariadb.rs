@@ -8,12 +8,30 @@ use zklock_testkit::MariaDb;
 
 use crate::support::Outcome;
 
+#[path = "cases/cancelling.rs"]
+mod cancelling;
+#[path = "cases/circles.rs"]
+mod circles;
 #[path = "cases/commits.rs"]
 mod commits;
+#[path = "cases/databases.rs"]
+mod databases;
+#[path = "cases/endings.rs"]
+mod endings;
+#[path = "cases/ensembles.rs"]
+mod ensembles;
 #[path = "cases/fences.rs"]
 mod fences;
+#[path = "cases/links.rs"]
+mod links;
+#[path = "cases/outages.rs"]
+mod outages;
+#[path = "cases/sessions.rs"]
+mod sessions;
 #[path = "cases/shop.rs"]
 pub(crate) mod shop;
+#[path = "cases/web.rs"]
+mod web;
 
 type Database = sqlx::MySql;
 pub(crate) type Connection = sqlx::MySqlConnection;
@@ -28,6 +46,16 @@ const WAITING: &str = "SELECT count(*) FROM information_schema.processlist WHERE
 
 /// The database may roll back by itself, and what follows takes effect statement by statement.
 const ENDS_SILENTLY: bool = true;
+
+/// What begins a transaction.
+const BEGIN: &str = "START TRANSACTION";
+/// What takes a place out of the line.
+const LEAVE: &str = "DELETE l FROM zklock_line";
+
+/// A server of its own, to be killed. Without `fsync` it would lose its last commits.
+async fn start() -> Outcome<MariaDb> {
+    Ok(MariaDb::builder().fsync(true).start().await?)
+}
 
 /// A database of its own.
 async fn create() -> Outcome<Options> {
@@ -54,4 +82,9 @@ async fn is_idle(observer: &mut Connection) -> Result<bool, sqlx::Error> {
         Err(sqlx::Error::Database(error)) if error.message().contains("timeout exceeded") => Ok(false),
         Err(error) => Err(error),
     }
+}
+
+/// How many transactions are open, where there can be but one.
+async fn open_transactions(observer: &mut Connection) -> Result<i64, sqlx::Error> {
+    Ok(i64::from(!is_idle(observer).await?))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use zklock::{
     Error,
     sqlx::{
-        self, Pool,
+        self, ConnectOptions as _, Pool,
         postgres::{PgConnectOptions, PgPoolOptions},
     },
 };
@@ -13,7 +13,10 @@ use zklock_testkit::{PgBouncer, Postgres};
 
 use self::shop::{Shop, Then, database};
 use super::postgres::{WAITING, is_idle};
-use crate::support::{Outcome, Problem, patient, soon};
+use crate::{
+    store::{Store as _, memory_or_database},
+    support::{Outcome, Problem, soon},
+};
 
 #[path = "cases/fences.rs"]
 mod fences;
@@ -52,7 +55,9 @@ async fn g06_where_nothing_can_be_stopped_the_databases_limits_do() -> Outcome {
     let direct = database().await?;
     let pooler = PgBouncer::start(Postgres::shared().await?, 1).await?;
     let pool = by_way_of(pooler.port(), direct.clone(), 2, Duration::from_mins(1));
-    let locks = patient("memory:").pool(pool.clone()).connect().await?;
+    // Past the pooler: heartbeats need a connection too.
+    let locks =
+        memory_or_database().locks(direct.to_url_lossy().as_str()).pool(pool.clone()).connect().await?;
     let shop = Shop { locks, pool, direct };
     let (at, _paused) = crate::support::pause();
     let result = soon("an overrun", shop.write_briefly(1, Then::Pause(at))).await;

@@ -8,12 +8,30 @@ use zklock_testkit::Postgres;
 
 use crate::support::Outcome;
 
+#[path = "cases/cancelling.rs"]
+mod cancelling;
+#[path = "cases/circles.rs"]
+mod circles;
 #[path = "cases/commits.rs"]
 mod commits;
+#[path = "cases/databases.rs"]
+mod databases;
+#[path = "cases/endings.rs"]
+mod endings;
+#[path = "cases/ensembles.rs"]
+mod ensembles;
 #[path = "cases/fences.rs"]
 mod fences;
+#[path = "cases/links.rs"]
+mod links;
+#[path = "cases/outages.rs"]
+mod outages;
+#[path = "cases/sessions.rs"]
+mod sessions;
 #[path = "cases/shop.rs"]
 pub(crate) mod shop;
+#[path = "cases/web.rs"]
+mod web;
 
 type Database = sqlx::Postgres;
 pub(crate) type Connection = sqlx::PgConnection;
@@ -26,6 +44,16 @@ pub(crate) const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE da
                        AND wait_event_type = 'Lock'";
 /// A transaction does not end without an error that stays until its end.
 const ENDS_SILENTLY: bool = false;
+
+/// What begins a transaction.
+const BEGIN: &str = "BEGIN";
+/// What takes a place out of the line.
+const LEAVE: &str = "EXECUTE zklock_leave";
+
+/// A server of its own, to be killed.
+async fn start() -> Outcome<Postgres> {
+    Ok(Postgres::start().await?)
+}
 
 /// A database of its own.
 async fn create() -> Outcome<Options> {
@@ -42,4 +70,11 @@ pub(crate) async fn is_idle(observer: &mut Connection) -> Result<bool, sqlx::Err
                 AND xact_start IS NOT NULL AND pid <> pg_backend_pid()";
     let open: i64 = sqlx::query_scalar(open).fetch_one(observer).await?;
     Ok(open == 0)
+}
+
+/// How many transactions wait for their client.
+async fn open_transactions(observer: &mut Connection) -> Result<i64, sqlx::Error> {
+    let open = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+                AND state = 'idle in transaction'";
+    sqlx::query_scalar(open).fetch_one(observer).await
 }

@@ -1,13 +1,16 @@
 //! Pools whose connections are not what a fresh one is.
 
 use zklock::{
-    Error, Locks,
+    Error, Locks, LocksBuilder,
     sqlx::{self, AssertSqlSafe, PgConnection, postgres::PgPoolOptions},
     zk_lock,
 };
-use zklock_testkit::{Postgres, Proxy};
+use zklock_testkit::{Postgres, Proxy, Request};
 
-use crate::support::{Outcome, Problem, soon};
+use crate::{
+    store::memory_or_database,
+    support::{Outcome, Problem, are_locks_in_database, soon},
+};
 
 #[zk_lock(path = "/orders/{id}", locks = locks, timeout = "60s", transactional)]
 async fn order(locks: &Locks, id: i64, sets: &str, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
@@ -26,6 +29,10 @@ async fn take(
     Ok(())
 }
 
+fn builder(database: &str) -> LocksBuilder {
+    Locks::builder(memory_or_database().url(database))
+}
+
 async fn fence_tables(url: &str) -> Outcome<String> {
     let tables = "SELECT string_agg(schemaname, ' ') FROM pg_tables WHERE tablename = 'zklock_fence'";
     Ok(Postgres::shared().await?.sql(url, tables).await?)
@@ -38,7 +45,7 @@ async fn g02_a_body_that_changes_the_search_path_is_fenced_with_all_others() -> 
     let url = server.create_database("tenants").await?;
     server.sql(&url, "CREATE SCHEMA tenant").await?;
     let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
-    let locks = Locks::builder("memory:").pool(pool).connect().await?;
+    let locks = builder(&url).pool(pool).connect().await?;
     for (id, sets) in
         [(1, "SET LOCAL search_path = tenant"), (2, "SET search_path = tenant"), (3, "SELECT 1")]
     {
@@ -56,7 +63,7 @@ async fn g02_a_transaction_by_hand_that_looks_elsewhere_is_fenced_with_all_other
         let url = server.create_database("tenants").await?;
         server.sql(&url, "CREATE SCHEMA tenant").await?;
         let pool = PgPoolOptions::new().max_connections(connections).connect(&url).await?;
-        let locks = Locks::builder("memory:").pool(pool.clone()).connect().await?;
+        let locks = builder(&url).pool(pool.clone()).connect().await?;
         if !is_first {
             soon("a call", order(&locks, 1, "SELECT 1")).await?;
         }
@@ -74,7 +81,7 @@ async fn g02_a_new_password_does_not_move_the_fence() -> Outcome {
     let url = server.create_database("tenants").await?;
     server.sql(&url, "CREATE SCHEMA tenant").await?;
     let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
-    let locks = Locks::builder("memory:").pool(pool.clone()).connect().await?;
+    let locks = builder(&url).pool(pool.clone()).connect().await?;
     soon("a call", order(&locks, 1, "SET search_path = tenant")).await?;
     pool.set_connect_options(url.parse()?);
     soon("a call", order(&locks, 2, "SELECT 1")).await?;
@@ -91,15 +98,13 @@ async fn pay(locks: &Locks, key: &str, sets: &str, #[tx] tx: &mut PgConnection) 
 #[tokio::test]
 async fn g14_a_body_that_changes_the_search_path_lets_no_key_run_again() -> Outcome {
     let server = Postgres::shared().await?;
-    for is_in_the_database in [false, true] {
-        let url = server.create_database("tenants").await?;
-        server.sql(&url, "CREATE SCHEMA tenant").await?;
-        let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
-        let locks = Locks::builder(if is_in_the_database { &url } else { "memory:" }).pool(pool).await?;
-        for sets in ["SET LOCAL search_path = tenant", "SET search_path = tenant", "SELECT 1"] {
-            let first = soon("a call", pay(&locks, sets, sets)).await?;
-            assert_eq!(soon("a repeat", pay(&locks, sets, sets)).await?, first, "after {sets}");
-        }
+    let url = server.create_database("tenants").await?;
+    server.sql(&url, "CREATE SCHEMA tenant").await?;
+    let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
+    let locks = builder(&url).pool(pool).await?;
+    for sets in ["SET LOCAL search_path = tenant", "SET search_path = tenant", "SELECT 1"] {
+        let first = soon("a call", pay(&locks, sets, sets)).await?;
+        assert_eq!(soon("a repeat", pay(&locks, sets, sets)).await?, first, "after {sets}");
     }
     Ok(())
 }
@@ -112,7 +117,7 @@ async fn g02_the_first_call_with_once_does_not_move_the_fence() -> Outcome {
     let stray = zklock::fence_table_sql::<sqlx::Postgres>().replace("zklock_fence", "tenant.zklock_fence");
     server.sql(&url, &format!("CREATE SCHEMA tenant; {stray}")).await?;
     let pool = PgPoolOptions::new().max_connections(1).connect(&url).await?;
-    let locks = Locks::builder("memory:").pool(pool).await?;
+    let locks = builder(&url).pool(pool).await?;
     soon("a call", order(&locks, 1, "SET search_path = tenant")).await?;
     soon("a call", pay(&locks, "a", "SELECT 1")).await?;
     soon("a call", order(&locks, 2, "SELECT 1")).await?;
@@ -125,7 +130,7 @@ async fn g02_a_transaction_by_hand_on_another_pool_is_fenced_with_that_pool() ->
     let server = Postgres::shared().await?;
     let url = server.create_database("tenants").await?;
     server.sql(&url, "CREATE SCHEMA tenant").await?;
-    let locks = Locks::builder("memory:").pool(sqlx::PgPool::connect(&url).await?).await?;
+    let locks = builder(&url).pool(sqlx::PgPool::connect(&url).await?).await?;
     let options = url.parse::<sqlx::postgres::PgConnectOptions>()?.options([("search_path", "tenant")]);
     let mut outer = sqlx::PgPool::connect_with(options).await?.begin().await?;
     soon("a call", take(&locks, &mut outer, 1)).await?;
@@ -140,9 +145,11 @@ async fn tables_that_a_later_migration_creates_are_found() -> Outcome {
     let server = Postgres::shared().await?;
     let url = server.create_database("migrated").await?;
     server.sql(&url, "CREATE SCHEMA app").await?;
+    if are_locks_in_database() {
+        server.sql(&url, zklock::lock_tables_sql::<sqlx::Postgres>()).await?;
+    }
     let options = url.parse::<sqlx::postgres::PgConnectOptions>()?.options([("search_path", "app,public")]);
-    let locks =
-        Locks::builder("memory:").migrate(false).pool(sqlx::PgPool::connect_with(options).await?).await?;
+    let locks = builder(&url).migrate(false).pool(sqlx::PgPool::connect_with(options).await?).await?;
     for table in [zklock::fence_table_sql::<sqlx::Postgres>(), zklock::once_table_sql::<sqlx::Postgres>()] {
         let refused = soon("an answer", pay(&locks, "a", "SELECT 1")).await;
         assert!(matches!(refused, Err(Problem::Lock(Error::Config { .. }))), "{refused:?}");
@@ -164,7 +171,7 @@ async fn g02_what_a_pool_sets_on_its_connections_decides_where_the_fence_is() ->
             Ok(())
         })
     });
-    let locks = Locks::builder("memory:").pool(pool.connect(&url).await?).connect().await?;
+    let locks = builder(&url).pool(pool.connect(&url).await?).connect().await?;
     for id in 1..=3 {
         soon("a call", order(&locks, id, "SELECT 1")).await?;
     }
@@ -190,13 +197,13 @@ async fn g12_a_role_that_a_pool_sets_causes_no_unknown_commit() -> Outcome {
         Box::pin(async move { sqlx::raw_sql(set).execute(connection).await.map(drop) })
     });
     let login = proxy.url(&url).parse::<sqlx::postgres::PgConnectOptions>()?.username(user);
-    let locks = Locks::builder("memory:").pool(pool.connect_with(login).await?).await?;
+    let locks = builder(&url).pool(pool.connect_with(login).await?).await?;
     soon("a call", order(&locks, 1, "SELECT 1")).await?;
 
-    let lost = proxy.swallow_reply("COMMIT", 1);
+    let lost = proxy.swallow_reply(Request::Commit, 1);
     soon("a call", order(&locks, 1, "SELECT 1")).await?;
     assert!(lost.has_fired());
-    let _dropped = proxy.drop_request("COMMIT", 1);
+    let _dropped = proxy.drop_request(Request::Commit, 1);
     let told = soon("an answer", order(&locks, 1, "SELECT 1")).await;
     assert!(matches!(told, Err(Problem::Lock(Error::NotCommitted { .. }))), "{told:?}");
     assert_eq!(fence_tables(&url).await?, "app");

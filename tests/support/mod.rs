@@ -19,7 +19,7 @@ pub(crate) use self::problem::Problem;
 #[cfg(feature = "zookeeper")]
 pub(crate) use self::servers::{chroot, patient};
 pub(crate) use self::{
-    again::{again_with_locks_in_database, are_locks_in_database},
+    again::{again_with_locks_in_database, all_again_with_locks_in_database, are_locks_in_database},
     alone::{alone, is_alone, run_alone},
     deadline::{SOON, queued, soon, until},
     fuzz::{DropAt, Random, poll_times},

@@ -1,30 +1,42 @@
 //! What the fence row alone holds, with no lock around it and no clock: two places of locks over one database, each of
-//! which grants the same path.
+//! which grants the same path. Locks in the database grant it twice when they have lost the first grant.
 
 use std::{sync::Arc, time::Duration};
 
-use zklock::{Error, LocksBuilder, zk_lock};
+use zklock::{Error, sqlx::ConnectOptions as _, zk_lock};
 
 use super::{
     Connection,
     shop::{Shop, Then, database, increment, insert},
 };
-use crate::support::{Outcome, Pause, Problem, patient, pause, soon, until};
+use crate::{
+    store::{Store as _, memory_or_database},
+    support::{Outcome, Pause, Problem, are_locks_in_database, pause, queued, soon, until},
+};
 
 const LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
 
-fn memory() -> LocksBuilder {
-    patient("memory:")
-}
-
 /// Two that know nothing of each other. The first has one connection.
 async fn two() -> Outcome<(Arc<Shop>, Arc<Shop>)> {
-    let first = Shop::open(memory(), 1).await?;
-    let second = first.beside(memory()).await?;
+    let (store, direct) = (memory_or_database(), database().await?);
+    // No heartbeat tells the first that its grant is lost.
+    let locks = store.locks(direct.to_url_lossy().as_str()).session_timeout(Duration::from_hours(1));
+    let first = Shop::over(locks, direct.clone(), direct, 1).await?;
+    let second = first.beside(&store).await?;
     Ok((Arc::new(first), Arc::new(second)))
 }
 
 impl Shop {
+    /// Lets the other one be granted what this one holds. In memory it never knew of that.
+    async fn lose_grant(&self) -> Outcome {
+        if are_locks_in_database() {
+            // The last holders may still be leaving.
+            queued(&self.locks, "/orders", 1).await?;
+            assert_eq!(self.execute("DELETE FROM zklock_line").await?, 1);
+        }
+        Ok(())
+    }
+
     #[zk_lock(path = "/orders", timeout = "120s", locks = self.locks, transactional(isolation = "read committed"))]
     async fn count_read_committed(
         &self,
@@ -92,6 +104,7 @@ async fn g02_a_superseded_holder_cannot_commit_at_any_isolation() -> Outcome {
             async move { late.count(level, None).await }
         });
         until("the first grant", async || late.locks.snapshot().held.len() == 1).await?;
+        late.lose_grant().await?;
         soon("the second call", second.count(level, None)).await?;
         drop(connection);
         let result = soon("the first call", call).await?;
@@ -118,6 +131,7 @@ async fn g02_a_newer_holder_waits_for_an_older_transaction_at_every_isolation() 
         });
         paused.reached().await?;
         assert!(!first.is_idle().await?);
+        first.lose_grant().await?;
         let newer = tokio::spawn({
             let second = second.clone();
             async move { second.count(level, None).await }
@@ -145,6 +159,7 @@ async fn g02_a_cleaned_up_row_lets_no_stale_holder_in() -> Outcome {
         async move { late.write(2, Then::Return).await }
     });
     until("the first grant", async || late.locks.snapshot().held.len() == 1).await?;
+    late.lose_grant().await?;
     soon("the second call", second.write(3, Then::Return)).await?;
     let cleaned = soon("the clean-up", second.locks.clean_fence(&second.pool, Duration::ZERO)).await?;
     assert_eq!(cleaned, 1);
@@ -160,10 +175,10 @@ async fn g02_a_cleaned_up_row_lets_no_stale_holder_in() -> Outcome {
 
 /// A service without a lock server, started again over the database that its last run has left.
 #[tokio::test]
-async fn g02_memory_started_anew_over_an_old_database_goes_on() -> Outcome {
+async fn g02_a_service_started_anew_over_an_old_database_goes_on() -> Outcome {
     let options = database().await?;
     for run in 0..3 {
-        let shop = Shop::over(memory(), options.clone(), options.clone(), 2).await?;
+        let shop = Shop::over(&memory_or_database(), options.clone(), options.clone(), 2).await?;
         for id in 0..3 {
             soon("a call", shop.write(10 * run + id, Then::Return)).await?;
         }
@@ -176,7 +191,7 @@ async fn g02_memory_started_anew_over_an_old_database_goes_on() -> Outcome {
 /// It would wait for the row that its own caller has raised.
 #[tokio::test]
 async fn g02_a_new_transaction_on_the_path_of_the_outer_one_is_refused() -> Outcome {
-    let shop = Shop::open(memory(), 2).await?;
+    let shop = Shop::open(&memory_or_database(), 2).await?;
     let result = soon("a refusal", shop.write_inside_out(1)).await;
     assert!(matches!(result, Err(Problem::Lock(Error::NestedTransaction { .. }))), "{result:?}");
     assert!(!shop.is_written(1).await? && !shop.is_written(2).await?);

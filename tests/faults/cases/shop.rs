@@ -65,9 +65,14 @@ impl Shop {
         let proxy = Proxy::start(direct.to_url_lossy().as_str()).await?;
         let way = via(&direct, &proxy);
         let shop = Self::over(locks, way, direct, connections).await?;
-        soon("a first call", shop.write(0, Then::Return)).await?;
-        queued(&shop.locks, "/orders", 0).await?;
+        shop.warm_up().await?;
         Ok((shop, proxy))
+    }
+
+    /// Connects, and creates the fence row.
+    pub(crate) async fn warm_up(&self) -> Outcome {
+        soon("a first call", self.write(0, Then::Return)).await?;
+        queued(&self.locks, "/orders", 0).await
     }
 
     pub(crate) async fn over(
@@ -99,6 +104,12 @@ impl Shop {
         #[tx] tx: &mut Connection,
     ) -> Result<(), Problem> {
         write_and(tx, id, then).await
+    }
+
+    /// Waits for its lock for two seconds.
+    #[zk_lock(path = "/orders", wait = "2s", timeout = "60s", locks = self.locks, transactional)]
+    pub(crate) async fn write_impatiently(&self, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+        write_and(tx, id, Then::Return).await
     }
 
     /// With a limit that is reached, but not before BEGIN and one INSERT are through, however slow the machine.
@@ -141,6 +152,14 @@ impl Shop {
         Ok(number)
     }
 
+    /// Runs statements on a connection of its own, as an operator does. How many rows they have changed.
+    pub(crate) async fn execute(&self, statements: &str) -> Outcome<u64> {
+        let mut operator = self.direct.connect().await?;
+        let done = sqlx::raw_sql(AssertSqlSafe(statements)).execute(&mut operator).await?;
+        operator.close().await?;
+        Ok(done.rows_affected())
+    }
+
     /// Nobody stands in the queue, no transaction is open, and each connection of the pool is there and good for a
     /// new one.
     pub(crate) async fn is_clean(&self) -> Outcome {
@@ -180,7 +199,7 @@ impl Shop {
     }
 }
 
-async fn write_and(tx: &mut Connection, id: i64, then: Then) -> Result<(), Problem> {
+pub(crate) async fn write_and(tx: &mut Connection, id: i64, then: Then) -> Result<(), Problem> {
     insert(tx, id).await?;
     match then {
         Then::Return => {}

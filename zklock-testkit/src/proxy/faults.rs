@@ -55,6 +55,10 @@ impl Faults {
         self.change(direction, |fault| fault.black_hole = true);
     }
 
+    pub(crate) fn end_black_hole(&mut self) {
+        self.change(Direction::Both, |fault| fault.black_hole = false);
+    }
+
     pub(crate) fn set_delay(&mut self, delay: Duration, direction: Direction) {
         self.change(direction, |fault| fault.delay = delay);
     }

@@ -142,6 +142,11 @@ impl Proxy {
         self.link.faults.send_modify(|faults| faults.set_black_hole(direction));
     }
 
+    /// Ends a [`black_hole`](Self::black_hole), and no other fault.
+    pub fn let_through(&self) {
+        self.link.faults.send_modify(faults::Faults::end_black_hole);
+    }
+
     /// Lets bytes arrive this much later in this direction, in order, and as many at a time as
     /// before. Those that are on their way already keep their time.
     pub fn delay(&self, delay: Duration, direction: Direction) {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
 use zklock_testkit::{Proxy, Request};
 
+use super::shop::{Shop, Then, via};
 use crate::{
-    postgres::shop::{Shop, Then, via},
     store::{AnyStore, any_store},
     support::{Outcome, pause, soon},
 };

@@ -2,6 +2,8 @@
 
 use std::{
     cell::RefCell,
+    future::poll_fn,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering},
@@ -10,13 +12,16 @@ use std::{
 };
 
 use tokio::{sync::Notify, task::JoinHandle};
-use zklock::{Error, Guard};
-use zklock_testkit::{Direction, DropMoment, Request, drop_fuzz};
+use zklock::Guard;
+use zklock_testkit::{Direction, DropMoment, Proxy, Request, drop_fuzz};
 
+use super::{
+    BEGIN,
+    shop::{Shop, Then},
+};
 use crate::{
-    postgres::shop::{Shop, Then},
     store::any_store,
-    support::{Outcome, are_locks_in_database, chroot, patient, queued, soon},
+    support::{Outcome, are_locks_in_database, soon},
 };
 
 /// Numbers orders, so that each try writes one of its own.
@@ -31,19 +36,13 @@ impl Ids {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
-    let shop = Shop::open(&any_store().await?, 1).await?;
-    let ids = Ids::default();
-    let mut polls = 0;
-    // The grant, BEGIN, the body's statement, COMMIT: where one of them is there before it is waited for, once more.
-    for _ in 0..20 {
-        let fuzzed = drop_fuzz(|| shop.write(ids.next(), Then::Return), clean(&shop)).await?;
-        fuzzed.output?;
-        polls = fuzzed.polls;
-        if polls >= 4 {
-            break;
-        }
-    }
-    assert!(polls >= 4, "{polls}");
+    let (shop, links) = Shop::linked(&any_store().await?, |locks| locks).await?;
+    let (ids, proxies) = (Ids::default(), [&links.lock_server, &links.database]);
+    let call = || answered_between_polls(&proxies, shop.write(ids.next(), Then::Return));
+    let fuzzed = drop_fuzz(call, clean(&shop)).await?;
+    fuzzed.output?;
+    // The grant, BEGIN, the body's statement, COMMIT.
+    assert!(fuzzed.polls >= 4, "{}", fuzzed.polls);
     assert!(shop.is_written(ids.0.load(Ordering::Relaxed)).await?);
     shop.is_clean().await
 }
@@ -53,11 +52,29 @@ async fn g05_a_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
 async fn g05_a_call_over_a_slow_link_dropped_at_every_poll_leaves_nothing() -> Outcome {
     let (shop, proxy) = Shop::behind(&any_store().await?, 1).await?;
     proxy.delay(Duration::from_millis(10), Direction::Both);
-    let ids = Ids::default();
-    let fuzzed = drop_fuzz(|| shop.write(ids.next(), Then::Return), clean(&shop)).await?;
+    let (ids, proxies) = (Ids::default(), [&proxy]);
+    let call = || answered_between_polls(&proxies, shop.write(ids.next(), Then::Return));
+    let fuzzed = drop_fuzz(call, clean(&shop)).await?;
     fuzzed.output?;
     assert!(fuzzed.polls >= 4, "{}", fuzzed.polls);
     shop.is_clean().await
+}
+
+/// Keeps all answers back while `call` is polled, so that it has to wait for each. Else a server may answer before the driver
+/// reads, and one poll does several steps.
+async fn answered_between_polls<F: Future>(proxies: &[&Proxy], call: F) -> F::Output {
+    let mut call = pin!(call);
+    poll_fn(|context| {
+        for proxy in proxies {
+            proxy.black_hole(Direction::ToClient);
+        }
+        let polled = call.as_mut().poll(context);
+        for proxy in proxies {
+            proxy.let_through();
+        }
+        polled
+    })
+    .await
 }
 
 fn clean(shop: &Shop) -> impl AsyncFnMut(DropMoment) {
@@ -74,8 +91,8 @@ fn clean(shop: &Shop) -> impl AsyncFnMut(DropMoment) {
 async fn g08_a_waiting_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
     let store = any_store().await?;
     let (shop, proxy) = Shop::behind(&store, 1).await?;
-    // So that whatever comes after the grant is waited for.
     proxy.delay(Duration::from_millis(2), Direction::Both);
+    let proxies = [&proxy];
     // One of the same process, which hands over in memory, and one of another.
     for other in [shop.locks.clone(), shop.beside(&store).await?.locks] {
         let ids = Ids::default();
@@ -87,7 +104,7 @@ async fn g08_a_waiting_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
                 if let Some(holder) = holder.borrow_mut().as_mut() {
                     holder.let_in_the_next();
                 }
-                shop.write(first_id + ids.next(), Then::Return)
+                answered_between_polls(&proxies, shop.write(first_id + ids.next(), Then::Return))
             },
             async |moment| {
                 let check = async {
@@ -135,7 +152,7 @@ impl Holder {
         let Some(guard) = self.guard.take() else { return };
         let (locks, go) = (self.locks.clone(), self.go.clone());
         self.going = Some(tokio::spawn(async move {
-            let mut go = std::pin::pin!(go.notified());
+            let mut go = pin!(go.notified());
             while locks.inspect("/orders").await?.len() < 2 {
                 // The call may be gone before it ever stands there.
                 if tokio::time::timeout(Duration::from_millis(1), go.as_mut()).await.is_ok() {
@@ -162,7 +179,7 @@ async fn g05_a_begin_that_is_cancelled_leaves_the_only_connection_clean() -> Out
     let (shop, proxy) = Shop::behind(&any_store().await?, 1).await?;
     let shop = Arc::new(shop);
     let mut id = 0;
-    for statement in ["BEGIN", "zklock_fence"] {
+    for statement in [BEGIN, "zklock_fence"] {
         for answered in [false, true] {
             id += 1;
             let rule =
@@ -214,35 +231,4 @@ async fn g05_a_commit_is_seen_through_when_its_caller_goes() -> Outcome {
         shop.is_clean().await?;
     }
     Ok(())
-}
-
-/// `wait` ends at the moment of the grant: either the call runs and is committed, or it is told that it did not.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn g03_a_wait_that_ends_with_the_grant_has_one_outcome() -> Outcome {
-    let chroot = chroot().await?;
-    let [holder, waiter] = [patient(&chroot.url()).connect().await?, patient(&chroot.url()).connect().await?];
-    let (mut granted, mut busy) = (0, 0);
-    // How long after the call the release must come to meet the end of its wait, found out on the way.
-    let (wait, mut release_after) = (Duration::from_millis(20), Duration::from_millis(18));
-    for _ in 0..150 {
-        let guard = soon("the lock", holder.mutex("/a").acquire()).await?;
-        let waiting = tokio::spawn(waiter.mutex("/a").wait(wait).acquire());
-        tokio::time::sleep(release_after).await;
-        guard.release().await?;
-        match soon("an answer", waiting).await? {
-            Ok(guard) => {
-                granted += 1;
-                release_after = (release_after * 21 / 20).min(2 * wait);
-                assert!(guard.is_held());
-                guard.release().await?;
-            }
-            Err(Error::Busy { .. }) => {
-                busy += 1;
-                release_after = release_after * 19 / 20;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    assert!(granted > 10 && busy > 10, "{granted} granted, {busy} told busy: that was no race");
-    queued(&holder, "/a", 0).await
 }

@@ -3,37 +3,59 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinHandle;
-use zklock::{Error, LocksBuilder, LostReason};
-use zklock_testkit::{Chroot, Direction, Proxy, ZooKeeper};
+use zklock::{Error, LocksBuilder, LostReason, sqlx::ConnectOptions as _};
+use zklock_testkit::{Direction, Proxy, Request, ZooKeeper};
 
-use crate::{
-    postgres::shop::{Shop, Then},
-    support::{Outcome, Paused, Problem, chroot, patient, pause, queued, soon, until},
+use super::{
+    links::{Form, Links, in_each_form},
+    open_transactions,
+    shop::{Shop, Then},
 };
+use crate::{
+    server::node,
+    store::any_store,
+    support::{Outcome, Paused, Problem, are_locks_in_database, pause, queued, soon, until},
+};
+
+/// The identity of the process behind the proxy.
+const FIRST: &str = "the first";
 
 /// A holder behind a proxy of the lock server, and another process with a way of its own.
 struct Stage {
-    chroot: Chroot,
+    form: Form,
+    /// The address of the locks.
+    url: String,
     proxy: Proxy,
+    database: Proxy,
     shop: Arc<Shop>,
     other: Arc<Shop>,
 }
 
 impl Stage {
-    async fn set(settings: impl FnOnce(LocksBuilder) -> LocksBuilder) -> Outcome<Self> {
-        let chroot = chroot().await?;
-        let proxy = Proxy::start(ZooKeeper::shared().await?.connect_string()).await?;
-        let shop = Shop::open(settings(patient(&chroot.via(proxy.addr()).url())), 1).await?;
-        let other = shop.beside(patient(&chroot.url())).await?;
-        Ok(Self { chroot, proxy, shop: Arc::new(shop), other: Arc::new(other) })
+    async fn set(form: Form, settings: impl FnOnce(LocksBuilder) -> LocksBuilder) -> Outcome<Self> {
+        let store = any_store().await?;
+        let (shop, links) = Shop::linked(&store, |locks| settings(locks.identity(FIRST))).await?;
+        let Links { lock_server: proxy, database } = links;
+        if let Form::Any = form {
+            // A call stands in line if the pool has no connection at hand.
+            shop.warm_up().await?;
+        }
+        let other = shop.beside(&store).await?;
+        let url = store.url(shop.direct.to_url_lossy().as_str()).to_owned();
+        Ok(Self { form, url, proxy, database, shop: Arc::new(shop), other: Arc::new(other) })
+    }
+
+    fn spawn(&self, shop: &Arc<Shop>, id: i64, then: Then) -> Call {
+        let (shop, form) = (shop.clone(), self.form);
+        tokio::spawn(async move { shop.write_as(form, id, then).await })
     }
 
     /// A call in the middle of its body, and one of the other process behind it.
     async fn call(&self) -> Outcome<(Call, Paused, Call)> {
         let (at, mut paused) = pause();
-        let call = spawn(&self.shop, 1, Then::Pause(at));
+        let call = self.spawn(&self.shop, 1, Then::Pause(at));
         paused.reached().await?;
-        let next = spawn(&self.other, 2, Then::Return);
+        let next = self.spawn(&self.other, 2, Then::Return);
         queued(&self.other.locks, "/orders", 2).await?;
         Ok((call, paused, next))
     }
@@ -51,15 +73,26 @@ impl Stage {
 
     /// Ends the session of whoever has this place in the queue behind its back; it has its way through the proxy.
     async fn expire(&self, place: usize) -> Outcome {
+        if are_locks_in_database() {
+            self.proxy.refuse();
+            self.proxy.cut();
+            let end = format!("DELETE FROM zklock_session WHERE identity = '{FIRST}'");
+            assert_eq!(self.other.execute(&end).await?, 1);
+            return Ok(self.proxy.heal()?);
+        }
         let zookeeper = ZooKeeper::shared().await?;
         let entry = self.other.locks.inspect("/orders").await?.swap_remove(place);
-        let node = zookeeper.node(&format!("{}/orders/{}", self.chroot.path(), entry.name)).await?;
+        let node = zookeeper.node(&node(&self.url, &format!("/orders/{}", entry.name))).await?;
         let session = node.ok_or("it has a node")?.ephemeral_owner;
         // Two clients of one session take it from each other for as long as they live.
         self.proxy.refuse();
         self.proxy.cut();
         zookeeper.expire_session(session).await?;
         Ok(self.proxy.heal()?)
+    }
+
+    async fn open_transactions(&self) -> Outcome<i64> {
+        Ok(open_transactions(&mut self.shop.direct.connect().await?).await?)
     }
 
     /// The next holder's work is there and the first one's is not, nothing is left, and all works on.
@@ -74,11 +107,6 @@ impl Stage {
 
 type Call = JoinHandle<Result<(), Problem>>;
 
-fn spawn(shop: &Arc<Shop>, id: i64, then: Then) -> Call {
-    let shop = shop.clone();
-    tokio::spawn(async move { shop.write(id, then).await })
-}
-
 fn reason(result: Result<(), Problem>) -> LostReason {
     match result {
         Err(Problem::Lock(Error::Lost { reason, .. })) => reason,
@@ -88,7 +116,11 @@ fn reason(result: Result<(), Problem>) -> LostReason {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_session_that_ends_stops_the_body_and_rolls_it_back() -> Outcome {
-    let stage = Stage::set(|locks| locks).await?;
+    session_ends(Form::InLine).await
+}
+
+async fn session_ends(form: Form) -> Outcome {
+    let stage = Stage::set(form, |locks| locks).await?;
     let (call, _paused, next) = stage.call().await?;
     stage.expire(0).await?;
     let reason = reason(soon("the end of the body", call).await?);
@@ -98,23 +130,27 @@ async fn g07_a_session_that_ends_stops_the_body_and_rolls_it_back() -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_silent_server_stops_the_body_and_rolls_it_back() -> Outcome {
-    let stage = Stage::set(|locks| locks.session_timeout(Duration::from_secs(4))).await?;
+    in_each_form(server_falls_silent).await
+}
+
+async fn server_falls_silent(form: Form) -> Outcome {
+    let stage = Stage::set(form, |locks| locks.session_timeout(Duration::from_secs(4))).await?;
     let (call, _paused, next) = stage.call().await?;
     stage.proxy.black_hole(Direction::Both);
     assert_eq!(reason(soon("the end of the body", call).await?), LostReason::Unconfirmed);
     assert!(!stage.shop.is_written(1).await?);
     soon("the next call", next).await??;
     stage.proxy.heal()?;
-    let next = spawn(&stage.other, 4, Then::Return);
+    let next = stage.spawn(&stage.other, 4, Then::Return);
     stage.only_the_next_one_wrote(next).await
 }
 
 /// The body ends well, but the server is out of reach at that moment: the COMMIT waits until it is back, as a body would
-/// that had more to do.
+/// that had more to do. A lock that its transaction took needs no other connection for that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_no_commit_starts_while_disconnected() -> Outcome {
     // So long that the lock cannot be lost before the body has ended.
-    let stage = Stage::set(|locks| locks.session_timeout(Duration::from_mins(1))).await?;
+    let stage = Stage::set(Form::InLine, |locks| locks.session_timeout(Duration::from_mins(1))).await?;
     let (call, mut paused, next) = stage.call().await?;
     stage.disconnect().await?;
     paused.go_on();
@@ -136,20 +172,17 @@ async fn g07_no_commit_starts_while_disconnected() -> Outcome {
 /// The same, and its caller goes away while it waits: the transaction ends first, and then the lock goes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_caller_may_leave_a_commit_that_waits_for_the_server() -> Outcome {
-    let stage = Stage::set(|locks| locks.session_timeout(Duration::from_mins(1))).await?;
+    let stage = Stage::set(Form::InLine, |locks| locks.session_timeout(Duration::from_mins(1))).await?;
     let (call, mut paused, next) = stage.call().await?;
     stage.disconnect().await?;
     paused.go_on();
     // Many times what it takes to get there.
     let probe = stage.shop.locks.mutex("/probe").wait(Duration::from_millis(500)).acquire().await;
     assert!(matches!(probe, Err(Error::Unavailable { .. })), "{probe:?}");
-    let open = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND state = 'idle in transaction'";
-    assert_eq!(stage.shop.number(open.to_owned()).await?, 1, "it does not wait");
+    assert_eq!(stage.open_transactions().await?, 1, "it does not wait");
     call.abort();
-    until("the transaction to end", async || {
-        stage.shop.number(open.to_owned()).await.is_ok_and(|open| open == 0)
-    })
-    .await?;
+    until("the transaction to end", async || stage.open_transactions().await.is_ok_and(|open| open == 0))
+        .await?;
     stage.proxy.heal()?;
     stage.only_the_next_one_wrote(next).await
 }
@@ -157,7 +190,7 @@ async fn g05_a_caller_may_leave_a_commit_that_waits_for_the_server() -> Outcome 
 /// The same, and the server does not come back before the session may be over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_commit_waits_no_longer_than_the_lock_is_held() -> Outcome {
-    let stage = Stage::set(|locks| locks.session_timeout(Duration::from_secs(4))).await?;
+    let stage = Stage::set(Form::InLine, |locks| locks.session_timeout(Duration::from_secs(4))).await?;
     let (call, mut paused, next) = stage.call().await?;
     stage.disconnect().await?;
     paused.go_on();
@@ -170,16 +203,12 @@ async fn g07_a_commit_waits_no_longer_than_the_lock_is_held() -> Outcome {
 /// then, and the fence row keeps its transaction waiting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_the_answer_to_a_commit_counts_though_the_session_ends() -> Outcome {
-    let chroot = chroot().await?;
-    let proxy = Proxy::start(ZooKeeper::shared().await?.connect_string()).await?;
-    let locks = patient(&chroot.via(proxy.addr()).url()).grace(Duration::from_mins(1));
-    let (shop, database) = Shop::behind(locks, 1).await?;
-    let other = Arc::new(shop.beside(patient(&chroot.url())).await?);
-    let stage = Stage { chroot, proxy, shop: Arc::new(shop), other };
-    let commit = database.hold_request("COMMIT", 1);
-    let call = spawn(&stage.shop, 1, Then::Return);
+    let stage = Stage::set(Form::InLine, |locks| locks.grace(Duration::from_mins(1))).await?;
+    stage.shop.warm_up().await?;
+    let commit = stage.database.hold_request(Request::Commit, 1);
+    let call = stage.spawn(&stage.shop, 1, Then::Return);
     commit.fired().await?;
-    let next = spawn(&stage.other, 2, Then::Return);
+    let next = stage.spawn(&stage.other, 2, Then::Return);
     queued(&stage.other.locks, "/orders", 2).await?;
     stage.expire(0).await?;
     until("the next holder to wait for the row", async || {
@@ -198,7 +227,7 @@ async fn g07_the_answer_to_a_commit_counts_though_the_session_ends() -> Outcome 
 /// An operator deletes the node of the holder: it is stopped, rolled back and told why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_holder_whose_node_is_deleted_is_stopped_and_rolled_back() -> Outcome {
-    let stage = Stage::set(|locks| locks).await?;
+    let stage = Stage::set(Form::InLine, |locks| locks).await?;
     let (call, _paused, next) = stage.call().await?;
     delete(&stage, 0).await?;
     assert_eq!(reason(soon("the end of the body", call).await?), LostReason::NodeGone);
@@ -208,7 +237,7 @@ async fn g07_a_holder_whose_node_is_deleted_is_stopped_and_rolled_back() -> Outc
 /// A waiter whose node is deleted stands in the queue anew, and is served in the end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g09_a_waiter_whose_node_is_deleted_queues_anew() -> Outcome {
-    let stage = Stage::set(|locks| locks).await?;
+    let stage = Stage::set(Form::InLine, |locks| locks).await?;
     let (call, mut paused, next) = stage.call().await?;
     let deleted = delete(&stage, 1).await?;
     until("it to stand in the queue again", async || {
@@ -224,20 +253,25 @@ async fn g09_a_waiter_whose_node_is_deleted_queues_anew() -> Outcome {
     stage.shop.is_clean().await
 }
 
-/// Deletes the node of whoever has this place in the queue; its name.
+/// Deletes the node, or the row, of whoever has this place in the queue; its name.
 async fn delete(stage: &Stage, place: usize) -> Outcome<String> {
     let name = stage.other.locks.inspect("/orders").await?.swap_remove(place).name;
-    let node = format!("{}/orders/{name}", stage.chroot.path());
-    assert!(ZooKeeper::shared().await?.delete_node(&node).await?);
+    if let Some(ticket) = name.strip_prefix("ticket ") {
+        let delete = format!("DELETE FROM zklock_line WHERE path = '/orders' AND ticket = {ticket}");
+        assert_eq!(stage.other.execute(&delete).await?, 1);
+    } else {
+        let node = node(&stage.url, &format!("/orders/{name}"));
+        assert!(ZooKeeper::shared().await?.delete_node(&node).await?);
+    }
     Ok(name)
 }
 
 /// A call whose session ends while it waits does not notice: it stands in the queue anew, in the next session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g08_a_waiting_call_whose_session_ends_is_served_in_the_next_one() -> Outcome {
-    let stage = Stage::set(|locks| locks).await?;
+    let stage = Stage::set(Form::InLine, |locks| locks).await?;
     let holder = soon("the lock", stage.other.locks.mutex("/orders").acquire()).await?;
-    let waiting = spawn(&stage.shop, 1, Then::Return);
+    let waiting = stage.spawn(&stage.shop, 1, Then::Return);
     queued(&stage.other.locks, "/orders", 2).await?;
     let before = stage.other.locks.inspect("/orders").await?.swap_remove(1).name;
     stage.expire(1).await?;

@@ -13,15 +13,21 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
 };
-use zklock_testkit::{Op, Proxy, ZooKeeper};
+use zklock_testkit::{Op, Proxy, Request};
 
+use super::{
+    BEGIN, LEAVE,
+    links::{Form, Links},
+    shop::{Shop, Then},
+};
 use crate::{
-    postgres::shop::{Shop, Then},
-    support::{Outcome, Pause, Paused, chroot, patient, pause, queued, soon},
+    store::any_store,
+    support::{Outcome, Pause, Paused, pause, queued, soon},
 };
 
 struct Service {
     shop: Shop,
+    form: Form,
     /// Where the body of the next call is to wait.
     at: Mutex<Option<Pause>>,
     /// Told when a handler is over, be it done or dropped.
@@ -39,7 +45,7 @@ impl Drop for Leaving {
 async fn write(State(service): State<Arc<Service>>, Path(id): Path<i64>) -> StatusCode {
     let _leaving = Leaving(service.left.clone());
     let at = service.at.lock().expect("no panic").take();
-    match service.shop.write(id, at.map_or(Then::Return, Then::Pause)).await {
+    match service.shop.write_as(service.form, id, at.map_or(Then::Return, Then::Pause)).await {
         Ok(()) => StatusCode::OK,
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
     }
@@ -55,12 +61,12 @@ struct Stage {
 }
 
 impl Stage {
-    async fn set() -> Outcome<Self> {
-        let chroot = chroot().await?;
-        let lock_server = Proxy::start(ZooKeeper::shared().await?.connect_string()).await?;
-        let (shop, database) = Shop::behind(patient(&chroot.via(lock_server.addr()).url()), 1).await?;
+    async fn set(form: Form) -> Outcome<Self> {
+        let (shop, Links { lock_server, database }) =
+            Shop::linked(&any_store().await?, |locks| locks).await?;
+        shop.warm_up().await?;
         let (leaving, left) = unbounded_channel();
-        let service = Arc::new(Service { shop, at: Mutex::default(), left: leaving });
+        let service = Arc::new(Service { shop, form, at: Mutex::default(), left: leaving });
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
         let router = Router::new().route("/orders/{id}", post(write)).with_state(service.clone());
@@ -109,7 +115,7 @@ impl Stage {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_client_that_hangs_up_while_its_handler_queues() -> Outcome {
-    let mut stage = Stage::set().await?;
+    let mut stage = Stage::set(Form::Any).await?;
     let holder = stage.shop().locks.mutex("/orders").acquire().await?;
     let client = stage.ask(1).await?;
     queued(&stage.shop().locks, "/orders", 2).await?;
@@ -123,8 +129,8 @@ async fn g05_a_client_that_hangs_up_while_its_handler_queues() -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_client_that_hangs_up_while_its_handler_begins() -> Outcome {
-    let mut stage = Stage::set().await?;
-    let begin = stage.database.hold_request("BEGIN", 1);
+    let mut stage = Stage::set(Form::Any).await?;
+    let begin = stage.database.hold_request(BEGIN, 1);
     let client = stage.ask(1).await?;
     begin.fired().await?;
     stage.hang_up(client).await?;
@@ -136,7 +142,7 @@ async fn g05_a_client_that_hangs_up_while_its_handler_begins() -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_client_that_hangs_up_while_its_handler_runs() -> Outcome {
-    let mut stage = Stage::set().await?;
+    let mut stage = Stage::set(Form::Any).await?;
     let mut paused = stage.pause_the_next();
     let client = stage.ask(1).await?;
     paused.reached().await?;
@@ -148,8 +154,8 @@ async fn g05_a_client_that_hangs_up_while_its_handler_runs() -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_client_that_hangs_up_while_its_handler_commits() -> Outcome {
-    let mut stage = Stage::set().await?;
-    let commit = stage.database.hold_request("COMMIT", 1);
+    let mut stage = Stage::set(Form::Any).await?;
+    let commit = stage.database.hold_request(Request::Commit, 1);
     let client = stage.ask(1).await?;
     commit.fired().await?;
     stage.hang_up(client).await?;
@@ -161,15 +167,21 @@ async fn g05_a_client_that_hangs_up_while_its_handler_commits() -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_client_that_hangs_up_while_its_handler_releases() -> Outcome {
-    let mut stage = Stage::set().await?;
+    // A lock that its transaction took has no release of its own.
+    let mut stage = Stage::set(Form::InLine).await?;
     let mut paused = stage.pause_the_next();
     let client = stage.ask(1).await?;
     paused.reached().await?;
-    // From here on nothing is asked of the lock server but to take the node away.
-    let release = [Op::Multi, Op::Delete].map(|op| stage.lock_server.hold_request(op, 1));
+    // From here on nothing is asked of the lock server but to take the entry away.
+    let requests = [Op::Multi.into(), Op::Delete.into(), Request::from(LEAVE)];
+    let release = requests.map(|request| stage.lock_server.hold_request(request, 1));
     paused.go_on();
     soon("the release", async {
-        tokio::select! { fired = release[0].fired() => fired, fired = release[1].fired() => fired }
+        tokio::select! {
+            fired = release[0].fired() => fired,
+            fired = release[1].fired() => fired,
+            fired = release[2].fired() => fired,
+        }
     })
     .await?;
     stage.hang_up(client).await?;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use zklock::{Error, LockPath};
 use zklock_testkit::ZooKeeper;
 
+use super::shop::{Shop, Then};
 use crate::{
-    postgres::shop::{Shop, Then},
-    support::{Outcome, Problem, patient, soon, until},
+    store::AnyStore,
+    support::{Outcome, Problem, are_locks_in_database, patient, soon, until},
 };
 
 fn is_foreign(result: Result<(), Problem>) {
@@ -18,15 +19,25 @@ fn is_foreign(result: Result<(), Problem>) {
     assert!(error.to_string().contains("adopt"), "{error}");
 }
 
-/// The lock server's data is wiped, and its transaction numbers begin anew, far below those in the database.
+/// In the first run a ZooKeeper of its own, with the locks at `chroot`.
+async fn store(chroot: &str) -> Outcome<(AnyStore, Option<ZooKeeper>)> {
+    let server = if are_locks_in_database() { None } else { Some(ZooKeeper::start().await?) };
+    let url = server.as_ref().map(ZooKeeper::url).unwrap_or_default();
+    Ok((AnyStore::first_at(&format!("{url}{chroot}")), server))
+}
+
+/// The lock server's data is wiped. ZooKeeper's transaction numbers begin anew then, far below those in the database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g02_after_a_wipe_nothing_is_written_until_the_rows_are_adopted() -> Outcome {
-    let server = ZooKeeper::start().await?;
-    let url = format!("{}/shop", server.url());
-    let shop = Shop::open(patient(&url), 2).await?;
+    let (store, zookeeper) = store("/shop").await?;
+    let shop = Shop::open(&store, 2).await?;
     soon("a call", shop.write(1, Then::Return)).await?;
-    server.wipe().await?;
-    let other = shop.beside(patient(&url)).await?;
+    if let Some(zookeeper) = &zookeeper {
+        zookeeper.wipe().await?;
+    } else {
+        shop.execute("DELETE FROM zklock_server; DELETE FROM zklock_session").await?;
+    }
+    let other = shop.beside(&store).await?;
     is_foreign(soon("a refusal", other.write(2, Then::Return)).await);
     // The one who was there before the wipe, as well.
     is_foreign(soon("a refusal", shop.write(2, Then::Return)).await);
@@ -45,8 +56,8 @@ async fn g02_after_a_wipe_nothing_is_written_until_the_rows_are_adopted() -> Out
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g02_of_two_ensembles_over_one_database_one_writes() -> Outcome {
     // Without a chroot the path has one name in both.
-    let server = ZooKeeper::start().await?;
-    let first = Arc::new(Shop::open(patient(&server.url()), 1).await?);
+    let (store, _zookeeper) = store("").await?;
+    let first = Arc::new(Shop::open(&store, 1).await?);
     let second = first.beside(patient("memory:")).await?;
     soon("a call", first.write(1, Then::Return)).await?;
     is_foreign(soon("a refusal", second.write(2, Then::Return)).await);

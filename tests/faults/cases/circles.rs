@@ -1,0 +1,65 @@
+//! Calls that wait for each other's locks.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use zklock::{Error, zk_lock};
+
+use super::{
+    Connection,
+    shop::{Shop, insert},
+};
+use crate::{
+    store::any_store,
+    support::{Outcome, Problem, queued, soon},
+};
+
+#[zk_lock(path = "/kept", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
+async fn join(shop: &Shop, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    insert(tx, 1).await?;
+    Ok(())
+}
+
+/// Waits for what another one has, which waits for what is kept for this one, though its guard is gone.
+#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
+async fn join_and_wait(
+    shop: &Shop,
+    joined: oneshot::Sender<()>,
+    waits: oneshot::Receiver<()>,
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
+    let guard = shop.locks.mutex("/kept").acquire().await?;
+    guard.run(join(shop, tx)).await??;
+    drop(guard);
+    let _ = joined.send(());
+    let _ = waits.await;
+    shop.locks.mutex("/other").acquire().await?.release().await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g10_a_circle_by_way_of_what_is_kept_is_found() -> Outcome {
+    let shop = Arc::new(Shop::open(&any_store().await?, 1).await?);
+    let other = shop.locks.mutex("/other").acquire().await?;
+    let ((joined, is_joined), (go_on, waits)) = (oneshot::channel(), oneshot::channel());
+    let call = tokio::spawn({
+        let shop = shop.clone();
+        async move { join_and_wait(&shop, joined, waits).await }
+    });
+    soon("the first lock", is_joined).await?;
+    let crossing = tokio::spawn({
+        let shop = shop.clone();
+        async move { other.run(async { shop.locks.mutex("/kept").acquire().await.map(drop) }).await }
+    });
+    queued(&shop.locks, "/kept", 2).await?;
+    go_on.send(()).map_err(|()| "it does not wait")?;
+    let result = soon("an answer instead of a stall", call).await?;
+    assert!(matches!(result, Err(Problem::Lock(Error::Deadlock { .. }))), "{result:?}");
+    soon("the other one", crossing).await???;
+    for path in ["/order", "/other", "/kept"] {
+        queued(&shop.locks, path, 0).await?;
+    }
+    // Nor is it taken for held now.
+    soon("a call", shop.locks.mutex("/kept").acquire()).await?.release().await?;
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! A shop whose way to the locks can fail, in either form of a lock.
+
+use zklock::{LocksBuilder, sqlx::ConnectOptions as _, zk_lock};
+use zklock_testkit::Proxy;
+
+use super::{
+    Connection,
+    shop::{Shop, Then, database, via, write_and},
+};
+use crate::{
+    store::AnyStore,
+    support::{Outcome, Problem, are_locks_in_database, patient},
+};
+
+/// The two ways of a shop. They are two also where both lead to one server.
+pub(super) struct Links {
+    pub(super) lock_server: Proxy,
+    pub(super) database: Proxy,
+}
+
+/// How a call comes by its lock.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Form {
+    /// In a database its transaction takes the lock, if that is free.
+    Any,
+    /// It has an entry in the queue, which belongs to its session.
+    InLine,
+}
+
+/// Runs a case in each form that the store has.
+pub(super) async fn in_each_form(case: impl AsyncFn(Form) -> Outcome) -> Outcome {
+    if are_locks_in_database() {
+        tokio::try_join!(case(Form::Any), case(Form::InLine)).map(drop)
+    } else {
+        case(Form::InLine).await
+    }
+}
+
+impl Shop {
+    /// With a database of its own and a pool of one connection. It has made no call yet.
+    pub(super) async fn linked(
+        store: &AnyStore,
+        settings: impl FnOnce(LocksBuilder) -> LocksBuilder,
+    ) -> Outcome<(Self, Links)> {
+        let direct = database().await?;
+        let database = direct.to_url_lossy().to_string();
+        let url = store.url(&database);
+        let links = Links { lock_server: Proxy::start(url).await?, database: Proxy::start(&database).await? };
+        let locks = settings(patient(&links.lock_server.url(url)));
+        Ok((Self::over(locks, via(&direct, &links.database), direct, 1).await?, links))
+    }
+
+    pub(super) async fn write_as(&self, form: Form, id: i64, then: Then) -> Result<(), Problem> {
+        match form {
+            Form::InLine if are_locks_in_database() => self.write_in_line(id, then).await,
+            Form::InLine | Form::Any => self.write(id, then).await,
+        }
+    }
+
+    /// A transaction that names its isolation never takes the lock by itself.
+    #[zk_lock(path = "/orders", timeout = "120s", locks = self.locks, transactional(isolation = "read committed"))]
+    async fn write_in_line(&self, id: i64, then: Then, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+        write_and(tx, id, then).await
+    }
+}

@@ -1,0 +1,91 @@
+//! Calls that get no lock, or no connection: a typed error within its bound, and nothing left behind.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use zklock::{Error, sqlx::ConnectOptions as _};
+use zklock_testkit::{Direction, Proxy};
+
+use super::{
+    pool,
+    shop::{Shop, Then},
+};
+use crate::{
+    refusals::BOUND,
+    store::{Store as _, any_store},
+    support::{Outcome, Problem, are_locks_in_database, queued, soon},
+};
+
+#[tokio::test]
+async fn g13_a_wait_ends_though_the_server_is_silent() -> Outcome {
+    without_a_server(|proxy| proxy.black_hole(Direction::Both)).await
+}
+
+/// The request arrives and is carried out, and nothing is heard of it.
+#[tokio::test]
+async fn g13_a_wait_ends_though_no_answer_comes_back() -> Outcome {
+    without_a_server(|proxy| proxy.black_hole(Direction::ToClient)).await
+}
+
+#[tokio::test]
+async fn g13_a_wait_ends_though_the_server_is_gone() -> Outcome {
+    without_a_server(|proxy| {
+        proxy.refuse();
+        proxy.cut();
+    })
+    .await
+}
+
+async fn without_a_server(fault: impl Fn(&Proxy)) -> Outcome {
+    let store = any_store().await?;
+    let (shop, links) = Shop::linked(&store, |locks| locks.session_timeout(Duration::from_mins(1))).await?;
+    let proxy = &links.lock_server;
+    soon("a call", shop.write(1, Then::Return)).await?;
+    fault(proxy);
+    if are_locks_in_database() {
+        // It is the same server.
+        fault(&links.database);
+    }
+    let asked = Instant::now();
+    let result = soon("an answer", shop.write_impatiently(2)).await;
+    let took = asked.elapsed();
+    let Err(Problem::Lock(error @ Error::Unavailable { .. })) = result else { panic!("{result:?}") };
+    assert!(took >= Duration::from_secs(2) && took < BOUND, "{took:?}");
+    assert!(error.to_string().contains(&proxy.addr().to_string()), "{error}");
+    assert!(error.is_retryable());
+    proxy.heal()?;
+    links.database.heal()?;
+    // What it asked for may be carried out now.
+    soon("a later call", shop.write(3, Then::Return)).await?;
+    shop.is_clean().await?;
+    assert!(!shop.is_written(2).await?);
+    Ok(())
+}
+
+/// The lock is granted, and no connection of the pool is to be had.
+#[tokio::test]
+async fn g13_an_exhausted_pool_costs_no_lock() -> Outcome {
+    let store = any_store().await?;
+    let shop = Arc::new(Shop::open(&store, 1).await?);
+    let only = shop.pool.acquire().await?;
+    // For as long as the lock may be held, if the pool itself waits longer.
+    let result = soon("the limit", shop.write_briefly(1, Then::Return)).await;
+    assert!(matches!(result, Err(Problem::Lock(Error::Database { .. }))), "{result:?}");
+    queued(&shop.locks, "/orders", 0).await?;
+    // Else for as long as the pool says.
+    let pool = pool(shop.direct.clone(), 1, Duration::from_millis(300));
+    let other = store.locks(shop.direct.to_url_lossy().as_str()).pool(pool.clone()).connect().await?;
+    let other = Shop { locks: other, pool, direct: shop.direct.clone() };
+    let taken = other.pool.acquire().await?;
+    let result = soon("the pool's own limit", other.write(2, Then::Return)).await;
+    assert!(matches!(result, Err(Problem::Lock(Error::Database { .. }))), "{result:?}");
+    queued(&shop.locks, "/orders", 0).await?;
+    drop((only, taken));
+    for shop in [&*shop, &other] {
+        shop.is_clean().await?;
+    }
+    assert!(!shop.is_written(1).await? && !shop.is_written(2).await?);
+    Ok(())
+}
