@@ -25,6 +25,8 @@ pub(crate) mod sql;
 #[cfg(feature = "zookeeper")]
 pub(crate) mod zookeeper;
 
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(crate) use self::queued::{standby::Standby, within::Within};
 pub use crate::observe::{Deletes, QueueEntry};
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -86,7 +88,7 @@ pub(crate) trait Backend: fmt::Debug + Send + Sync {
 
     /// For a path whose lock such a transaction is to try, without waiting.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    fn within(&self, _path: &LockPath) -> Option<sql::Within> {
+    fn within(&self, _path: &LockPath) -> Option<Within> {
         None
     }
 

@@ -22,10 +22,7 @@ use super::{
     tables::Needs,
 };
 use crate::{
-    backend::{
-        Backend, BoxFuture,
-        sql::{Standby, Within},
-    },
+    backend::{Backend, BoxFuture, Standby, Within},
     clock::Tick,
     error::Error,
     hold::{Contender, Done, Grant, Hold, Validity},

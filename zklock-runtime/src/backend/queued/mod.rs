@@ -11,7 +11,9 @@ pub(super) mod server;
 mod session;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod standby;
-pub(super) mod table;
+mod table;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(super) mod within;
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use std::any::TypeId;
@@ -30,7 +32,7 @@ use crate::{
 };
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-use super::sql::Within;
+use self::within::Within;
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 

@@ -1,5 +1,4 @@
-//! Locks in the rows of a database: what each of them is told for the [queue](super::queued), and locks that a transaction takes by
-//! itself.
+//! Locks in the rows of a database: what each of them is told for the [queue](super::queued).
 
 mod address;
 mod home;
@@ -12,16 +11,12 @@ pub(crate) mod postgres;
 mod sqlite;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod text;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-mod within;
 
 pub(crate) use self::address::at_address;
 pub use self::home::{LockDatabase, lock_tables_sql};
 #[cfg(feature = "mysql")]
 pub(crate) use self::text::numbers;
 use super::queued::server;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) use {self::within::Within, super::queued::standby::Standby};
 
 impl server::Failure for sqlx::Error {
     fn is_answer(&self) -> bool {

@@ -6,13 +6,11 @@
 
 use std::sync::Arc;
 
-use crate::{
-    backend::queued::{
-        standby::Standby,
-        table::{Expected, Table},
-    },
-    path::LockPath,
+use super::{
+    standby::Standby,
+    table::{Expected, Table},
 };
+use crate::path::LockPath;
 
 /// The right to try it for a path. One task of a process has it at a time: others stand in line.
 #[derive(Debug)]
