@@ -37,8 +37,8 @@ async fn a_thousand_waiters(server: Server) -> Outcome {
     .await?;
     first.release().await?;
     for number in 0..2 * EACH {
-        let served = soon(&format!("waiter {number}"), waiters.join_next()).await;
-        served.ok_or("one for each")???;
+        let ended = soon(&format!("waiter {number}"), waiters.join_next()).await;
+        ended.ok_or("one for each")???;
     }
     assert_eq!(register.value(), 2 * EACH as u64);
     for locks in &locks {

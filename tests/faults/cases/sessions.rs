@@ -116,7 +116,7 @@ fn reason(result: Result<(), Problem>) -> LostReason {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_session_that_ends_stops_the_body_and_rolls_it_back() -> Outcome {
-    session_ends(Form::InLine).await
+    in_each_form(session_ends).await
 }
 
 async fn session_ends(form: Form) -> Outcome {

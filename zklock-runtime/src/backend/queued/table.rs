@@ -366,7 +366,8 @@ impl Table {
         state.session = session;
         state.is_unfit = false;
         state.ensemble = ensemble;
-        let (holds, left) = state.lines.start_anew();
+        let (mut holds, left) = state.lines.start_anew();
+        holds.extend(state.holds_of_transactions());
         drop(state);
         end(&holds, LostReason::SessionExpired);
         drop(left);
@@ -374,14 +375,10 @@ impl Table {
 
     /// Ends all holds, while the session may live on.
     pub(super) fn revoke(&self, reason: LostReason) {
-        let holds: Vec<_> = self.lock().lines.holds().cloned().collect();
+        let state = self.lock();
+        let holds: Vec<_> = state.lines.holds().cloned().chain(state.holds_of_transactions()).collect();
+        drop(state);
         end(&holds, reason);
-        #[cfg(any(feature = "postgres", feature = "mysql"))]
-        {
-            let holds: Vec<_> =
-                self.lock().within.values().filter_map(|reserved| reserved.holder.clone()).collect();
-            end(&holds, reason);
-        }
     }
 
     /// The lease is over, so others may remove our places: nobody need wait for a release any longer.
@@ -472,6 +469,14 @@ fn end(holds: &[Holder], reason: LostReason) {
 }
 
 impl State {
+    /// Those that have no place in a line.
+    fn holds_of_transactions(&self) -> Vec<Holder> {
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        return self.within.values().filter_map(|reserved| reserved.holder.clone()).collect();
+        #[cfg(not(any(feature = "postgres", feature = "mysql")))]
+        Vec::new()
+    }
+
     fn unavailable(&self, server: &str, waited: Duration) -> Error {
         let source = match &self.trouble {
             Some(Error::Unavailable { source, .. }) => source.clone(),
