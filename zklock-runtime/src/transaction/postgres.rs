@@ -1,4 +1,5 @@
 mod fence;
+mod limits;
 mod once;
 mod outside;
 mod raise;
@@ -17,13 +18,13 @@ use std::{
 
 use sqlx::{
     AssertSqlSafe, PgConnection, Postgres, Row as _, SqlSafeStr, Transaction,
-    postgres::{PgConnectOptions, PgDatabaseError, PgSeverity, PgTransactionManager},
-    query, raw_sql,
+    postgres::{PgConnectOptions, PgDatabaseError, PgSeverity, PgTransactionManager, types::Oid},
+    raw_sql,
 };
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use self::{fence::Text, raise::default_may_be_serializable};
+use self::{fence::Text, limits::Unset, raise::default_may_be_serializable};
 use super::{
     Isolation,
     database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
@@ -40,10 +41,7 @@ pub struct Mark {
     /// At SERIALIZABLE, who reads a table as a whole depends on all that others write to it, and the planner reads a small one
     /// so: told not to, until the row is raised, transactions of different paths have nothing to do with each other.
     by_index: AtomicBool,
-    /// How long a statement may take, and how long it may be idle, as the server writes them. `0` for no limit.
-    limits: Mutex<[String; 2]>,
-    /// The server has a limit for whole transactions too.
-    is_17_or_newer: AtomicBool,
+    limits: Mutex<Unset>,
     origin: Mutex<Option<Origin>>,
     /// It was ended from outside while it was open, and its end was a rollback.
     undone: AtomicBool,
@@ -58,7 +56,7 @@ struct Origin {
     /// `None` without a fence: an id is given with the first write.
     xid: Option<i64>,
     /// The fence table. The search path of a pool's connections may be another than that of a fresh one.
-    table: Option<i64>,
+    table: Option<Oid>,
     /// As whom it reads and writes, if not as who has logged in.
     role: Option<String>,
 }
@@ -114,7 +112,6 @@ impl Driver for Postgres {
             key,
             by_index: AtomicBool::new(false),
             limits: Mutex::default(),
-            is_17_or_newer: AtomicBool::new(false),
             origin: Mutex::new(None),
             undone: AtomicBool::new(false),
         }
@@ -127,7 +124,7 @@ impl Driver for Postgres {
             .map_or_else(default_may_be_serializable, |isolation| isolation == Isolation::Serializable);
         let by_index = limits.fenced && is_serializable;
         mark.by_index.store(by_index, Ordering::Relaxed);
-        mark.set_limits(limits, connection);
+        *mark.limits() = Unset::new(limits, connection);
         let version = connection.server_version_num().unwrap_or(0);
         let checked = version >= 14_00_00 && !CHECK_IS_REFUSED.load(Ordering::Relaxed);
         match begin(connection, mark, limits, checked).await {
@@ -141,10 +138,10 @@ impl Driver for Postgres {
     }
 
     async fn raise(connection: &mut PgConnection, mark: Option<&Mark>, row: &Row) -> sqlx::Result<bool> {
-        let raised = raise::bound(raise::text(mark, row), mark, row).fetch_optional(connection).await?;
+        let raised = raise::bound(raise::text(mark, row), mark, row).fetch_optional(&mut *connection).await?;
         let Some(raised) = raised else { return Ok(false) };
         if let Some(mark) = mark {
-            raise::note(mark, &raised)?;
+            raise::note(connection, mark, &raised).await?;
         }
         Ok(true)
     }
@@ -158,19 +155,18 @@ impl Driver for Postgres {
     }
 
     async fn identify(connection: &mut PgConnection, mark: &Mark) -> sqlx::Result<()> {
-        let [statement, idle] = mark.limits().clone();
-        let told = query(AssertSqlSafe(raise::identify(mark)))
-            .bind(statement)
-            .bind(idle)
-            .fetch_one(connection)
-            .await?;
-        let (server, database) = (told.try_get(0)?, told.try_get(1)?);
-        *mark.origin() = Some(Origin { server, database, xid: None, table: None, role: None });
-        Ok(())
+        let told = raise::with_limits(raise::identify(mark), mark).fetch_one(&mut *connection).await?;
+        raise::note_identity(connection, mark, &told).await
     }
 
     async fn release_guard(connection: &mut PgConnection, _: Option<Duration>) -> sqlx::Result<()> {
-        ask(connection, "RELEASE SAVEPOINT zklock_guard;").await
+        // As `ask`, at half the cost. No earlier question of the transaction has this answer.
+        let answer =
+            raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW max_index_keys").fetch_all(connection).await?;
+        match &answer[..] {
+            [row] if row.len() == 1 && row.try_column("max_index_keys").is_ok() => Ok(()),
+            _ => Err(behind()),
+        }
     }
 
     async fn return_to(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<()> {
@@ -300,10 +296,14 @@ async fn ask(connection: &mut PgConnection, statements: &str) -> sqlx::Result<()
     let answer = raw_sql(text).fetch_all(connection).await?;
     match answer.last().map(|row| row.try_get::<&str, _>(0)) {
         Some(Ok(answer)) if answer == word => Ok(()),
-        _ => Err(sqlx::Error::Protocol(
-            "the connection is an answer behind: a COPY was neither finished nor aborted, or its answer was not read".into(),
-        )),
+        _ => Err(behind()),
     }
+}
+
+fn behind() -> sqlx::Error {
+    sqlx::Error::Protocol(
+        "the connection is an answer behind: a COPY was neither finished nor aborted, or its answer was not read".into(),
+    )
 }
 
 /// Servers on some systems cannot watch their clients. Remembered for the whole process: without it a transaction of
@@ -336,24 +336,11 @@ async fn begin(
 }
 
 impl Mark {
-    fn set_limits(&self, limits: Limits, connection: &PgConnection) {
-        self.is_17_or_newer.store(connection.server_version_num() >= Some(17_00_00), Ordering::Relaxed);
-        // Whoever ends it from outside at the end of the grace time comes first: he can say what became of it.
-        let last = limits.last_millis().map(|millis| millis.saturating_add(500));
-        *self.limits() = [limits.millis(), last].map(|millis| {
-            // The longest that the settings take.
-            millis.map_or_else(
-                || "0".to_owned(),
-                |millis| format!("{}ms", millis.min(i32::MAX.unsigned_abs().into())),
-            )
-        });
-    }
-
     fn origin(&self) -> std::sync::MutexGuard<'_, Option<Origin>> {
         self.origin.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn limits(&self) -> std::sync::MutexGuard<'_, [String; 2]> {
+    fn limits(&self) -> std::sync::MutexGuard<'_, Unset> {
         self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,7 +1,7 @@
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
 
 use super::{
-    Mark, Origin,
+    Mark,
     raise::{self, Query},
 };
 use crate::transaction::{
@@ -35,10 +35,7 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         // Travels with the fence row, or with the question where the transaction runs.
         let claim = match (mark, row) {
             (Some(_), Some(row)) => raise::bound(claim_after(&raise::text(mark, row), 8, table), mark, row),
-            (Some(mark), None) => {
-                let [statement, idle] = mark.limits().clone();
-                query(AssertSqlSafe(claim_after(&raise::identify(mark), 2, table))).bind(statement).bind(idle)
-            }
+            (Some(mark), None) => raise::with_limits(claim_after(&raise::identify(mark), 2, table), mark),
             (None, row) => {
                 if let Some(row) = row
                     && !Self::raise(&mut *connection, None, row).await?
@@ -48,15 +45,12 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
                 query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {IS_FIRST}", insert(table, 0, ""))))
             }
         };
-        let Some(claimed) = bind(claim, once).fetch_optional(connection).await? else {
+        let Some(claimed) = bind(claim, once).fetch_optional(&mut *connection).await? else {
             return Ok(Claimed::Refused);
         };
         match (mark, row) {
-            (Some(mark), Some(_)) => raise::note(mark, &claimed)?,
-            (Some(mark), None) => {
-                let (server, database) = (claimed.try_get(0)?, claimed.try_get(1)?);
-                *mark.origin() = Some(Origin { server, database, xid: None, table: None, role: None });
-            }
+            (Some(mark), Some(_)) => raise::note(connection, mark, &claimed).await?,
+            (Some(mark), None) => raise::note_identity(connection, mark, &claimed).await?,
             (None, _) => {}
         }
         Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })

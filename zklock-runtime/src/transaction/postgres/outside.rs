@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Connection, PgConnection, postgres::PgConnectOptions, query, query_scalar,
-    raw_sql,
+    AssertSqlSafe, ConnectOptions, Connection, PgConnection, Row as _, postgres::PgConnectOptions, query,
+    query_scalar, raw_sql,
 };
 
 use super::{Mark, Origin};
@@ -32,9 +32,7 @@ pub(super) async fn stop(options: &PgConnectOptions, mark: &Mark) -> sqlx::Resul
         mark.undone.store(is_undone, Ordering::Relaxed);
     }
     let confirmed = match origin {
-        Some(Origin { server, .. }) if found == 0 => {
-            server == query_scalar::<_, i64>(SERVER).fetch_one(&mut connection).await?
-        }
+        Some(Origin { server, .. }) if found == 0 => server == started(&mut connection).await?,
         // Found; or its first statement was not answered, so that no body has begun in it: nothing will come of it, on
         // whatever server it is.
         _ => true,
@@ -53,7 +51,7 @@ pub(super) async fn resolve(
     let mut verdict = None;
     // An id means something to the server that gave it, and to no other.
     if let Some(xid) = origin.xid
-        && origin.server == query_scalar::<_, i64>(SERVER).fetch_one(&mut connection).await?
+        && origin.server == started(&mut connection).await?
     {
         // Granted when the transaction is over.
         let over = query("SELECT pg_advisory_xact_lock_shared($1)").bind(mark.key);
@@ -75,7 +73,10 @@ pub(super) async fn resolve(
     Ok(verdict)
 }
 
-const SERVER: &str = "SELECT (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
+/// When the server was started, as [`Origin`] has it.
+async fn started(connection: &mut PgConnection) -> sqlx::Result<i64> {
+    query("SELECT pg_postmaster_start_time()").fetch_one(connection).await?.try_get_unchecked(0)
+}
 
 /// A connection of our own, in a transaction whose settings are ours whatever those of the role and the database are. It leaves
 /// none behind: a pooler may give the server's side of it to somebody else.
@@ -124,7 +125,7 @@ async fn status(connection: &mut PgConnection, xid: i64) -> sqlx::Result<Option<
 /// The row, when nobody's transaction has it any more: in the table that it was raised in, and as who raised it. What a pool sets
 /// on its connections, this one does not have.
 async fn locked(connection: &mut PgConnection, row: &Row, origin: &Origin) -> sqlx::Result<Option<Stored>> {
-    let table: Option<String> = query_scalar("SELECT oid::regclass::text FROM pg_class WHERE oid::int8 = $1")
+    let table: Option<String> = query_scalar("SELECT oid::regclass::text FROM pg_class WHERE oid = $1")
         .bind(origin.table)
         .fetch_optional(&mut *connection)
         .await?;

@@ -1,12 +1,9 @@
 //! The first statement of a transaction: it raises the fence row, sets the limits, and tells where it runs.
 
-use std::{
-    fmt::Write,
-    sync::atomic::{AtomicU8, Ordering},
-};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use sqlx::{
-    AssertSqlSafe, Postgres, Row as _,
+    AssertSqlSafe, PgConnection, Postgres, Row as _,
     postgres::{PgArguments, PgRow},
     query,
 };
@@ -15,6 +12,9 @@ use super::{Mark, Origin};
 use crate::transaction::fence::Row;
 
 pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
+
+/// The first two columns. The start of the server is read as it is sent: a number of microseconds.
+const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
 
 pub(super) fn text(mark: Option<&Mark>, row: &Row) -> String {
     let mut text = to(mark, row, "$3", "");
@@ -34,18 +34,16 @@ pub(super) fn to(mark: Option<&Mark>, row: &Row, token: &str, from: &str) -> Str
         "UPDATE {} SET token = {token}, attempt = $4, writer = $5, updated_at = now() {from} \
          WHERE path = $1 AND ensemble = $2 AND (token < {token} OR (token = {token} AND attempt = $4)) \
          AND pg_try_advisory_xact_lock($6) IS NOT FALSE \
-         RETURNING (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8, txid_current(), \
-         tableoid::int8, current_database()::text, current_setting('transaction_isolation'), \
-         NULLIF(current_setting('role'), 'none'){}",
+         RETURNING {IDENTITY}, txid_current(), tableoid, current_setting('transaction_isolation'), current_setting('role'){}",
         row.table,
-        mark.map(|mark| limits(mark, "$7", "$8")).unwrap_or_default()
+        mark.map(|mark| mark.limits().columns(["$7", "$8"])).unwrap_or_default()
     )
 }
 
 /// With its eight parameters.
 pub(super) fn bound(text: String, mark: Option<&Mark>, row: &Row) -> Query {
     // Whoever joins a transaction leaves its limits alone.
-    let [statement, idle] = mark.map_or_else(|| ["0", "0"].map(str::to_owned), |mark| mark.limits().clone());
+    let [statement, idle] = mark.map(|mark| mark.limits().values.clone()).unwrap_or_default();
     query(AssertSqlSafe(text))
         .bind(&row.key)
         .bind(&row.ensemble[..])
@@ -57,56 +55,55 @@ pub(super) fn bound(text: String, mark: Option<&Mark>, row: &Row) -> Query {
         .bind(idle)
 }
 
-/// Notes its answer.
-pub(super) fn note(mark: &Mark, raised: &PgRow) -> sqlx::Result<()> {
+/// Notes its answer, and sees to it that the limits are set.
+pub(super) async fn note(connection: &mut PgConnection, mark: &Mark, raised: &PgRow) -> sqlx::Result<()> {
     note_default(mark.by_index.load(Ordering::Relaxed), raised.try_get::<&str, _>(4)? == "serializable");
-    *mark.origin() = Some(Origin {
-        server: raised.try_get(0)?,
-        xid: Some(raised.try_get(1)?),
-        table: Some(raised.try_get(2)?),
-        database: raised.try_get(3)?,
-        role: raised.try_get(5)?,
-    });
-    Ok(())
-}
-
-/// Lowers the session's limits to those of the lock, and leaves those alone that an operator, a role or a database has set
-/// lower. Here and not in BEGIN, where each would be a statement of its own: nobody waits yet for a transaction that has no row.
-///
-/// The server sets up each function in it anew at each run, so it has none that is not needed.
-fn limits(mark: &Mark, statement: &str, idle: &str) -> String {
-    let all = [
-        ("statement_timeout", statement),
-        ("lock_timeout", statement),
-        ("idle_in_transaction_session_timeout", idle),
-        ("transaction_timeout", idle),
-    ];
-    let count = match (mark.limits()[0] == "0", mark.is_17_or_newer.load(Ordering::Relaxed)) {
-        (true, _) => 0,
-        (false, false) => 3,
-        (false, true) => 4,
-    };
-    all[..count].iter().fold(String::new(), |mut text, (name, limit)| {
-        // Writing to a string does not fail.
-        let _ = write!(text, ", {}", lower(name, limit));
-        text
-    })
-}
-
-/// Lowers a setting to `limit`, which is an expression of type text.
-pub(super) fn lower(name: &str, limit: &str) -> String {
-    format!(
-        "CASE WHEN (nullif(current_setting('{name}'), '0')::interval <= {limit}::interval) IS NOT TRUE \
-         THEN set_config('{name}', {limit}, true) END"
-    )
+    let role = Some(raised.try_get::<&str, _>(5)?).filter(|role| *role != "none").map(str::to_owned);
+    let origin =
+        Origin { xid: Some(raised.try_get(2)?), table: Some(raised.try_get(3)?), role, ..origin(raised)? };
+    conclude(connection, mark, raised, origin).await
 }
 
 /// The first statement where there is no fence. Its parameters are the two limits.
 pub(super) fn identify(mark: &Mark) -> String {
-    let limits = limits(mark, "$1", "$2");
-    format!(
-        "SELECT (date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8, current_database()::text{limits}"
-    )
+    format!("SELECT {IDENTITY}{}", mark.limits().columns(["$1", "$2"]))
+}
+
+/// With those two parameters.
+pub(super) fn with_limits(text: String, mark: &Mark) -> Query {
+    let [statement, idle] = mark.limits().values.clone();
+    query(AssertSqlSafe(text)).bind(statement).bind(idle)
+}
+
+/// As [`note`], for that statement.
+pub(super) async fn note_identity(
+    connection: &mut PgConnection,
+    mark: &Mark,
+    told: &PgRow,
+) -> sqlx::Result<()> {
+    conclude(connection, mark, told, origin(told)?).await
+}
+
+fn origin(first: &PgRow) -> sqlx::Result<Origin> {
+    Ok(Origin {
+        server: first.try_get_unchecked(0)?,
+        database: first.try_get(1)?,
+        xid: None,
+        table: None,
+        role: None,
+    })
+}
+
+async fn conclude(
+    connection: &mut PgConnection,
+    mark: &Mark,
+    first: &PgRow,
+    origin: Origin,
+) -> sqlx::Result<()> {
+    *mark.origin() = Some(origin);
+    // Further rows of the transaction are raised without them.
+    let unset = std::mem::take(&mut *mark.limits());
+    unset.confirm(connection, first).await
 }
 
 /// Whether transactions that do not say their isolation may be at the strictest, as roles, databases and pools can have it.

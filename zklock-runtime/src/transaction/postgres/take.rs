@@ -8,7 +8,7 @@ use sqlx::{
 };
 use sqlx_core::transaction::TransactionManager;
 
-use super::{once, raise};
+use super::{limits::Unset, once, raise};
 use crate::{
     backend::sql::postgres::{Keys, STARTED, token},
     transaction::{
@@ -20,7 +20,7 @@ use crate::{
 impl Takes for Postgres {
     async fn take(connection: &mut PgConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<Tried> {
         let &Attempt { within, row, mark, limits, once, records } = attempt;
-        mark.set_limits(limits, connection);
+        *mark.limits() = Unset::new(limits, connection);
         PgTransactionManager::begin(connection, Some(AssertSqlSafe(begin(attempt)).into_sql_str())).await?;
         let session = within.expected.session.to_string();
         let mut text = raise::to(Some(mark), row, "drawn.next", &drawn()) + ", drawn.run, drawn.number";
@@ -38,7 +38,7 @@ impl Takes for Postgres {
             let fits = query_scalar(AssertSqlSafe(format!("SELECT {}", fits("$1")))).bind(&session);
             return Ok(if fits.fetch_one(connection).await? { Tried::Busy } else { Tried::Unfit });
         };
-        raise::note(mark, &raised)?;
+        raise::note(connection, mark, &raised).await?;
         let token =
             token(raised.try_get("run")?, raised.try_get("number")?)?.fencing(within.expected.ensemble, 0);
         Ok(Tried::Taken { token, is_claimed: once.is_some() && raised.try_get("is_first")? })
@@ -56,10 +56,7 @@ impl Takes for Postgres {
 /// hangs must come before the savepoint too: its mark, and its idle limit. Servers that cannot watch their clients refuse the
 /// interval: there, calls stand in line.
 fn begin(attempt: &Attempt<'_, Postgres>) -> String {
-    let limit = match &attempt.mark.limits()[1][..] {
-        "0" => String::new(),
-        idle => format!(", {}", raise::lower("idle_in_transaction_session_timeout", &format!("'{idle}'"))),
-    };
+    let limit = attempt.mark.limits().take_idle();
     format!(
         "BEGIN; SELECT set_config('zklock.taken', 'yes', true), pg_try_advisory_xact_lock({}), \
          set_config('client_connection_check_interval', '50', true){limit} \
