@@ -99,7 +99,7 @@ pub fn earlier<R, DB: Database>(
         }
         State::Nested => return Some(Err(nested(&claim.once))),
         // Asked once for each call.
-        State::Over => return None,
+        State::Ends(_) | State::Over => return None,
     };
     let (once, path) = (&claim.once, call.guard.path());
     let reused = |reason| Error::KeyReused { path: path.clone(), key: once.key.clone(), reason };
@@ -165,6 +165,7 @@ pub async fn note<R, DB: Database>(
     verdict: Result<Verdict<R>, Error>,
 ) -> Result<Verdict<R>, Error> {
     let Verdict { value, end } = verdict?;
+    let is_own = tx.running().is_some();
     let Some(claim) = tx.claim().filter(|_| matches!(end, End::Commit)) else {
         return Ok(Verdict { value, end });
     };
@@ -176,7 +177,9 @@ pub async fn note<R, DB: Database>(
             once.function, once.path
         ),
     })?;
-    if answer != NOTHING || DB::COMMITS_BY_DDL {
+    if DB::COMMITS_BY_DDL && is_own {
+        claim.state = State::Ends(answer);
+    } else if answer != NOTHING || DB::COMMITS_BY_DDL {
         let hold = call.guard.hold();
         let noted = tokio::select! {
             biased;

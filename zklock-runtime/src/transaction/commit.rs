@@ -5,8 +5,10 @@ use tokio::sync::oneshot;
 
 use super::{
     database::{Database, GUARD, Verdict},
+    once::{Claim, Ending},
     resolve,
     session::{self, Phase, Session},
+    standing::{Standing, is_late, standing},
     unbroken::Unbroken,
 };
 use crate::{
@@ -160,14 +162,15 @@ async fn check<DB: Database>(
     lapse: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
     let hold = session.hold().clone();
+    let ending = session.claim.as_mut().and_then(Claim::ending);
     let connection = session.connection().map_err(Failed::Known)?;
     let checked = tokio::select! {
         biased;
-        checked = release::<DB>(connection, &hold, remaining(needs)) => checked,
+        checked = release::<DB>(connection, &hold, remaining(needs), ending.as_ref()) => checked,
         () = lapse => Err(Failed::Cut("the database did not answer in time".into())),
     };
     match checked {
-        Ok(()) => session.enter(Phase::Certain),
+        Ok(_) => session.enter(Phase::Certain),
         // What may stand must be told, whatever became of the lock.
         Err(Failed::Known(error @ Error::TransactionEnded { .. })) => return Err(Failed::Known(error)),
         Err(_) => {}
@@ -177,85 +180,42 @@ async fn check<DB: Database>(
     if let Some(error) = lapsed(needs) {
         return Err(Failed::Known(error));
     }
-    checked
+    checked?.map_err(|error| Failed::Known(not_committed(&hold, error)))
 }
 
+/// The inner result tells whether `ending` was noted.
 async fn release<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Hold,
     remaining: Option<Duration>,
-) -> Result<(), Failed> {
+    ending: Option<&Ending>,
+) -> Result<sqlx::Result<()>, Failed> {
     if !DB::UNDOES_ALL && DB::TransactionManager::get_transaction_depth(connection) > 1 {
         // The rollback needs our savepoint to find out whether tables keep something.
         return Err(Failed::Known(not_committed(hold, Swallowed::Depth)));
     }
-    let mut released = DB::release_guard(connection, remaining).await;
-    while matches!(&released, Err(error) if is_late::<DB>(error, GUARD)) {
-        released = DB::release_guard(connection, remaining).await;
-    }
-    if let Err(error) = released {
+    let noted = loop {
+        let released = match ending {
+            Some(ending) => DB::release_guard_and_note(connection, remaining, ending).await,
+            None => DB::release_guard(connection, remaining).await.map(Ok),
+        };
+        let error = match released {
+            Ok(noted) => break noted,
+            Err(error) if is_late::<DB>(&error, GUARD) => continue,
+            Err(error) => error,
+        };
         return Err(match standing::<DB>(connection, GUARD, Some(&error)).await {
             Standing::Intact => Failed::Known(undone::<DB>(connection, hold, Swallowed::Error(error)).await),
             Standing::Gone => Failed::Known(ended(hold, error)),
             Standing::Unknown => Failed::Cut(error.into()),
         });
-    }
+    };
     // Only now has the driver seen to all that it was told before. At any other depth COMMIT would be a mere
     // RELEASE, or nothing at all, and the driver would call it a success.
     match DB::TransactionManager::get_transaction_depth(connection) {
-        1 => Ok(()),
+        1 => Ok(noted),
         _ => Err(Failed::Known(not_committed(hold, Swallowed::Depth))),
     }
-}
-
-/// Whether this answers the rollback of somebody who was dropped while a savepoint of the driver's was released, and not
-/// what was just asked about `savepoint`, which has not been sent yet.
-fn is_late<DB: Database>(error: &sqlx::Error, savepoint: &str) -> bool {
-    DB::is_no_savepoint(error, "") && !DB::is_no_savepoint(error, savepoint)
-}
-
-/// Whether a transaction is still the one that `savepoint` was set in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// It is, and what was done after the savepoint is undone.
-    Intact,
-    /// It has ended.
-    Gone,
-    Unknown,
-}
-
-/// Asked after `error`. A transaction that has failed refuses everything but to return to a savepoint of its own; in
-/// another one that the body has begun since there is no such savepoint.
-pub(crate) async fn standing<DB: Database>(
-    connection: &mut DB::Connection,
-    savepoint: &str,
-    error: Option<&sqlx::Error>,
-) -> Standing {
-    match error {
-        Some(error) if DB::is_no_savepoint(error, savepoint) => return Standing::Gone,
-        None | Some(sqlx::Error::Database(_)) => {}
-        Some(_) => return Standing::Unknown,
-    }
-    loop {
-        return match DB::return_to(connection, savepoint).await {
-            Ok(()) => Standing::Intact,
-            Err(error) if is_late::<DB>(&error, savepoint) => continue,
-            Err(error) if DB::is_no_savepoint(&error, savepoint) => Standing::Gone,
-            Err(_) => Standing::Unknown,
-        };
-    }
-}
-
-/// As [`standing`], when nothing is known to have failed. A statement that was cut off answers first, with its own error
-/// and in place of ours.
-pub(crate) async fn returned<DB: Database>(connection: &mut DB::Connection, savepoint: &str) -> Standing {
-    for _ in 0..2 {
-        let standing = standing::<DB>(connection, savepoint, None).await;
-        if standing != Standing::Unknown {
-            return standing;
-        }
-    }
-    standing::<DB>(connection, savepoint, None).await
 }
 
 /// The time until the earliest deadline, if there is one.

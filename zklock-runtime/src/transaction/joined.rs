@@ -7,12 +7,13 @@ use uuid::Uuid;
 use super::{
     TxSpec,
     begin::{failed, not_ready, refused},
-    commit::{Standing, Swallowed, ended, not_committed, returned, standing, undone},
+    commit::{Swallowed, ended, not_committed, undone},
     database::{Database, Reads, Sight, unwind},
     fence::{self, Fence, NotReady, Row, Within},
     lent::Outer,
     once::{self, Claim, Once},
     session,
+    standing::{Standing, returned, standing},
     tables::{Names, Needs},
 };
 use crate::{error::Error, hold::Hold};

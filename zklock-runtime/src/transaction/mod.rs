@@ -29,6 +29,7 @@ mod session;
 mod source;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+mod standing;
 mod stop;
 mod tables;
 #[cfg(test)]

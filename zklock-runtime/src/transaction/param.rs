@@ -5,8 +5,9 @@ use sqlx_core::transaction::TransactionManager;
 
 use super::{
     BoxFuture, Database, Tx,
-    commit::{Standing, Swallowed, ended, standing, undone},
+    commit::{Swallowed, ended, undone},
     session,
+    standing::{Standing, standing},
 };
 use crate::{
     error::{Cause, Error},

@@ -4,9 +4,9 @@ use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
 
 use super::{
-    commit::{Standing, returned},
     database::{Database, GUARD, unwind},
     once::Claim,
+    standing::{Standing, returned},
     stop::{Running, Stopper},
     writers::Turn,
 };

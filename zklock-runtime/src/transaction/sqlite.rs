@@ -1,3 +1,12 @@
+/// Raises a fence row, with the parameters of [`raising`].
+macro_rules! raise {
+    () => {
+        "UPDATE zklock_fence SET token = $3, attempt = $4, writer = $5, \
+         updated_at = CAST((julianday('now') - 2440587.5) * 86400000 AS integer) \
+         WHERE path = $1 AND ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4))"
+    };
+}
+
 mod fence;
 mod once;
 
@@ -13,7 +22,7 @@ use std::{
 use sqlx::{
     AssertSqlSafe, ConnectOptions, Connection, Row as _, SqlSafeStr, Sqlite, SqliteConnection, query,
     query_scalar, raw_sql,
-    sqlite::{SqliteConnectOptions, SqliteTransactionManager},
+    sqlite::{SqliteArguments, SqliteConnectOptions, SqliteTransactionManager},
 };
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
@@ -79,19 +88,7 @@ impl Driver for Sqlite {
     }
 
     async fn raise(connection: &mut SqliteConnection, _: Option<&Mark>, row: &Row) -> sqlx::Result<bool> {
-        query(
-            "UPDATE zklock_fence SET token = $3, attempt = $4, writer = $5, \
-             updated_at = CAST((julianday('now') - 2440587.5) * 86400000 AS integer) \
-             WHERE path = $1 AND ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4))",
-        )
-        .bind(&row.key)
-        .bind(&row.ensemble[..])
-        .bind(&row.token[..])
-        .bind(&row.attempt[..])
-        .bind(&row.writer[..])
-        .execute(connection)
-        .await
-        .map(|done| done.rows_affected() == 1)
+        raising(raise!(), row).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
     async fn identify(_: &mut SqliteConnection, _: &Mark) -> sqlx::Result<()> {
@@ -212,6 +209,18 @@ impl Driver for Sqlite {
         let number = code(error).and_then(|code| code.parse::<u32>().ok());
         number.is_some_and(|number| number & 0xff == 8)
     }
+}
+
+type Query = sqlx::query::Query<'static, Sqlite, SqliteArguments>;
+
+/// A text that begins with `raise!()`, and its first five parameters.
+fn raising(text: &'static str, row: &Row) -> Query {
+    query(text)
+        .bind(&row.key)
+        .bind(&row.ensemble[..])
+        .bind(&row.token[..])
+        .bind(&row.attempt[..])
+        .bind(&row.writer[..])
 }
 
 /// Whose tokens fenced the last transaction on a database, and the first half of the highest of them. `None` where there are none, or

@@ -1,12 +1,12 @@
-use std::fmt::Write;
+use std::{fmt::Write, future::poll_fn, time::Duration};
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, query, raw_sql};
 
 use super::{Hex, IDENTIFY, Mark, identify, number};
 use crate::transaction::{
-    database::Driver,
+    database::{Driver, GUARD},
     fence::Row,
-    once::{BATCH, Claimed, Once, Record, Records},
+    once::{BATCH, Claimed, Ending, Once, Record, Records},
 };
 
 impl Records for MySql {
@@ -39,12 +39,11 @@ impl Records for MySql {
         if let Some(row) = row {
             let _ = write!(text, "{}; ", super::update(row));
         }
-        text.push_str(&insert(once));
-        if let Some(row) = row {
-            // Only where the row was raised.
-            let (path, writer) = (Hex(row.key.as_bytes()), Hex(&row.writer));
-            let _ = write!(text, " FROM zklock_fence WHERE path = {path} AND writer = {writer}");
+        // A transaction of our own has its guard for that.
+        if mark.is_none() {
+            let _ = write!(text, "SAVEPOINT {}; ", savepoint(once));
         }
+        text.push_str(&insert(once, row));
         match identify(connection, mark, text).await {
             Ok(0) => Ok(Claimed::Refused),
             Ok(_) => Ok(Claimed::First),
@@ -70,17 +69,30 @@ impl Records for MySql {
         let savepoint = savepoint(once);
         // Gone when the transaction has ended, and then nothing is noted: a record that the body's own DDL has committed must not
         // look like one of a call that came to its end.
-        let text = format!(
-            "RELEASE SAVEPOINT {savepoint}; UPDATE zklock_once SET answer = CONVERT({} USING utf8mb4) \
-             WHERE template = {} AND once_key = {}",
-            Hex(answer.as_bytes()),
-            Hex(once.template.as_bytes()),
-            Hex(once.key.as_bytes()),
-        );
+        let text = format!("RELEASE SAVEPOINT {savepoint}; {}", update(once, answer));
         match raw_sql(AssertSqlSafe(text)).execute(connection).await {
             Err(error) if Self::is_no_savepoint(&error, &savepoint) => Ok(()),
             noted => noted.map(drop),
         }
+    }
+
+    async fn release_guard_and_note(
+        connection: &mut MySqlConnection,
+        _: Option<Duration>,
+        ending: &Ending,
+    ) -> sqlx::Result<sqlx::Result<()>> {
+        // The server ends a message at its first error: without the guard nothing is noted.
+        let text = format!("RELEASE SAVEPOINT {GUARD}; {}", update(&ending.once, &ending.answer));
+        let mut answers = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
+        let mut is_released = false;
+        while let Some(answer) = poll_fn(|context| answers.as_mut().poll_next(context)).await {
+            match answer {
+                Ok(_) => is_released = true,
+                Err(error) if is_released => return Ok(Err(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Ok(()))
     }
 
     async fn expire(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<()> {
@@ -123,13 +135,10 @@ impl Records for MySql {
     }
 }
 
-/// Inserts the record. A FROM clause may follow.
-pub(super) fn insert(once: &Once) -> String {
-    format!(
-        "SAVEPOINT {}; INSERT INTO zklock_once \
-         (template, once_key, function_name, parameters, path, created_at, expires_at) \
-         SELECT {}, {}, {}, {}, {}, UTC_TIMESTAMP(), {}",
-        savepoint(once),
+/// Inserts the record; with a `row`, only where that was raised.
+pub(super) fn insert(once: &Once, row: Option<&Row>) -> String {
+    let values = format!(
+        "{}, {}, {}, {}, {}, UTC_TIMESTAMP(), {}",
         Hex(once.template.as_bytes()),
         Hex(once.key.as_bytes()),
         Hex(once.function.as_bytes()),
@@ -139,10 +148,19 @@ pub(super) fn insert(once: &Once) -> String {
         once.keep.map_or("NULL".to_owned(), |keep| {
             format!("UTC_TIMESTAMP() + INTERVAL {} SECOND", keep.as_millis().div_ceil(1000) + 1)
         }),
-    )
+    );
+    let insert = "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, created_at, expires_at)";
+    let Some(row) = row else { return format!("{insert} VALUES ({values})") };
+    let (path, writer) = (Hex(row.key.as_bytes()), Hex(&row.writer));
+    format!("{insert} SELECT {values} FROM zklock_fence WHERE path = {path} AND writer = {writer}")
 }
 
-/// Set before the record is inserted. Each call has its own name: a second one of the same name would take the first away.
+/// Adds the answer to the record, which is there. The server takes less time for this than for an UPDATE.
+fn update(once: &Once, answer: &str) -> String {
+    format!("{} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {}", insert(once, None), Hex(answer.as_bytes()))
+}
+
+/// Set before the record is inserted in a transaction of the caller's. Each call has its own name: a second one of the same name would take the first away.
 fn savepoint(once: &Once) -> String {
     format!("zklock_once_{}", once.number)
 }

@@ -19,7 +19,7 @@ pub(crate) use self::{
     answer::{NOTHING, keep, replay},
     clean::clean_up_soon,
     null::Unkept,
-    record::{Claim, Claimed, Record, Records, State, claim, no_table},
+    record::{Claim, Claimed, Ending, Record, Records, State, claim, no_table},
 };
 
 /// So many old records are deleted at a time.

@@ -1,4 +1,4 @@
-use std::{future::Future, sync::Arc};
+use std::{future::Future, sync::Arc, time::Duration};
 
 use sqlx::{ColumnIndex, Decode, Type};
 
@@ -48,6 +48,19 @@ pub trait Records: Driver {
         once: &Once,
         answer: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
+
+    /// [`release_guard`](Driver::release_guard), and the answer noted only if that succeeds. The inner result is that of the note.
+    /// For transactions of our own where DDL commits.
+    fn release_guard_and_note(
+        connection: &mut Self::Connection,
+        remaining: Option<Duration>,
+        ending: &Ending,
+    ) -> impl Future<Output = sqlx::Result<sqlx::Result<()>>> + Send {
+        async move {
+            Self::release_guard(&mut *connection, remaining).await?;
+            Ok(Self::note(connection, &ending.table, &ending.once, &ending.answer).await)
+        }
+    }
 
     /// Deletes the record if its time is over.
     fn expire(
@@ -132,6 +145,20 @@ impl Claim {
         let running = Running::new(connection_id::<DB>(connection), once.clone());
         Self { once: once.clone(), table: table.clone(), state: State::Runs { _running: running } }
     }
+
+    /// What is still to be noted.
+    pub(crate) fn ending(&mut self) -> Option<Ending> {
+        let State::Ends(answer) = &mut self.state else { return None };
+        Some(Ending { once: self.once.clone(), table: self.table.clone(), answer: std::mem::take(answer) })
+    }
+}
+
+/// An answer on its way to its record.
+#[derive(Debug)]
+pub struct Ending {
+    pub(crate) once: Arc<Once>,
+    pub(crate) table: Arc<str>,
+    pub(crate) answer: String,
 }
 
 #[derive(Debug)]
@@ -142,6 +169,8 @@ pub(crate) enum State {
     Repeats(Record),
     /// A call inside of the one that has claimed the key.
     Nested,
+    /// The first call has this answer, which the step before COMMIT is to note.
+    Ends(String),
     /// The answer is noted, or given.
     Over,
 }

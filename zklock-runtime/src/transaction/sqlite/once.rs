@@ -1,8 +1,7 @@
 use sqlx::{Sqlite, SqliteConnection, query, raw_sql};
 
-use super::Mark;
+use super::{Mark, raising};
 use crate::transaction::{
-    database::Driver,
     fence::Row,
     once::{BATCH, Claimed, Once, Record, Records},
 };
@@ -34,31 +33,44 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
 
     async fn claim(
         connection: &mut SqliteConnection,
-        mark: Option<&Mark>,
+        _: Option<&Mark>,
         row: Option<&Row>,
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
-        if let Some(row) = row
-            && !Self::raise(&mut *connection, mark, row).await?
-        {
-            return Ok(Claimed::Refused);
-        }
-        let claimed = query(concat!(
-            "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
-            "VALUES ($1, $2, $3, $4, $5, ",
-            now!(),
-            " + $6) ON CONFLICT DO NOTHING"
-        ))
-        .bind(&once.template)
-        .bind(&once.key)
-        .bind(&once.function)
-        .bind(once.parameters.as_deref())
-        .bind(once.path.as_str())
-        .bind(once.keep.map(|keep| i64::try_from(keep.as_millis()).unwrap_or(i64::MAX / 2)))
-        .execute(connection)
-        .await?;
-        Ok(if claimed.rows_affected() == 1 { Claimed::First } else { Claimed::Repeat })
+        // In one call of the driver, each of which goes to its thread and back.
+        let claim = match row {
+            Some(row) => raising(
+                concat!(
+                    raise!(),
+                    "; INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
+                    "SELECT $6, $7, $8, $9, $10, ",
+                    now!(),
+                    " + $11 WHERE changes() = 1 ON CONFLICT DO NOTHING"
+                ),
+                row,
+            ),
+            None => query(concat!(
+                "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
+                "VALUES ($1, $2, $3, $4, $5, ",
+                now!(),
+                " + $6) ON CONFLICT DO NOTHING"
+            )),
+        };
+        let written = claim
+            .bind(&once.template)
+            .bind(&once.key)
+            .bind(&once.function)
+            .bind(once.parameters.as_deref())
+            .bind(once.path.as_str())
+            .bind(once.keep.map(|keep| i64::try_from(keep.as_millis()).unwrap_or(i64::MAX / 2)))
+            .execute(connection)
+            .await?;
+        Ok(match written.rows_affected().checked_sub(row.is_some().into()) {
+            None => Claimed::Refused,
+            Some(0) => Claimed::Repeat,
+            Some(_) => Claimed::First,
+        })
     }
 
     async fn recall(connection: &mut SqliteConnection, _: &str, once: &Once) -> sqlx::Result<Option<Record>> {
