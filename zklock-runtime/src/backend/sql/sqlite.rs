@@ -89,8 +89,8 @@ CREATE TRIGGER IF NOT EXISTS zklock_session_ends AFTER DELETE ON zklock_session 
     DELETE FROM zklock_line WHERE session = old.id;
 END;";
 
-/// How often those who wait ask whether anything has changed: soon after the last change, and later.
-const NEWS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(10)];
+/// How often those who wait ask whether anything has changed: soon after this process has changed a line, and later.
+const NEWS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(30)];
 
 /// Locks in a SQLite file of their own.
 ///
@@ -160,6 +160,9 @@ impl Server for Sqlite {
 
     async fn exchange(&self, link: &mut Link, session: Uuid, exchange: &Exchange) -> sqlx::Result<Answer> {
         let rows = link.run(|| text::exchange(session, exchange)).await?;
+        if !(exchange.joins.is_empty() && exchange.leaves.is_empty()) {
+            link.changed = Tick::now();
+        }
         let mut answer = Answer { is_over: exchange.beat.is_some(), ..Answer::default() };
         for row in rows {
             match row.try_get::<i64, _>(0)? {
@@ -221,10 +224,9 @@ impl Server for Sqlite {
         if !is_waiting {
             return std::future::pending().await;
         }
-        let asked = Tick::now();
         let [soon, later] = NEWS;
         loop {
-            sleep((asked.elapsed() / 8).clamp(soon, later)).await;
+            sleep((link.changed.elapsed() / 8).clamp(soon, later)).await;
             if link.has_news().await? {
                 return Ok(None);
             }

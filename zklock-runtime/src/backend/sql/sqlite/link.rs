@@ -24,6 +24,8 @@ pub(super) struct Link {
     identity: Option<(u64, u64)>,
     /// Of the file when our places were last looked at.
     pub(super) version: i64,
+    /// When this process has last joined or left a line.
+    pub(super) changed: Tick,
 }
 
 /// How long a statement waits for other processes, which are done in much less.
@@ -59,7 +61,13 @@ impl Link {
             fs::set_permissions(file, data.permissions())?;
         }
         let identity = file.and_then(|file| identity(file));
-        Ok(Self { connection: Some(connection), place: place.clone(), identity, version: 0 })
+        Ok(Self {
+            connection: Some(connection),
+            place: place.clone(),
+            identity,
+            version: 0,
+            changed: Tick::now(),
+        })
     }
 
     /// One transaction. Whatever has begun is over afterwards.
