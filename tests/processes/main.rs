@@ -29,6 +29,7 @@ mod crowd;
 mod dying;
 mod failover;
 mod forms;
+mod hoard;
 mod leading;
 mod moving;
 mod roles;

@@ -15,7 +15,7 @@ use zklock::{
 
 use crate::{
     child::{ROLE, hear, say},
-    crowd, forms, leading, moving,
+    crowd, forms, hoard, leading, moving,
     support::{Outcome, Problem, soon},
     transfers,
 };
@@ -29,6 +29,7 @@ fn child() -> Outcome {
         match role.as_str() {
             "count" => count().await,
             "crowd" => crowd::wait().await,
+            "hoard" => hoard::child().await,
             "hold" => hold().await,
             "lead" => leading::child().await,
             "move" => moving::child().await,

@@ -15,7 +15,7 @@ use super::{
 use crate::support::{DropAt, Outcome, Problem, poll_times, queued, soon, until};
 
 #[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
-async fn take(
+pub(super) async fn take(
     shop: &Shop,
     outer: &mut Connection,
     id: i64,

@@ -8,9 +8,9 @@ use zklock_testkit::{Proxy, Request, Rule};
 
 use super::{
     Connection, create_behind_a_proxy,
-    joining::{take_briefly, take_within_a_call},
+    joining::{take, take_briefly, take_within_a_call},
     pool,
-    shop::{Shop, Then},
+    shop::{Shop, Then, insert},
     told::inside,
 };
 use crate::support::{Outcome, Problem, queued, soon};
@@ -246,5 +246,24 @@ async fn g06_a_body_is_stopped_though_the_end_of_a_transaction_inside_is_unknown
     assert!(matches!(result, Err(Error::Overrun { rolled_back: false, .. })), "{result:?}");
     soon("the lock", shop.locks.mutex("/orders").acquire()).await?.release().await?;
     proxy.heal()?;
+    soon("a clean pool", shop.pool_is_clean()).await
+}
+
+/// The driver counts a savepoint before it is answered. Were it still counted, the caller's commit would only release it.
+#[tokio::test]
+async fn g12_a_transaction_by_hand_commits_though_a_call_was_dropped_while_it_joined() -> Outcome {
+    let (shop, proxy) = shop_behind_a_proxy().await?;
+    soon("a call", shop.write(1, 1, Then::Return)).await?;
+    let mut outer = shop.pool.begin().await?;
+    insert(&mut outer, 2, 1).await?;
+    let answer = proxy.hold_reply("SAVEPOINT _sqlx_savepoint_1", 1);
+    tokio::select! {
+        result = take(&shop, &mut outer, 1, 3) => panic!("without its savepoint: {result:?}"),
+        fired = answer.fired() => fired?,
+    }
+    answer.release();
+    soon("the commit", outer.commit()).await?;
+    assert_eq!(shop.writer(2).await?, Some(1), "the commit said `Ok`, and nothing is committed");
+    assert_eq!(shop.writer(3).await?, None);
     soon("a clean pool", shop.pool_is_clean()).await
 }
