@@ -193,7 +193,7 @@ impl LocksBuilder {
     }
 
     /// How long [`connect`](Self::connect) may take. Default: 10 s. Half of it at most is spent on servers that are silent while
-    /// others answer.
+    /// others answer. A database that refuses the connection is not tried again: that error comes at once.
     #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.server.connect_timeout = timeout;

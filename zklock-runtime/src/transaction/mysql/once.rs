@@ -39,7 +39,7 @@ impl Records for MySql {
         if let Some(row) = row {
             let _ = write!(text, "{}; ", super::update(row));
         }
-        // A transaction of our own has its guard for that.
+        // Shows at the end that the transaction has not ended meanwhile. In one of our own the guard does.
         if mark.is_none() {
             let _ = write!(text, "SAVEPOINT {}; ", savepoint(once));
         }
@@ -160,7 +160,8 @@ fn update(once: &Once, answer: &str) -> String {
     format!("{} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {}", insert(once, None), Hex(answer.as_bytes()))
 }
 
-/// Set before the record is inserted in a transaction of the caller's. Each call has its own name: a second one of the same name would take the first away.
+/// Set before the record is inserted in a transaction of the caller's. Each call has its own name: a second one of the same name
+/// would take the first away.
 fn savepoint(once: &Once) -> String {
     format!("zklock_once_{}", once.number)
 }

@@ -21,8 +21,8 @@ const NAMES: [(&str, usize); 4] = [
     ("transaction_timeout", 1),
 ];
 
-/// A connection of this process had a limit of its own. Until then ours are set without a comparison, which the server would set up anew
-/// at each run.
+/// A connection of this process had a limit of its own. Until then it is only asked whether there is one, which costs the server less
+/// than to compare each.
 static HAS_SEEN_ONE: AtomicBool = AtomicBool::new(false);
 
 /// The limits that a transaction has yet to set.
