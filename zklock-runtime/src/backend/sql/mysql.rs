@@ -429,3 +429,19 @@ fn is_locked(error: &sqlx::Error) -> bool {
 fn number(error: &sqlx::Error) -> Option<u16> {
     error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>().map(MySqlDatabaseError::number)
 }
+
+#[cfg(test)]
+mod tests {
+    /// One that is started again within its first second would give the same tokens.
+    #[tokio::test]
+    async fn g01_a_server_grants_nothing_in_the_second_of_its_start() {
+        let server = zklock_testkit::MariaDb::start().await.unwrap();
+        let url = server.create_database("young").await.unwrap();
+        for _ in 0..3 {
+            server.restart().await.unwrap();
+            let locks = crate::Locks::connect(&url).await.unwrap();
+            assert_ne!(server.sql(&url, "SHOW GLOBAL STATUS LIKE 'Uptime'").await.unwrap(), "Uptime\t0");
+            locks.close().await;
+        }
+    }
+}

@@ -36,8 +36,8 @@ struct Origin {
     connection: u64,
     /// Which server it is a connection of, as far as a server without an id for the whole world says.
     server: String,
-    /// In which second it was started, together with its number.
-    started: u64,
+    /// A short id that it gave. They count up from the second in which it was started.
+    short_id: u64,
     /// The one that the fence table was found in: a pool's connections may be told to use another than fresh ones.
     database: Option<String>,
     /// When it was asked for: a server that has been up for less is not the one that answered.
@@ -158,7 +158,7 @@ impl Driver for MySql {
     fn is_same_database(one: &Mark, other: &Mark) -> bool {
         let told = |mark: &Mark| {
             let origin = mark.origin();
-            origin.as_ref().map(|told| (told.server.clone(), told.started, told.database.clone()))
+            origin.as_ref().map(|told| (told.server.clone(), told.started(), told.database.clone()))
         };
         told(one).is_some_and(|one| told(other) == Some(one))
     }
@@ -225,9 +225,8 @@ fn set_limits(limits: Limits) -> String {
     text
 }
 
-/// The upper part of a short id is made of the server's number and of the second in which it was started.
-const IDENTIFY: &str = "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), \
-                        UUID_SHORT() >> 24";
+const IDENTIFY: &str =
+    "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), UUID_SHORT()";
 
 /// Raises a fence row, unless it is a newer one's.
 fn update(row: &Row) -> String {
@@ -294,9 +293,14 @@ impl Origin {
             connection: row.try_get(0)?,
             database: row.try_get(1)?,
             server: row.try_get(2)?,
-            started: row.try_get(3)?,
+            short_id: row.try_get(3)?,
             since,
         })
+    }
+
+    /// The server's number and the second in which it was started; one more for each 2^24 short ids that it has given.
+    fn started(&self) -> u64 {
+        self.short_id >> 24
     }
 }
 

@@ -8,9 +8,12 @@ use sqlx::{
 };
 
 use super::{IDENTIFY, Mark, Origin, number};
-use crate::transaction::{
-    database::Verdict,
-    fence::{Row, Stored},
+use crate::{
+    clock::Tick,
+    transaction::{
+        database::Verdict,
+        fence::{Row, Stored},
+    },
 };
 
 pub(super) async fn cancel(options: &MySqlConnectOptions, mark: &Mark) -> sqlx::Result<()> {
@@ -103,19 +106,23 @@ enum Seen {
 }
 
 async fn seen_by(connection: &mut MySqlConnection, origin: &Origin) -> sqlx::Result<Seen> {
-    let row = raw_sql(IDENTIFY).fetch_one(&mut *connection).await?;
-    if row.try_get::<String, _>(2)? != origin.server {
+    let own = Origin::read(&raw_sql(IDENTIFY).fetch_one(&mut *connection).await?, Tick::now())?;
+    if own.server != origin.server {
         return Ok(Seen::Nothing);
     }
     // A proxy answers this by itself if it is asked in just these words.
     let told = raw_sql("SELECT CONNECTION_ID()").fetch_one(&mut *connection).await?;
-    if told.try_get::<u64, _>(0)? != row.try_get::<u64, _>(0)? {
+    if told.try_get::<u64, _>(0)? != own.connection {
         return Ok(Seen::Rows);
     }
+    if own.started() == origin.started() && own.short_id > origin.short_id {
+        return Ok(Seen::Connection);
+    }
+    // It was started again, or its count of short ids has run over.
     let row = raw_sql("SHOW GLOBAL STATUS LIKE 'Uptime'").fetch_one(connection).await?;
     let seconds = row.try_get::<String, _>(1)?.parse().unwrap_or(0);
-    // It counts whole seconds.
-    let is_same = Duration::from_secs(seconds) + Duration::from_secs(2) >= origin.since.elapsed();
+    // It counts the changes of the second, so that it may be one ahead.
+    let is_same = Duration::from_secs(seconds) >= origin.since.elapsed() + Duration::from_secs(1);
     Ok(if is_same { Seen::Connection } else { Seen::Rows })
 }
 
@@ -233,5 +240,53 @@ mod tests {
             assert_eq!(connection.ping().await.is_err(), is_killed);
         }
         assert!(!killed.load(Ordering::SeqCst));
+    }
+
+    async fn identified(options: &MySqlConnectOptions) -> (MySqlConnection, Mark) {
+        let mark = MySql::mark(Uuid::new_v4(), Arc::new(|| true));
+        let mut connection = options.connect().await.unwrap();
+        // As on a server that is at work.
+        raw_sql("DO BENCHMARK(100, UUID_SHORT())").execute(&mut connection).await.unwrap();
+        MySql::identify(&mut connection, &mark).await.unwrap();
+        (connection, mark)
+    }
+
+    #[tokio::test]
+    async fn who_has_the_same_number_after_a_quick_restart_is_not_killed() {
+        let server = zklock_testkit::MariaDb::start().await.unwrap();
+        let options: MySqlConnectOptions = server.url().parse().unwrap();
+        for _ in 0..10 {
+            options.connect().await.unwrap().close().await.unwrap();
+        }
+        let (_, mark) = identified(&options).await;
+        let number = mark.origin().as_ref().unwrap().connection;
+        server.restart().await.unwrap();
+        let mut stranger = loop {
+            let mut next = options.connect().await.unwrap();
+            let own: u64 = raw_sql("SELECT CONNECTION_ID()").fetch_one(&mut next).await.unwrap().get(0);
+            assert!(own <= number, "nobody got the number {number}");
+            if own == number {
+                break next;
+            }
+        };
+        // However long the restart has taken here.
+        mark.origin().as_mut().unwrap().since = Tick::now();
+        MySql::stop(&options, &mark, None).await.unwrap();
+        stranger.ping().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_killed_though_the_short_ids_have_run_over() {
+        let server = zklock_testkit::MariaDb::shared().await.unwrap();
+        let options: MySqlConnectOptions = server.url().parse().unwrap();
+        let is_old = async || {
+            let told = server.sql(&server.url(), "SHOW GLOBAL STATUS LIKE 'Uptime'").await.unwrap();
+            told.rsplit('\t').next().unwrap().parse::<u64>().unwrap() > 2
+        };
+        zklock_testkit::wait_until(Duration::from_mins(1), "an uptime of 3 s", is_old).await.unwrap();
+        let (mut connection, mark) = identified(&options).await;
+        mark.origin().as_mut().unwrap().short_id -= 1 << 24;
+        assert!(MySql::stop(&options, &mark, None).await.unwrap());
+        assert!(connection.ping().await.is_err());
     }
 }

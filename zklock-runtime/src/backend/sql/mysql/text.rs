@@ -38,11 +38,13 @@ pub(super) fn begin() -> String {
 /// Gives the ensemble's id. The new run is above the last one, and above all that were begun on a server that has lost them,
 /// as far as clocks are right. One process at a time looks whether there is a run.
 ///
-/// Servers that cannot pass over locked rows refuse the second statement.
+/// It waits for the end of the second in which the server was started: one that is started again within it would give the same short
+/// ids. Servers that cannot pass over locked rows refuse the statement that does so.
 pub(super) fn begin_run(text: &mut String, new: Uuid) {
     let _ = write!(
         text,
-        "INSERT INTO zklock_server (only_row, ensemble, run, server, started) VALUES (1, {}, 0, '', 0) \
+        "DO SLEEP(IF(UNIX_TIMESTAMP() = UUID_SHORT() >> 24 & 0xffffffff, 1 - MICROSECOND(NOW(6)) / 1e6, 0)); \
+         INSERT INTO zklock_server (only_row, ensemble, run, server, started) VALUES (1, {}, 0, '', 0) \
          ON DUPLICATE KEY UPDATE run = run; \
          SELECT {NOTHING} FROM zklock_path WHERE path = '' FOR UPDATE SKIP LOCKED; \
          UPDATE zklock_server SET run = GREATEST(run + 1, UNIX_TIMESTAMP()), server = {SERVER}, \
