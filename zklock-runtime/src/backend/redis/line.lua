@@ -37,6 +37,17 @@ local function is_empty(path)
   return call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '(' .. path .. '\2') == 0
 end
 
+-- The set of all paths that have a line, if there are at most so many members. To list them costs less than to count each line.
+local function all_paths(most)
+  if call('ZCARD', LINE) > most then return nil end
+  local members, paths = call('ZRANGE', LINE, '0', '-1'), {}
+  for index = 1, #members do
+    local at = find(members[index], '\1', 1, true)
+    if at then paths[sub(members[index], 1, at - 1)] = true end
+  end
+  return paths
+end
+
 local function line_of(path, after, skip, count)
   return call('ZRANGEBYLEX', LINE, '(' .. path .. '\1' .. after, '(' .. path .. '\2', 'LIMIT', skip, count)
 end
@@ -96,8 +107,9 @@ local function remove(session, places)
   if count == 0 then return free end
   call('HDEL', key, unpack(places))
   call('ZREM', LINE, unpack(members))
+  local wanted = count > 8 and all_paths(2 * count)
   for path, first in pairs(gone) do
-    if is_empty(path) then free[path] = true else pass_on(path, first) end
+    if wanted and not wanted[path] or is_empty(path) then free[path] = true else pass_on(path, first) end
   end
   return free
 end

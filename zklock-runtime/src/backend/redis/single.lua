@@ -23,14 +23,14 @@ do
   if is_single and path then
     local is_free = path == left and not follower or call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '(' .. path .. '\2') == 0
     local state = is_free and call('HMGET', SERVER, 'beat:' .. own, 'ticket')
-    is_single = state and state[1] and state[1] + 0 < ARGV[2] + 0
+    local time = state and state[1] and state[1] + 0 < ARGV[2] + 0 and call('TIME')
+    -- The time is the ticket, unless the clock is behind.
+    local number = time and time[1] .. string.sub('00000', #time[2]) .. time[2]
+    last = number and number + 0
+    is_single = number and #number == 16 and last > (state[2] or 0) + 0
     if is_single then
-      local time = call('TIME')
-      local heard = time[1] .. string.sub('00000', #time[2]) .. time[2]
-      last = math.max(heard + 0, (state[2] or 0) + 0) + 1
-      local number = string.format('%08d%08d', (last - last % 1e8) / 1e8, last % 1e8)
       local new = path .. '\1' .. number .. ' ' .. own .. ' 0 ' .. ARGV[#ARGV - 3] .. ' ' .. ARGV[#ARGV]
-      call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, heard, 'ticket', number)
+      call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, number, 'ticket', number)
       call('ZADD', LINE, '0', new)
       call('HSET', places, ARGV[#ARGV - 3], new)
     end
