@@ -1,6 +1,9 @@
 //! What goes wrong with locks in Redis, each on a server of its own.
 
-use std::{process::Command, time::Duration};
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use zklock::{Error, Guard, Locks, LocksBuilder, LostReason};
 use zklock_testkit::{Direction, Folder, Proxy, Redis};
@@ -97,6 +100,67 @@ async fn g08_a_take_whose_answer_is_lost_or_which_arrives_late_leaves_no_orphan(
         proxy.heal()?;
         far.mutex(PATH).acquire().await?.release().await?;
         queued(&near, PATH, 0).await?;
+    }
+    Ok(())
+}
+
+/// The server finds out for all of them at once which paths are free.
+#[tokio::test]
+async fn g01_of_many_paths_that_are_left_and_joined_together_one_goes_to_who_waits_for_it() -> Outcome {
+    let (_server, proxy, far, near) = lab().await?;
+    let paths = || (1..=20).map(|order| format!("/orders/{order}"));
+    let all = far.all(paths()).acquire().await?;
+    let waiter = tokio::spawn(near.mutex(PATH).acquire());
+    queued(&near, PATH, 2).await?;
+    // Behind a request without an answer, the rest gathers.
+    proxy.black_hole(Direction::Both);
+    let other = tokio::spawn(far.mutex("/other").acquire());
+    tokio::task::yield_now().await;
+    drop(all);
+    let mut again: Vec<_> = paths().map(|path| tokio::spawn(far.mutex(path).acquire())).collect();
+    tokio::task::yield_now().await;
+    proxy.heal()?;
+    let behind = again.remove(0);
+    for free in again.into_iter().chain([other]) {
+        soon("a free path", free).await??.release().await?;
+    }
+    let guard = soon("the waiter's turn", waiter).await??;
+    queued(&near, PATH, 2).await?;
+    assert!(!behind.is_finished(), "two holders");
+    let token = guard.fencing_token();
+    guard.release().await?;
+    assert!(soon("the next turn", behind).await??.fencing_token() > token);
+    Ok(())
+}
+
+#[tokio::test]
+async fn tokens_grow_while_the_clock_of_the_server_is_behind() -> Outcome {
+    let (server, _proxy, far, near) = lab().await?;
+    let ticket = || -> Outcome<u64> { Ok(server.command("HGET zklock:server ticket")?.parse()?) };
+    let mut last = near.mutex(PATH).acquire().await?.fencing_token();
+    // As if the last one was drawn an hour from now.
+    let ahead = ticket()? + 3_600_000_000;
+    server.command(&format!("HINCRBY zklock:server ticket {}", 3_600_000_000_u64))?;
+    for locks in [&far, &far, &near] {
+        let token = locks.mutex(PATH).acquire().await?.fencing_token();
+        assert!(token > last);
+        last = token;
+    }
+    assert!(ticket()? >= ahead + 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_release_gets_to_the_server_though_its_thread_blocks_right_after_it() -> Outcome {
+    let (server, _proxy, far, near) = lab().await?;
+    let first = far.mutex(PATH).acquire().await?;
+    let waiter = tokio::spawn(near.mutex(PATH).acquire());
+    queued(&near, PATH, 2).await?;
+    first.release().await?;
+    drop(soon("its turn", waiter).await??);
+    let start = Instant::now();
+    while server.command("EXISTS zklock:line")? != "0" {
+        assert!(start.elapsed() < SOON, "the lock is still there");
     }
     Ok(())
 }

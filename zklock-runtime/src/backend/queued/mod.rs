@@ -7,6 +7,7 @@
 
 mod line;
 mod others;
+mod relay;
 pub(super) mod server;
 mod session;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -79,7 +80,12 @@ impl Queued {
                 // Whoever wanted it went away: the session is closed at once.
                 table.close();
             }
-            Keeper::new(server, table, lease).run(session).await;
+            let keep = Keeper::new(server, table.clone(), lease).run(session);
+            if S::IS_RELAYED {
+                table.relay.run(Box::pin(keep)).await;
+            } else {
+                keep.await;
+            }
             drop(alive);
         });
         let table = opened.await.unwrap_or(Err(Error::Closed))?;

@@ -30,6 +30,10 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     type Link: Send;
     type Error: Failure;
 
+    /// Whether an exchange is sent within one short poll, so that whoever releases a lock can [do that](super::relay) on its own
+    /// thread.
+    const IS_RELAYED: bool = false;
+
     /// The type of database whose transactions can take these locks by themselves, if there is one.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn takes() -> Option<std::any::TypeId> {

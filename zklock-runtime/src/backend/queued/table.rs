@@ -11,7 +11,8 @@ use uuid::Uuid;
 
 use super::{
     line::{self, Granted, Lines, Refusal},
-    server::{Amendment, Answer, Exchange, Turn},
+    relay::Relay,
+    server::{Amendment, Answer, Exchange, Join, Turn},
 };
 use crate::{
     backend::{BoxFuture, QueueEntry, Request, attempt::attempt},
@@ -37,6 +38,8 @@ pub(crate) struct Table {
     state: Mutex<State>,
     /// There is something to ask the server.
     pub(super) news: Notify,
+    /// Lets whoever releases send that by itself, where the session runs in it.
+    pub(super) relay: Relay,
     pub(super) identity: Arc<str>,
     server: String,
 }
@@ -128,7 +131,13 @@ impl Table {
             is_unfit: false,
             has_freed: false,
         };
-        Arc::new(Self { state: Mutex::new(state), news: Notify::new(), identity, server })
+        Arc::new(Self {
+            state: Mutex::new(state),
+            news: Notify::new(),
+            relay: Relay::default(),
+            identity,
+            server,
+        })
     }
 
     pub(super) fn server(&self) -> &str {
@@ -310,7 +319,7 @@ impl Table {
                 }
             }
         }
-        let grant = self.grant(validity, *ensemble, &mut untaken);
+        let grant = self.grant(validity, *ensemble, &exchange.joins, &mut untaken);
         let outcome = lines.answered(now, exchange, answer, grant);
         drop(state);
         let line::Outcome { left, refused, lost, has_turn } = outcome;
@@ -414,11 +423,13 @@ impl Table {
         drop(left);
     }
 
-    /// Makes a hold for a waiter. One that nobody takes any more is put aside: its drop comes back here.
+    /// Makes a hold for a waiter. One that nobody takes any more is put aside: its drop comes back here. `joins`: the places that
+    /// have only just been asked for.
     fn grant<'a>(
         self: &'a Arc<Self>,
         validity: &'a Arc<Validity>,
         ensemble: Ensemble,
+        joins: &'a [Join],
         untaken: &'a mut Vec<Arc<Hold>>,
     ) -> impl line::Grant<Waiter, Holder> + 'a {
         move |path: &LockPath, granted: Granted, waiter: Waiter| {
@@ -433,7 +444,9 @@ impl Table {
                 attempt: attempt(),
                 validity: validity.clone(),
             };
-            let hold = Hold::new(grant, Box::new(Place { table: self.clone(), number: granted.place }));
+            let number = granted.place;
+            let has_waited = joins.first().is_none_or(|first| number < first.place);
+            let hold = Hold::new(grant, Box::new(Place { table: self.clone(), number, has_waited }));
             request.granted(&hold);
             let noted = Holder { hold: Arc::downgrade(&hold), function: request.options.function };
             if let Err(Ok(hold)) = turn.send(Ok(hold)) {
@@ -443,16 +456,22 @@ impl Table {
         }
     }
 
-    fn release(self: &Arc<Self>, number: i64, done: Done) {
+    fn release(self: &Arc<Self>, number: i64, has_waited: bool, done: Done) {
         let mut untaken = Vec::new();
         let now = Tick::now();
         let mut state = self.lock();
         let State { lines, validity, ensemble, .. } = &mut *state;
         let may_pass = validity.verdict(now).is_none();
-        let grant = self.grant(validity, *ensemble, &mut untaken);
+        let grant = self.grant(validity, *ensemble, &[], &mut untaken);
         let done = lines.released(now, number, done, may_pass, grant);
         drop(state);
-        self.news.notify_one();
+        if has_waited {
+            // The path is in demand, so somebody is likely to wait for this.
+            self.relay.step(|| self.news.notify_one());
+        } else {
+            // It may yet travel with the caller's next request.
+            self.news.notify_one();
+        }
         drop((done, untaken));
     }
 
@@ -496,11 +515,12 @@ impl State {
 struct Place {
     table: Arc<Table>,
     number: i64,
+    has_waited: bool,
 }
 
 impl Contender for Place {
     fn release(self: Box<Self>, done: Done) {
-        self.table.release(self.number, done);
+        self.table.release(self.number, self.has_waited, done);
     }
 
     fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {

@@ -3,17 +3,20 @@
 use std::io;
 
 use redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, InfoDict, PushInfo,
-    PushKind, RedisResult, ToRedisArgs, Value, aio::MultiplexedConnection, cmd,
+    AsyncConnectionConfig, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, InfoDict, PushInfo, PushKind,
+    RedisResult, ToRedisArgs, Value, aio::MultiplexedConnection, cmd,
 };
 use tokio::sync::mpsc;
 use uuid::Uuid;
+
+use super::wire::Wire;
 
 const EXCHANGE: &str =
     concat!(include_str!("single.lua"), include_str!("line.lua"), include_str!("exchange.lua"));
 const ERRANDS: &str = concat!(include_str!("line.lua"), include_str!("errands.lua"));
 
 pub(super) struct Link {
+    wire: Wire,
     connection: MultiplexedConnection,
     pushes: mpsc::UnboundedReceiver<PushInfo>,
     /// The session whose wake-ups it hears, and their channel.
@@ -35,20 +38,19 @@ impl Link {
             .set_push_sender(sender)
             .set_connection_timeout(None)
             .set_response_timeout(None);
-        let client = Client::open(address.clone())?;
-        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
-        let exchange = load(&mut connection).await?;
-        Ok(Self { connection, pushes, listens_for: None, exchange })
+        let (mut wire, mut connection) = Wire::open(address, config).await?;
+        let exchange = wire.carry(load(&mut connection)).await?;
+        Ok(Self { wire, connection, pushes, listens_for: None, exchange })
     }
 
     pub(super) async fn info(&mut self) -> RedisResult<InfoDict> {
-        cmd("INFO").query_async(&mut self.connection).await
+        self.wire.carry(cmd("INFO").query_async(&mut self.connection)).await
     }
 
     pub(super) async fn listen(&mut self, session: Uuid) -> RedisResult<()> {
         if self.listens_for.as_ref().is_none_or(|(heard, _)| *heard != session) {
             let channel = format!("zklock:{}", session.simple());
-            self.connection.subscribe(&channel).await?;
+            self.wire.carry(self.connection.subscribe(&channel)).await?;
             self.listens_for = Some((session, channel));
         }
         Ok(())
@@ -57,7 +59,7 @@ impl Link {
     /// The next message to the session. Cancel-safe.
     pub(super) async fn message(&mut self) -> RedisResult<String> {
         loop {
-            match self.pushes.recv().await {
+            match self.wire.carry(self.pushes.recv()).await {
                 Some(PushInfo { kind: PushKind::Message, data }) => {
                     if let [Value::BulkString(to), text] = &data[..]
                         && self.listens_for.as_ref().is_some_and(|(_, channel)| channel.as_bytes() == to)
@@ -81,11 +83,11 @@ impl Link {
         self.listen(session).await?;
         let mut command = script("EVALSHA", &self.exchange, session);
         arguments(&mut command);
-        match command.query_async(&mut self.connection).await {
+        match self.wire.carry(command.query_async(&mut self.connection)).await {
             // The cache of scripts was flushed, and nothing has run.
             Err(error) if error.code() == Some("NOSCRIPT") => {
-                load(&mut self.connection).await?;
-                command.query_async(&mut self.connection).await
+                self.wire.carry(load(&mut self.connection)).await?;
+                self.wire.carry(command.query_async(&mut self.connection)).await
             }
             answer => answer,
         }
@@ -97,7 +99,8 @@ impl Link {
         session: Uuid,
         arguments: impl ToRedisArgs,
     ) -> RedisResult<T> {
-        script("EVAL", ERRANDS, session).arg(arguments).query_async(&mut self.connection).await
+        let mut command = script("EVAL", ERRANDS, session);
+        self.wire.carry(command.arg(arguments).query_async(&mut self.connection)).await
     }
 }
 

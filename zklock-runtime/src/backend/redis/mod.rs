@@ -2,6 +2,7 @@
 
 mod address;
 mod link;
+mod wire;
 
 use std::{
     collections::HashSet,
@@ -57,6 +58,8 @@ type Reply = (i64, Vec<(i64, i64, i64, String)>, Vec<i64>, Vec<(String, i64, u64
 impl Server for Redis {
     type Link = Link;
     type Error = RedisError;
+
+    const IS_RELAYED: bool = true;
 
     fn address(&self) -> String {
         format!("Redis at {}", self.address.addr())
