@@ -12,6 +12,7 @@ mod child;
 
 mod idempotency_key;
 mod mariadb;
+mod mysql;
 mod postgres;
 mod roles;
 mod scheduled_job;

@@ -1,7 +1,10 @@
-use zklock::sqlx::{self, Pool, mysql::MySqlPoolOptions};
+use zklock::{
+    Error, Locks,
+    sqlx::{self, Pool, mysql::MySqlPoolOptions},
+};
 use zklock_testkit::MariaDb;
 
-use crate::support::Outcome;
+use crate::support::{Outcome, Problem};
 
 #[path = "cases/bank.rs"]
 mod bank;
@@ -38,4 +41,40 @@ pub(crate) async fn create() -> Outcome<String> {
 
 pub(crate) async fn pool(url: &str, size: u32) -> Outcome<Pool<Database>> {
     Ok(MySqlPoolOptions::new().max_connections(size).connect(url).await?)
+}
+
+/// The answer is written after the check before COMMIT.
+#[tokio::test]
+async fn g14_a_call_whose_answer_cannot_be_written_leaves_nothing() -> Outcome {
+    let bank = bank::Bank::open().await?;
+    bank.pay(1, "first", 1).await?;
+    bank.run("CREATE TRIGGER refuse BEFORE UPDATE ON zklock_once FOR EACH ROW SIGNAL SQLSTATE '45000'")
+        .await?;
+    let failed = bank.pay(1, "second", 1).await;
+    assert!(failed.is_err(), "{failed:?}");
+    assert_eq!((bank.count("payments").await?, bank.count("zklock_once").await?), (1, 1));
+    bank.run("DROP TRIGGER refuse").await?;
+    let second = bank.pay(1, "second", 1).await?;
+    assert_eq!(bank.pay(1, "second", 1).await?, second);
+    assert_eq!(bank.count("payments").await?, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_the_fence_refuses_a_claim_also_where_the_server_is_not_strict() -> Outcome {
+    let url = create().await?;
+    let lenient = MySqlPoolOptions::new().after_connect(|connection, _| {
+        Box::pin(
+            async move { sqlx::raw_sql("SET SESSION sql_mode = ''").execute(connection).await.map(drop) },
+        )
+    });
+    let pool = lenient.connect(&url).await?;
+    let bank = bank::Bank { locks: Locks::builder("memory:").pool(pool.clone()).connect().await?, pool, url };
+    bank.run("CREATE TABLE payments (name TEXT, amount BIGINT)").await?;
+    bank.pay(1, "first", 1).await?;
+    bank.run("UPDATE zklock_fence SET token = REPEAT(X'fe', 14)").await?;
+    let refused = bank.pay(1, "second", 1).await;
+    assert!(matches!(refused, Err(Problem::Lock(Error::Fenced { .. }))), "{refused:?}");
+    assert_eq!((bank.count("payments").await?, bank.count("zklock_once").await?), (1, 1));
+    Ok(())
 }

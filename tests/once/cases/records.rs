@@ -1,4 +1,4 @@
-use zklock::{Error, Locks, once_table_sql, zk_lock};
+use zklock::{Error, Locks, once_table_sql, sqlx::QueryBuilder, zk_lock};
 
 use super::{
     AGE, Connection, Database,
@@ -25,6 +25,24 @@ async fn g14_a_record_counts_for_as_long_as_it_is_to_be_kept() -> Outcome {
     assert_ne!(second, first);
     assert_eq!(bank.pay_kept("a", "key").await?, second);
     assert_eq!(bank.pay(1, "key", 1).await?, for_ever);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_holder_that_the_fence_refuses_gets_an_answer_that_stands_and_claims_nothing() -> Outcome {
+    let bank = Bank::open().await?;
+    bank.pay(1, "old", 1).await?;
+    bank.run("UPDATE zklock_once SET expires_at = created_at").await?;
+    bank.run(AGE).await?;
+    let first = bank.pay(1, "done", 1).await?;
+    let mut newer = QueryBuilder::<Database>::new("UPDATE zklock_fence SET token = ");
+    newer.push_bind(vec![0xfe_u8; 14]).build().execute(&bank.pool).await?;
+    assert_eq!(bank.pay(1, "done", 1).await?, first);
+    for key in ["new", "old"] {
+        let refused = bank.pay(1, key, 1).await;
+        assert!(matches!(refused, Err(Problem::Lock(Error::Fenced { .. }))), "{key}: {refused:?}");
+    }
+    assert_eq!((bank.count("payments").await?, bank.count("zklock_once").await?), (2, 2));
     Ok(())
 }
 

@@ -37,17 +37,18 @@ impl Records for MySql {
         let mut text = mark.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
         // Writing to a string does not fail.
         if let Some(row) = row {
-            let _ = write!(text, "{}; ", super::update(row));
+            // By way of a variable, which a log of statements takes along to replicas.
+            let _ = write!(text, "{}; SET @zklock_raised = ROW_COUNT(); ", super::update(row));
         }
         // Shows at the end that the transaction has not ended meanwhile. In one of our own the guard does.
         if mark.is_none() {
             let _ = write!(text, "SAVEPOINT {}; ", savepoint(once));
         }
-        text.push_str(&insert(once, row));
+        text.push_str(&insert(once, row.is_some()));
         match identify(connection, mark, text).await {
-            Ok(0) => Ok(Claimed::Refused),
             Ok(_) => Ok(Claimed::First),
             Err(error) if number(&error) == Some(1062) => Ok(Claimed::Repeat),
+            Err(error) if number(&error) == Some(1048) && row.is_some() => Ok(Claimed::Refused),
             Err(error) => Err(error),
         }
     }
@@ -135,11 +136,14 @@ impl Records for MySql {
     }
 }
 
-/// Inserts the record; with a `row`, only where that was raised.
-pub(super) fn insert(once: &Once, row: Option<&Row>) -> String {
-    let values = format!(
-        "{}, {}, {}, {}, {}, UTC_TIMESTAMP(), {}",
-        Hex(once.template.as_bytes()),
+/// Inserts the record. With `if_raised` it fails for a NULL, having locked nothing, unless the fence row was just raised: to look at
+/// that row would take half as long again.
+pub(super) fn insert(once: &Once, if_raised: bool) -> String {
+    let template = Hex(once.template.as_bytes());
+    format!(
+        "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, created_at, expires_at) \
+         VALUES ({}, {}, {}, {}, {}, UTC_TIMESTAMP(), {})",
+        if if_raised { format!("IF(@zklock_raised = 1, {template}, NULL)") } else { template.to_string() },
         Hex(once.key.as_bytes()),
         Hex(once.function.as_bytes()),
         once.parameters.as_ref().map_or("NULL".to_owned(), |text| Hex(text.as_bytes()).to_string()),
@@ -148,16 +152,12 @@ pub(super) fn insert(once: &Once, row: Option<&Row>) -> String {
         once.keep.map_or("NULL".to_owned(), |keep| {
             format!("UTC_TIMESTAMP() + INTERVAL {} SECOND", keep.as_millis().div_ceil(1000) + 1)
         }),
-    );
-    let insert = "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, created_at, expires_at)";
-    let Some(row) = row else { return format!("{insert} VALUES ({values})") };
-    let (path, writer) = (Hex(row.key.as_bytes()), Hex(&row.writer));
-    format!("{insert} SELECT {values} FROM zklock_fence WHERE path = {path} AND writer = {writer}")
+    )
 }
 
 /// Adds the answer to the record, which is there. The server takes less time for this than for an UPDATE.
 fn update(once: &Once, answer: &str) -> String {
-    format!("{} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {}", insert(once, None), Hex(answer.as_bytes()))
+    format!("{} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {}", insert(once, false), Hex(answer.as_bytes()))
 }
 
 /// Set before the record is inserted in a transaction of the caller's. Each call has its own name: a second one of the same name

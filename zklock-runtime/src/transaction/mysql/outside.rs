@@ -269,8 +269,6 @@ mod tests {
                 break next;
             }
         };
-        // However long the restart has taken here.
-        mark.origin().as_mut().unwrap().since = Tick::now();
         MySql::stop(&options, &mark, None).await.unwrap();
         stranger.ping().await.unwrap();
     }

@@ -53,7 +53,7 @@ impl Takes for MySql {
         }
         *mark.origin() = Some(Origin::read(looked, since)?);
         // The driver drops the answers of this message. The fence row is locked and lets us pass, so the update matches it.
-        let claim = once.map(|once| format!("; {}", once::insert(once, None))).unwrap_or_default();
+        let claim = once.map(|once| format!("; {}", once::insert(once, false))).unwrap_or_default();
         let is_claimed = match begin(connection, format!("SAVEPOINT {GUARD}; {}{claim}", update(&row))).await
         {
             // A repeat. The driver has not counted the transaction yet.
