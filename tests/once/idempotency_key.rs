@@ -1,4 +1,4 @@
-//! The example of a web service does what its page says.
+//! Checks that `examples/idempotency_key.rs` behaves as documented.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::support::{Outcome, soon};
 #[path = "../../examples/idempotency_key.rs"]
 mod example;
 
-/// The status and the body of an answer.
+/// Sends a payment request and returns the HTTP status and the response body.
 async fn request(service: SocketAddr, key: Option<&str>, payment: &str) -> Outcome<(u16, String)> {
     let mut stream = TcpStream::connect(service).await?;
     let key = key.map(|key| format!("Idempotency-Key: {key}\r\n")).unwrap_or_default();
@@ -46,7 +46,8 @@ async fn g14_the_example_of_a_web_service_pays_once() -> Outcome {
     assert_eq!(request(service, Some("a"), PAYMENT).await?, first);
     assert_eq!(request(service, Some("a"), "account=7&cents=101").await?.0, 422);
 
-    // Keeps the first request with its key waiting for the database.
+    // Take SQLite's write lock, so that the first request with key `b` blocks while it holds its
+    // lock.
     let mut writer = SqliteConnection::connect(&url).await?;
     sqlx::query("BEGIN IMMEDIATE").execute(&mut writer).await?;
     let mut requests = JoinSet::new();

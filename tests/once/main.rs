@@ -1,5 +1,7 @@
-//! What happens once, and what a repeat gets: one list of cases, in `cases`, over three databases. No two of the services in
-//! them share a lock, unless it says so.
+//! Tests of `once`: a call takes effect once for each key, and a repeat gets the stored result.
+//!
+//! The tests in `cases` run on each of three databases. Unless a test says otherwise, its services
+//! share no lock, so only the database prevents duplicates.
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 

@@ -24,17 +24,17 @@ mod unanswered;
 type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;
 
-/// What a child process of these cases is told to be.
+/// The role that makes a child process run against this database.
 pub(crate) const ROLE: &str = "mariadb";
-/// Its word for a whole number, in a cast.
+/// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "SIGNED";
-/// Whether DDL is a part of a transaction like any other statement.
+/// Whether a rollback undoes DDL, as it does any other statement.
 const UNDOES_DDL: bool = false;
-/// Moves the end of every record into the past.
+/// SQL that expires every record that has an expiry time.
 const AGE: &str =
     "UPDATE zklock_once SET expires_at = UTC_TIMESTAMP() - INTERVAL 1 HOUR WHERE expires_at IS NOT NULL";
 
-/// The address of a database of its own.
+/// Creates an empty database and returns its URL.
 pub(crate) async fn create() -> Outcome<String> {
     Ok(MariaDb::shared().await?.create_database("once").await?)
 }
@@ -43,7 +43,8 @@ pub(crate) async fn pool(url: &str, size: u32) -> Outcome<Pool<Database>> {
     Ok(MySqlPoolOptions::new().max_connections(size).connect(url).await?)
 }
 
-/// The answer is written after the check before COMMIT.
+/// zklock stores the result after its last check before COMMIT. A failure at that late point must
+/// still roll everything back.
 #[tokio::test]
 async fn g14_a_call_whose_answer_cannot_be_written_leaves_nothing() -> Outcome {
     let bank = bank::Bank::open().await?;

@@ -21,17 +21,17 @@ mod unanswered;
 type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;
 
-/// What a child process of these cases is told to be.
+/// The role that makes a child process run against this database.
 pub(crate) const ROLE: &str = "postgres";
-/// Its word for a whole number, in a cast.
+/// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "BIGINT";
-/// Whether DDL is a part of a transaction like any other statement.
+/// Whether a rollback undoes DDL, as it does any other statement.
 const UNDOES_DDL: bool = true;
-/// Moves the end of every record into the past.
+/// SQL that expires every record that has an expiry time.
 const AGE: &str =
     "UPDATE zklock_once SET expires_at = now() - interval '1 hour' WHERE expires_at IS NOT NULL";
 
-/// The address of a database of its own.
+/// Creates an empty database and returns its URL.
 pub(crate) async fn create() -> Outcome<String> {
     Ok(Postgres::shared().await?.create_database("once").await?)
 }

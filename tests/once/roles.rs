@@ -7,7 +7,7 @@ pub(crate) const LOCKS: &str = "ZKLOCK_TEST_CHILD_LOCKS";
 pub(crate) const KEYS: &str = "ZKLOCK_TEST_CHILD_KEYS";
 pub(crate) const FENCED: &str = "ZKLOCK_TEST_CHILD_FENCED";
 
-/// The way into a child process; by itself it is no test.
+/// The entry point of a child process. It does nothing in a normal test run.
 #[test]
 fn child() -> Outcome {
     let Ok(role) = env::var(ROLE) else { return Ok(()) };

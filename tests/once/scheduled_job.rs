@@ -1,4 +1,4 @@
-//! The example of a scheduled job, on three instances with each scheduler.
+//! Runs `examples/scheduled_job.rs` on three instances, with each supported scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,8 @@ async fn three_instances(scheduler: &str) -> Outcome {
     let (answer, mut answers) = mpsc::unbounded_channel();
     let instance = async |number: u32, behind: u64| {
         let (locks, answer) = (example::start(pool(&url, 1).await?).await?, answer.clone());
-        // With a period of a second, a clock that is whole seconds behind fires at the same moments, for earlier due times.
+        // Simulate a slow clock by subtracting from the due time. The period is one second, so a
+        // clock that is whole seconds behind fires at the same moments, but for earlier due times.
         let job = move |due: u64| {
             let (call, answer) = (locks.scope(example::report(due - behind, number)), answer.clone());
             async move { drop(answer.send((due - behind, number, call.await))) }

@@ -27,23 +27,23 @@ mod repeats;
 type Database = sqlx::Sqlite;
 type Connection = sqlx::SqliteConnection;
 
-/// What a child process of these cases is told to be.
+/// The role that makes a child process run against this database.
 pub(crate) const ROLE: &str = "sqlite";
-/// Its word for a whole number, in a cast.
+/// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "INTEGER";
-/// Whether DDL is a part of a transaction like any other statement.
+/// Whether a rollback undoes DDL, as it does any other statement.
 const UNDOES_DDL: bool = true;
-/// Moves the end of every record into the past.
+/// SQL that expires every record that has an expiry time.
 const AGE: &str = "UPDATE zklock_once SET expires_at = 1 WHERE expires_at IS NOT NULL";
 
-/// The address of a database of its own.
+/// Returns the URL of a new database file.
 #[allow(clippy::unused_async, reason = "as on the other databases")]
 pub(crate) async fn create() -> Outcome<String> {
     static FILES: AtomicUsize = AtomicUsize::new(0);
     let name = format!("once-{}-{}.db", process::id(), FILES.fetch_add(1, Ordering::Relaxed));
     let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     for suffix in ["", "-wal", "-shm", "-locks", "-locks-wal", "-locks-shm"] {
-        // Of an earlier process with this number.
+        // An earlier test run with the same process id may have left these files.
         let _ = fs::remove_file(format!("{}{suffix}", file.display()));
     }
     Ok(format!("sqlite://{}", file.display()))

@@ -1,4 +1,4 @@
-//! Apache Curator in a Java process, and zklock, on one path.
+//! Runs zklock against Apache Curator, in a Java process, on the same path.
 
 use std::{env, path::PathBuf, process::Stdio};
 
@@ -15,7 +15,7 @@ use crate::{
     support::{Outcome, SOON, queued},
 };
 
-/// Curator's lock and ours, where they exclude each other.
+/// Returns the pairs of a Curator lock kind and a zklock kind that must exclude each other.
 fn exclusive_pairs() -> impl Iterator<Item = (&'static str, &'static str)> {
     let all = ["mutex", "read", "write"].into_iter().flat_map(|theirs| KINDS.map(|ours| (theirs, ours)));
     all.filter(|pair| *pair != ("read", "read")).chain([("mutex", "mutex")])
@@ -42,7 +42,8 @@ async fn g01_each_waits_for_the_other() -> Outcome {
     readers_share_and_a_downgrade_keeps_its_place(&scene, &mut curator).await?;
     curator_follows_a_killed_holder(&scene, &mut curator).await?;
 
-    // The documented limit, which Curator's own mutex has too.
+    // A documented limitation: Curator's read-write lock ignores a mutex, whether zklock or Curator
+    // holds it.
     let _mutex = take(&scene.near, "mutex").await?;
     curator.does("try", "write", "held").await
 }
@@ -81,7 +82,7 @@ async fn curator_follows_a_killed_holder(scene: &Scene, curator: &mut Curator) -
         queued(&scene.near, PATH, 3).await?;
         waiter.signal(Signal::Kill)?;
         holder.signal(Signal::Kill)?;
-        // Instead of waiting for their two sessions to time out.
+        // Expire the sessions of the two killed processes instead of waiting for their timeout.
         for left in [2, 1] {
             scene.server.expire_session(scene.first_session().await?).await?;
             queued(&scene.near, PATH, left).await?;
@@ -107,7 +108,7 @@ async fn g08_we_follow_a_killed_curator() -> Outcome {
         drop(first);
         queued(&scene.near, PATH, 2).await?;
         assert!(!waiter.is_finished(), "its session still lives");
-        // Instead of waiting for it to time out.
+        // Expire Curator's session instead of waiting for its timeout.
         scene.server.expire_session(scene.first_session().await?).await?;
         Ok(waiter.await??.release().await?)
     };
@@ -125,7 +126,8 @@ struct Curator {
 }
 
 impl Curator {
-    /// With the jars of `CURATOR_CLASSPATH`, else Debian's.
+    /// Starts the Java process with the jars in `CURATOR_CLASSPATH`, or with Debian's jars by
+    /// default.
     async fn start(scene: &Scene) -> Outcome<Self> {
         let jars = ["slf4j-nop", "curator-recipes", "curator-framework", "curator-client"];
         let debian = jars.map(|jar| format!("/usr/share/java/{jar}.jar")).join(":");

@@ -1,4 +1,4 @@
-//! What holds for every kind.
+//! Network and session faults that every kind of lock must survive.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ async fn g08_a_lost_create_or_delete_leaves_no_node() -> Outcome {
 async fn g08_an_acquire_dropped_at_any_poll_or_request_leaves_no_node() -> Outcome {
     let scene = Scene::new().await?;
     for kind in KINDS {
-        // An orphan would block the writer.
+        // Taking the write lock proves that no orphan node is left, because an orphan would block
+        // it.
         let is_clean = async || take(&scene.far, "write").await?.release().await;
         let fuzzed =
             drop_fuzz(|| take(&scene.far, kind), async |_| is_clean().await.expect("no orphan")).await?;
@@ -76,7 +77,7 @@ async fn a_release_is_not_missed_before_the_watch_is_set_or_when_its_event_is_lo
             let scene = Scene::new().await?;
             scene.near.set_permits(PATH, Some(1)).await?;
             let held = take(&scene.near, holder).await?;
-            // The first one lists, the second one watches.
+            // The waiter's first `GetChildren` lists the queue, and its second one sets the watch.
             let watch = if is_watched { Proxy::hold_reply } else { Proxy::hold_request }(
                 &scene.proxy,
                 Op::GetChildren,
@@ -86,7 +87,8 @@ async fn a_release_is_not_missed_before_the_watch_is_set_or_when_its_event_is_lo
             watch.fired().await?;
             if is_watched {
                 watch.release();
-                // Answers come in order, so the watch has arrived after this.
+                // Replies arrive in order, so the client has seen the watch's reply when this call
+                // returns.
                 scene.far.inspect("/other").await?;
                 scene.proxy.black_hole(Direction::ToClient);
             }

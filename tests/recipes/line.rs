@@ -1,4 +1,4 @@
-//! All kinds in one line, and what the line leaves on the server.
+//! How the lock kinds share one queue, and which nodes that queue leaves on the server.
 
 use std::collections::VecDeque;
 
@@ -76,7 +76,7 @@ async fn readers_past_the_byte_budget_of_a_session_go_to_another_one() -> Outcom
     let scene = Scene::new().await?;
     let path = |number: usize| format!("/{number:0470}");
     let mut guards = Vec::new();
-    // Two nodes of some 550 bytes each.
+    // Each reader has two nodes of about 550 bytes, so 1,000 readers exceed one session's budget.
     for batch in 0..20 {
         let readers = (0..50).map(|_| scene.near.read(path(batch).as_str()).wait(SOON).acquire());
         for guard in readers.collect::<JoinSet<_>>().join_all().await {

@@ -1,4 +1,5 @@
-//! Read-write locks, permits and locks with a TTL on ZooKeeper: under faults, and beside Curator.
+//! Tests of read-write locks, semaphores and TTL locks on ZooKeeper, under faults and together with
+//! Apache Curator.
 
 #[path = "../processes/child.rs"]
 #[allow(dead_code, reason = "a part of it is used here")]

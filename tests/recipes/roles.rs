@@ -8,12 +8,13 @@ use crate::{
 
 const URL: &str = "ZKLOCK_TEST_CHILD_URL";
 
-/// Starts a process that takes a lock of this kind and says "holds", with the resume token if there is one.
+/// Starts a process that takes a lock of this kind. It then prints "holds", followed by the resume
+/// token if the lock has one.
 pub(crate) fn holder(scene: &Scene, kind: &str) -> Outcome<Child> {
     Child::start(kind, &[(URL, &scene.chroot.url())])
 }
 
-/// The entry of that process; by itself it is no test.
+/// The entry point of the process that [`holder`] starts. It does nothing in a normal test run.
 #[tokio::test]
 async fn child() -> Outcome {
     let Ok(kind) = env::var(ROLE) else { return Ok(()) };

@@ -8,10 +8,10 @@ use crate::support::{Outcome, SOON, patient, queued, soon, until};
 
 pub(crate) const PATH: &str = "/job";
 
-/// A TTL that no test waits out.
+/// A TTL that never expires during a test.
 pub(crate) const LONG: Duration = Duration::from_hours(1);
 
-/// One that tests wait out. A holder survives a stall of 4 s.
+/// A TTL that tests let expire. It is long enough for a holder to survive a stall of 4 s.
 pub(crate) const SHORT: Duration = Duration::from_secs(12);
 
 pub(crate) const KINDS: [&str; 4] = ["read", "write", "permit", "ttl"];
@@ -32,7 +32,8 @@ pub(crate) async fn take(locks: &Locks, kind: &str) -> Result<Guard, Error> {
     lock(locks, kind).wait(SOON).acquire().await
 }
 
-/// Whether one try fails. It is repeated if the server took longer than a try waits.
+/// Returns whether `try_acquire` finds the lock taken. Tries again if the server was too slow to
+/// reply.
 pub(crate) async fn is_busy(locks: &Locks, kind: &str) -> Outcome<bool> {
     let tries = async {
         loop {
@@ -47,7 +48,8 @@ pub(crate) async fn is_busy(locks: &Locks, kind: &str) -> Outcome<bool> {
     Ok(is_busy)
 }
 
-/// Two services: `near` talks to the server directly, `far` through the proxy.
+/// A test setup with two services. `near` connects to ZooKeeper directly, and `far` connects
+/// through a proxy that injects faults.
 pub(crate) struct Scene {
     pub(crate) server: &'static ZooKeeper,
     pub(crate) chroot: Chroot,
@@ -60,7 +62,8 @@ impl Scene {
     pub(crate) async fn new() -> Outcome<Self> {
         let server = ZooKeeper::shared().await?;
         let chroot = server.chroot("recipes").await?;
-        // With the directory in place, the first multi of an acquire creates its nodes.
+        // Create the lock's directory now, so that the first multi request of an acquire is the one
+        // that creates its nodes.
         server.create_node(&format!("{}{PATH}", chroot.path()), b"").await?;
         let proxy = Proxy::start(server.connect_string()).await?;
         let connect = |url: String, name| patient(&url).identity(name).session_timeout(2 * SOON).connect();
@@ -69,7 +72,7 @@ impl Scene {
         Ok(Self { server, chroot, proxy, near, far })
     }
 
-    /// Starts an acquire, and returns when the line is `length` long with it.
+    /// Spawns an acquire, and returns once it has joined the queue as entry number `length`.
     pub(crate) async fn queue(
         &self,
         locks: &Locks,
@@ -82,7 +85,7 @@ impl Scene {
         Ok(waiter)
     }
 
-    /// The children of the path, as seen from the root.
+    /// Returns the absolute paths of the lock's child nodes, including the chroot.
     pub(crate) async fn nodes(&self) -> Outcome<Vec<String>> {
         let directory = format!("{}{PATH}", self.chroot.path());
         Ok(self.server.children(&directory).await?.iter().map(|name| format!("{directory}/{name}")).collect())
@@ -93,7 +96,7 @@ impl Scene {
             .await
     }
 
-    /// The id of the session of `far`.
+    /// Returns the ZooKeeper session id of `far`.
     pub(crate) async fn far_session(&self) -> Outcome<i64> {
         let guard = self.far.mutex("/session").fair(false).wait(SOON).acquire().await?;
         let node = self.server.node(&format!("{}/session", self.chroot.path())).await?;
@@ -101,7 +104,7 @@ impl Scene {
         Ok(node.ok_or("a held lock has a node")?.ephemeral_owner)
     }
 
-    /// The session that has the first contender.
+    /// Returns the id of the session that owns the first entry in the queue.
     pub(crate) async fn first_session(&self) -> Outcome<i64> {
         let line = self.near.inspect(PATH).await?;
         let node = self.server.node(&format!("{}{PATH}/{}", self.chroot.path(), line[0].name)).await?;

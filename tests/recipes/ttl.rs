@@ -1,4 +1,4 @@
-//! Detaching and resuming.
+//! Tests of detaching and resuming a lock with a TTL.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,8 @@ async fn g02_a_detached_lock_outlives_its_process_and_is_resumed_ahead_of_waiter
 async fn g01_of_two_who_resume_at_once_one_holds() -> Outcome {
     let scene = Scene::new().await?;
     let token = take(&scene.near, "ttl").await?.detach().await?;
-    // `far` has read "detached" when `near` takes the lock.
+    // Delay a reply, so that `far` has already read the state "detached" when `near` resumes the
+    // lock.
     let (read, looks) = (scene.proxy.hold_reply(Op::GetData, 1), scene.proxy.hold_reply(Op::GetChildren, 2));
     let mut second = tokio::spawn(scene.far.resume(&token).wait(SOON).acquire());
     read.fired().await?;
@@ -129,7 +130,7 @@ async fn the_servers_sweep_takes_a_detached_lock_and_spares_a_renewed_one() -> O
     let detached = locks.mutex("/other").ttl(SHORT).acquire().await?;
     let since = Instant::now();
     detached.detach().await?;
-    // A mutex removes nobody's nodes.
+    // A plain mutex never removes expired nodes, so only the server's sweep can let this call in.
     soon("the sweep", locks.mutex("/other").acquire()).await?.release().await?;
     assert!(since.elapsed() > SHORT * 9 / 10);
     assert!(is_busy(&locks, "ttl").await? && is_busy(&locks, "mutex").await?);

@@ -12,7 +12,7 @@ use crate::{
     ttl::{is_expired, resume},
 };
 
-/// These wait for a TTL to pass, so they share the time.
+/// Each of these cases waits for a TTL to expire, so they run concurrently to save time.
 #[tokio::test]
 async fn g01_a_silent_owner_is_replaced_in_time_and_not_before() -> Outcome {
     tokio::try_join!(
@@ -92,7 +92,8 @@ async fn a_late_release_does_not_delete_a_resumed_lock() -> Outcome {
 async fn an_expired_lock_is_not_resumed() -> Outcome {
     let scene = Scene::new().await?;
     let token = take(&scene.far, "short ttl").await?.detach().await?;
-    // The time itself is what is waited for. The nodes stay until the server's sweep.
+    // There is no event to wait for: the lock expires by time alone, and its nodes remain until the
+    // server's next sweep.
     tokio::time::sleep(SHORT).await;
     assert!(is_expired(&scene.near, &token).await);
     Ok(())
@@ -117,7 +118,8 @@ async fn a_holder_outlives_its_session_and_a_lost_renewal() -> Outcome {
     let (node, lost) = (scene.nodes().await?.remove(0), scene.proxy.swallow_reply(Op::Multi, 1));
     scene.server.expire_session(session).await?;
     lost.fired().await?;
-    // The grant, the lost renewal, and its repetition.
+    // Three writes raise the node's version: the grant, the renewal whose reply was lost, and the
+    // retry.
     until(
         "a renewal",
         async || matches!(scene.server.node(&node).await, Ok(Some(node)) if node.version >= 3),
@@ -147,7 +149,7 @@ async fn g08_a_create_that_is_unanswered_when_the_session_ends_is_deleted_by_the
 async fn a_resume_that_is_dropped_or_loses_an_answer_keeps_the_lock() -> Outcome {
     let scene = Scene::new().await?;
     let token = take(&scene.near, "ttl").await?.detach().await?;
-    // A resume makes six requests.
+    // A resume sends six requests. Interrupt it at each of them.
     for nth in 1..=6 {
         let held = scene.proxy.hold_reply(Request::Any, nth);
         tokio::select! {

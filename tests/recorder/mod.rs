@@ -1,5 +1,5 @@
-//! A stand-in for `zklock` (`crate = crate::recorder`) that locks for real, keeps no database and writes down what the
-//! expansion does, and in which order.
+//! A stand-in for the `zklock` crate, selected with `crate = crate::recorder`. It takes real locks
+//! but has no database, and it logs each call that the macro's expansion makes, in order.
 #![allow(
     dead_code,
     missing_docs,
@@ -15,17 +15,17 @@ thread_local! {
     static LOG: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Writes an entry. Tests run on one thread each.
+/// Appends an entry to the log. The log is thread-local, because each test runs on one thread.
 pub fn log(entry: impl Into<String>) {
     LOG.with_borrow_mut(|log| log.push(entry.into()));
 }
 
-/// What was written since the last call.
+/// Returns the logged entries and clears the log.
 pub fn take_log() -> Vec<String> {
     LOG.with_borrow_mut(mem::take)
 }
 
-/// Written down when it is dropped.
+/// A value that logs its own drop.
 pub struct Noisy(pub &'static str);
 
 impl Drop for Noisy {
@@ -34,7 +34,7 @@ impl Drop for Noisy {
     }
 }
 
-/// As sqlx's `PgConnection`.
+/// Stands in for sqlx's `PgConnection`.
 pub struct Connection(());
 
 impl Connection {
@@ -50,7 +50,7 @@ impl Connection {
 
 pub struct Database;
 
-/// As sqlx's `Transaction`.
+/// Stands in for sqlx's `Transaction`.
 pub struct Transaction<'c, D> {
     connection: &'c mut Connection,
     _database: D,
@@ -68,7 +68,7 @@ impl<D> Drop for Transaction<'_, D> {
     }
 }
 
-/// As sqlx's `Pool`.
+/// Stands in for sqlx's `Pool`.
 pub struct Pool {
     pub fails: bool,
 }

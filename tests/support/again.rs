@@ -1,23 +1,26 @@
 use std::{env, process::Command};
 
-/// Set it to run single cases of `timeouts` or `faults` with the locks in the database.
+/// Set this environment variable to run individual `timeouts` or `faults` tests with the locks
+/// stored in the database.
 const IN_DATABASE: &str = "ZKLOCK_LOCKS_IN_DATABASE";
 
-/// Whether the cases are to keep their locks in the database of their transactions.
+/// Returns whether tests should store their locks in the database of their transactions.
 pub(crate) fn are_locks_in_database() -> bool {
     env::var_os(IN_DATABASE).is_some()
 }
 
-/// Runs the tests of this program whose names contain one of `tests`, and none of `except`, with the locks in the database.
+/// Runs tests of this binary again in a child process, with the locks stored in the database. A
+/// test runs if its name contains one of `tests` and none of `except`.
 ///
 /// # Panics
 ///
-/// If one of them fails, or there are none.
+/// Panics if a test fails, or if no test matches.
 pub(crate) fn again_with_locks_in_database(tests: &[&str], except: &[&str]) {
     run_again(tests, except);
 }
 
-/// The same for all tests but those of `except`, so many at a time.
+/// Like [`again_with_locks_in_database`], but runs all tests other than `except`, on `threads`
+/// threads.
 pub(crate) fn all_again_with_locks_in_database(threads: usize, except: &[&str]) {
     run_again(&["--test-threads", &threads.to_string()], except);
 }

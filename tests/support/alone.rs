@@ -2,12 +2,15 @@ use std::{env, process::Command};
 
 const ALONE: &str = "ZKLOCK_TEST_ALONE";
 
-/// Runs the test `name` in a process of its own, where no other test's threads, sockets or children are. True in that
-/// process, which then does the work; in the first one it returns when that is done.
+/// Runs the test `name` in its own process, away from the threads, sockets and children of other
+/// tests.
+///
+/// Returns `true` in that child process, where the caller should go on to run the test. In the
+/// parent it waits for the child and returns `false`.
 ///
 /// # Panics
 ///
-/// If the test fails there.
+/// Panics if the test fails in the child process.
 pub(crate) fn alone(name: &str) -> bool {
     if !is_alone(name) {
         run_alone(name, &[]);
@@ -15,12 +18,13 @@ pub(crate) fn alone(name: &str) -> bool {
     is_alone(name)
 }
 
-/// Whether this is the process that was started for the test `name`.
+/// Returns whether this is the child process that was started for the test `name`.
 pub(crate) fn is_alone(name: &str) -> bool {
     env::var(ALONE).is_ok_and(|alone| alone == name)
 }
 
-/// Starts that process with further environment variables, and panics if the test fails there.
+/// Runs the test `name` in a child process with additional environment variables, and panics if the
+/// test fails.
 pub(crate) fn run_alone(name: &str, variables: &[(&str, &str)]) {
     let program = env::current_exe().expect("a test is a program");
     let run = Command::new(program)

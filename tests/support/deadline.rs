@@ -4,10 +4,10 @@ use zklock::Locks;
 
 use super::Outcome;
 
-/// Far longer than anything takes that works: it bounds what does not.
+/// The deadline for every wait in a test. Only a broken test should ever reach it.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
-/// Waits for something that must come.
+/// Awaits `future`, and panics if it takes longer than [`SOON`].
 pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     let Ok(output) = tokio::time::timeout(SOON, future).await else {
         panic!("waited {SOON:?} in vain for: {what}");
@@ -15,7 +15,7 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     output
 }
 
-/// Waits until a condition holds.
+/// Polls `condition` until it is true, and fails after [`SOON`].
 pub(crate) async fn until(what: &str, condition: impl AsyncFnMut() -> bool) -> Outcome {
     Ok(zklock_testkit::wait_until(SOON, what, condition).await?)
 }

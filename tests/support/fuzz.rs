@@ -6,16 +6,18 @@ use std::{
     task::Poll,
 };
 
-/// When a future that was polled often enough is dropped.
+/// The moment at which [`poll_times`] drops a future that has used up its polls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum DropAt {
     /// Right after its last poll.
     Once,
-    /// When it asks to be polled again: what it waits for has happened, and it does not know.
+    /// At its next wake-up. The event that the future waits for has then happened, but the future
+    /// has not seen it.
     Wake,
 }
 
-/// Polls `future` as often as it asks, at most `polls` times, then drops it. `None` if it had not ended by then.
+/// Polls `future` at most `polls` times, then drops it. Returns `None` if it had not completed by
+/// then.
 pub(crate) async fn poll_times<F: Future>(polls: usize, drop_at: DropAt, future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     let mut left = polls;
@@ -33,7 +35,7 @@ pub(crate) async fn poll_times<F: Future>(polls: usize, drop_at: DropAt, future:
     .await
 }
 
-/// Numbers that differ from run to run; the seed is there to be told when a test fails.
+/// A random number generator with a new seed in every run. Tests print the seed when they fail.
 #[derive(Debug)]
 pub(crate) struct Random {
     pub(crate) seed: u64,
@@ -46,7 +48,7 @@ impl Random {
         Self { seed, state: seed }
     }
 
-    /// A number below `bound`, by xorshift.
+    /// Returns a number below `bound`, using xorshift.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.state ^= self.state << 13;
         self.state ^= self.state >> 7;

@@ -1,4 +1,4 @@
-//! What the test targets share.
+//! Helpers that the integration tests share.
 
 #![allow(dead_code, unused_imports, reason = "each test target uses a part of it")]
 
@@ -28,7 +28,7 @@ pub(crate) use self::{
     world::{GRACE, World},
 };
 
-/// What every case returns: an error fails it as a panic does.
+/// The return type of every test. Returning an error fails the test.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;

@@ -4,13 +4,13 @@ use tokio::sync::oneshot;
 
 use super::{Outcome, soon};
 
-/// A point in a body at which it waits to be told to go on: made by [`pause`].
+/// A point at which a locked body waits until the test lets it continue. [`pause`] creates one.
 pub(crate) struct Pause {
     reached: oneshot::Sender<()>,
     go_on: oneshot::Receiver<()>,
 }
 
-/// The other end of a [`Pause`]. A body whose other end is dropped waits for ever.
+/// The test's handle to a [`Pause`]. If this handle is dropped, the body waits forever.
 pub(crate) struct Paused {
     reached: Option<oneshot::Receiver<()>>,
     go_on: Option<oneshot::Sender<()>>,
@@ -32,7 +32,7 @@ impl Pause {
 }
 
 impl Paused {
-    /// Waits until the body is there.
+    /// Waits until the body has reached the pause.
     pub(crate) async fn reached(&mut self) -> Outcome {
         if let Some(reached) = self.reached.take() {
             soon("a body to get to its pause", reached).await?;
@@ -42,7 +42,7 @@ impl Paused {
 
     pub(crate) fn go_on(&mut self) {
         if let Some(go_on) = self.go_on.take() {
-            // A body that was stopped meanwhile does not go on.
+            // Sending fails if the body has been cancelled in the meantime, which is fine.
             let _ = go_on.send(());
         }
     }

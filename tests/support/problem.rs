@@ -2,12 +2,13 @@ use std::fmt;
 
 use zklock::sqlx;
 
-/// What the annotated functions of these tests fail with, as an application's error type would be.
+/// The error type of the annotated functions in these tests. It plays the role of an application's
+/// error type.
 #[derive(Debug)]
 pub(crate) enum Problem {
     Lock(zklock::Error),
     Database(sqlx::Error),
-    /// The body's own.
+    /// An error that the body returned on purpose.
     Own(&'static str),
 }
 

@@ -6,7 +6,8 @@ use std::sync::{
 use tokio::task::yield_now;
 use zklock::{FencingToken, Guard};
 
-/// What a lock protects: it notices two holders at a time, lost updates, and tokens that do not grow.
+/// A counter for a lock to protect. It detects concurrent holders, lost updates and tokens that do
+/// not increase.
 #[derive(Debug, Default)]
 pub(crate) struct Register {
     occupied: AtomicBool,
@@ -15,7 +16,7 @@ pub(crate) struct Register {
 }
 
 impl Register {
-    /// Reads, gives way, and writes what was read plus one. Call it while `guard` is held.
+    /// Reads the value, yields, and writes the value plus one. Call this while `guard` is held.
     pub(crate) async fn increment(&self, guard: &Guard) {
         assert!(!self.occupied.swap(true, Ordering::SeqCst), "two holders at a time");
         let token = guard.fencing_token();

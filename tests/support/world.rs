@@ -6,28 +6,29 @@ use zklock_testkit::{Chroot, ZooKeeper};
 
 use super::Outcome;
 
-/// The grace time of every `Locks` in these tests: short, since many wait for it to pass.
+/// The grace period of every `Locks` in these tests. It is short, because many tests wait for it to
+/// pass.
 pub(crate) const GRACE: Duration = Duration::from_millis(200);
 
-/// A place of its own where locks live, for one test.
+/// An isolated lock store for one test.
 #[derive(Debug)]
 pub(crate) struct World(Place);
 
 #[derive(Debug)]
 enum Place {
-    /// One table, which all handles share.
+    /// All handles are clones of this `Locks`.
     Memory(Locks),
     #[cfg(feature = "zookeeper")]
     ZooKeeper(Chroot),
-    /// A database of its own, by its URL.
+    /// The URL of a database that no other test uses.
     #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
     Database(String),
-    /// Files of their own.
+    /// A folder for the database file and its lock file.
     #[cfg(feature = "sqlite")]
     Sqlite(zklock_testkit::Folder),
 }
 
-/// What stores differ in.
+/// The capabilities in which stores differ.
 struct Supports {
     processes: bool,
     mixed_fairness: bool,
@@ -75,7 +76,8 @@ impl World {
         Ok(Self(Place::Sqlite(zklock_testkit::Folder::create("conformance")?)))
     }
 
-    /// A handle as another process would have it: a session of its own where there are sessions.
+    /// Connects a new handle, as another process would. On every store except memory, it has its
+    /// own session.
     pub(crate) async fn locks(&self) -> Outcome<Locks> {
         match &self.0 {
             Place::Memory(locks) => Ok(locks.clone()),
@@ -88,7 +90,7 @@ impl World {
         }
     }
 
-    /// One with a session timeout of its own, where there are sessions.
+    /// Like [`Self::locks`], but with the given session timeout. The memory store ignores it.
     #[cfg(feature = "zookeeper")]
     pub(crate) async fn locks_with(&self, session_timeout: Duration) -> Outcome<Locks> {
         match &self.0 {
@@ -105,7 +107,7 @@ impl World {
         }
     }
 
-    /// Several of them.
+    /// Calls [`Self::locks`] `count` times.
     pub(crate) async fn handles(&self, count: usize) -> Outcome<Vec<Locks>> {
         let mut handles = Vec::new();
         for _ in 0..count {
@@ -114,7 +116,6 @@ impl World {
         Ok(handles)
     }
 
-    /// What each store supports.
     fn supports(&self) -> Supports {
         match self.0 {
             Place::Memory(_) => Supports { processes: false, mixed_fairness: false, ttl: false },
@@ -132,7 +133,7 @@ impl World {
         self.supports().processes
     }
 
-    /// Whether fair and unfair locks go together, on one path and above each other.
+    /// Whether fair and unfair locks can be mixed, on the same path and on nested paths.
     pub(crate) fn mixes_kinds(&self) -> bool {
         self.supports().mixed_fairness
     }
@@ -142,7 +143,8 @@ impl World {
         self.supports().ttl
     }
 
-    /// One lock of each kind that the store has beside the mutex, on a path that is named after the kind.
+    /// Returns one lock of each kind that the store supports, other than the plain mutex. Each path
+    /// is named after its kind.
     pub(crate) fn kinds(&self, locks: &Locks) -> Vec<(&'static str, Lock)> {
         let mut kinds = vec![
             ("/read", locks.read("/read")),
@@ -150,13 +152,13 @@ impl World {
             ("/permits", locks.semaphore("/permits", 2)),
         ];
         if self.has_ttl() {
-            // No test waits it out.
+            // This TTL never expires during a test.
             kinds.push(("/ttl", locks.mutex("/ttl").ttl(Duration::from_hours(1))));
         }
         kinds
     }
 
-    /// Where the locks live on the server.
+    /// Returns the chroot if the store is ZooKeeper.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn chroot(&self) -> Option<&Chroot> {
         match &self.0 {
@@ -173,7 +175,8 @@ fn in_folder(folder: &zklock_testkit::Folder) -> String {
 
 fn settings(url: &str) -> LocksBuilder {
     let builder = Locks::builder(url).grace(GRACE).identity("a tester").default_wait(None);
-    // A new Redis keeps its first client waiting for most of the default.
+    // A newly started Redis grants nothing for a while, which uses up most of the default connect
+    // timeout.
     #[cfg(feature = "redis")]
     let builder = builder.connect_timeout(super::SOON);
     builder

@@ -1,4 +1,4 @@
-//! Limits of hours that pass without waiting.
+//! Tests of `TestClock`, which lets time limits of hours expire without real waiting.
 
 use std::{future::pending, time::Duration};
 
@@ -58,7 +58,8 @@ async fn limits_pass_exactly_in_paused_time() -> Outcome {
     assert!(matches!(overrun, Err(Error::Overrun { held, .. }) if held == 3 * HOUR), "{overrun:?}");
     assert!(matches!(busy, Err(Error::Busy { waited, .. }) if waited == HOUR), "{busy:?}");
 
-    // Several paths, an extension, a lock that is entered again, and a guard that is kept past its limit and grace time.
+    // The clock also drives a lock on several paths, an extension, a reentrant call, and a guard
+    // that is kept past its limit and its grace period.
     let start = Instant::now();
     let guard = locks.all(["/job", "/other"]).timeout(HOUR).acquire().await?;
     assert_eq!(guard.remaining(), Some(HOUR));

@@ -1,4 +1,4 @@
-//! What users test their own services with.
+//! Tests of the tools that users test their own services with: `TestClock` and `TestTransaction`.
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 

@@ -7,7 +7,8 @@ mod transaction;
 
 type Database = sqlx::Postgres;
 
-/// The address of a new database, and what must be kept while it is used.
+/// Returns the URL of a new database, and a value that must be kept alive while the database is in
+/// use.
 async fn create() -> Outcome<(String, impl Sized)> {
     Ok((Postgres::shared().await?.create_database("testing").await?, ()))
 }

@@ -7,7 +7,8 @@ mod transaction;
 
 type Database = sqlx::Sqlite;
 
-/// The address of a new database, and what must be kept while it is used.
+/// Returns the URL of a new database, and a value that must be kept alive while the database is in
+/// use.
 #[allow(clippy::unused_async, reason = "as on the other databases")]
 async fn create() -> Outcome<(String, impl Sized)> {
     let folder = Folder::create("testing")?;

@@ -1,4 +1,4 @@
-//! Transactional functions on the test's own transaction.
+//! Runs transactional functions inside a `TestTransaction`.
 
 use std::time::Duration;
 
@@ -56,7 +56,8 @@ async fn calls_are_rolled_back_with_the_test() -> Outcome {
     rolled_back(PoolOptions::new().max_connections(1).connect(&url).await?).await
 }
 
-/// In a process of its own, since the attribute reads the server's address from the environment.
+/// Runs in its own process, because `#[sqlx::test]` reads the server's address from the
+/// environment.
 #[test]
 #[allow(unnameable_test_items, reason = "the inner test is called by the outer one")]
 fn the_same_under_sqlx_test() -> Outcome {
@@ -114,7 +115,7 @@ async fn joined_nested_and_dropped_calls_behave_as_in_production() -> Outcome {
     Ok(())
 }
 
-/// On a transaction of the call's own, and on the test's.
+/// Covers both a call with its own transaction and a call inside a `TestTransaction`.
 #[tokio::test]
 async fn g06_an_overrun_on_the_clock_of_a_test_is_rolled_back() -> Outcome {
     let (url, _place) = create().await?;
@@ -134,7 +135,8 @@ async fn g06_an_overrun_on_the_clock_of_a_test_is_rolled_back() -> Outcome {
     }
     assert_eq!(orders(&mut *test.connection().await).await?, [1, 2]);
     drop(test);
-    // The next test on this database is not fenced off by tokens from the future.
+    // Advancing the clock must not leave tokens in the fence table that would refuse the next test
+    // on this database.
     let next = Locks::builder("memory:").default_timeout(None).pool(pool).await?;
     Ok(soon("a call", next.scope(order(1))).await?)
 }

@@ -9,7 +9,8 @@ use zklock::{
 use super::{Connection, Database, INTEGER, create, pool};
 use crate::support::{Outcome, Problem};
 
-/// One instance of a service that pays. Each has locks of its own, so that the database alone keeps payments apart.
+/// One instance of a payment service. Each instance has its own in-memory locks, so only the
+/// database can prevent a duplicate payment.
 pub(super) struct Bank {
     pub(super) locks: Locks,
     pub(super) pool: Pool<Database>,
@@ -24,7 +25,7 @@ impl Bank {
         Ok(bank)
     }
 
-    /// Another instance on the same database.
+    /// Opens another instance on the same database.
     pub(super) async fn another(&self) -> Outcome<Self> {
         Self::at(&self.url).await
     }
@@ -35,7 +36,7 @@ impl Bank {
         Ok(Self { locks: locks.connect().await?, pool, url: url.to_owned() })
     }
 
-    /// The answer is the number of the payment.
+    /// Pays once for each `key`, and returns the number of the payment.
     #[zk_lock(path = "/accounts/{account}", once = "{key}", same = "{amount}", locks = self.locks, transactional)]
     pub(super) async fn pay(
         &self,
@@ -66,7 +67,7 @@ impl Bank {
     }
 }
 
-/// Writes a payment down. Returns a number that is another one for each.
+/// Inserts a payment and returns a number that is unique to this call.
 pub(super) async fn pay(tx: &mut Connection, key: &str, amount: i64) -> Result<i64, Problem> {
     static NUMBERS: AtomicI64 = AtomicI64::new(1);
     if key == "fails" {

@@ -18,7 +18,7 @@ impl Bank {
         pay(tx, key, 1).await
     }
 
-    /// Calls itself, where there is still something to be called for.
+    /// Pays, then calls itself with the same key until `depth` is 0.
     #[zk_lock(path = "/nested/{depth}", once = "{key}", locks = self.locks, transactional(pool = outer))]
     async fn pay_inside(
         &self,
@@ -35,7 +35,7 @@ impl Bank {
 #[tokio::test]
 async fn g14_a_joined_record_lives_and_dies_with_the_outer_transaction() -> Outcome {
     let bank = Bank::open().await?;
-    // Makes the tables, which cannot be made inside of a transaction.
+    // The first call creates zklock's tables, which not every database can do inside a transaction.
     bank.pay(1, "a", 1).await?;
     let mut outer = bank.pool.begin().await?;
     let undone = bank.pay_within(&mut outer, 1, "key").await?;
@@ -70,7 +70,8 @@ async fn g14_a_call_that_joins_itself_is_refused() -> Outcome {
     Ok(())
 }
 
-/// Where DDL would commit the outer transaction, the error has the SQL.
+/// On databases where DDL would commit the outer transaction, the call must fail instead, with an
+/// error that contains the SQL to run.
 #[tokio::test]
 async fn g14_a_joined_call_makes_the_table_within_the_outer_transaction() -> Outcome {
     let bank = Bank::open().await?;

@@ -60,7 +60,7 @@ async fn g14_a_call_on_several_paths_happens_once() -> Outcome {
     assert_eq!(bank.transfer(3, 4, "a").await?, first, "from another account");
     assert_ne!(bank.transfer(1, 2, "b").await?, first);
     assert_ne!(bank.pay(1, "a", 1).await?, first, "with another list of paths");
-    // Without a key, once for the same paths, in whatever order.
+    // Without a key, the call runs once for each set of paths, regardless of their order.
     let first = bank.marry(1, 2).await?;
     assert_eq!(bank.marry(2, 1).await?, first);
     assert_ne!(bank.marry(1, 3).await?, first);
@@ -68,7 +68,7 @@ async fn g14_a_call_on_several_paths_happens_once() -> Outcome {
     Ok(())
 }
 
-/// Whatever a collation, a driver or an index would take for the same, or not take at all.
+/// Uses keys that a collation, a driver or an index might treat as equal, or might reject.
 #[tokio::test]
 async fn g14_keys_are_kept_apart_to_the_last_byte() -> Outcome {
     let bank = Bank::open().await?;
@@ -132,7 +132,7 @@ async fn g14_a_key_counts_within_the_template_of_the_path() -> Outcome {
     assert_ne!(bank.report("2026-11-30").await?, bank.invoices("2026-11-30").await?);
     assert_eq!(bank.pay(1, "a", 1).await?, bank.pay(2, "a", 1).await?, "from another account");
     assert_eq!(bank.count("payments").await?, 3);
-    // Without a template, within the path.
+    // A path that is an expression has no template, so the key is scoped by the path itself.
     let first = bank.order("1", "a", "b").await?;
     assert_eq!(bank.order("1", "a", "b").await?, first);
     assert_ne!(bank.order("2", "a", "b").await?, first);
@@ -151,7 +151,7 @@ async fn g14_a_key_that_was_used_for_something_else_is_refused() -> Outcome {
     let Err(Problem::Lock(Error::KeyReused { reason, .. })) = refused else { panic!("{refused:?}") };
     assert!(reason.contains("::pay`") && reason.contains("::refund`"), "{reason}");
     assert_eq!(bank.count("payments").await?, 1);
-    // A function that has a new name: as the message says.
+    // The error message contains SQL for the case that a function was renamed. Run it.
     let update = reason.split_once("UPDATE").and_then(|(_, rest)| rest.split_once(')')).ok_or("no SQL")?.0;
     bank.run(&format!("UPDATE{update}")).await?;
     assert_eq!(bank.refund(1, "a").await?, first);
@@ -179,7 +179,7 @@ impl Handler<u8> for Bank {
     }
 }
 
-/// The names are stored, so they are compared in full.
+/// Function names are stored in the `once` records, so this test checks their exact spelling.
 #[tokio::test]
 async fn g14_methods_of_one_name_are_two_functions() -> Outcome {
     let bank = Bank::open().await?;

@@ -23,10 +23,10 @@ use crate::{
     support::{Outcome, Problem, Random},
 };
 
-/// Bounds what hangs; nothing here depends on how fast a machine is.
+/// The deadline for a child's reply. It only catches hangs, so it is long enough for any machine.
 const WATCHDOG: Duration = Duration::from_mins(5);
 
-/// With so many processes and keys as `ZKLOCK_ONCE` says, such as `10x2000`.
+/// Returns the number of processes and of keys. Set `ZKLOCK_ONCE=10x2000` for a larger run.
 fn size() -> Outcome<(usize, usize)> {
     let Ok(size) = env::var("ZKLOCK_ONCE") else { return Ok((3, 20)) };
     let (processes, keys) = size.split_once('x').ok_or("ZKLOCK_ONCE is as 10x2000")?;
@@ -56,8 +56,9 @@ async fn g14_killed_processes_with_locks_in_the_database_have_one_effect_for_eac
     kill(None, false).await
 }
 
-/// So many processes ask for every key once, and as many more are killed on their way. `locks`: their address, unless they
-/// are in the database of the transactions.
+/// Starts several processes that each request every key once, and as many others that are killed
+/// midway. `locks` is the address of the lock store, or `None` to store the locks in the database
+/// of the transactions.
 async fn kill(locks: Option<&str>, is_fenced: bool) -> Outcome {
     let (processes, keys) = size()?;
     let processes = processes.max(3);
@@ -106,7 +107,8 @@ async fn kill(locks: Option<&str>, is_fenced: bool) -> Outcome {
 
 struct Payer {
     locks: Locks,
-    /// Begins at random.
+    /// The source of payment numbers. It starts at a random value, so that processes do not
+    /// collide.
     next: AtomicU64,
 }
 
@@ -126,7 +128,7 @@ impl Payer {
         self.write(key, tx).await
     }
 
-    /// A number that no other call writes.
+    /// Inserts and returns a number that no other call uses.
     async fn write(&self, key: &str, tx: &mut Connection) -> Result<i64, Problem> {
         let number = (self.next.fetch_add(2, Ordering::Relaxed) >> 1).cast_signed();
         let text = format!("INSERT INTO effects (name, number) VALUES ('{key}', {number})");
@@ -135,7 +137,8 @@ impl Payer {
     }
 }
 
-/// In a child: asks for every key once, in an order of its own, and as often as it takes to get an answer.
+/// Runs in a child process. It requests every key in random order, and retries each request until
+/// it gets a result.
 pub(crate) async fn child() -> Outcome {
     let keys: usize = env::var(KEYS)?.parse()?;
     let is_fenced: bool = env::var(FENCED)?.parse()?;
@@ -164,7 +167,7 @@ pub(crate) async fn child() -> Outcome {
                     };
                     match answer {
                         Err(Problem::Lock(error)) if error.is_retryable() => {}
-                        // A call with `once` may be repeated whatever became of it.
+                        // A call with `once` is safe to retry even if its outcome is unknown.
                         Err(Problem::Lock(
                             zklock::Error::Lost { .. } | zklock::Error::CommitUnknown { .. },
                         )) => {}

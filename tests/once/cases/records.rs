@@ -20,7 +20,7 @@ async fn g14_a_record_counts_for_as_long_as_it_is_to_be_kept() -> Outcome {
     let for_ever = bank.pay(1, "key", 1).await?;
     assert_eq!(bank.pay_kept("a", "key").await?, first);
     bank.run(AGE).await?;
-    // Whether it is deleted already or not.
+    // An expired key is free again, even if its record has not been deleted yet.
     let second = bank.pay_kept("a", "key").await?;
     assert_ne!(second, first);
     assert_eq!(bank.pay_kept("a", "key").await?, second);
@@ -54,7 +54,7 @@ async fn g14_old_records_go_by_themselves() -> Outcome {
         bank.pay_kept("a", &key.to_string()).await?;
     }
     bank.run(AGE).await?;
-    // Another process, as one that is started: the next look of this one may be a minute away.
+    // Use a new instance, which cleans up at once. The next cleanup of `bank` may be a minute away.
     let another = bank.another().await?;
     another.pay_kept("a", "new").await?;
     until("the old ones to be deleted", async || bank.count("zklock_once").await.is_ok_and(|left| left == 2))
@@ -64,7 +64,7 @@ async fn g14_old_records_go_by_themselves() -> Outcome {
 #[tokio::test]
 async fn g14_old_records_go_where_all_calls_join() -> Outcome {
     let bank = Bank::open().await?;
-    // Without `keep`, so that this call starts no clean-up.
+    // `pay` has no `keep`, so this call does not start a cleanup.
     bank.pay(1, "old", 1).await?;
     bank.run("UPDATE zklock_once SET expires_at = created_at").await?;
     bank.run(AGE).await?;
@@ -81,7 +81,7 @@ async fn g14_old_records_go_where_all_calls_join() -> Outcome {
 async fn g14_the_table_is_made_where_it_may_be() -> Outcome {
     let bank = Bank::open().await?;
     let strict = Locks::builder("memory:").migrate(false).pool(bank.pool.clone()).connect().await?;
-    // That of the fence is there.
+    // Create the fence table by hand, so that only the `once` table is missing.
     let strict = Bank { locks: strict, pool: bank.pool.clone(), url: bank.url.clone() };
     let fence = zklock::fence_table_sql::<Database>();
     bank.run(fence).await?;
@@ -102,7 +102,7 @@ async fn g14_without_the_attribute_it_is_the_same() -> Outcome {
     let bank = Bank::open().await?;
     let call = |key: &str, cents: &str| bank.locks.mutex("/accounts/1").once("payment", key).same(cents);
     let body = async |tx: &mut Connection| pay(tx, "", 1).await;
-    // In a task, as a server runs it.
+    // Spawn the call as a server would, which requires its future to be `Send`.
     let task = tokio::spawn({
         let (call, pool) = (call("a", "1"), bank.pool.clone());
         async move { call.run(&pool, async |tx: &mut Connection| pay(tx, "", 1).await).await }

@@ -35,7 +35,7 @@ async fn g14_a_failure_leaves_no_record() -> Outcome {
     Ok(())
 }
 
-/// How a body ends that has paid and does not return.
+/// How a body is interrupted after it has written its payment.
 #[derive(Clone, Copy, Debug)]
 enum Cut {
     Overrun,
@@ -70,7 +70,8 @@ async fn g14_a_call_that_overruns_panics_or_is_dropped_runs_again() -> Outcome {
             let (bank, key) = (bank.clone(), key.clone());
             async move { bank.pay_until(&key, limit, Some((cut, paid))).await }
         });
-        // A slow machine overruns before that.
+        // Ignore the result, because on a slow machine the call may overrun before the body has
+        // paid.
         let _ = soon("the body", has_paid).await;
         if matches!(cut, Cut::Dropped) {
             call.abort();
@@ -90,7 +91,8 @@ impl Bank {
     }
 }
 
-/// The second fence row is missing, so the key is claimed, rolled back, and claimed again.
+/// The fence row of the second path is missing, so zklock claims the key, rolls back to create the
+/// row, and claims the key again.
 #[tokio::test]
 async fn g14_a_transaction_that_is_begun_again_has_its_effect_once() -> Outcome {
     let bank = Bank::open().await?;
@@ -111,7 +113,8 @@ macro_rules! levels {
             })*
         }
 
-        /// At each isolation, with a fence and without, eight at a time who have no lock in common.
+        /// Eight instances that share no lock send the same request at once. This is repeated for
+        /// each isolation level, with and without the fence.
         #[tokio::test]
         async fn g14_those_who_ask_at_the_same_time_get_one_answer() -> Outcome {
             let bank = Bank::open().await?;
@@ -162,7 +165,7 @@ impl Bank {
         pay(tx, "", 1).await.map(drop)
     }
 
-    /// On MariaDB and MySQL, DDL commits what came before it.
+    /// Pays, runs DDL and fails. On MariaDB and MySQL the DDL implicitly commits the payment.
     #[zk_lock(path = "/ddl", once, locks = self.locks, transactional)]
     async fn alter(&self, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         pay(tx, "", 1).await?;
@@ -213,7 +216,7 @@ async fn g14_an_answer_comes_back_to_the_last_bit_or_is_refused() -> Outcome {
     Ok(())
 }
 
-/// What is half done must not look like what is done.
+/// If a body commits halfway and then fails, a repeat must not report success.
 #[tokio::test]
 async fn g14_a_body_that_ends_its_transaction_is_not_taken_for_done() -> Outcome {
     let bank = Bank::open().await?;

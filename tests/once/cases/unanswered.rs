@@ -4,7 +4,8 @@ use zklock_testkit::Proxy;
 use super::bank::Bank;
 use crate::support::{Outcome, Problem, soon};
 
-/// Without a fence nobody can tell what became of such a COMMIT but the next call.
+/// An unfenced call cannot find out whether its unanswered COMMIT succeeded. Repeating the call
+/// must be safe in both cases.
 #[tokio::test]
 async fn g14_after_a_commit_without_an_answer_the_call_is_repeated() -> Outcome {
     let bank = Bank::open().await?;
