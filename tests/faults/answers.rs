@@ -1,4 +1,5 @@
-//! Connections on which something is left unread. The driver takes whatever comes next for the answer to its last question.
+//! Tests of PostgreSQL connections on which a body has left a reply unread. sqlx does not match
+//! replies to requests, so it takes the stale reply for the reply to its next request.
 
 use std::time::Duration;
 
@@ -11,21 +12,21 @@ use zklock_testkit::Postgres;
 
 use crate::support::{DropAt, Outcome, Problem, are_locks_in_database, poll_times, soon};
 
-/// What a body gives up half-way, in a savepoint of its own.
+/// An operation that a body abandons halfway, inside its own savepoint.
 #[derive(Clone, Copy, Debug)]
 enum GivesUp {
     Nothing,
-    /// A COPY into the database, neither finished nor aborted.
+    /// A `COPY FROM STDIN` that is neither finished nor aborted.
     Copy,
-    /// The end of one, before its answer is there.
+    /// A `COPY FROM STDIN` whose `finish()` is dropped before the reply arrives.
     EndOfCopy,
-    /// A COPY out of the database, after its beginning.
+    /// A `COPY TO STDOUT` whose stream is dropped unread.
     CopyOut,
-    /// None: it is refused.
+    /// A `COPY TO STDOUT` that the server refuses.
     RefusedCopyOut,
-    /// A query, before its answer is there.
+    /// A query that is dropped before its reply arrives.
     Query,
-    /// Several statements, before the last of them is answered.
+    /// Several statements that are dropped before the last reply arrives.
     Statements,
 }
 
@@ -60,12 +61,13 @@ async fn give_up(what: GivesUp, tx: &mut PgConnection) -> Result<(), sqlx::Error
                 .await;
         }
     }
-    // Says that what was given up has failed, which is known.
+    // The rollback may report the failure of the abandoned operation, which is expected.
     let _ = inner.rollback().await;
     Ok(())
 }
 
-/// Orders an account that does not exist if `refused`, which the database notices at COMMIT.
+/// Abandons `what`, then inserts orders. If `refused` is set, the orders violate a deferred foreign
+/// key, so COMMIT fails.
 #[zk_lock(path = "/import", locks = locks, timeout = "60s", transactional)]
 async fn import(
     locks: &Locks,
@@ -75,7 +77,7 @@ async fn import(
 ) -> Result<(), Problem> {
     give_up(what, tx).await?;
     let account = if refused { "99" } else { "1" };
-    // What is behind by an answer may say that it has failed.
+    // Ignore the results, because a connection that is one reply behind may report a stale error.
     for _ in 0..2 {
         let insert = format!("INSERT INTO orders VALUES (1, {account})");
         let _ = sqlx::raw_sql(sqlx::AssertSqlSafe(insert)).execute(&mut *tx).await;
@@ -101,7 +103,7 @@ async fn shop() -> Outcome<(PgPool, Locks, String)> {
     Ok((pool, locks, url))
 }
 
-/// The pool's next borrower asks and gets the answer to that.
+/// Checks that the pool's next borrower receives the replies to its own queries.
 async fn answers_what_it_is_asked(pool: &PgPool) -> Outcome {
     for number in 1..=3_i64 {
         let answer: i64 = sqlx::query_scalar("SELECT $1").bind(number).fetch_one(pool).await?;
@@ -118,9 +120,10 @@ async fn g12_a_connection_that_is_an_answer_behind_commits_nothing() -> Outcome 
             let told = soon("an answer", import(&locks, what, refused)).await;
             let orders = Postgres::shared().await?.sql(&url, "SELECT count(*) FROM orders").await?;
             match &told {
-                // Where the driver has caught up by itself.
+                // The call can succeed if sqlx has caught up with the replies by itself.
                 Ok(()) => assert!(orders != "0" && !refused, "{what:?}: nothing was committed"),
-                // The second where the database has no time to say what became of it.
+                // The error is `TransactionEnded` if the database is too slow to report the
+                // outcome.
                 Err(Problem::Lock(error @ (Error::NotCommitted { .. } | Error::TransactionEnded { .. }))) => {
                     assert_eq!(orders, "0", "{what:?}: {error}");
                 }
@@ -132,7 +135,8 @@ async fn g12_a_connection_that_is_an_answer_behind_commits_nothing() -> Outcome 
     Ok(())
 }
 
-/// The same where the body fails: its connection goes back to the pool, or not.
+/// When the body fails, a connection that is one reply behind must not reach the pool's next
+/// borrower either.
 #[tokio::test]
 async fn g12_a_connection_that_is_an_answer_behind_is_not_used_again() -> Outcome {
     for what in [GivesUp::Copy, GivesUp::EndOfCopy, GivesUp::CopyOut, GivesUp::RefusedCopyOut] {
@@ -150,7 +154,7 @@ async fn fail(what: GivesUp, #[tx] tx: &mut PgConnection) -> Result<(), Problem>
     Err(Problem::Own("the body failed"))
 }
 
-/// What the driver does keep count of.
+/// sqlx keeps track of the pending replies of ordinary queries, so dropping one is harmless.
 #[tokio::test]
 async fn g12_a_query_that_is_given_up_does_no_harm() -> Outcome {
     for what in [GivesUp::Nothing, GivesUp::Query, GivesUp::Statements] {
@@ -167,7 +171,8 @@ async fn g12_a_query_that_is_given_up_does_no_harm() -> Outcome {
     Ok(())
 }
 
-/// The server may speak of it between a question and its answer.
+/// The server may send a notification between a request and its reply. zklock must not mistake it
+/// for a stale reply.
 #[tokio::test]
 async fn g12_a_connection_that_listens_commits() -> Outcome {
     let (pool, locks, url) = shop().await?;
@@ -195,7 +200,8 @@ const LIMITS: &str = "SELECT concat_ws(' ', extract(epoch from current_setting('
                       extract(epoch from current_setting('lock_timeout')::interval)::int, \
                       extract(epoch from current_setting('idle_in_transaction_session_timeout')::interval)::int)";
 
-/// What an operator allows is not raised to what the lock allows; what he does not limit, or less, is.
+/// zklock must not raise a timeout that the operator has set lower than the lock's limit. It lowers
+/// timeouts that are unset or higher.
 #[tokio::test]
 async fn g06_an_operators_lower_limits_stay() -> Outcome {
     let (pool, locks, url) = shop().await?;
@@ -210,7 +216,7 @@ async fn g06_an_operators_lower_limits_stay() -> Outcome {
             ),
         )
         .await?;
-    // Its connection is older than that.
+    // Discard the pooled connection, which was opened before the settings changed.
     pool.acquire().await?.close_on_drop();
     let told = |limits: String| -> Outcome<Vec<Duration>> {
         limits.split(' ').map(|limit| Ok(Duration::from_secs(limit.parse()?))).collect()
@@ -218,7 +224,8 @@ async fn g06_an_operators_lower_limits_stay() -> Outcome {
     for limits in [limits(&locks).await?, limits_unfenced(&locks).await?] {
         let [statement, lock, idle] = told(limits.clone())?[..] else { panic!("{limits}") };
         assert_eq!(statement, Duration::from_secs(2));
-        // At most what is left of the minute, and then the grace and a little more, rounded.
+        // Both are at most the rest of the lock's minute. The idle timeout also includes the grace
+        // period and a small margin.
         assert!(!lock.is_zero() && lock <= Duration::from_mins(1), "{lock:?}");
         assert!(!idle.is_zero() && idle <= Duration::from_secs(62), "{idle:?}");
     }

@@ -1,7 +1,7 @@
-//! Transactions that wait for each other.
+//! Tests of transactions that deadlock in the database.
 //!
-//! A deadlock in MariaDB rolls back the whole transaction of one of the two, and whatever that one does next is a
-//! transaction of its own, statement by statement.
+//! MariaDB resolves a deadlock by rolling back the whole transaction of one side. Every later
+//! statement on that connection is then committed on its own.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use crate::{
     support::{Outcome, Problem, queued, soon},
 };
 
-/// Takes a piece of each of two goods; two of these may want them in opposite order. It does not care when the second
-/// is not to be had, and writes its order all the same.
+/// Updates two goods, so two calls with opposite orders deadlock. The body ignores a failure of the
+/// second update and writes its order anyway.
 #[zk_lock(path = "/goods/{first}", timeout = "60s", locks = shop.locks, transactional)]
 async fn take(
     shop: &Shop,
@@ -74,8 +74,8 @@ async fn g12_what_follows_a_deadlock_is_not_told_as_committed() -> Outcome {
         let taken = shop.number(format!("SELECT taken FROM goods WHERE id = {id}")).await?;
         assert_eq!(taken, 1, "by the one who was not rolled back");
     }
-    // What MariaDB has done and nobody can undo: the statement that came after stands by itself, and its caller is
-    // told to look.
+    // MariaDB has autocommitted the loser's INSERT, and zklock cannot undo that. This is why the
+    // error is not retryable.
     assert!(shop.is_written(loser).await?);
     assert!(shop.is_written(3 - loser).await?);
     for path in ["/goods/1", "/goods/2"] {

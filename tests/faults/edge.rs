@@ -1,4 +1,5 @@
-//! The moment at which a lock goes to the next: from one who is cut off, or to one whose wait ends.
+//! Tests of the moment at which a lock changes hands, when the holder is cut off or the waiter's
+//! time is running out.
 
 use std::{
     thread,
@@ -14,8 +15,9 @@ use crate::{
     support::{Outcome, Random, patient, queued, soon},
 };
 
-/// Several pairs of processes, each at an edge of its own: the first is cut off from the server, one way or both, and
-/// the second waits. By one clock, the first must have stopped to say that it holds before the second does.
+/// Runs several pairs of processes. In each pair the holder is cut off from the server, in one or
+/// both directions, while the other process waits. The holder's `is_held` must turn false before
+/// the waiter is granted the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_who_is_cut_off_lets_go_before_the_next_one_holds() -> Outcome {
     let mut random = Random::new();
@@ -49,11 +51,11 @@ async fn pair(server: Server, direction: Direction, fair: bool, cut_after: Durat
         let lock = second.mutex("/edge").fair(fair);
         tokio::spawn(async move { lock.acquire().await.map(|guard| (Instant::now(), guard)) })
     };
-    // Not everybody who waits for an unfair lock has a node.
+    // A waiter for an unfair lock has no queue entry on some stores.
     if fair {
         queued(&second, "/edge", 2).await?;
     }
-    // At any point between two heartbeats.
+    // Cut the connection at a random point between two heartbeats.
     tokio::time::sleep(cut_after).await;
     let cut = Instant::now();
     proxies[0].black_hole(direction);
@@ -76,7 +78,7 @@ async fn pair(server: Server, direction: Direction, fair: bool, cut_after: Durat
     assert!(granted.is_held() && !lost.is_held(), "{case}");
     assert_eq!(soon("the reason", lost.lost()).await, LostReason::Unconfirmed, "{case}");
     assert!(granted.fencing_token() > lost.fencing_token(), "{case}");
-    // Within the session timeout, with its margin, of the last heartbeat that was answered.
+    // The hold must end within one session timeout of the last acknowledged heartbeat.
     assert!(last_held - cut < SESSION, "{case}: held for {:?}", last_held - cut);
     proxies[0].heal()?;
     soon("the late release", lost.release()).await.expect_err("it was lost");
@@ -85,7 +87,8 @@ async fn pair(server: Server, direction: Direction, fair: bool, cut_after: Durat
     queued(&second, "/edge", 0).await
 }
 
-/// `wait` ends at the moment of the grant: either the call runs and is committed, or it is told that it did not.
+/// Makes `wait` expire at about the moment of the grant. The call must either get the lock or
+/// report `Busy` and leave no entry behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g03_a_wait_that_ends_with_the_grant_has_one_outcome() -> Outcome {
     on_each_server(wait_against_grant).await
@@ -95,8 +98,9 @@ async fn wait_against_grant(server: Server) -> Outcome {
     let url = server.place().await?;
     let [holder, waiter] = [patient(&url).connect().await?, patient(&url).connect().await?];
     let (mut granted, mut busy) = (0, 0);
-    // With which the grant meets the end of the wait, found out on the way. Where the waiter is not woken, the grant comes
-    // with its next look, however early the release was.
+    // The loop adjusts both times until the grant coincides with the end of the wait. They cannot
+    // be fixed, because on a store without notifications the grant comes only with the waiter's
+    // next poll.
     let (mut wait, mut release_after) = (Duration::from_millis(20), Duration::from_millis(18));
     for _ in 0..150 {
         let guard = soon("the lock", holder.mutex("/a").acquire()).await?;

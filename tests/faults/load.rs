@@ -1,4 +1,4 @@
-//! Many at a time.
+//! Tests with thousands of waiters or paths.
 
 use std::{sync::Arc, time::Duration};
 
@@ -57,13 +57,13 @@ async fn g08_ten_thousand_paths_in_one_session_leave_nothing() -> Outcome {
 async fn ten_thousand_paths(server: Server) -> Outcome {
     const PATHS: usize = 10_000;
     let url = server.place().await?;
-    // A busy machine is not what this is about.
+    // Use a long session timeout, so that a busy machine does not lose the session.
     let connect = async || patient(&url).session_timeout(Duration::from_mins(1)).connect().await;
     let [locks, other] = [connect().await?, connect().await?];
     let mut grants = JoinSet::new();
     for number in 0..PATHS {
         let path = format!("/wide/{number}");
-        // Every tenth is an unfair one.
+        // Every tenth lock is unfair.
         grants.spawn(locks.mutex(path.as_str()).fair(number % 10 != 0).acquire());
     }
     let mut guards = Vec::new();
@@ -78,7 +78,8 @@ async fn ten_thousand_paths(server: Server) -> Outcome {
     assert_eq!(tokens.len(), PATHS, "no two grants have one token");
     for number in (0..PATHS).step_by(97) {
         let path = format!("/wide/{number}");
-        // A single try gives the server a second to answer, which is too little with so much to do.
+        // Retry on errors. `try_acquire` gives the server one second to reply, which may be too
+        // little under this load.
         until("it to be told as busy", async || {
             match other.mutex(path.as_str()).fair(number % 10 != 0).try_acquire().await {
                 Ok(granted) => granted.is_none_or(|guard| panic!("two holders: {guard:?}")),

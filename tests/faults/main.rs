@@ -1,8 +1,9 @@
-//! Bad days, one test a situation: callers that go away at any moment, servers that fall silent, links that are cut
-//! when it hurts. Each is named after the promise that it holds, works through annotated functions and guards, and
-//! has real servers behind it.
+//! Fault injection tests: cancelled callers, unresponsive servers, and connections that are cut at
+//! the worst moment.
 //!
-//! What is the same on each database stands in `cases`. `again` runs the tests once more, with the locks in the database.
+//! Each test covers one situation and is named after the promise that it checks. The tests use the
+//! public API and real servers. Those in `cases` run on each database. `again` repeats the tests
+//! with the locks stored in the database.
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 

@@ -37,27 +37,29 @@ type Database = sqlx::MySql;
 pub(crate) type Connection = sqlx::MySqlConnection;
 type Options = MySqlConnectOptions;
 
-/// Its word for a whole number, in a cast.
+/// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "SIGNED";
-/// How many transactions wait for the fence row of another one. Not the server's list of transactions, which is not
-/// renewed while somebody reads it more often than every 100 ms.
+/// Counts the transactions that are blocked on a fence row. It uses the process list, because the
+/// server does not refresh its list of transactions while that list is read more often than every
+/// 100 ms.
 const WAITING: &str = "SELECT count(*) FROM information_schema.processlist WHERE db = database() \
                        AND id <> connection_id() AND info LIKE '%zklock\\_fence%' AND /*M!100300 time_ms > 200 */ /*!50708 time > 0 */";
 
-/// The database may roll back by itself, and what follows takes effect statement by statement.
+/// Whether the database can roll back a transaction by itself and then autocommit the following
+/// statements.
 const ENDS_SILENTLY: bool = true;
 
-/// What begins a transaction.
+/// The statement that begins a transaction.
 const BEGIN: &str = "START TRANSACTION";
-/// What takes a place out of the line.
+/// The start of the statement that removes a queue entry.
 const LEAVE: &str = "DELETE l FROM zklock_line";
 
-/// A server of its own, to be killed. Without `fsync` it would lose its last commits.
+/// Starts a dedicated server that a test may kill. Without `fsync` it would lose its last commits.
 async fn start() -> Outcome<MariaDb> {
     Ok(MariaDb::builder().fsync(true).start().await?)
 }
 
-/// A database of its own.
+/// Creates an empty database.
 async fn create() -> Outcome<Options> {
     Ok(MariaDb::shared().await?.create_database("faults").await?.parse()?)
 }
@@ -66,7 +68,8 @@ fn pool(options: Options, size: u32, patience: Duration) -> Pool<Database> {
     MySqlPoolOptions::new().max_connections(size).acquire_timeout(patience).connect_lazy_with(options)
 }
 
-/// Whether no transaction is open: one that is has a hold on the tables that it has used.
+/// Returns whether no transaction is open. An open transaction has a metadata lock on each table
+/// that it has used, so `LOCK TABLES` fails.
 async fn is_idle(observer: &mut Connection) -> Result<bool, sqlx::Error> {
     let fenced = "SELECT count(*) FROM information_schema.tables \
                   WHERE table_schema = database() AND table_name = 'zklock_fence'";
@@ -78,13 +81,13 @@ async fn is_idle(observer: &mut Connection) -> Result<bool, sqlx::Error> {
     };
     match sqlx::raw_sql(lock).execute(observer).await {
         Ok(_) => Ok(true),
-        // ER_LOCK_WAIT_TIMEOUT: at once, but on MySQL.
+        // This is `ER_LOCK_WAIT_TIMEOUT`. MariaDB returns it at once, and MySQL after one second.
         Err(sqlx::Error::Database(error)) if error.message().contains("timeout exceeded") => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// How many transactions are open, where there can be but one.
+/// Returns the number of open transactions, assuming that there is at most one.
 async fn open_transactions(observer: &mut Connection) -> Result<i64, sqlx::Error> {
     Ok(i64::from(!is_idle(observer).await?))
 }

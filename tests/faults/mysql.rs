@@ -2,10 +2,10 @@ use zklock_testkit::MySql;
 
 use crate::support::Outcome;
 
-/// All of MariaDB's once more, where it is installed.
+/// Repeats the MariaDB tests on MySQL, if MySQL is installed.
 #[tokio::test]
 async fn the_same_holds_on_mysql() -> Outcome {
-    // These kill their server, and the one that is given to them is shared.
+    // These tests kill their server, but the MySQL server is shared by all tests.
     let except = ["g13_a_database_that_is_down", "g12_a_database_that_dies"];
     Ok(MySql::repeat("mariadb::", &except).await?)
 }

@@ -1,4 +1,5 @@
-//! PostgreSQL by way of a pooler that gives each transaction another of its connections.
+//! Tests of PostgreSQL behind PgBouncer in transaction mode, where each transaction may use a
+//! different server connection.
 
 use std::time::Duration;
 
@@ -30,13 +31,13 @@ type Options = PgConnectOptions;
 
 const INTEGER: &str = "BIGINT";
 
-/// A database of its own, past the pooler.
+/// Creates an empty database, and returns options that bypass the pooler.
 async fn create() -> Outcome<Options> {
     PgBouncer::shared().await?;
     Ok(Postgres::shared().await?.create_database("pooled").await?.parse()?)
 }
 
-/// By way of the pooler, which [`create`] has started.
+/// Returns a pool that connects through the pooler, which [`create`] has started.
 fn pool(options: Options, size: u32, patience: Duration) -> Pool<Database> {
     let port = PgBouncer::running().map_or(0, PgBouncer::port);
     by_way_of(port, options, size, patience)
@@ -49,13 +50,14 @@ fn by_way_of(port: u16, options: Options, size: u32, patience: Duration) -> Pool
         .connect_lazy_with(options.port(port).statement_cache_capacity(0))
 }
 
-/// The pooler has one connection, and the body that has it does not come to its end: nobody can tell the server to end it.
+/// A hanging body occupies the pooler's only server connection, so zklock cannot ask the server to
+/// end the transaction. The server's own timeouts must end it.
 #[tokio::test]
 async fn g06_where_nothing_can_be_stopped_the_databases_limits_do() -> Outcome {
     let direct = database().await?;
     let pooler = PgBouncer::start(Postgres::shared().await?, 1).await?;
     let pool = by_way_of(pooler.port(), direct.clone(), 2, Duration::from_mins(1));
-    // Past the pooler: heartbeats need a connection too.
+    // The lock store bypasses the pooler, because heartbeats need a connection too.
     let locks =
         memory_or_database().locks(direct.to_url_lossy().as_str()).pool(pool.clone()).connect().await?;
     let shop = Shop { locks, pool, direct };

@@ -37,25 +37,26 @@ type Database = sqlx::Postgres;
 pub(crate) type Connection = sqlx::PgConnection;
 type Options = PgConnectOptions;
 
-/// Its word for a whole number, in a cast.
+/// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "BIGINT";
-/// How many transactions wait for another one.
+/// Counts the transactions that are blocked by another transaction.
 pub(crate) const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
                        AND wait_event_type = 'Lock'";
-/// A transaction does not end without an error that stays until its end.
+/// PostgreSQL never rolls back silently. After an error, every statement fails until the
+/// transaction is ended.
 const ENDS_SILENTLY: bool = false;
 
-/// What begins a transaction.
+/// The statement that begins a transaction.
 const BEGIN: &str = "BEGIN";
-/// What takes a place out of the line.
+/// The start of the statement that removes a queue entry.
 const LEAVE: &str = "EXECUTE zklock_leave";
 
-/// A server of its own, to be killed.
+/// Starts a dedicated server that a test may kill.
 async fn start() -> Outcome<Postgres> {
     Ok(Postgres::start().await?)
 }
 
-/// A database of its own.
+/// Creates an empty database.
 async fn create() -> Outcome<Options> {
     Ok(Postgres::shared().await?.create_database("faults").await?.parse()?)
 }
@@ -64,7 +65,7 @@ fn pool(options: Options, size: u32, patience: Duration) -> Pool<Database> {
     PgPoolOptions::new().max_connections(size).acquire_timeout(patience).connect_lazy_with(options)
 }
 
-/// Whether no transaction is open but the one that asks.
+/// Returns whether no transaction is open, apart from the observer's own.
 pub(crate) async fn is_idle(observer: &mut Connection) -> Result<bool, sqlx::Error> {
     let open = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
                 AND xact_start IS NOT NULL AND pid <> pg_backend_pid()";
@@ -72,7 +73,7 @@ pub(crate) async fn is_idle(observer: &mut Connection) -> Result<bool, sqlx::Err
     Ok(open == 0)
 }
 
-/// How many transactions wait for their client.
+/// Returns the number of sessions that are idle in a transaction.
 async fn open_transactions(observer: &mut Connection) -> Result<i64, sqlx::Error> {
     let open = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
                 AND state = 'idle in transaction'";

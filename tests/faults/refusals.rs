@@ -1,5 +1,5 @@
-//! Servers that are not there, do not answer, or refuse: a typed error within its bound that says whom to ask, and
-//! nothing left behind.
+//! Tests of servers that are down, silent or refuse access. Each call must fail within its time
+//! limit, with an error that names the server, and leave nothing behind.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,8 @@ use crate::{
     support::{Outcome, Problem, chroot, patient, queued, soon, until},
 };
 
-/// Much less than whatever would end a wait that had no bound: the session timeout, and how long tests wait.
+/// An upper bound for a call that should time out. It is well below the session timeout and the
+/// tests' deadline, either of which could also end the call.
 pub(crate) const BOUND: Duration = Duration::from_secs(10);
 
 #[tokio::test]
@@ -38,7 +39,8 @@ async fn connecting(server: Server) -> Outcome {
         let asked = Instant::now();
         let error = soon("an answer", locks().connect()).await.expect_err("there is no server");
         let took = asked.elapsed();
-        // A database that turns the connection away is not tried again: that is told, with the reason.
+        // zklock does not retry when a database refuses the connection. It reports the reason at
+        // once.
         let is_told_early = !silent && server != Server::ZooKeeper && error.to_string().contains("refused");
         assert!(took >= Duration::from_millis(700) || is_told_early, "{took:?}: {error}");
         assert!(took < Duration::from_secs(8), "{took:?}");
@@ -83,7 +85,7 @@ async fn g13_a_missing_right_or_a_wrong_password_is_named() -> Outcome {
 #[tokio::test]
 async fn g13_a_database_that_refuses_is_told_and_the_lock_is_free() -> Outcome {
     use mariadb::shop as maria;
-    // Not there.
+    // The database does not exist.
     let shop = Shop::open(&any_store().await?, 1).await?;
     let nowhere = shop.direct.clone().database("no_such_database");
     let store = any_store().await?;
@@ -91,7 +93,8 @@ async fn g13_a_database_that_refuses_is_told_and_the_lock_is_free() -> Outcome {
     let result = soon("an answer", lost.write(1, Then::Return)).await;
     is_database_error(&result, "no_such_database");
     queued(&lost.locks, "/orders", 0).await?;
-    // No right to create the fence table, which is missing: that is for an operator, and not to be tried again.
+    // The fence table is missing and the role may not create it. An operator must fix that, so the
+    // error is not retryable.
     let role = "DO $$ BEGIN CREATE ROLE stranger LOGIN PASSWORD 'strange'; \
                 EXCEPTION WHEN duplicate_object OR unique_violation THEN END $$; \
                 REVOKE CREATE ON SCHEMA public FROM PUBLIC";
@@ -111,7 +114,7 @@ async fn g13_a_database_that_refuses_is_told_and_the_lock_is_free() -> Outcome {
     let result = soon("an answer", lost.write(1, maria::Then::Return)).await;
     asks_for_the_table(&result, "denied");
     queued(&lost.locks, "/orders", 0).await?;
-    // A wrong password.
+    // The password is wrong.
     let stranger = direct.clone().password("wrong");
     let lost = maria::Shop::over(&store, stranger, direct, 1).await?;
     let result = soon("an answer", lost.write(1, maria::Then::Return)).await;
@@ -133,7 +136,7 @@ fn is_database_error(result: &Result<(), Problem>, says: &str) {
     assert!(error.to_string().contains(says), "{error}");
 }
 
-/// A server that takes so many connections of one client, and no more.
+/// The server limits the number of connections for each client.
 #[tokio::test]
 async fn g13_a_server_that_takes_no_more_connections_is_told_within_the_limit() -> Outcome {
     on_each_server(no_more_connections).await
@@ -147,7 +150,7 @@ async fn no_more_connections(server: Server) -> Outcome {
     let address =
         url.split('/').nth(2).and_then(|server| server.rsplit('@').next()).ok_or("it has a host")?;
     let mut connected: Vec<Locks> = Vec::new();
-    // Questions to the server take connections too, for a moment.
+    // Retry, because the testkit's own queries briefly use connections too.
     until("all connections to be taken", async || {
         if connected.len() < CONNECTIONS {
             connected.extend(patient(&url).connect().await.ok());
@@ -161,7 +164,7 @@ async fn no_more_connections(server: Server) -> Outcome {
     assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
     assert!(error.to_string().contains(address), "{error}");
     assert!(asked.elapsed() < BOUND);
-    // Those that are there are not disturbed, and when one goes there is room.
+    // The existing connections keep working, and closing one makes room for a new client.
     let guard = soon("the lock", connected[0].mutex("/a").acquire()).await?;
     connected.swap_remove(1).close().await;
     until_there_is_room(server, &place).await?;
@@ -172,7 +175,8 @@ async fn no_more_connections(server: Server) -> Outcome {
     Ok(())
 }
 
-/// An address that takes [`CONNECTIONS`]: a ZooKeeper of its own, or an account in the database `place`.
+/// Returns a URL that allows only [`CONNECTIONS`] connections. It leads to a dedicated ZooKeeper,
+/// or to a limited account in the database `place`.
 async fn limited(server: Server, place: &str) -> Outcome<(String, Option<ZooKeeper>)> {
     let name = account(place);
     let (user, create) = match server {
@@ -195,7 +199,8 @@ async fn limited(server: Server, place: &str) -> Outcome<(String, Option<ZooKeep
     Ok((place.replace(user, &format!("{name}@")), None))
 }
 
-/// A database counts a connection until it has noticed its end, and one that refuses is not tried again.
+/// Waits until the database has noticed the closed connection. Connecting earlier would fail,
+/// because zklock does not retry a refusal.
 async fn until_there_is_room(server: Server, place: &str) -> Outcome {
     let connections = match server {
         Server::ZooKeeper => return Ok(()),
@@ -209,7 +214,8 @@ async fn until_there_is_room(server: Server, place: &str) -> Outcome {
     .await
 }
 
-/// Accounts belong to the whole server, so this one is named after its database.
+/// Returns the name of the limited account. Accounts are server-wide, so it is named after the
+/// test's database.
 fn account(place: &str) -> &str {
     place.rsplit('/').next().unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! Pools whose connections are not what a fresh one is.
+//! Tests of PostgreSQL connections whose `search_path` or role differs from that of a new
+//! connection.
 
 use zklock::{
     Error, Locks, LocksBuilder,
@@ -38,7 +39,7 @@ async fn fence_tables(url: &str) -> Outcome<String> {
     Ok(Postgres::shared().await?.sql(url, tables).await?)
 }
 
-/// Each tenant has a schema, and a body tells its connection to look there.
+/// Each tenant has a schema, and the body switches its `search_path` to that schema.
 #[tokio::test]
 async fn g02_a_body_that_changes_the_search_path_is_fenced_with_all_others() -> Outcome {
     let server = Postgres::shared().await?;
@@ -55,7 +56,8 @@ async fn g02_a_body_that_changes_the_search_path_is_fenced_with_all_others() -> 
     Ok(())
 }
 
-/// The pool's own calls look in `public`. With one connection the pool cannot be asked.
+/// The caller's transaction switches to another schema, but the pool's calls use `public`. With a
+/// pool of one connection, zklock cannot borrow a second connection to find that out.
 #[tokio::test]
 async fn g02_a_transaction_by_hand_that_looks_elsewhere_is_fenced_with_all_others() -> Outcome {
     let server = Postgres::shared().await?;
@@ -139,7 +141,8 @@ async fn g02_a_transaction_by_hand_on_another_pool_is_fenced_with_that_pool() ->
     Ok(())
 }
 
-/// They are expected where new tables go, until a migration puts them elsewhere.
+/// zklock first expects its tables in the first schema of the `search_path`. It must still find
+/// them when a migration creates them in another schema.
 #[tokio::test]
 async fn tables_that_a_later_migration_creates_are_found() -> Outcome {
     let server = Postgres::shared().await?;
@@ -159,7 +162,7 @@ async fn tables_that_a_later_migration_creates_are_found() -> Outcome {
     Ok(())
 }
 
-/// All that comes from this pool does so as somebody else, and looks elsewhere.
+/// The pool's `after_connect` hook changes the `search_path` of every connection.
 #[tokio::test]
 async fn g02_what_a_pool_sets_on_its_connections_decides_where_the_fence_is() -> Outcome {
     let server = Postgres::shared().await?;
@@ -179,7 +182,8 @@ async fn g02_what_a_pool_sets_on_its_connections_decides_where_the_fence_is() ->
     Ok(())
 }
 
-/// The connection that asks what became of a COMMIT is a fresh one: without the role it may not even see the schema.
+/// zklock opens a new connection to find the outcome of an unanswered COMMIT. That connection lacks
+/// the role that the pool sets, so it might not be allowed to see the schema.
 #[tokio::test]
 async fn g12_a_role_that_a_pool_sets_causes_no_unknown_commit() -> Outcome {
     let server = Postgres::shared().await?;

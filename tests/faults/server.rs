@@ -1,4 +1,4 @@
-//! Lock servers, for the cases that have no transactions.
+//! Lock servers for the tests that use no transactions.
 
 use zklock_testkit::{MariaDb, Postgres, ZooKeeper};
 
@@ -11,10 +11,10 @@ pub(crate) enum Server {
     MariaDb,
 }
 
-/// Runs a case on each server of this run.
+/// Runs a test case on each server of this run: ZooKeeper, or both databases.
 pub(crate) async fn on_each_server(case: impl AsyncFn(Server) -> Outcome) -> Outcome {
     for &server in Server::of_this_run() {
-        // Shown if the case fails.
+        // The test harness shows this line if the case fails.
         println!("on {server:?}");
         case(server).await?;
     }
@@ -26,7 +26,7 @@ impl Server {
         if are_locks_in_database() { &[Self::Postgres, Self::MariaDb] } else { &[Self::ZooKeeper] }
     }
 
-    /// The address of a place of its own.
+    /// Creates a new chroot or database, and returns its URL.
     pub(crate) async fn place(self) -> Outcome<String> {
         Ok(match self {
             Self::ZooKeeper => chroot().await?.url(),
@@ -35,7 +35,7 @@ impl Server {
         })
     }
 
-    /// How many hold `path` or wait for it at a place, as the server itself tells.
+    /// Returns the number of holders and waiters of `path`, read directly from the server.
     pub(crate) async fn contenders(self, url: &str, path: &str) -> Outcome<usize> {
         if self == Self::ZooKeeper {
             return Ok(ZooKeeper::shared().await?.children(&node(url, path)).await?.len());
@@ -46,10 +46,10 @@ impl Server {
             .parse()?)
     }
 
-    /// The same for all paths that begin with `prefix`.
+    /// Like [`Self::contenders`], but counts all paths that start with `prefix`.
     pub(crate) async fn contenders_below(self, url: &str, prefix: &str) -> Outcome<usize> {
         if self == Self::ZooKeeper {
-            // The ephemeral nodes of all sessions.
+            // The `dump` command lists the ephemeral nodes of all sessions.
             let (nodes, prefix) = (ZooKeeper::shared().await?.word("dump").await?, node(url, prefix));
             return Ok(nodes.lines().filter(|line| line.trim().starts_with(&prefix)).count());
         }
@@ -66,7 +66,7 @@ impl Server {
     }
 }
 
-/// The node of a path on ZooKeeper, below the chroot of `url`.
+/// Returns the absolute ZooKeeper path of a lock path, by prepending the chroot of `url`.
 pub(crate) fn node(url: &str, path: &str) -> String {
     let chroot = url.trim_start_matches("zk://").trim_start_matches(|character| character != '/');
     format!("{chroot}{path}")

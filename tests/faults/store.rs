@@ -1,4 +1,5 @@
-//! Where the locks of a case live.
+//! Selects the lock store of a test. The suite runs twice: first with a separate store, then with
+//! the locks in the database of the transactions.
 
 use std::time::Duration;
 
@@ -6,38 +7,38 @@ use zklock::LocksBuilder;
 
 use crate::support::{Outcome, are_locks_in_database, chroot, patient};
 
-/// Makes the locks of a shop, given the address of its database.
+/// Creates a shop's `LocksBuilder` from the URL of its database.
 pub(crate) trait Store {
     fn locks(self, database: &str) -> LocksBuilder;
 }
 
-/// For a case that has made its own settings.
+/// Lets a test pass a builder that it has configured itself.
 impl Store for LocksBuilder {
     fn locks(self, _: &str) -> LocksBuilder {
         self
     }
 }
 
-/// A store apart from the data; in the second run, the database of the transactions.
+/// A separate lock store in the first run, and the database of the transactions in the second.
 #[derive(Clone)]
 pub(crate) struct AnyStore {
     apart: Option<String>,
     grace: Duration,
 }
 
-/// In the first run, a chroot of its own on ZooKeeper.
+/// Uses a new ZooKeeper chroot, unless this run stores the locks in the database.
 pub(crate) async fn any_store() -> Outcome<AnyStore> {
     let url = if are_locks_in_database() { String::new() } else { chroot().await?.url() };
     Ok(AnyStore::first_at(&url))
 }
 
-/// In the first run, memory.
+/// Uses in-memory locks, unless this run stores the locks in the database.
 pub(crate) fn memory_or_database() -> AnyStore {
     AnyStore::first_at("memory:")
 }
 
 impl AnyStore {
-    /// In the first run, the store at `url`.
+    /// Uses the store at `url`, unless this run stores the locks in the database.
     pub(crate) fn first_at(url: &str) -> Self {
         Self { apart: (!are_locks_in_database()).then(|| url.to_owned()), grace: Duration::from_secs(1) }
     }
@@ -46,7 +47,7 @@ impl AnyStore {
         Self { grace, ..self }
     }
 
-    /// The address of the locks, given that of the database.
+    /// Returns the URL of the lock store, given the URL of the database.
     pub(crate) fn url<'a>(&'a self, database: &'a str) -> &'a str {
         self.apart.as_deref().unwrap_or(database)
     }

@@ -29,23 +29,24 @@ type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;
 type Options = MySqlConnectOptions;
 
-/// Runs for a minute, or until somebody ends it.
+/// A statement that runs for a minute unless it is cancelled.
 const LONG: &str = "SELECT SLEEP(60)";
-/// Its word for a whole number, in a cast.
+/// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "SIGNED";
-/// From here on, wait for no lock.
+/// Makes the session fail at once instead of waiting for a row lock.
 const HASTE: &str = "SET SESSION innodb_lock_wait_timeout = 0";
-/// A transaction can be ended although the thread of its owner is blocked.
+/// Whether zklock can end a transaction while its owner's thread is blocked.
 const ENDS_OVER_A_BLOCKED_OWNER: bool = true;
-/// Two transactions may write at a time.
+/// Whether two transactions can write at the same time.
 const WRITES_SIDE_BY_SIDE: bool = true;
 
-/// A database of its own.
+/// Creates an empty database.
 async fn create() -> Outcome<Options> {
     Ok(MariaDb::shared().await?.create_database("timeouts").await?.parse()?)
 }
 
-/// The same behind a proxy: how to get there directly, how through the proxy, and the proxy.
+/// Creates an empty database behind a proxy. Returns the direct options, the proxied options, and
+/// the proxy.
 async fn create_behind_a_proxy() -> Outcome<(Options, Options, Proxy)> {
     let url = MariaDb::shared().await?.create_database("timeouts").await?;
     let proxy = Proxy::start(&url).await?;

@@ -1,4 +1,4 @@
-//! What is special to MariaDB and MySQL, on both.
+//! Tests of behaviour that is specific to MariaDB and MySQL. They run on both servers.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use zklock_testkit::{MariaDb, MySql};
 
 use crate::support::{Outcome, Problem, soon};
 
-/// All of MariaDB's cases once more, where it is installed.
+/// Repeats the MariaDB tests on MySQL, if MySQL is installed.
 #[tokio::test]
 async fn the_same_holds_on_mysql() -> Outcome {
     Ok(MySql::repeat("mariadb::", &[]).await?)
 }
 
-/// A database of its own on each of the servers that are there.
+/// Creates an empty database on MariaDB, and one on MySQL if it is installed.
 async fn databases(name: &str) -> Outcome<Vec<String>> {
     let mut urls = vec![MariaDb::shared().await?.create_database(name).await?];
     if let Some(server) = MySql::shared().await? {
@@ -40,7 +40,7 @@ async fn log_and_wait(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<(
     std::future::pending().await
 }
 
-/// Its COMMIT is not sent, since a transaction inside of it is still open.
+/// Leaks an open nested transaction, so zklock refuses to commit.
 #[zk_lock(path = "/log", timeout = "60s", locks = locks, transactional)]
 async fn log_and_forget(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<(), Problem> {
     query("INSERT INTO log VALUES (1)").execute(&mut *tx).await?;
@@ -48,10 +48,12 @@ async fn log_and_forget(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result
     Ok(())
 }
 
-/// A caller who is told so repeats the call, and has written twice.
+/// A rollback does not undo writes to non-transactional tables. If the error claimed a rollback,
+/// the caller would retry and write twice.
 #[tokio::test]
 async fn g12_what_a_rollback_leaves_is_not_told_as_rolled_back() -> Outcome {
-    // Servers of their own: where there are such tables, less is said of other transactions, too.
+    // Use dedicated servers. Once a server has such tables, zklock is more cautious about other
+    // rollbacks too, which would affect other tests.
     let (mariadb, mysql) = (MariaDb::start().await?, MySql::start().await?);
     for url in [mariadb.create_database("kept").await?].into_iter().chain(match &mysql {
         Some(mysql) => Some(mysql.create_database("kept").await?),
@@ -85,7 +87,7 @@ async fn settings(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<Strin
     Ok(query_scalar(SETTINGS).fetch_one(tx).await?)
 }
 
-/// Connections on which `text` was run first.
+/// Returns a pool that runs `text` on each new connection.
 async fn pool_after(text: String, url: &str) -> Outcome<MySqlPool> {
     let pool = MySqlPoolOptions::new().max_connections(1).after_connect(move |connection, _| {
         let text = text.clone();
@@ -97,7 +99,8 @@ async fn pool_after(text: String, url: &str) -> Outcome<MySqlPool> {
 #[tokio::test]
 async fn an_operators_lower_limits_stay() -> Outcome {
     for url in databases("limits").await? {
-        // In seconds; the lock is held for 60 at most.
+        // The timeouts are in seconds. `stay` is true where they are lower than the lock's limit of
+        // 60 s.
         for (lock, idle, statement, stay) in
             [(3, 4, 5, true), (1000, 1000, 1000, false), (1000, 28800, 0, false)]
         {
@@ -113,7 +116,7 @@ async fn an_operators_lower_limits_stay() -> Outcome {
             assert_eq!(within == before, stay, "{before}: {within}");
             if !stay {
                 let limits = within.split(' ').map(str::parse::<f64>).collect::<Result<Vec<_>, _>>()?;
-                // That for statements is in milliseconds on MySQL.
+                // MySQL reports the statement timeout in milliseconds, and MariaDB in seconds.
                 let [lock, idle, statement] = limits[..] else { panic!("{within}") };
                 let is_limited = |limit: f64| limit > 0.0 && limit < 100.0;
                 assert!(is_limited(lock) && is_limited(idle), "{within}");
@@ -132,7 +135,8 @@ async fn order(locks: &Locks, id: i64, #[tx] tx: &mut MySqlConnection) -> Result
     Ok(())
 }
 
-/// There a plain SELECT begins a transaction.
+/// With `autocommit = 0` even a plain SELECT begins a transaction, after which the isolation level
+/// can no longer be set.
 #[tokio::test]
 async fn g04_a_transaction_begins_on_a_connection_without_autocommit() -> Outcome {
     for url in databases("manual").await? {

@@ -1,4 +1,5 @@
-//! PostgreSQL by way of a pooler that gives each transaction another of its connections.
+//! Tests of PostgreSQL behind PgBouncer in transaction mode, where each transaction may use a
+//! different server connection.
 
 use std::time::Duration;
 
@@ -33,13 +34,14 @@ const HASTE: &str = "SET lock_timeout = '1ms'";
 const ENDS_OVER_A_BLOCKED_OWNER: bool = true;
 const WRITES_SIDE_BY_SIDE: bool = true;
 
-/// A database of its own, past the pooler.
+/// Creates an empty database, and returns options that bypass the pooler.
 async fn create() -> Outcome<Options> {
     PgBouncer::shared().await?;
     Ok(Postgres::shared().await?.create_database("pooled").await?.parse()?)
 }
 
-/// By way of the pooler, which [`create`] has started. With the cache of statements, where the pooler can follow them.
+/// Returns a pool that connects through the pooler, which [`create`] has started. The statement
+/// cache is enabled only if the pooler supports prepared statements.
 fn pool(options: Options, size: u32) -> Pool<Database> {
     let (port, statements) =
         PgBouncer::running().map_or((0, 0), |pooler| (pooler.port(), pooler.statements()));

@@ -32,23 +32,24 @@ type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;
 type Options = PgConnectOptions;
 
-/// Runs for a minute, or until somebody ends it.
+/// A statement that runs for a minute unless it is cancelled.
 const LONG: &str = "SELECT pg_sleep(60)";
-/// Its word for a whole number, in a cast.
+/// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "BIGINT";
-/// From here on, wait for no lock.
+/// Makes the session fail at once instead of waiting for a row lock.
 const HASTE: &str = "SET lock_timeout = '1ms'";
-/// A transaction can be ended although the thread of its owner is blocked.
+/// Whether zklock can end a transaction while its owner's thread is blocked.
 const ENDS_OVER_A_BLOCKED_OWNER: bool = true;
-/// Two transactions may write at a time.
+/// Whether two transactions can write at the same time.
 const WRITES_SIDE_BY_SIDE: bool = true;
 
-/// A database of its own.
+/// Creates an empty database.
 async fn create() -> Outcome<Options> {
     Ok(Postgres::shared().await?.create_database("timeouts").await?.parse()?)
 }
 
-/// The same behind a proxy: how to get there directly, how through the proxy, and the proxy.
+/// Creates an empty database behind a proxy. Returns the direct options, the proxied options, and
+/// the proxy.
 async fn create_behind_a_proxy() -> Outcome<(Options, Options, Proxy)> {
     let url = Postgres::shared().await?.create_database("timeouts").await?;
     let proxy = Proxy::start(&url).await?;
@@ -62,10 +63,11 @@ fn pool(options: Options, size: u32) -> Pool<Database> {
         .connect_lazy_with(options)
 }
 
-/// Its transaction was ended while the thread of its body was blocked.
+/// zklock ends the transaction from another connection while the body's thread is blocked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g12_a_blocking_body_that_was_ended_is_told_as_rolled_back() -> Outcome {
-    // Where the database ends it first, as on a machine that is busy, it is not known.
+    // Try several times. On a busy machine the server's timeout may end the transaction first, and
+    // zklock then cannot confirm the rollback.
     for _ in 0..5 {
         let shop = std::sync::Arc::new(shop::Shop::open(1).await?);
         let (unblock, blocked) = std::sync::mpsc::channel();
@@ -75,7 +77,7 @@ async fn g12_a_blocking_body_that_was_ended_is_told_as_rolled_back() -> Outcome 
             async move { shop.hang(1, 1, written, shop::Then::Block(blocked)).await }
         });
         soon("the write", is_written).await?;
-        // Free once the transaction is over.
+        // The lock becomes free once the transaction has been ended.
         soon("the lock", shop.locks.mutex("/orders").acquire()).await?.release().await?;
         unblock.send(())?;
         let result = soon("an answer", call).await?;

@@ -32,25 +32,25 @@ type Database = sqlx::Sqlite;
 type Connection = sqlx::SqliteConnection;
 type Options = SqliteConnectOptions;
 
-/// Runs for minutes, or until somebody ends it.
+/// A statement that runs for minutes unless it is interrupted.
 const LONG: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 100000000000) \
                     SELECT count(*) FROM n";
-/// Its word for a whole number, in a cast.
+/// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "INTEGER";
-/// From here on, wait for no lock.
+/// Makes the connection fail at once instead of waiting for the write lock.
 const HASTE: &str = "PRAGMA busy_timeout = 0";
-/// The database is in this process: a connection is ended by whoever has it, and by nobody else.
+/// SQLite runs in this process, so only the owner of a connection can end its transaction.
 const ENDS_OVER_A_BLOCKED_OWNER: bool = false;
-/// There is one writer at a time.
+/// SQLite allows one writer at a time.
 const WRITES_SIDE_BY_SIDE: bool = false;
 
-/// A database of its own.
+/// Returns the options for a new database file.
 async fn create() -> Outcome<Options> {
     static FILES: AtomicUsize = AtomicUsize::new(0);
     let name = format!("timeouts-{}-{}.db", process::id(), FILES.fetch_add(1, Ordering::Relaxed));
     let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     for suffix in ["", "-wal", "-shm", "-locks", "-locks-wal", "-locks-shm"] {
-        // Of an earlier process with this number.
+        // An earlier test run with the same process id may have left these files.
         let _ = fs::remove_file(format!("{}{suffix}", file.display()));
     }
     let options = SqliteConnectOptions::new().filename(file).create_if_missing(true);

@@ -1,4 +1,4 @@
-//! Callers that go away, at every point at which they can.
+//! Cancels calls at every point at which a caller can drop them.
 
 use std::{
     cell::RefCell,
@@ -24,7 +24,7 @@ use crate::{
     support::{Outcome, are_locks_in_database, soon},
 };
 
-/// Numbers orders, so that each try writes one of its own.
+/// Generates order ids, so that each attempt writes a different order.
 #[derive(Default)]
 struct Ids(AtomicI64);
 
@@ -41,13 +41,13 @@ async fn g05_a_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
     let call = || answered_between_polls(&proxies, shop.write(ids.next(), Then::Return));
     let fuzzed = drop_fuzz(call, clean(&shop)).await?;
     fuzzed.output?;
-    // The grant, BEGIN, the body's statement, COMMIT.
+    // The call needs at least one poll each for the grant, BEGIN, the body's statement and COMMIT.
     assert!(fuzzed.polls >= 4, "{}", fuzzed.polls);
     assert!(shop.is_written(ids.0.load(Ordering::Relaxed)).await?);
     shop.is_clean().await
 }
 
-/// The same where every answer takes its time, so that BEGIN and COMMIT are on their way when the caller goes.
+/// Delays all traffic, so that BEGIN or COMMIT is still in flight when the call is dropped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_call_over_a_slow_link_dropped_at_every_poll_leaves_nothing() -> Outcome {
     let (shop, proxy) = Shop::behind(&any_store().await?, 1).await?;
@@ -60,8 +60,9 @@ async fn g05_a_call_over_a_slow_link_dropped_at_every_poll_leaves_nothing() -> O
     shop.is_clean().await
 }
 
-/// Keeps all answers back while `call` is polled, so that it has to wait for each. Else a server may answer before the driver
-/// reads, and one poll does several steps.
+/// Holds back all replies while `call` is being polled, so that each round trip takes a separate
+/// poll. Otherwise a fast server could reply before the driver reads, and one poll would cover
+/// several steps.
 async fn answered_between_polls<F: Future>(proxies: &[&Proxy], call: F) -> F::Output {
     let mut call = pin!(call);
     poll_fn(|context| {
@@ -85,15 +86,16 @@ fn clean(shop: &Shop) -> impl AsyncFnMut(DropMoment) {
     }
 }
 
-/// Behind a holder who goes as soon as the call stands in the queue: dropped while it waits, when the grant is on its
-/// way to it, and at every poll after that.
+/// The call queues behind a holder that releases as soon as the call has joined the queue. The call
+/// is therefore dropped while it waits, while its grant is in flight, and at every later poll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g08_a_waiting_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
     let store = any_store().await?;
     let (shop, proxy) = Shop::behind(&store, 1).await?;
     proxy.delay(Duration::from_millis(2), Direction::Both);
     let proxies = [&proxy];
-    // One of the same process, which hands over in memory, and one of another.
+    // First the holder is in the same process and hands over in memory, then it is in another
+    // process.
     for other in [shop.locks.clone(), shop.beside(&store).await?.locks] {
         let ids = Ids::default();
         let first_id =
@@ -134,7 +136,7 @@ async fn g08_a_waiting_call_dropped_at_every_poll_leaves_nothing() -> Outcome {
     Ok(())
 }
 
-/// Has the lock, and lets go of it when somebody stands behind.
+/// Holds the lock, and releases it once a waiter has joined the queue.
 struct Holder {
     locks: zklock::Locks,
     guard: Option<Guard>,
@@ -154,7 +156,8 @@ impl Holder {
         self.going = Some(tokio::spawn(async move {
             let mut go = pin!(go.notified());
             while locks.inspect("/orders").await?.len() < 2 {
-                // The call may be gone before it ever stands there.
+                // The call may be dropped before it joins the queue, so also stop when `end` is
+                // called.
                 if tokio::time::timeout(Duration::from_millis(1), go.as_mut()).await.is_ok() {
                     break;
                 }
@@ -172,8 +175,8 @@ impl Holder {
     }
 }
 
-/// The caller goes while BEGIN, or the fence behind it, is on its way or its answer is. The pool has one connection,
-/// which must not come back with a transaction in it.
+/// Cancels the call while BEGIN, the fence statement, or the reply to either is in flight. The
+/// pool's only connection must not return to the pool with a transaction open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_begin_that_is_cancelled_leaves_the_only_connection_clean() -> Outcome {
     let (shop, proxy) = Shop::behind(&any_store().await?, 1).await?;
@@ -201,7 +204,8 @@ async fn g05_a_begin_that_is_cancelled_leaves_the_only_connection_clean() -> Out
     Ok(())
 }
 
-/// The caller goes while COMMIT is on its way, which nobody can call back: it is seen through.
+/// A COMMIT that was sent cannot be recalled, so zklock must finish the call even if the caller is
+/// cancelled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_commit_is_seen_through_when_its_caller_goes() -> Outcome {
     let (shop, proxy) = Shop::behind(&any_store().await?, 1).await?;
@@ -219,7 +223,8 @@ async fn g05_a_commit_is_seen_through_when_its_caller_goes() -> Outcome {
         rule.fired().await?;
         call.abort();
         assert!(soon("the end of the caller", call).await.is_err_and(|error| error.is_cancelled()));
-        // The lock stays until the end of the transaction is known. One that the transaction took ends with it.
+        // The lock must stay held until the outcome of COMMIT is known. The exception is a
+        // transaction lock, which the server frees when it commits.
         if !(answered && are_locks_in_database()) {
             let next = shop.locks.mutex("/orders").try_acquire().await?;
             assert!(next.is_none(), "the lock is free while COMMIT is on its way");

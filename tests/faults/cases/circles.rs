@@ -1,4 +1,4 @@
-//! Calls that wait for each other's locks.
+//! Tests of deadlocks between calls.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ async fn join(shop: &Shop, outer: &mut Connection, #[tx] tx: &mut Connection) ->
     Ok(())
 }
 
-/// Waits for what another one has, which waits for what is kept for this one, though its guard is gone.
+/// Joins its transaction under `/kept`, so that lock stays held after its guard is dropped. Then it
+/// waits for `/other`, whose holder is waiting for `/kept`.
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn join_and_wait(
     shop: &Shop,
@@ -59,7 +60,7 @@ async fn g10_a_circle_by_way_of_what_is_kept_is_found() -> Outcome {
     for path in ["/order", "/other", "/kept"] {
         queued(&shop.locks, path, 0).await?;
     }
-    // Nor is it taken for held now.
+    // The deadlock detector must no longer consider `/kept` held.
     soon("a call", shop.locks.mutex("/kept").acquire()).await?.release().await?;
     Ok(())
 }

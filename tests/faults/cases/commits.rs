@@ -64,8 +64,9 @@ async fn g12_without_a_fence_a_commit_without_an_answer_is_unknown() -> Outcome 
     Ok(())
 }
 
-/// Cut before COMMIT was sent: it surely did not happen. Whether something else did is told as far as it is known: a
-/// body may have ended the transaction itself, and the answer that would say so is the one that is lost.
+/// The connection is cut before COMMIT is sent, so zklock's COMMIT certainly did not happen. But
+/// the body might have ended the transaction itself, and the lost reply is the one that would show
+/// this. The error must claim no more than is known.
 #[tokio::test]
 async fn g12_a_link_cut_right_before_commit_is_told_for_what_it_is() -> Outcome {
     let (shop, proxy) = behind(GRACE).await?;
@@ -90,11 +91,13 @@ async fn g12_a_link_cut_right_before_commit_is_told_for_what_it_is() -> Outcome 
     Ok(())
 }
 
-/// The limit passes while COMMIT is on its way: its answer is waited for, and nobody else comes in before it.
+/// If the hold limit expires while COMMIT is in flight, zklock waits for the reply and keeps the
+/// lock until then.
 #[tokio::test]
 async fn g06_a_limit_that_passes_during_commit_waits_for_the_answer() -> Outcome {
     if are_locks_in_database() {
-        // A lock that its transaction took is free when COMMIT has arrived.
+        // A transaction lock is free as soon as COMMIT reaches the server, so only a delayed
+        // request can be tested.
         return answered_late(false).await;
     }
     tokio::try_join!(answered_late(true), answered_late(false))?;
@@ -102,7 +105,7 @@ async fn g06_a_limit_that_passes_during_commit_waits_for_the_answer() -> Outcome
 }
 
 async fn answered_late(arrives: bool) -> Outcome {
-    // Far more than it takes: the answer comes in time.
+    // Use a long grace period, so that the reply always arrives within it.
     let (shop, proxy) = behind(Duration::from_mins(1)).await?;
     let rule =
         if arrives { proxy.hold_reply(Request::Commit, 1) } else { proxy.hold_request(Request::Commit, 1) };
@@ -121,10 +124,11 @@ async fn answered_late(arrives: bool) -> Outcome {
     rule.release();
     let result = soon("the answer", call).await?;
     let next = soon("the lock", next).await??;
-    // The next holder has the lock, so what was told is there.
+    // The next holder has the lock, so the database must already show the reported outcome.
     match result {
         Ok(()) => assert!(shop.is_written(1).await?),
-        // To the server the transaction is idle until COMMIT arrives, and it has the same limit.
+        // The server sees an idle transaction until COMMIT arrives, and may end it by its own idle
+        // timeout.
         Err(Problem::Lock(Error::NotCommitted { .. })) if !arrives => assert!(!shop.is_written(1).await?),
         Err(problem) => return Err(problem.into()),
     }
@@ -132,7 +136,8 @@ async fn answered_late(arrives: bool) -> Outcome {
     shop.is_clean().await
 }
 
-/// The answer does not come: after limit and grace time the database itself is asked what became of it.
+/// The reply to COMMIT never arrives. After the hold limit and the grace period, zklock asks the
+/// database for the outcome on another connection.
 #[tokio::test]
 async fn g06_a_limit_that_passes_during_a_commit_without_an_answer_is_bounded() -> Outcome {
     tokio::try_join!(
@@ -153,7 +158,7 @@ async fn unanswered(unfenced: bool, arrives: bool) -> Outcome {
     let lock = soon("the lock", shop.locks.mutex("/orders").acquire()).await?;
     assert_eq!(shop.is_written(1).await?, arrives);
     is_honest(&result, unfenced, arrives);
-    // What was held is sent now, to a transaction that is no more.
+    // Deliver the delayed message now. Its transaction has ended, so nothing may change.
     rule.release();
     shop.pool_is_clean().await?;
     assert_eq!(shop.is_written(1).await?, arrives);
@@ -161,11 +166,12 @@ async fn unanswered(unfenced: bool, arrives: bool) -> Outcome {
     shop.is_clean().await
 }
 
-/// Nobody has called `close`, and no handle is left that could be closed.
+/// The last `Locks` handle is dropped without a call to `close`, while a transaction is still
+/// ending.
 #[tokio::test]
 async fn g04_locks_that_are_dropped_wait_for_their_transactions() -> Outcome {
     for ending in ["COMMIT", "ROLLBACK"] {
-        // Far more than it takes.
+        // Use a grace period that cannot expire during the test.
         let store = any_store().await?.grace(Duration::from_mins(1));
         let (shop, proxy) = Shop::behind(&store, 2).await?;
         let other = shop.beside(&store).await?;
@@ -179,11 +185,11 @@ async fn g04_locks_that_are_dropped_wait_for_their_transactions() -> Outcome {
             fired = held.fired(), if ending == "COMMIT" => fired?,
             _ = paused.reached(), if ending == "ROLLBACK" => {}
         }
-        // With it go the last handles.
+        // The call owns the shop, so this also drops the last `Locks` handles.
         drop(call);
         let mut next = Box::pin(other.locks.mutex("/orders").acquire());
         if ending == "COMMIT" {
-            // Longer than it takes without a transaction.
+            // A lock that was released too early would be granted well within these 300 ms.
             let early = tokio::time::timeout(Duration::from_millis(300), &mut next).await;
             assert!(early.is_err(), "released while COMMIT is on its way");
             held.release();

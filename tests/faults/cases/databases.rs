@@ -1,4 +1,4 @@
-//! Databases that fall silent or die under a lock.
+//! Tests of a database that stops responding or crashes while a lock is held.
 
 use std::{
     sync::Arc,
@@ -21,7 +21,8 @@ use crate::{
     support::{Outcome, Problem, are_locks_in_database, pause, queued, soon},
 };
 
-/// Before BEGIN, and in the body: the limit of the lock ends it, and the lock does not wait for the database for ever.
+/// The database stops responding, either before BEGIN or during the body. The hold limit must end
+/// the call, and the lock must be released without waiting for the database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g06_a_database_that_falls_silent_keeps_the_lock_no_longer_than_its_limit() -> Outcome {
     tokio::try_join!(falls_silent(false), falls_silent(true)).map(drop)
@@ -62,7 +63,8 @@ async fn falls_silent(in_the_body: bool) -> Outcome {
     Ok(())
 }
 
-/// A pool that is too small looks the same, and needs another remedy.
+/// An exhausted pool also looks like a timeout, but it needs a different remedy. The error must
+/// name the real cause.
 #[tokio::test]
 async fn g13_a_database_that_is_down_is_told_as_that() -> Outcome {
     let server = start().await?;
@@ -70,7 +72,7 @@ async fn g13_a_database_that_is_down_is_told_as_that() -> Outcome {
     let shop = Shop::over(&memory_or_database(), direct.clone(), direct, 1).await?;
     server.kill()?;
     let error = if are_locks_in_database() {
-        // The locks are down with it, so that only `wait` ends the call.
+        // The lock store is down too, so the call never gets its lock and only `wait` can end it.
         let result = soon("an answer", shop.write_impatiently(1)).await;
         let Err(Problem::Lock(error @ Error::Unavailable { .. })) = result else { panic!("{result:?}") };
         error
@@ -84,7 +86,8 @@ async fn g13_a_database_that_is_down_is_told_as_that() -> Outcome {
     Ok(())
 }
 
-/// Killed with COMMIT before its door, or with its answer on the way: whatever is told, it is not told wrongly.
+/// Kills the database just before COMMIT arrives, or just after it has replied. The call may report
+/// an unknown outcome, but never a wrong one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g12_a_database_that_dies_during_commit_is_told_honestly() -> Outcome {
     let server = start().await?;

@@ -1,4 +1,5 @@
-//! Calls that end in the middle: panics, runtimes that are shut down, futures that change their thread.
+//! Tests of calls that are interrupted by a panic or a runtime shutdown, or that move to another
+//! thread.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ async fn g05_a_panic_rolls_back_and_releases() -> Outcome {
     shop.is_clean().await
 }
 
-/// Another process, on a runtime of its own, with a proxy before its database.
+/// Simulates another process: a shop on its own runtime, with a proxy in front of its database.
 async fn elsewhere(shop: &Shop, store: &AnyStore) -> Outcome<(Runtime, Arc<Shop>, Proxy)> {
     let proxy = Proxy::start(zklock::sqlx::ConnectOptions::to_url_lossy(&shop.direct).as_str()).await?;
     let (way, direct) = (via(&shop.direct, &proxy), shop.direct.clone());
@@ -57,8 +58,8 @@ async fn g05_a_runtime_that_ends_takes_its_transaction_and_its_lock_with_it() ->
     shop.is_clean().await
 }
 
-/// Shut down while COMMIT, or its answer, is on its way: what has reached the server counts, and the lock is not free
-/// before that is certain.
+/// Shuts the runtime down while COMMIT or its reply is in flight. A COMMIT that reached the server
+/// counts, and the lock must stay held until the outcome is settled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_runtime_that_ends_during_commit_frees_the_lock() -> Outcome {
     let store = any_store().await?;
@@ -87,7 +88,8 @@ async fn g05_a_runtime_that_ends_during_commit_frees_the_lock() -> Outcome {
     Ok(())
 }
 
-/// A call that begins on one thread is carried to another, with another runtime, and commits and releases there.
+/// A call starts on one thread and moves to another thread with a different runtime, where it
+/// commits and releases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_call_that_changes_its_thread_is_committed_and_released_there() -> Outcome {
     let shop = Arc::new(Shop::open(&any_store().await?, 1).await?);

@@ -1,4 +1,5 @@
-//! Tokens of different ensembles do not compare: who comes with such a one is refused until an operator decides.
+//! Tokens from different ensembles cannot be compared. The fence refuses a holder from another
+//! ensemble until an operator calls `adopt_fence`.
 
 use std::sync::Arc;
 
@@ -19,14 +20,16 @@ fn is_foreign(result: Result<(), Problem>) {
     assert!(error.to_string().contains("adopt"), "{error}");
 }
 
-/// In the first run a ZooKeeper of its own, with the locks at `chroot`.
+/// Starts a dedicated ZooKeeper with the locks under `chroot`, unless this run stores the locks in
+/// the database.
 async fn store(chroot: &str) -> Outcome<(AnyStore, Option<ZooKeeper>)> {
     let server = if are_locks_in_database() { None } else { Some(ZooKeeper::start().await?) };
     let url = server.as_ref().map(ZooKeeper::url).unwrap_or_default();
     Ok((AnyStore::first_at(&format!("{url}{chroot}")), server))
 }
 
-/// The lock server's data is wiped. ZooKeeper's transaction numbers begin anew then, far below those in the database.
+/// Wipes the lock store. ZooKeeper's transaction ids then restart far below the tokens in the fence
+/// table.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g02_after_a_wipe_nothing_is_written_until_the_rows_are_adopted() -> Outcome {
     let (store, zookeeper) = store("/shop").await?;
@@ -39,7 +42,7 @@ async fn g02_after_a_wipe_nothing_is_written_until_the_rows_are_adopted() -> Out
     }
     let other = shop.beside(&store).await?;
     is_foreign(soon("a refusal", other.write(2, Then::Return)).await);
-    // The one who was there before the wipe, as well.
+    // The process that was connected before the wipe is refused too.
     is_foreign(soon("a refusal", shop.write(2, Then::Return)).await);
     let path = LockPath::new("/orders")?;
     let elsewhere = LockPath::new("/elsewhere")?;
@@ -52,17 +55,19 @@ async fn g02_after_a_wipe_nothing_is_written_until_the_rows_are_adopted() -> Out
     shop.is_clean().await
 }
 
-/// Two places of locks are in use at a time, by mistake: they do not exclude each other, and only one of them writes.
+/// Two services use different lock stores by mistake. Their locks do not exclude each other, so the
+/// fence must let only one of them write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g02_of_two_ensembles_over_one_database_one_writes() -> Outcome {
-    // Without a chroot the path has one name in both.
+    // Use no chroot, so that the path has the same fence row in both stores.
     let (store, _zookeeper) = store("").await?;
     let first = Arc::new(Shop::open(&store, 1).await?);
     let second = first.beside(patient("memory:")).await?;
     soon("a call", first.write(1, Then::Return)).await?;
     is_foreign(soon("a refusal", second.write(2, Then::Return)).await);
     soon("a call", first.write(3, Then::Return)).await?;
-    // Adopted while a holder of the first has its lock and is about to begin: it can no longer commit.
+    // Let the second shop adopt the rows while the first holds its lock but has not begun its
+    // transaction. The first must then be unable to commit.
     let connection = first.pool.acquire().await?;
     let call = tokio::spawn({
         let first = first.clone();

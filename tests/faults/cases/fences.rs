@@ -1,5 +1,7 @@
-//! What the fence row alone holds, with no lock around it and no clock: two places of locks over one database, each of
-//! which grants the same path. Locks in the database grant it twice when they have lost the first grant.
+//! Tests of what the fence row guarantees without help from a lock or a clock.
+//!
+//! Two services use one database, and both are granted the same path. With in-memory locks each
+//! service has its own store. With locks in the database, the test deletes the first grant.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,10 +18,11 @@ use crate::{
 
 const LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
 
-/// Two that know nothing of each other. The first has one connection.
+/// Opens two shops on one database. The pool of the first has a single connection.
 async fn two() -> Outcome<(Arc<Shop>, Arc<Shop>)> {
     let (store, direct) = (memory_or_database(), database().await?);
-    // No heartbeat tells the first that its grant is lost.
+    // With such a long session timeout, no heartbeat reveals to the first shop that its grant was
+    // deleted.
     let locks = store.locks(direct.to_url_lossy().as_str()).session_timeout(Duration::from_hours(1));
     let first = Shop::over(locks, direct.clone(), direct, 1).await?;
     let second = first.beside(&store).await?;
@@ -27,10 +30,11 @@ async fn two() -> Outcome<(Arc<Shop>, Arc<Shop>)> {
 }
 
 impl Shop {
-    /// Lets the other one be granted what this one holds. In memory it never knew of that.
+    /// Deletes this shop's queue entry, so that the other shop can be granted the same path.
+    /// In-memory locks are separate anyway.
     async fn lose_grant(&self) -> Outcome {
         if are_locks_in_database() {
-            // The last holders may still be leaving.
+            // Wait until the entries of earlier holders have been removed.
             queued(&self.locks, "/orders", 1).await?;
             assert_eq!(self.execute("DELETE FROM zklock_line").await?, 1);
         }
@@ -92,12 +96,13 @@ async fn count(tx: &mut Connection, at: Option<Pause>) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Granted first, and slow to begin: the second has come and gone meanwhile.
+/// The first shop gets its lock but is slow to begin its transaction. The second shop commits with
+/// a newer token in the meantime.
 #[tokio::test]
 async fn g02_a_superseded_holder_cannot_commit_at_any_isolation() -> Outcome {
     let (late, second) = two().await?;
     for (counted, level) in (1..).zip(LEVELS) {
-        // The lock is granted, and there is no connection for it.
+        // Take the only connection, so that the call gets its lock but cannot begin.
         let connection = late.pool.acquire().await?;
         let call = tokio::spawn({
             let late = late.clone();
@@ -113,13 +118,14 @@ async fn g02_a_superseded_holder_cannot_commit_at_any_isolation() -> Outcome {
         assert_eq!(late.counted().await?, counted, "{level}");
         late.is_clean().await?;
     }
-    // Asked anew, it is the newest.
+    // A retry gets the newest token and succeeds.
     soon("the first call again", late.count(LEVELS[0], None)).await?;
     assert_eq!(late.counted().await?, 4);
     Ok(())
 }
 
-/// The first has begun, and the second is granted over its head: the row keeps the two apart, and no update is lost.
+/// The second shop is granted the lock while the first shop's transaction is open. The fence row
+/// must make the second transaction wait, so that no update is lost.
 #[tokio::test]
 async fn g02_a_newer_holder_waits_for_an_older_transaction_at_every_isolation() -> Outcome {
     let (first, second) = two().await?;
@@ -167,13 +173,14 @@ async fn g02_a_cleaned_up_row_lets_no_stale_holder_in() -> Outcome {
     let result = soon("the late call", call).await?;
     assert!(matches!(result, Err(Problem::Lock(Error::Fenced { .. }))), "{result:?}");
     assert!(!late.is_written(2).await? && late.is_written(3).await?);
-    // Whoever is granted it from now on comes through.
+    // Grants made after the cleanup pass the fence.
     soon("a call after the clean-up", second.write(4, Then::Return)).await?;
     soon("another", late.write(5, Then::Return)).await?;
     late.is_clean().await
 }
 
-/// A service without a lock server, started again over the database that its last run has left.
+/// Restarts a service without a lock server on the database of its previous run. The old fence rows
+/// must not refuse it.
 #[tokio::test]
 async fn g02_a_service_started_anew_over_an_old_database_goes_on() -> Outcome {
     let options = database().await?;
@@ -188,7 +195,7 @@ async fn g02_a_service_started_anew_over_an_old_database_goes_on() -> Outcome {
     Ok(())
 }
 
-/// It would wait for the row that its own caller has raised.
+/// The inner transaction would wait forever for the fence row that the outer one has locked.
 #[tokio::test]
 async fn g02_a_new_transaction_on_the_path_of_the_outer_one_is_refused() -> Outcome {
     let shop = Shop::open(&memory_or_database(), 2).await?;

@@ -1,4 +1,4 @@
-//! A shop whose way to the locks can fail, in either form of a lock.
+//! A shop whose connections to the lock store and to the database pass through separate proxies.
 
 use zklock::{LocksBuilder, sqlx::ConnectOptions as _, zk_lock};
 use zklock_testkit::Proxy;
@@ -12,22 +12,23 @@ use crate::{
     support::{Outcome, Problem, are_locks_in_database, patient},
 };
 
-/// The two ways of a shop. They are two also where both lead to one server.
+/// The proxies in front of a shop's lock store and its database. They are separate even if both
+/// lead to the same server.
 pub(super) struct Links {
     pub(super) lock_server: Proxy,
     pub(super) database: Proxy,
 }
 
-/// How a call comes by its lock.
+/// How a call acquires its lock.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Form {
-    /// In a database its transaction takes the lock, if that is free.
+    /// zklock chooses. With locks in the database, the transaction takes a free lock directly.
     Any,
-    /// It has an entry in the queue, which belongs to its session.
+    /// The call always uses a queue entry, which belongs to its session.
     InLine,
 }
 
-/// Runs a case in each form that the store has.
+/// Runs a test case once for each [`Form`] that the store supports.
 pub(super) async fn in_each_form(case: impl AsyncFn(Form) -> Outcome) -> Outcome {
     if are_locks_in_database() {
         tokio::try_join!(case(Form::Any), case(Form::InLine)).map(drop)
@@ -37,7 +38,7 @@ pub(super) async fn in_each_form(case: impl AsyncFn(Form) -> Outcome) -> Outcome
 }
 
 impl Shop {
-    /// With a database of its own and a pool of one connection. It has made no call yet.
+    /// Opens a shop on a new database, with a pool of one connection and without a warm-up call.
     pub(super) async fn linked(
         store: &AnyStore,
         settings: impl FnOnce(LocksBuilder) -> LocksBuilder,
@@ -57,7 +58,7 @@ impl Shop {
         }
     }
 
-    /// A transaction that names its isolation never takes the lock by itself.
+    /// An explicit isolation level makes the call use a queue entry instead of a transaction lock.
     #[zk_lock(path = "/orders", timeout = "120s", locks = self.locks, transactional(isolation = "read committed"))]
     async fn write_in_line(&self, id: i64, then: Then, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         write_and(tx, id, then).await

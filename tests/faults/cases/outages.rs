@@ -1,4 +1,5 @@
-//! Calls that get no lock, or no connection: a typed error within its bound, and nothing left behind.
+//! Tests of calls that cannot get a lock or a connection. Each must fail with the right error
+//! within its time limit, and leave nothing behind.
 
 use std::{
     sync::Arc,
@@ -23,7 +24,7 @@ async fn g13_a_wait_ends_though_the_server_is_silent() -> Outcome {
     without_a_server(|proxy| proxy.black_hole(Direction::Both)).await
 }
 
-/// The request arrives and is carried out, and nothing is heard of it.
+/// The server receives and executes the request, but its reply never arrives.
 #[tokio::test]
 async fn g13_a_wait_ends_though_no_answer_comes_back() -> Outcome {
     without_a_server(|proxy| proxy.black_hole(Direction::ToClient)).await
@@ -45,7 +46,7 @@ async fn without_a_server(fault: impl Fn(&Proxy)) -> Outcome {
     soon("a call", shop.write(1, Then::Return)).await?;
     fault(proxy);
     if are_locks_in_database() {
-        // It is the same server.
+        // The lock store and the database are the same server, so both connections fail.
         fault(&links.database);
     }
     let asked = Instant::now();
@@ -57,24 +58,24 @@ async fn without_a_server(fault: impl Fn(&Proxy)) -> Outcome {
     assert!(error.is_retryable());
     proxy.heal()?;
     links.database.heal()?;
-    // What it asked for may be carried out now.
+    // The failed call's request may reach the server now. It must not block later calls.
     soon("a later call", shop.write(3, Then::Return)).await?;
     shop.is_clean().await?;
     assert!(!shop.is_written(2).await?);
     Ok(())
 }
 
-/// The lock is granted, and no connection of the pool is to be had.
+/// The lock is granted, but the pool has no free connection.
 #[tokio::test]
 async fn g13_an_exhausted_pool_costs_no_lock() -> Outcome {
     let store = any_store().await?;
     let shop = Arc::new(Shop::open(&store, 1).await?);
     let only = shop.pool.acquire().await?;
-    // For as long as the lock may be held, if the pool itself waits longer.
+    // The call waits for a connection until its hold limit, because the pool's timeout is longer.
     let result = soon("the limit", shop.write_briefly(1, Then::Return)).await;
     assert!(matches!(result, Err(Problem::Lock(Error::Database { .. }))), "{result:?}");
     queued(&shop.locks, "/orders", 0).await?;
-    // Else for as long as the pool says.
+    // If the pool's timeout is shorter than the hold limit, the pool's timeout ends the call.
     let pool = pool(shop.direct.clone(), 1, Duration::from_millis(300));
     let other = store.locks(shop.direct.to_url_lossy().as_str()).pool(pool.clone()).connect().await?;
     let other = Shop { locks: other, pool, direct: shop.direct.clone() };

@@ -1,4 +1,5 @@
-//! Sessions that end, and servers that are silent, while a body runs and writes.
+//! Tests of sessions that expire, and of lock servers that stop responding, while a body is
+//! writing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,10 +21,10 @@ use crate::{
 /// The identity of the process behind the proxy.
 const FIRST: &str = "the first";
 
-/// A holder behind a proxy of the lock server, and another process with a way of its own.
+/// A test setup with two processes. `shop` connects through proxies, and `other` connects directly.
 struct Stage {
     form: Form,
-    /// The address of the locks.
+    /// The URL of the lock store.
     url: String,
     proxy: Proxy,
     database: Proxy,
@@ -37,7 +38,8 @@ impl Stage {
         let (shop, links) = Shop::linked(&store, |locks| settings(locks.identity(FIRST))).await?;
         let Links { lock_server: proxy, database } = links;
         if let Form::Any = form {
-            // A call stands in line if the pool has no connection at hand.
+            // Open the pool's connection first. Without an idle connection, the call would use a
+            // queue entry instead of a transaction lock.
             shop.warm_up().await?;
         }
         let other = shop.beside(&store).await?;
@@ -50,7 +52,8 @@ impl Stage {
         tokio::spawn(async move { shop.write_as(form, id, then).await })
     }
 
-    /// A call in the middle of its body, and one of the other process behind it.
+    /// Starts a call that pauses in its body, and a call of the other process that queues behind
+    /// it.
     async fn call(&self) -> Outcome<(Call, Paused, Call)> {
         let (at, mut paused) = pause();
         let call = self.spawn(&self.shop, 1, Then::Pause(at));
@@ -60,7 +63,7 @@ impl Stage {
         Ok((call, paused, next))
     }
 
-    /// Takes the server away from the holder, and waits until that is noticed.
+    /// Disconnects `shop` from the lock server, and waits until `shop` has noticed.
     async fn disconnect(&self) -> Outcome {
         self.proxy.refuse();
         self.proxy.cut();
@@ -71,7 +74,8 @@ impl Stage {
         .await
     }
 
-    /// Ends the session of whoever has this place in the queue behind its back; it has its way through the proxy.
+    /// Expires the session of `shop` on the server, without notifying `shop`. `place` is the
+    /// position of its entry in the queue.
     async fn expire(&self, place: usize) -> Outcome {
         if are_locks_in_database() {
             self.proxy.refuse();
@@ -84,7 +88,8 @@ impl Stage {
         let entry = self.other.locks.inspect("/orders").await?.swap_remove(place);
         let node = zookeeper.node(&node(&self.url, &format!("/orders/{}", entry.name))).await?;
         let session = node.ok_or("it has a node")?.ephemeral_owner;
-        // Two clients of one session take it from each other for as long as they live.
+        // The testkit expires a session by connecting as that session. Keep the real client away,
+        // or the two would keep taking the session from each other.
         self.proxy.refuse();
         self.proxy.cut();
         zookeeper.expire_session(session).await?;
@@ -95,7 +100,8 @@ impl Stage {
         Ok(open_transactions(&mut self.shop.direct.connect().await?).await?)
     }
 
-    /// The next holder's work is there and the first one's is not, nothing is left, and all works on.
+    /// Checks that only the next holder's write was committed, that later calls work, and that
+    /// nothing is left behind.
     async fn only_the_next_one_wrote(&self, next: Call) -> Outcome {
         soon("the next call", next).await??;
         assert!(!self.shop.is_written(1).await? && self.shop.is_written(2).await?);
@@ -145,16 +151,17 @@ async fn server_falls_silent(form: Form) -> Outcome {
     stage.only_the_next_one_wrote(next).await
 }
 
-/// The body ends well, but the server is out of reach at that moment: the COMMIT waits until it is back, as a body would
-/// that had more to do. A lock that its transaction took needs no other connection for that.
+/// The body succeeds while the lock server is unreachable, so COMMIT must wait for the reconnect.
+/// This applies only to queue entries, because a transaction lock does not depend on a second
+/// connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_no_commit_starts_while_disconnected() -> Outcome {
-    // So long that the lock cannot be lost before the body has ended.
+    // Use a long session timeout, so that the lock cannot be lost before the body ends.
     let stage = Stage::set(Form::InLine, |locks| locks.session_timeout(Duration::from_mins(1))).await?;
     let (call, mut paused, next) = stage.call().await?;
     stage.disconnect().await?;
     paused.go_on();
-    // Many times what a COMMIT takes.
+    // This probe takes 500 ms, which is far longer than a premature COMMIT would need.
     let probe = stage.shop.locks.mutex("/probe").wait(Duration::from_millis(500)).acquire().await;
     assert!(matches!(probe, Err(Error::Unavailable { .. })), "{probe:?}");
     assert!(!call.is_finished() && !next.is_finished());
@@ -169,14 +176,16 @@ async fn g07_no_commit_starts_while_disconnected() -> Outcome {
     stage.other.is_clean().await
 }
 
-/// The same, and its caller goes away while it waits: the transaction ends first, and then the lock goes.
+/// The caller is cancelled while its COMMIT waits for the lock server. The transaction must end
+/// before the lock is released.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_caller_may_leave_a_commit_that_waits_for_the_server() -> Outcome {
     let stage = Stage::set(Form::InLine, |locks| locks.session_timeout(Duration::from_mins(1))).await?;
     let (call, mut paused, next) = stage.call().await?;
     stage.disconnect().await?;
     paused.go_on();
-    // Many times what it takes to get there.
+    // This probe takes 500 ms, which gives the call ample time to start waiting for the lock
+    // server.
     let probe = stage.shop.locks.mutex("/probe").wait(Duration::from_millis(500)).acquire().await;
     assert!(matches!(probe, Err(Error::Unavailable { .. })), "{probe:?}");
     assert_eq!(stage.open_transactions().await?, 1, "it does not wait");
@@ -187,7 +196,8 @@ async fn g05_a_caller_may_leave_a_commit_that_waits_for_the_server() -> Outcome 
     stage.only_the_next_one_wrote(next).await
 }
 
-/// The same, and the server does not come back before the session may be over.
+/// COMMIT waits for the lock server, which stays unreachable until the session may have expired.
+/// The call must give up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_commit_waits_no_longer_than_the_lock_is_held() -> Outcome {
     let stage = Stage::set(Form::InLine, |locks| locks.session_timeout(Duration::from_secs(4))).await?;
@@ -199,8 +209,8 @@ async fn g07_a_commit_waits_no_longer_than_the_lock_is_held() -> Outcome {
     stage.only_the_next_one_wrote(next).await
 }
 
-/// The session ends while COMMIT is on its way: what the database answers is told. The next holder has the lock by
-/// then, and the fence row keeps its transaction waiting.
+/// The session expires while COMMIT is in flight, and the call must still report the database's
+/// reply. The next holder already has the lock, but the fence row makes its transaction wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_the_answer_to_a_commit_counts_though_the_session_ends() -> Outcome {
     let stage = Stage::set(Form::InLine, |locks| locks.grace(Duration::from_mins(1))).await?;
@@ -224,7 +234,8 @@ async fn g07_the_answer_to_a_commit_counts_though_the_session_ends() -> Outcome 
     stage.other.is_clean().await
 }
 
-/// An operator deletes the node of the holder: it is stopped, rolled back and told why.
+/// An operator deletes the holder's node. The body must be stopped and rolled back, and the error
+/// must give the reason.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_holder_whose_node_is_deleted_is_stopped_and_rolled_back() -> Outcome {
     let stage = Stage::set(Form::InLine, |locks| locks).await?;
@@ -234,7 +245,7 @@ async fn g07_a_holder_whose_node_is_deleted_is_stopped_and_rolled_back() -> Outc
     stage.only_the_next_one_wrote(next).await
 }
 
-/// A waiter whose node is deleted stands in the queue anew, and is served in the end.
+/// A waiter whose node is deleted joins the queue again and eventually gets the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g09_a_waiter_whose_node_is_deleted_queues_anew() -> Outcome {
     let stage = Stage::set(Form::InLine, |locks| locks).await?;
@@ -253,7 +264,7 @@ async fn g09_a_waiter_whose_node_is_deleted_queues_anew() -> Outcome {
     stage.shop.is_clean().await
 }
 
-/// Deletes the node, or the row, of whoever has this place in the queue; its name.
+/// Deletes the node or row at position `place` in the queue, and returns its name.
 async fn delete(stage: &Stage, place: usize) -> Outcome<String> {
     let name = stage.other.locks.inspect("/orders").await?.swap_remove(place).name;
     if let Some(ticket) = name.strip_prefix("ticket ") {
@@ -266,7 +277,8 @@ async fn delete(stage: &Stage, place: usize) -> Outcome<String> {
     Ok(name)
 }
 
-/// A call whose session ends while it waits does not notice: it stands in the queue anew, in the next session.
+/// If a waiter's session expires, zklock queues the call again in a new session, and the caller
+/// sees no error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g08_a_waiting_call_whose_session_ends_is_served_in_the_next_one() -> Outcome {
     let stage = Stage::set(Form::InLine, |locks| locks).await?;

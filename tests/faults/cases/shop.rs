@@ -16,11 +16,12 @@ use crate::{
     support::{Outcome, Pause, Problem, queued, soon, until},
 };
 
-/// A service that writes orders under the lock `/orders`, and an observer who looks into its database from outside.
+/// A service that writes orders under the lock `/orders`. It also has helpers that inspect its
+/// database from outside.
 pub(crate) struct Shop {
     pub(crate) locks: Locks,
     pub(crate) pool: Pool<Database>,
-    /// The database, past every proxy.
+    /// Connects to the database directly, bypassing any proxy.
     pub(crate) direct: Options,
 }
 
@@ -32,7 +33,7 @@ pub(crate) enum Then {
     Panic,
 }
 
-/// The database of a test, with the tables of the shop.
+/// Creates a new database with the shop's tables.
 pub(crate) async fn database() -> Outcome<Options> {
     let options = create().await?;
     let mut connection = options.connect().await?;
@@ -47,19 +48,19 @@ pub(crate) async fn database() -> Outcome<Options> {
     Ok(options)
 }
 
-/// By way of a proxy.
+/// Returns options that connect through `proxy`.
 pub(crate) fn via(options: &Options, proxy: &Proxy) -> Options {
     options.clone().host("127.0.0.1").port(proxy.addr().port())
 }
 
 impl Shop {
-    /// With a database of its own.
+    /// Opens a shop on a new database.
     pub(crate) async fn open(locks: impl Store, connections: u32) -> Outcome<Self> {
         let options = database().await?;
         Self::over(locks, options.clone(), options, connections).await
     }
 
-    /// With a database of its own, and a proxy before it. It is connected, and the fence row is there.
+    /// Opens a shop on a new database behind a proxy, and calls [`Self::warm_up`].
     pub(crate) async fn behind(locks: impl Store, connections: u32) -> Outcome<(Self, Proxy)> {
         let direct = database().await?;
         let proxy = Proxy::start(direct.to_url_lossy().as_str()).await?;
@@ -69,7 +70,7 @@ impl Shop {
         Ok((shop, proxy))
     }
 
-    /// Connects, and creates the fence row.
+    /// Makes one call, which opens a connection and creates the fence row.
     pub(crate) async fn warm_up(&self) -> Outcome {
         soon("a first call", self.write(0, Then::Return)).await?;
         queued(&self.locks, "/orders", 0).await
@@ -86,7 +87,7 @@ impl Shop {
         Ok(Self { locks, pool, direct })
     }
 
-    /// The same database, with locks and a pool of its own: another process.
+    /// Simulates another process: a shop on the same database, with its own locks and pool.
     pub(crate) async fn beside(&self, locks: impl Store) -> Outcome<Self> {
         Self::over(locks, self.direct.clone(), self.direct.clone(), 4).await
     }
@@ -106,13 +107,14 @@ impl Shop {
         write_and(tx, id, then).await
     }
 
-    /// Waits for its lock for two seconds.
+    /// Waits at most two seconds for its lock.
     #[zk_lock(path = "/orders", wait = "2s", timeout = "60s", locks = self.locks, transactional)]
     pub(crate) async fn write_impatiently(&self, id: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         write_and(tx, id, Then::Return).await
     }
 
-    /// With a limit that is reached, but not before BEGIN and one INSERT are through, however slow the machine.
+    /// Has a hold limit that tests let expire. It still leaves a slow machine time for BEGIN and
+    /// one INSERT.
     #[zk_lock(path = "/orders", timeout = "3s", locks = self.locks, transactional)]
     pub(crate) async fn write_briefly(
         &self,
@@ -133,18 +135,18 @@ impl Shop {
         write_and(tx, id, then).await
     }
 
-    /// Whether an order is there, as the rest of the world sees it.
+    /// Returns whether the order is committed, as seen from another connection.
     pub(crate) async fn is_written(&self, id: i64) -> Outcome<bool> {
         let text = format!("SELECT count(*) FROM orders WHERE id = {id}");
         Ok(self.number(text).await? == 1)
     }
 
-    /// How many transactions wait for another one.
+    /// Returns how many transactions are blocked by another transaction.
     pub(crate) async fn waiting(&self) -> Outcome<i64> {
         self.number(WAITING.to_owned()).await
     }
 
-    /// The number that a query gives, on a connection of its own.
+    /// Runs a query that returns one number, on a new connection.
     pub(crate) async fn number(&self, query: String) -> Outcome<i64> {
         let mut observer = self.direct.connect().await?;
         let number: i64 = sqlx::query_scalar(AssertSqlSafe(query)).fetch_one(&mut observer).await?;
@@ -152,7 +154,8 @@ impl Shop {
         Ok(number)
     }
 
-    /// Runs statements on a connection of its own, as an operator does. How many rows they have changed.
+    /// Runs statements on a new connection, as an operator would. Returns the number of affected
+    /// rows.
     pub(crate) async fn execute(&self, statements: &str) -> Outcome<u64> {
         let mut operator = self.direct.connect().await?;
         let done = sqlx::raw_sql(AssertSqlSafe(statements)).execute(&mut operator).await?;
@@ -160,8 +163,8 @@ impl Shop {
         Ok(done.rows_affected())
     }
 
-    /// Nobody stands in the queue, no transaction is open, and each connection of the pool is there and good for a
-    /// new one.
+    /// Checks that the queue is empty, that no transaction is open, and that every connection of
+    /// the pool is usable.
     pub(crate) async fn is_clean(&self) -> Outcome {
         queued(&self.locks, "/orders", 0).await?;
         let mut last = None;
@@ -192,7 +195,8 @@ impl Shop {
         for mut connection in connections {
             let id = IDS.fetch_add(1, Ordering::Relaxed);
             insert(&mut connection, id).await?;
-            // Were a transaction left open on it, nobody else would see this.
+            // If a transaction had been left open on this connection, other connections would not
+            // see the row.
             assert!(self.is_written(id).await?, "a stale transaction swallowed a write");
         }
         Ok(())
@@ -211,11 +215,13 @@ pub(crate) async fn write_and(tx: &mut Connection, id: i64, then: Then) -> Resul
 
 pub(crate) async fn insert(connection: &mut Connection, id: i64) -> Result<(), sqlx::Error> {
     let text = format!("INSERT INTO orders (id) VALUES ({id})");
-    // In one message: by way of a pooler, two might reach two servers.
+    // `raw_sql` sends a single message. A pooler could route a separate prepare and execute to
+    // different server connections.
     sqlx::raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
 }
 
-/// Reads, and writes what was read plus one: what only a lock, or the fence, keeps apart.
+/// Increments the counter with a separate read and write. Without a lock or the fence, concurrent
+/// calls lose updates.
 pub(crate) async fn increment(connection: &mut Connection) -> Result<(), sqlx::Error> {
     let text = format!("SELECT CAST(value AS {INTEGER}) FROM counter");
     let value: i64 = sqlx::query_scalar(AssertSqlSafe(text)).fetch_one(&mut *connection).await?;

@@ -1,4 +1,5 @@
-//! A web service whose clients hang up: axum drops the handler, wherever it is.
+//! Tests of a web service whose clients disconnect. axum then drops the handler at whatever point
+//! it has reached.
 
 use std::sync::{Arc, Mutex};
 
@@ -28,9 +29,9 @@ use crate::{
 struct Service {
     shop: Shop,
     form: Form,
-    /// Where the body of the next call is to wait.
+    /// If set, the body of the next call waits at this pause.
     at: Mutex<Option<Pause>>,
-    /// Told when a handler is over, be it done or dropped.
+    /// Receives a message whenever a handler completes or is dropped.
     left: UnboundedSender<()>,
 }
 
@@ -51,7 +52,7 @@ async fn write(State(service): State<Arc<Service>>, Path(id): Path<i64>) -> Stat
     }
 }
 
-/// The service, with a proxy before each of its servers, and its pool of one connection.
+/// The running service, with a pool of one connection and a proxy in front of each server.
 struct Stage {
     service: Arc<Service>,
     address: std::net::SocketAddr,
@@ -91,7 +92,7 @@ impl Stage {
         paused
     }
 
-    /// The client is gone, and the handler with it.
+    /// Disconnects the client, and waits until axum has dropped its handler.
     async fn hang_up(&mut self, client: TcpStream) -> Outcome {
         drop(client);
         soon("the handler to be dropped", self.left.recv())
@@ -100,7 +101,7 @@ impl Stage {
             .map_err(Into::into)
     }
 
-    /// Nothing is left of what was given up, and the next client is served.
+    /// Checks that the cancelled call left nothing behind, and that the next client is served.
     async fn serves_on(&mut self, id: i64) -> Outcome {
         self.shop().is_clean().await?;
         let mut client = self.ask(id).await?;
@@ -167,12 +168,12 @@ async fn g05_a_client_that_hangs_up_while_its_handler_commits() -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_client_that_hangs_up_while_its_handler_releases() -> Outcome {
-    // A lock that its transaction took has no release of its own.
+    // Use a queue entry, because a transaction lock has no separate release request.
     let mut stage = Stage::set(Form::InLine).await?;
     let mut paused = stage.pause_the_next();
     let client = stage.ask(1).await?;
     paused.reached().await?;
-    // From here on nothing is asked of the lock server but to take the entry away.
+    // The next write request to the lock server is the release. Its form depends on the store.
     let requests = [Op::Multi.into(), Op::Delete.into(), Request::from(LEAVE)];
     let release = requests.map(|request| stage.lock_server.hold_request(request, 1));
     paused.go_on();

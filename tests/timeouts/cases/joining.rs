@@ -1,4 +1,5 @@
-//! Calls that join a transaction: their locks stay until it has ended, and their chain has them until then.
+//! Tests of calls that join an outer transaction. Their locks stay held until that transaction
+//! ends, and the same call chain can re-enter them until then.
 
 use std::{
     sync::{Arc, mpsc},
@@ -47,7 +48,8 @@ async fn take_twice(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Proble
     Ok(())
 }
 
-/// It is kept for the chain that has joined, and must not wait for itself.
+/// The first call's lock is still held for the transaction. The second call must re-enter that lock
+/// instead of waiting for it.
 #[tokio::test]
 async fn g10_a_path_may_be_joined_twice() -> Outcome {
     let shop = Shop::open(1).await?;
@@ -91,7 +93,8 @@ async fn g04_all_paths_of_a_call_that_has_joined_are_kept() -> Outcome {
     free(&shop).await
 }
 
-/// Joins, then waits for what another one has, which waits for what was joined.
+/// Joins its transaction under `/goods/1`, then waits for `/other`, whose holder is waiting for
+/// `/goods/1`.
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn take_and_wait(
     shop: &Shop,
@@ -129,18 +132,19 @@ async fn g10_a_circle_by_way_of_what_was_joined_is_found() -> Outcome {
     free(&shop).await
 }
 
-/// Joins under a lock that is given back before the transaction ends.
+/// Joins its transaction under a guard that is dropped before the transaction ends.
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn take_under_a_guard(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     let guard = shop.locks.mutex("/goods/1").acquire().await?;
     guard.run(take(shop, tx, 1, 1)).await??;
-    // Not awaited: it is given back when the transaction has ended.
+    // Dropping the guard does not release the lock yet. The release waits for the end of the
+    // transaction.
     drop(guard);
     is_not_free(shop).await;
     Ok(())
 }
 
-/// The lock of what is not committed yet.
+/// Asserts that `/goods/1` is still locked, because the work done under it is not committed yet.
 async fn is_not_free(shop: &Shop) {
     let tried = tokio::spawn(shop.locks.mutex("/goods/1").try_acquire());
     assert!(matches!(tried.await, Ok(Ok(None))), "it is free");
@@ -154,7 +158,8 @@ async fn g04_what_has_joined_is_kept_though_the_lock_around_it_is_given_back() -
     free(&shop).await
 }
 
-/// Drops a call that joins, and sees to it that what it has left is locked. Whether it was finished before.
+/// Drops a joined call after `steps` polls, and checks that any row it wrote is still locked.
+/// Returns whether the call had completed.
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn take_and_drop(shop: &Shop, steps: usize, #[tx] tx: &mut Connection) -> Result<bool, Problem> {
     let finished = poll_times(steps, DropAt::Once, take(shop, tx, 1, 1)).await.is_some();
@@ -179,14 +184,15 @@ async fn g04_what_has_joined_is_kept_though_the_call_was_dropped() -> Outcome {
     Ok(())
 }
 
-/// Has its lock when it is made, and goes on when it is told to.
+/// Holds `/other` until `go_on` fires.
 #[zk_lock(path = "/other", timeout = "60s", locks = shop.locks)]
 async fn wait_elsewhere(shop: Arc<Shop>, go_on: oneshot::Receiver<()>) -> Result<(), Problem> {
     let _ = go_on.await;
     Ok(())
 }
 
-/// Joins, begins a call that it hands to a task of its own, and does not come to its end.
+/// Joins its transaction, starts another locked call, moves that call to a new task, and then waits
+/// forever.
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn take_and_hand_out(
     shop: &Arc<Shop>,
@@ -219,7 +225,7 @@ async fn g05_what_has_joined_is_free_though_a_call_that_was_made_there_goes_on()
     free(&shop).await
 }
 
-/// No transaction of its own: its lock is given back when it returns.
+/// Has no transaction itself, so its lock would normally be released when it returns.
 #[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks)]
 pub(super) async fn take_within_a_call(
     shop: &Shop,
@@ -234,12 +240,12 @@ pub(super) async fn take_within_a_call(
 async fn take_and_go_on(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     let first = take_within_a_call(shop, tx, 1, 1).await?;
     assert_eq!(take_within_a_call(shop, tx, 1, 2).await?, first, "it is the same grant");
-    // Time for whoever would end what seems to be overdue.
+    // Give the reaper time to act, in case it wrongly considers the kept lock overdue.
     tokio::time::sleep(5 * GRACE).await;
     is_not_free(shop).await;
     let guard = shop.locks.mutex("/goods/1").acquire().await?;
     guard.run(take(shop, tx, 1, 3)).await??;
-    // It does not wait for a commit that waits for it.
+    // `release` must not wait for the commit, because the commit is waiting for this body.
     guard.release().await?;
     assert_eq!(take(shop, tx, 1, 5).await?, first, "it is still the same grant");
     if WRITES_SIDE_BY_SIDE {
@@ -248,7 +254,7 @@ async fn take_and_go_on(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Pr
     Ok(())
 }
 
-/// On a transaction of its own.
+/// Writes in its own, separate transaction.
 #[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks, transactional(requires_new, unfenced))]
 async fn note(shop: &Shop, id: i64, order: i64, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     insert(tx, order, id).await?;
@@ -257,7 +263,8 @@ async fn note(shop: &Shop, id: i64, order: i64, #[tx] tx: &mut Connection) -> Re
 
 const GRACE: Duration = Duration::from_millis(100);
 
-/// Neither is the outer transaction ended for it, nor the lock free before that has ended by itself.
+/// Releasing the lock of a joined call must not end the outer transaction. The lock must also stay
+/// held until that transaction ends normally.
 #[tokio::test]
 async fn g04_a_transaction_goes_on_after_the_locks_of_what_has_joined_were_given_back() -> Outcome {
     for grace in [GRACE, Duration::ZERO] {
@@ -272,7 +279,7 @@ async fn g04_a_transaction_goes_on_after_the_locks_of_what_has_joined_were_given
     Ok(())
 }
 
-/// What it has joined, it leaves locked.
+/// Blocks its thread while the lock of a joined call is still held for its transaction.
 #[zk_lock(path = "/order", timeout = "none", locks = shop.locks, transactional)]
 async fn take_and_block(
     shop: &Shop,
@@ -328,7 +335,8 @@ async fn take_by_and_wait(
     Ok(())
 }
 
-/// Closing does not stop that body, which is under a lock of others.
+/// The outer body runs under a different `Locks`, so `close` cannot stop it and must not wait for
+/// it.
 #[tokio::test]
 async fn g13_a_close_does_not_wait_for_what_is_kept_for_a_body_under_other_locks() -> Outcome {
     let (shop, locks) = (Arc::new(Shop::open(1).await?), Locks::memory());
@@ -350,7 +358,7 @@ async fn g13_a_close_does_not_wait_for_what_is_kept_for_a_body_under_other_locks
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// With a limit of its own that passes before the outer one commits.
+/// Has a short hold limit, which expires before the outer transaction commits.
 #[zk_lock(path = "/goods/1", timeout = "1500ms", locks = shop.locks, transactional(pool = outer, unfenced))]
 pub(super) async fn take_briefly(
     shop: &Shop,
@@ -381,7 +389,8 @@ async fn g07_no_commit_when_a_lock_that_joined_is_over() -> Outcome {
     free(&shop).await
 }
 
-/// No row keeps the next holder's transaction waiting, and nobody knows when this one ends.
+/// zklock cannot know when a caller's own transaction ends. Without a fence row, nothing would make
+/// the next holder wait for it.
 #[tokio::test]
 async fn g04_joining_a_foreign_transaction_without_a_fence_is_refused() -> Outcome {
     use zklock::sqlx::Connection as _;
@@ -394,7 +403,7 @@ async fn g04_joining_a_foreign_transaction_without_a_fence_is_refused() -> Outco
     drop(connection);
     assert_eq!(shop.writer(1).await?, None, "the body did not run");
     free(&shop).await?;
-    // One of ours may be joined so.
+    // An unfenced call may join a transaction that zklock has begun.
     soon("a call", take_within(&shop)).await?;
     assert_eq!(shop.writer(1).await?, Some(1));
     free(&shop).await
@@ -405,7 +414,7 @@ async fn take_within(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Probl
     take_unfenced(shop, tx, 1, 1).await
 }
 
-/// What is lost while it waits in the body is found at the next look.
+/// Closes its `Locks` from inside the body. zklock must notice the lost locks before it commits.
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn take_and_close(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     take(shop, tx, 1, 1).await?;
@@ -432,7 +441,7 @@ async fn free(shop: &Shop) -> Outcome {
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// Works in the transaction of its caller, and is not marked as doing so.
+/// Writes in its caller's transaction, without declaring that with `transactional`.
 #[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks)]
 async fn write_within(
     shop: &Shop,
@@ -452,7 +461,8 @@ async fn write_within(
 
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn write_unmarked(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    // Whatever becomes of a call, what it has written is there, and is not committed. The lock may be entered again.
+    // However the inner call ends, its write stays uncommitted in the outer transaction, so its
+    // lock must stay held. The next call re-enters that lock.
     for (order, then) in [(1, Then::Return), (2, Then::Fail), (3, Then::Await), (4, Then::Return)] {
         let (written, is_written) = oneshot::channel();
         tokio::select! {
@@ -505,7 +515,8 @@ async fn g04_a_call_with_a_transaction_of_its_own_keeps_its_lock_for_one_that_it
     free(&shop).await
 }
 
-/// Nobody has begun a transaction of zklock's before, and the outer one is none.
+/// The first call of the process joins a caller's own transaction, so zklock has had no chance to
+/// create the fence table.
 #[tokio::test]
 async fn g02_who_only_joins_gets_the_fence_table_too() -> Outcome {
     let shop = Shop::open(1).await?;

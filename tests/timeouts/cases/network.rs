@@ -1,4 +1,5 @@
-//! What is on its way is held up between the client and the server, so that the order of things can be seen.
+//! Tests that delay messages between client and database with a proxy, which makes the order of the
+//! steps observable.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,11 +21,11 @@ async fn shop_behind_a_proxy() -> Outcome<(Arc<Shop>, Proxy)> {
     Ok((Arc::new(Shop::open_on(direct, pool(via, 1)).await?), proxy))
 }
 
-/// The answer to COMMIT is on its way: the lock is not free before it is there.
+/// The lock must stay held while the reply to COMMIT is delayed.
 #[tokio::test]
 async fn g04_the_lock_is_not_released_before_the_commit_is_acknowledged() -> Outcome {
     let (shop, proxy) = shop_behind_a_proxy().await?;
-    // Whatever is done once, is done.
+    // A first call creates the tables and rows, so that the next COMMIT is the one under test.
     soon("a call", shop.write(1, 1, Then::Return)).await?;
     let answer = proxy.hold_reply(Request::Commit, 1);
     let call = tokio::spawn({
@@ -35,7 +36,7 @@ async fn g04_the_lock_is_not_released_before_the_commit_is_acknowledged() -> Out
     let waiter = tokio::spawn(shop.locks.mutex("/orders").acquire());
     queued(&shop.locks, "/orders", 2).await?;
     assert_eq!(shop.writer(2).await?, Some(1), "the server has committed");
-    // Far longer than a release takes: nothing comes of it.
+    // Give a premature release ample opportunity to happen.
     for _ in 0..100 {
         tokio::task::yield_now().await;
         assert!(shop.locks.mutex("/orders").try_acquire().await?.is_none());
@@ -47,7 +48,8 @@ async fn g04_the_lock_is_not_released_before_the_commit_is_acknowledged() -> Out
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// A rollback that gets stuck: the lock is not free before the transaction is over, be it by another way.
+/// The proxy holds back ROLLBACK. The lock must stay held until zklock has ended the transaction by
+/// other means.
 #[tokio::test]
 async fn g05_the_lock_is_not_released_before_the_rollback() -> Outcome {
     for way in ["dropped", "failed", "panicked"] {
@@ -84,8 +86,8 @@ async fn g05_the_lock_is_not_released_before_the_rollback() -> Outcome {
     Ok(())
 }
 
-/// Its limit passes while the database has kept what was done in it, and the answer is on its way; the outer call does not
-/// care.
+/// The joined call overruns after the database has released its savepoint, but before that reply
+/// arrives. The outer body ignores the error.
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
 async fn ignore_what_joined(shop: &Shop, answer: Rule, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     let joined = take_briefly(shop, tx).await;
@@ -110,7 +112,8 @@ async fn commit_what_joined(shop: &Shop, #[tx] tx: &mut Connection) -> Result<()
     Ok(())
 }
 
-/// No answer comes, so it cannot be known whether what is kept for that transaction is still needed.
+/// The reply to COMMIT is held back, so zklock cannot know whether the joined call's lock is still
+/// needed. `close` must return anyway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g13_a_close_during_the_commit_of_what_has_joined_is_bounded() -> Outcome {
     let (shop, proxy) = shop_behind_a_proxy().await?;
@@ -126,7 +129,7 @@ async fn g13_a_close_during_the_commit_of_what_has_joined_is_bounded() -> Outcom
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// A wait for BEGIN is no body.
+/// The body must not start while the reply to BEGIN is delayed.
 #[tokio::test]
 async fn g04_the_body_does_not_run_before_begin_is_answered() -> Outcome {
     let (shop, proxy) = shop_behind_a_proxy().await?;
@@ -149,7 +152,8 @@ async fn g04_the_body_does_not_run_before_begin_is_answered() -> Outcome {
     Ok(())
 }
 
-/// Two addresses of one server: what it says of itself tells that they are.
+/// The two pools use different addresses. zklock must recognize from the server's identity that
+/// both lead to the same database.
 #[tokio::test]
 async fn a_transaction_inside_another_by_another_way_to_the_database_is_refused() -> Outcome {
     let (direct, via, _proxy) = create_behind_a_proxy().await?;
@@ -163,7 +167,8 @@ async fn a_transaction_inside_another_by_another_way_to_the_database_is_refused(
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// A call whose COMMIT is on its way; or, when that has arrived, the answer to it.
+/// Starts a call and holds back its COMMIT. If `arrives` is set, it holds back the reply to COMMIT
+/// instead.
 async fn committing(shop: &Arc<Shop>, proxy: &Proxy, arrives: bool) -> Outcome<(Call, Rule)> {
     soon("a call", shop.write(1, 1, Then::Return)).await?;
     let held =
@@ -176,16 +181,16 @@ async fn committing(shop: &Arc<Shop>, proxy: &Proxy, arrives: bool) -> Outcome<(
 
 type Call = JoinHandle<Result<i64, Problem>>;
 
-/// The answer to COMMIT decides what the caller is told, and closing waits for it, as long as it may.
+/// The reply to COMMIT decides the call's result, so `close` waits for it, up to the grace period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g12_a_close_during_commit_waits_for_its_answer() -> Outcome {
     for arrives in [true, false] {
-        // With a grace time that does not pass meanwhile.
+        // Use a grace period that cannot expire during the test.
         let (direct, via, proxy) = create_behind_a_proxy().await?;
         let shop = Arc::new(Shop::open_with(direct, pool(via, 1), Duration::from_mins(1)).await?);
         let (call, held) = committing(&shop, &proxy, arrives).await?;
         let mut closing = Box::pin(shop.locks.close());
-        // Longer than it takes without a COMMIT.
+        // A `close` that did not wait for COMMIT would return well within these 300 ms.
         let early = tokio::time::timeout(Duration::from_millis(300), &mut closing).await;
         assert!(early.is_err() && shop.locks.is_closed(), "it does not wait");
         assert!(!call.is_finished());
@@ -198,8 +203,8 @@ async fn g12_a_close_during_commit_waits_for_its_answer() -> Outcome {
     Ok(())
 }
 
-/// No answer comes: closing ends the transaction from outside when the grace time is over, and what has become of it is
-/// told.
+/// The reply to COMMIT never arrives. After the grace period, `close` ends the transaction from
+/// another connection, and the call must not report a wrong outcome.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g13_a_close_during_commit_is_bounded() -> Outcome {
     for arrives in [true, false] {
@@ -220,14 +225,14 @@ async fn g13_a_close_during_commit_is_bounded() -> Outcome {
     Ok(())
 }
 
-/// The database is gone in the middle of a COMMIT, and nobody can say what has become of it. That is no reason to go on
-/// without the lock.
+/// The database becomes unreachable during an inner COMMIT, so the outcome is unknown. The outer
+/// body must still be stopped at its hold limit.
 #[tokio::test]
 async fn g06_a_body_is_stopped_though_the_end_of_a_transaction_inside_is_unknown() -> Outcome {
     let (shop, proxy) = shop_behind_a_proxy().await?;
     soon("a call", shop.write(1, 1, Then::Return)).await?;
     let commit = proxy.hold_request(Request::Commit, 1);
-    // Longer than a BEGIN and one INSERT take, however slow the machine.
+    // This limit leaves a slow machine time for BEGIN and one INSERT.
     let guard = shop.locks.mutex("/orders").timeout(Duration::from_secs(3)).acquire().await?;
     let call = tokio::spawn({
         let shop = shop.clone();
@@ -249,7 +254,8 @@ async fn g06_a_body_is_stopped_though_the_end_of_a_transaction_inside_is_unknown
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// The driver counts a savepoint before it is answered. Were it still counted, the caller's commit would only release it.
+/// sqlx increments its transaction depth before the SAVEPOINT is answered. If the dropped call left
+/// the depth too high, the caller's `commit` would only release a savepoint.
 #[tokio::test]
 async fn g12_a_transaction_by_hand_commits_though_a_call_was_dropped_while_it_joined() -> Outcome {
     let (shop, proxy) = shop_behind_a_proxy().await?;

@@ -20,7 +20,7 @@ async fn look_around(
     if guard.is_held() {
         note("granted");
     }
-    // The fence row is raised by the first statement of the transaction: it is seen in here, and not outside.
+    // The transaction writes the fence row before the body runs, so the body can see that row.
     let fenced: i64 = sqlx::query_scalar("SELECT count(*) FROM zklock_fence WHERE path = '/orders'")
         .fetch_one(&mut *tx)
         .await?;
@@ -49,7 +49,8 @@ async fn g04_grant_begin_body_commit_release() -> Outcome {
         let observer = tokio::spawn({
             let (shop, seen) = (shop.clone(), seen.clone());
             async move {
-                // It gets the lock when the call has released it: then its commit has been acknowledged already.
+                // The observer gets the lock after the call has released it, so the commit must
+                // already be visible.
                 let guard = shop.locks.mutex("/orders").acquire().await?;
                 let writer = shop.writer(id).await;
                 seen.lock().expect("no panic").push("released");
@@ -82,7 +83,7 @@ async fn no_connection_is_taken_while_queueing() -> Outcome {
         calls.push(tokio::spawn(async move { shop_of_call.write(id, 1, Then::Return).await }));
         queued(&shop.locks, "/orders", others + 1).await?;
     }
-    // The only connection is free for whoever holds the lock, and for others.
+    // Waiters must not occupy the pool's only connection.
     for _ in 0..5 {
         let mut connection = soon("the only connection", shop.pool.acquire()).await?;
         sqlx::query("SELECT 1").execute(&mut *connection).await?;

@@ -34,7 +34,8 @@ async fn g06_the_same_without_a_fence() -> Outcome {
     overrun(Then::Long, false, None).await
 }
 
-/// Behind one that overruns stand one who looks, and one who writes the same row.
+/// Lets a call overrun while two others wait. The first waiter inspects the database, and the
+/// second writes the same row.
 async fn overrun(then: Then, fenced: bool, unblock: Option<mpsc::Sender<()>>) -> Outcome {
     let blocks = unblock.is_some();
     let shop = Arc::new(Shop::open(1).await?);
@@ -56,7 +57,8 @@ async fn overrun(then: Then, fenced: bool, unblock: Option<mpsc::Sender<()>>) ->
     queued(&shop.locks, "/orders", 3).await?;
     assert_eq!(shop.writer(1).await?, None, "nothing is committed while the body runs");
 
-    // The lock is granted: what the first one wrote is gone by then, and nobody is in the way.
+    // When the first waiter gets the lock, the overrun call's write must be rolled back and its row
+    // locks must be gone.
     let (seen, writable, released) = soon("the lock, after the overrun", looking).await??;
     assert_eq!(seen?, None);
     if !blocks || ENDS_OVER_A_BLOCKED_OWNER {

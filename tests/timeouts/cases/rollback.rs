@@ -50,7 +50,7 @@ async fn g05_a_dropped_future_is_rolled_back() -> Outcome {
         });
         soon("the write", is_written).await?;
         call.abort();
-        // Whoever gets the lock next finds the row gone.
+        // The next holder must find the write rolled back.
         let guard = soon("the lock", shop.locks.mutex("/orders").acquire()).await?;
         assert_eq!(shop.writer(1).await?, None);
         shop.is_writable_at_once(1).await??;
@@ -63,7 +63,7 @@ async fn g05_a_dropped_future_is_rolled_back() -> Outcome {
 #[zk_lock(path = "/orders", timeout = "60s", locks = shop.locks, transactional)]
 async fn swallow(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
     insert(tx, 1, 5).await?;
-    // The key is there already: an error, which the body does not pass on.
+    // This INSERT fails with a duplicate key, and the body swallows the error.
     assert!(insert(tx, 1, 6).await.is_err());
     Ok(())
 }
@@ -72,7 +72,7 @@ async fn swallow(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> 
 async fn g12_an_error_that_the_body_swallowed_is_not_told_as_a_commit() -> Outcome {
     let shop = Shop::open(1).await?;
     match soon("a call", swallow(&shop)).await {
-        // Databases that undo the statement alone.
+        // MariaDB and SQLite roll back only the failed statement, so the commit succeeds.
         Ok(()) => assert_eq!(shop.writer(1).await?, Some(5)),
         Err(Problem::Lock(Error::NotCommitted { .. } | Error::TransactionEnded { .. })) => {
             assert_eq!(shop.writer(1).await?, None);
@@ -128,12 +128,13 @@ async fn swallow_after_another(shop: &Shop, other: &Shop, #[tx] tx: &mut Connect
     Ok(())
 }
 
-/// What an inner call has committed by itself stands, so the outer one is not to be repeated unseen.
+/// The inner call has committed its own transaction, so the outer call's error must not be
+/// retryable.
 #[tokio::test]
 async fn g12_what_stands_beside_a_commit_that_was_refused_is_told() -> Outcome {
     let (shop, other) = (Shop::open(1).await?, Shop::open(1).await?);
     match soon("a call", swallow_after_another(&shop, &other)).await {
-        // Databases that undo the statement alone.
+        // MariaDB and SQLite roll back only the failed statement, so the commit succeeds.
         Ok(()) => assert_eq!(shop.writer(1).await?, Some(5)),
         Err(Problem::Lock(error @ Error::NotCommitted { rolled_back: false, .. })) => {
             assert!(!error.is_retryable());
@@ -161,7 +162,8 @@ async fn outer(shop: &Shop, how: Inner, fail: bool, #[tx] tx: &mut Connection) -
         Inner::Joined { fails } => {
             let joined = inner_joined(&shop.locks, tx, 2, fails).await;
             assert_eq!(joined.is_err(), fails, "{joined:?}");
-            // What the inner one wrote, or not, is seen by the outer one; the lock stays until it is committed.
+            // The outer call sees the inner write only if the inner call succeeded. In that case
+            // the inner lock stays held until the commit.
             assert_eq!(writer(tx, 2).await?.is_some(), !fails);
             if !fails {
                 let tried = tokio::spawn(shop.locks.mutex("/inner").try_acquire());
@@ -202,7 +204,8 @@ async fn an_inner_transaction_may_join() -> Outcome {
 async fn an_inner_transaction_may_be_its_own() -> Outcome {
     let shop = Shop::open(2).await?;
     if !WRITES_SIDE_BY_SIDE {
-        // It would wait for the outer one, which waits for it.
+        // SQLite allows one writer, so the inner and the outer transaction would wait for each
+        // other.
         let result = soon("a refusal", outer(&shop, Inner::New, false)).await;
         assert!(matches!(result, Err(Problem::Lock(Error::NestedTransaction { .. }))), "{result:?}");
         assert_eq!((shop.writer(1).await?, shop.writer(2).await?), (None, None));
@@ -214,7 +217,7 @@ async fn an_inner_transaction_may_be_its_own() -> Outcome {
     free_and_clean(&shop).await
 }
 
-/// The lock is to be had at once, nothing is in the queue, and the pool is as it was.
+/// Checks that all queues are empty and that the pool is usable.
 async fn free_and_clean(shop: &Shop) -> Outcome {
     for path in ["/orders", "/outer", "/inner"] {
         queued(&shop.locks, path, 0).await?;

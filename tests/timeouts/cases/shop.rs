@@ -10,7 +10,8 @@ use zklock::{
 use super::{Connection, Database, HASTE, LONG, Options, create, pool};
 use crate::support::{Outcome, Problem, are_locks_in_database};
 
-/// A service that writes orders under a lock, and an observer who looks into its database from outside.
+/// A service that writes orders under a lock. It also has helpers that inspect its database from
+/// outside.
 pub(super) struct Shop {
     pub(super) locks: Locks,
     pub(super) pool: Pool<Database>,
@@ -20,9 +21,9 @@ pub(super) struct Shop {
 /// What the body does after it has written.
 pub(super) enum Then {
     Return,
-    /// Waits for something that never comes.
+    /// Awaits a future that never completes.
     Await,
-    /// Blocks its thread until it is told to go on.
+    /// Blocks its thread until the channel receives a message.
     Block(mpsc::Receiver<()>),
     /// Runs a statement that takes a minute.
     Long,
@@ -31,13 +32,13 @@ pub(super) enum Then {
 }
 
 impl Shop {
-    /// With so many connections, all of which the shop's own functions use.
+    /// Opens a shop on a new database, with a pool of `connections` connections.
     pub(super) async fn open(connections: u32) -> Outcome<Self> {
         let options = create().await?;
         Self::open_on(options.clone(), pool(options, connections)).await
     }
 
-    /// With the shop's own connections in `pool`, and the observer's by `options`.
+    /// Opens a shop that runs its calls on `pool`. The inspection helpers connect with `options`.
     pub(super) async fn open_on(options: Options, pool: Pool<Database>) -> Outcome<Self> {
         Self::open_with(options, pool, Duration::from_secs(1)).await
     }
@@ -48,7 +49,7 @@ impl Shop {
             .execute(&mut *connection)
             .await?;
         drop(connection);
-        // The connection of the locks goes past the proxy of a case, whose rules are meant for the transactions.
+        // The lock store bypasses the test's proxy, whose rules are meant for the transactions.
         let locks = if are_locks_in_database() {
             Locks::database(super::pool(options.clone(), 1))
         } else {
@@ -58,8 +59,8 @@ impl Shop {
         Ok(Self { locks: locks.connect().await?, pool, options })
     }
 
-    /// Writes an order, and does not come to an end. `written` is told when it is written. The limit is longer than
-    /// BEGIN and one INSERT take, however slow the machine.
+    /// Writes an order, signals `written`, and then does `then`, usually until it overruns. The
+    /// hold limit leaves a slow machine time for BEGIN and one INSERT.
     #[zk_lock(path = "/orders", timeout = "1500ms", locks = self.locks, transactional)]
     pub(super) async fn hang(
         &self,
@@ -84,7 +85,7 @@ impl Shop {
         write_and(tx, id, by, written, then).await
     }
 
-    /// The same with a limit that is never reached.
+    /// Like [`Self::hang`], but with a hold limit that tests never reach.
     #[zk_lock(path = "/orders", timeout = "60s", locks = self.locks, transactional)]
     pub(super) async fn write(
         &self,
@@ -96,7 +97,7 @@ impl Shop {
         write_and(tx, id, by, oneshot::channel().0, then).await
     }
 
-    /// Who wrote an order, as the rest of the world sees it.
+    /// Returns the committed `written_by` value of an order, as seen from another connection.
     pub(super) async fn writer(&self, id: i64) -> Outcome<Option<i64>> {
         let mut observer = self.observer().await?;
         let writer = writer(&mut observer, id).await?;
@@ -104,7 +105,8 @@ impl Shop {
         Ok(writer)
     }
 
-    /// Whether a newcomer could write that order at this very moment, waiting for nobody. It is not written.
+    /// Checks whether another connection could insert this order now without waiting for a row
+    /// lock. The insert is rolled back.
     pub(super) async fn is_writable_at_once(&self, id: i64) -> Outcome<Result<(), sqlx::Error>> {
         let mut observer = self.observer().await?;
         sqlx::query(HASTE).execute(&mut observer).await?;
@@ -119,12 +121,14 @@ impl Shop {
         Ok(Connection::connect_with(&self.options).await?)
     }
 
-    /// All connections of the pool are there, in no transaction, and good for new ones.
+    /// Checks that every connection of the pool is available, has no open transaction, and can run
+    /// a new one.
     pub(super) async fn pool_is_clean(&self) -> Outcome {
         let mut connections = Vec::new();
         for number in 0..i64::from(self.pool.options().get_max_connections()) {
             let mut connection = self.pool.acquire().await?;
-            // Were a transaction left open on it, nobody else would see this.
+            // If a transaction had been left open on this connection, other connections would not
+            // see the row.
             insert(&mut connection, 1_000 + number, 7).await?;
             assert_eq!(
                 self.writer(1_000 + number).await?,
@@ -158,7 +162,8 @@ async fn write_and(
     match then {
         Then::Return => {}
         Then::Await => std::future::pending().await,
-        // A blocked worker may be the one that drives the timers and sockets of the test.
+        // Use `block_in_place`, because this worker thread may be the one that drives the test's
+        // timers and sockets.
         Then::Block(blocked) => drop(tokio::task::block_in_place(|| blocked.recv())),
         Then::Long => {
             sqlx::query(LONG).execute(&mut *tx).await?;
@@ -171,7 +176,8 @@ async fn write_and(
 
 pub(super) async fn insert(connection: &mut Connection, id: i64, by: i64) -> Result<(), sqlx::Error> {
     let text = format!("INSERT INTO orders (id, written_by) VALUES ({id}, {by})");
-    // In one message: by way of a pooler, two might reach two servers.
+    // `raw_sql` sends a single message. A pooler could route a separate prepare and execute to
+    // different server connections.
     sqlx::raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
 }
 

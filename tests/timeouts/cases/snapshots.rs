@@ -1,4 +1,5 @@
-//! Calls that join a transaction which has read before: others may have committed under the lock since.
+//! Tests of calls that join a transaction that has already read data. Its snapshot may miss what
+//! other holders of the lock have committed since.
 
 use std::sync::Arc;
 
@@ -14,10 +15,11 @@ use super::{
 };
 use crate::support::{Outcome, Problem, soon};
 
-/// How a body adds one to a balance. The orders are the accounts here, and their writers the balances.
+/// How a body adds one to a balance. These tests use an order as the account, and its `written_by`
+/// column as the balance.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum By {
-    /// It reads, and writes what it has read plus one.
+    /// Reads the balance with a plain SELECT, then writes that value plus one.
     Reading,
     ReadingLocked,
     Adding,
@@ -53,11 +55,12 @@ async fn credit(
     add(tx, by).await
 }
 
-/// Looks at something, lets somebody else make a deposit, then credits the account.
+/// Reads a row to take a snapshot, lets another transaction make a deposit, and then credits the
+/// account.
 async fn look_and_credit(shop: &Arc<Shop>, credits: &[By], outer: &mut Connection) -> Result<(), Problem> {
     writer(outer, 2).await?;
     let other = shop.clone();
-    // In a task of its own, and so on a transaction of its own.
+    // Spawn the deposit, so that it is outside this call chain and gets its own transaction.
     let deposited = tokio::spawn(async move { deposit(&other).await }).await;
     deposited.map_err(|_| Problem::Own("the deposit panicked"))??;
     for &by in credits {
@@ -85,19 +88,20 @@ async fn refund_by_hand(shop: &Arc<Shop>, credits: &[By]) -> Result<(), Problem>
 async fn shop_with_an_account() -> Outcome<Arc<Shop>> {
     let shop = Arc::new(Shop::open(2).await?);
     insert(&mut *shop.pool.acquire().await?, 1, 0).await?;
-    // The fence row cannot be made in somebody else's transaction everywhere.
+    // Create the fence row now, because not every database can create it inside a caller's
+    // transaction.
     deposit(&shop).await?;
     Ok(shop)
 }
 
-/// Refused or right: each call that says `Ok` has added to the balance.
+/// A call may be refused, but every call that returns `Ok` must have added to the balance.
 #[tokio::test]
 async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
     let shop = shop_with_an_account().await?;
     let mut balance = 1;
     for by_hand in [false, true] {
         if !by_hand && !WRITES_SIDE_BY_SIDE {
-            // The deposit would wait for the transaction that waits for it.
+            // SQLite allows one writer, so the deposit and the refund would wait for each other.
             continue;
         }
         for credits in [&[By::Reading][..], &[By::Adding, By::Reading]] {
@@ -109,7 +113,8 @@ async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
             balance += 1;
             match &result {
                 Ok(()) => balance += i64::try_from(credits.len())?,
-                // PostgreSQL would say so at the strict levels, SQLite at any: the fence row cannot be written.
+                // The stale transaction cannot write the fence row. SQLite refuses that at any
+                // isolation level, and PostgreSQL at the stricter ones.
                 Err(Problem::Lock(error @ (Error::NotCommitted { .. } | Error::Database { .. }))) => {
                     assert!(error.is_retryable(), "{error}");
                 }
@@ -121,7 +126,8 @@ async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// What works with what is committed now is right, whatever was read before.
+/// A statement that uses the latest committed value is correct regardless of the snapshot, so
+/// zklock must not refuse it.
 #[tokio::test]
 async fn g02_a_call_that_loses_nothing_is_not_refused() -> Outcome {
     if !WRITES_SIDE_BY_SIDE {
@@ -139,7 +145,7 @@ async fn g02_a_call_that_loses_nothing_is_not_refused() -> Outcome {
     }
     soon("a refund", refund_afresh(&shop, &[By::Reading, By::Reading])).await?;
     assert_eq!(shop.writer(1).await?, Some(balance + 3));
-    // Nobody else was there.
+    // A plain read is fine too if no other holder has committed since the snapshot.
     let mut outer = shop.pool.begin().await?;
     writer(&mut outer, 2).await?;
     for _ in 0..2 {

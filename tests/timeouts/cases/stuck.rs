@@ -1,4 +1,5 @@
-//! SQLite has no link to hold up, but it calls out while it rolls back, and waits for the answer.
+//! SQLite has no network connection to delay, so these tests pause a rollback in SQLite's rollback
+//! hook.
 
 use std::{
     os::unix::fs::symlink,
@@ -20,7 +21,8 @@ use super::{
 };
 use crate::support::{Outcome, Problem, queued, soon};
 
-/// A shop on a pool of one connection, whose next rollback tells that it is on its way, and waits to be let go on.
+/// Opens a shop with one connection, whose first rollback signals the `Notify` and then blocks
+/// until the channel receives a message.
 async fn shop_whose_rollback_waits() -> Outcome<(Arc<Shop>, Arc<Notify>, mpsc::Sender<()>)> {
     let (go_on, goes_on) = mpsc::channel();
     let (reached, goes_on) = (Arc::new(Notify::new()), Arc::new(Mutex::new(goes_on)));
@@ -69,7 +71,7 @@ async fn g05_the_lock_is_not_released_before_the_rollback() -> Outcome {
         soon("the rollback", reached.notified()).await;
         let next = tokio::spawn(shop.locks.mutex("/orders").acquire());
         queued(&shop.locks, "/orders", 2).await?;
-        // Far longer than a release takes: nothing comes of it.
+        // Give a premature release ample opportunity to happen.
         for _ in 0..100 {
             tokio::task::yield_now().await;
             let tried = shop.locks.mutex("/orders").try_acquire().await?;

@@ -1,4 +1,5 @@
-//! What a caller is told of a body that was stopped: that it was rolled back only where that is known.
+//! Tests of the `rolled_back` flag in the error of a stopped body. It may be true only if the
+//! rollback is certain.
 
 use std::sync::Arc;
 
@@ -18,13 +19,13 @@ use crate::support::{Outcome, Problem, soon};
 /// What the body does before it is stopped.
 #[derive(Clone, Copy, Debug)]
 enum Before {
-    /// It writes.
+    /// Nothing more than its first write.
     Write,
-    /// It ends the transaction, and writes.
+    /// Ends the transaction with this statement, then writes again.
     End(&'static str),
-    /// It has another call write, in a transaction of its own in another database.
+    /// Makes a call that writes in its own transaction on another database.
     Elsewhere { fails: bool },
-    /// The same in this one.
+    /// Makes a call that writes in its own transaction on the same database.
     New,
 }
 
@@ -64,7 +65,7 @@ async fn write(
     std::future::pending().await
 }
 
-/// Loses its lock, since its `Locks` is closed.
+/// Stops a call by closing its `Locks`. Returns the error's `rolled_back` flag and both shops.
 async fn lost(before: Before) -> Outcome<(bool, Shop, Shop)> {
     let (shop, other) = (Arc::new(Shop::open(2).await?), Shop::open(1).await?);
     let (reached, is_reached) = oneshot::channel();
@@ -83,8 +84,8 @@ async fn lost(before: Before) -> Outcome<(bool, Shop, Shop)> {
     Ok((rolled_back, shop, other))
 }
 
-/// The same, of what is wholly undone. A database that has no time to answer is not waited for, and then it is not
-/// known; but it has time now and then.
+/// Like [`lost`], but expects `rolled_back` to be true. It tries several times, because the flag is
+/// false if the database is too slow to confirm the rollback.
 async fn rolled_back(before: Before) -> Outcome<(Shop, Shop)> {
     for _ in 0..5 {
         if let (true, shop, other) = lost(before).await? {
@@ -132,7 +133,7 @@ async fn g12_a_body_in_which_another_call_was_rolled_back_is_told_as_rolled_back
     Ok(())
 }
 
-/// Stopped in the middle of a statement, it is known as well.
+/// The rollback is also confirmed when the body is stopped in the middle of a statement.
 #[tokio::test]
 async fn g12_a_long_statement_that_was_stopped_is_told_as_rolled_back() -> Outcome {
     let shop = Shop::open(1).await?;
@@ -157,7 +158,7 @@ async fn g12_a_long_statement_that_was_stopped_is_told_as_rolled_back() -> Outco
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// Two pools of one database are one database.
+/// zklock must recognize that two pools lead to the same database.
 #[tokio::test]
 async fn a_transaction_inside_another_on_another_pool_of_the_database_is_refused() -> Outcome {
     let options = create().await?;
@@ -165,7 +166,7 @@ async fn a_transaction_inside_another_on_another_pool_of_the_database_is_refused
     let result = soon("a refusal", inside(&shop, &pool(options, 1))).await;
     assert!(matches!(result, Err(Problem::Lock(Error::NestedTransaction { .. }))), "{result:?}");
     assert_eq!((shop.writer(1).await?, shop.writer(2).await?), (None, None));
-    // In another one it is not.
+    // A transaction on another database is allowed.
     let other = Shop::open(1).await?;
     soon("a call", inside(&shop, &other.pool)).await?;
     assert_eq!((shop.writer(1).await?, other.writer(2).await?), (Some(1), Some(1)));
