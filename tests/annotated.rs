@@ -1,4 +1,5 @@
-//! What an annotation may say and stand beside, besides what `accepted` shows.
+//! Tests of attribute arguments, and of combinations with other attributes, that `accepted` does
+//! not cover.
 
 use std::{sync::Mutex, time::Duration};
 
@@ -16,7 +17,8 @@ struct Config {
     patience: Mutex<Option<Duration>>,
 }
 
-/// What the expression borrows is given back before the body runs, or the future would not be `Send`.
+/// The `wait` expression creates a `MutexGuard`. It must be dropped before the body runs, or the
+/// future would not be `Send`.
 #[zk_lock(
     path = "/reports/{id}",
     timeout = config.limit,
@@ -47,7 +49,7 @@ async fn limits_are_evaluated_at_each_call() -> Outcome {
     let locks = Locks::memory();
     let hour = Duration::from_hours(1);
     let config = Config { limit: hour, patience: Mutex::new(Some(Duration::ZERO)) };
-    // A spawned future is `Send`.
+    // Spawning proves that the future is `Send`.
     let spawned = async move { report(&Config { limit: 9 * hour, patience: Mutex::new(None) }, 1).await };
     assert!(is_about(tokio::spawn(locks.scope(spawned)).await??, 9 * hour));
     assert!(is_about(locks.scope(report(&config, 7)).await?, hour));
@@ -81,7 +83,8 @@ impl axum::response::IntoResponse for Failure {
     }
 }
 
-/// `debug_handler` looks at all parameters that it sees: below, these are those of the request.
+/// `debug_handler` checks every parameter that it sees. Placed below `zk_lock`, it sees only the
+/// request's parameters, not `#[tx]`.
 #[zk_lock(path = "/orders/{id}", transactional)]
 #[axum::debug_handler]
 async fn pay(

@@ -1,6 +1,6 @@
-//! What a call, a hold and a waiter cost: how often they go to the allocator, and for how much.
+//! Limits the number and size of allocations for a call, a held lock and a waiter.
 //!
-//! The bounds are a little above what was counted when they were set; lower them when it gets less.
+//! The limits are slightly above the measured values. Lower them when the code improves.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::{
@@ -15,7 +15,7 @@ use zklock::{Error, Guard, Locks, zk_lock};
 
 const MANY: u64 = 10_000;
 
-/// What is resident is so for the whole process.
+/// Runs the tests one at a time, because resident memory is measured for the whole process.
 static ALONE: Mutex<()> = Mutex::new(());
 
 fn alone() -> MutexGuard<'static, ()> {
@@ -33,13 +33,13 @@ async fn entered_again(locks: &Locks, id: u64) -> Result<u64, Error> {
     order(locks, id).await
 }
 
-/// The path, the hold and its place in the call chain.
+/// The three allocations are the path, the hold, and the hold's entry in the call chain.
 #[test]
 fn an_uncontended_call_allocates_three_times() {
     let _alone = alone();
     let locks = Locks::memory();
     let count = |id| measure(|| assert_eq!(at_once(order(&locks, id)).unwrap(), id));
-    // The tables have their size after the first one.
+    // The first call grows the internal tables, so it is not counted.
     count(41);
     for id in 42..50 {
         let once = count(id);
@@ -77,7 +77,7 @@ fn ten_thousand_held_locks_take_less_than_eight_megabytes() {
     assert!(grown <= 8_000_000, "{grown}");
     assert_eq!(locks.snapshot().held.len(), guards.len());
     let given_back = measure(|| drop(guards));
-    // The tables keep the size that they have had.
+    // Some memory remains, because the internal tables keep their capacity.
     let left = held.bytes_current + given_back.bytes_current;
     println!("left when they are given back: {left} bytes");
     assert!(left <= 1_400_000, "{left}");
@@ -100,7 +100,7 @@ fn ten_thousand_waiters_take_less_than_fifteen_megabytes() {
     assert!(each(&waiting) <= 1_275, "{waiting:?}");
     assert!(grown <= 15_000_000, "{grown}");
     assert_eq!(locks.snapshot().waiting.len(), waiters.len());
-    // Each is given the lock in its turn, and a hold of its own with it.
+    // Each waiter must get the lock in turn.
     drop(held);
     for mut waiter in waiters {
         assert!(poll(waiter.as_mut()).is_ready());
@@ -143,7 +143,7 @@ fn poll<F: Future + ?Sized>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// Nothing where the system does not say.
+/// Returns the resident memory in bytes, or 0 on systems without `/proc`.
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

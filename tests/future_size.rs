@@ -1,4 +1,4 @@
-//! What the attribute adds to the size of a future: at most 512 bytes, however large the body.
+//! Checks that the attribute adds at most 512 bytes to a future, however large the body is.
 #![allow(missing_docs, clippy::large_futures, clippy::unwrap_used)]
 
 mod recorder;
@@ -7,7 +7,7 @@ use recorder::{Connection, take_log};
 use zklock::{Error, Guard, Locks, zk_lock};
 
 const ALLOWED: usize = 512;
-/// Kept over an await, so that it is part of the future.
+/// The bodies keep this value across an await, which makes it part of the future.
 type Large = [u8; 4096];
 
 macro_rules! pair {
@@ -38,7 +38,8 @@ pair! {
     }
 }
 
-/// What is not `Copy`: the compiler keeps the place that such a value was copied from.
+/// A large argument that is not `Copy`. For a `Copy` value, the compiler would also keep the
+/// original in the future.
 struct Order(Large);
 
 impl Order {

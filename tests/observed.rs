@@ -1,4 +1,4 @@
-//! The outcome that each call leaves in its span.
+//! Tests of the `tracing` spans of calls, and of the `outcome` field in them.
 
 use std::{
     fmt::Debug,
@@ -21,7 +21,7 @@ use zklock::{
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// What was recorded as an outcome, in order.
+/// Collects the recorded values of the `outcome` field, in order.
 #[derive(Clone, Default)]
 struct Outcomes(Arc<Mutex<Vec<String>>>);
 
@@ -47,7 +47,7 @@ async fn plain(locks: &Locks, lasts: Duration) -> Result<(), Error> {
     Ok(())
 }
 
-/// Runs a statement of its own, then succeeds or fails.
+/// Runs the statement `text`, then succeeds or fails.
 #[zk_lock(path = "/orders", locks = locks, transactional)]
 async fn order(
     locks: &Locks,
@@ -81,7 +81,7 @@ async fn each_call_leaves_its_outcome() -> Outcome {
     let locks = Locks::builder("memory:").pool(pool().await?).connect().await?;
     let are = |expected: &[&str]| {
         let mut outcomes = std::mem::take(&mut *seen.0.lock().unwrap());
-        // With the guard it may be noted once more.
+        // A guard may record the same outcome twice.
         outcomes.dedup();
         assert_eq!(outcomes, expected);
     };
@@ -100,7 +100,7 @@ async fn each_call_leaves_its_outcome() -> Outcome {
     are(&["committed"]);
     assert!(order(&locks, "SELECT 1", false).await.is_err());
     are(&["rolled back"]);
-    // What the body did after that, it did outside of every transaction.
+    // The body ends the transaction itself, so zklock cannot know what it wrote afterwards.
     assert!(order(&locks, "ROLLBACK", false).await.is_err());
     are(&["unknown"]);
     outer(&locks).await?;
@@ -108,7 +108,7 @@ async fn each_call_leaves_its_outcome() -> Outcome {
     Ok(())
 }
 
-/// The spans in the order in which they begin.
+/// Collects the names of the spans in the order in which they are created.
 #[derive(Clone, Default)]
 struct Spans(Arc<Mutex<Vec<&'static str>>>);
 
@@ -130,7 +130,8 @@ async fn instrumented_below(locks: &Locks) -> Result<(), Error> {
     Ok(())
 }
 
-/// `zk_lock` is the span that begins when the lock is asked for.
+/// The `zk_lock` span starts when the lock is requested. A span that starts earlier therefore
+/// includes the wait.
 #[tokio::test]
 async fn a_span_below_the_annotation_contains_the_wait() -> Outcome {
     let seen = Spans::default();

@@ -1,4 +1,5 @@
-//! Under every kind of runtime, and with none: what zklock does for itself, it does on a thread of its own.
+//! Runs zklock on every kind of tokio runtime, and without one. This works because zklock does its
+//! background work on its own thread.
 
 mod support;
 
@@ -22,7 +23,7 @@ use zklock_testkit::{Proxy, ZooKeeper};
 
 use self::support::{Outcome, SOON, World, alone, queued, soon, until};
 
-/// Runs each case on every backend.
+/// Defines a test for each case, in memory and on ZooKeeper.
 macro_rules! on_every_backend {
     ($($case:ident)+) => {
         mod memory {
@@ -60,12 +61,12 @@ fn multi_thread(workers: usize) -> Outcome<Runtime> {
     Ok(Builder::new_multi_thread().worker_threads(workers).enable_all().build()?)
 }
 
-/// The handles are made where the case wants them to be.
+/// Connects a handle on a temporary runtime, so that it is tied to none of the test's runtimes.
 fn locks(world: &World) -> Outcome<Locks> {
     current_thread()?.block_on(world.locks())
 }
 
-/// One annotated function for all of them. It counts who is inside.
+/// The annotated function that all runtimes call. It panics if two calls overlap.
 #[zk_lock(path = "/jobs/{name}", timeout = "60s", locks = locks)]
 async fn job(locks: &Locks, name: &str, inside: &AtomicUsize, done: &AtomicUsize) -> Result<usize, Error> {
     assert_eq!(inside.fetch_add(1, Ordering::SeqCst), 0, "two at a time");
@@ -78,7 +79,7 @@ fn the_same_function_runs_on_every_runtime(world: &World) -> Outcome {
     let counts = Arc::new((AtomicUsize::new(0), AtomicUsize::new(0)));
     let start = Arc::new(Barrier::new(3));
     let mut threads = Vec::new();
-    // All at a time, on the same path.
+    // All three runtimes compete for the same path at once.
     for runtime in [current_thread()?, multi_thread(1)?, multi_thread(3)?] {
         let (locks, counts, start) = (locks(world)?, counts.clone(), start.clone());
         threads.push(thread::spawn(move || {
@@ -162,8 +163,9 @@ async fn sets(locks: &Locks, flag: &AtomicBool) -> Result<(), Error> {
     Ok(())
 }
 
-/// The lock is granted to a call whose runtime is blocked, by something else: nobody takes the grant, and nobody else
-/// must wait for it for longer than its limit. The call is told that nothing was done.
+/// The lock is granted to a call whose runtime is blocked, so the call never sees the grant. Other
+/// waiters must get the lock after that call's hold limit, and its error must say that nothing was
+/// done.
 fn g06_a_grant_that_nobody_polls_is_reaped(world: &World) -> Outcome {
     let (stuck, other) = (locks(world)?, locks(world)?);
     let holder = current_thread()?;
@@ -183,7 +185,7 @@ fn g06_a_grant_that_nobody_polls_is_reaped(world: &World) -> Outcome {
             });
             queued(&stuck, "/a", 2).await?;
             let _ = queueing.send(());
-            // Somebody else's body blocks the only thread there is.
+            // Block the runtime's only thread, as unrelated code might.
             let _ = blocking.send(());
             let _ = waits.recv();
             Ok::<_, support::Failure>(soon("the late grant", waiting).await?)
@@ -206,7 +208,8 @@ fn g06_a_grant_that_nobody_polls_is_reaped(world: &World) -> Outcome {
 }
 
 fn g01_blocked_workers_cost_no_lock_and_stop_no_reaper(world: &World) -> Outcome {
-    // Long enough for a busy machine to keep its session; the workers are blocked for longer.
+    // Long enough for a busy machine to keep its session. The workers are blocked for longer than
+    // this.
     let session = Duration::from_secs(4);
     let (blocked, other) = (current_thread()?.block_on(world.locks_with(session))?, locks(world)?);
     let runtime = multi_thread(2)?;
@@ -221,7 +224,7 @@ fn g01_blocked_workers_cost_no_lock_and_stop_no_reaper(world: &World) -> Outcome
                 let guard = lock.mutex(path.as_str()).timeout(Duration::from_millis(50)).acquire().await?;
                 let body = async {
                     start.wait();
-                    // Past the session timeout, with no way to be woken.
+                    // Block the worker for longer than the session timeout.
                     thread::sleep(session + session / 2);
                 };
                 let result = guard.run(body).await;
@@ -268,14 +271,14 @@ fn a_handle_outlives_the_runtime_that_made_it(world: &World) -> Outcome {
     })?;
     let guard = second.block_on(locks.mutex("/a").timeout(Duration::from_millis(20)).acquire())?;
     drop(second);
-    // The reaper was nobody's but its own.
+    // The reaper still runs, because it belongs to none of the dropped runtimes.
     let third = current_thread()?;
     assert_eq!(third.block_on(soon("the limit", guard.lost())), LostReason::Overrun);
     third.block_on(locks.close());
     Ok(())
 }
 
-/// Polls on a bare thread: no runtime, no timers.
+/// Polls a future on the current thread, without a runtime or timers.
 fn bare<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(thread::Thread);
     impl Wake for Unpark {
@@ -321,19 +324,20 @@ fn no_runtime_is_needed(world: &World) -> Outcome {
 fn g05_a_guard_is_released_on_another_thread_and_outside_of_runtimes(world: &World) -> Outcome {
     let (locks, other) = (locks(world)?, locks(world)?);
     let runtime = current_thread()?;
-    // Released by hand, in another runtime than it was acquired in.
+    // Release the guard on a different runtime from the one that acquired it.
     let guard = runtime.block_on(locks.mutex("/a").timeout(None).acquire())?;
     let released =
         thread::spawn(move || current_thread()?.block_on(guard.release()).map_err(support::Failure::from));
     released.join().map_err(|_| "the release panicked")??;
     drop(runtime.block_on(other.mutex("/a").try_acquire())?.expect("free after a release"));
-    // Dropped with no runtime around, after its own is gone, and by a thread that ends.
+    // Drop the guard on a plain thread, after its runtime has shut down.
     let guard = runtime.block_on(soon("the lock", locks.mutex("/a").timeout(None).acquire()))?;
     drop(runtime);
     thread::spawn(move || drop(guard)).join().map_err(|_| "the drop panicked")?;
     let runtime = current_thread()?;
     let guard = runtime.block_on(soon("the lock", other.mutex("/a").acquire()))?;
-    // Dropped by the destructor of a thread-local, when even the thread's own runtime context may be gone.
+    // Drop the guard in the destructor of a thread-local, when tokio's own thread-locals may
+    // already be gone.
     thread_local! {
         static KEPT: std::cell::RefCell<Option<zklock::Guard>> = const { std::cell::RefCell::new(None) };
     }
@@ -350,7 +354,7 @@ fn g05_locks_dropped_without_a_close_let_go(world: &World) -> Outcome {
     let dropped = runtime.block_on(world.locks())?;
     let guard = runtime.block_on(dropped.mutex("/a").timeout(None).acquire())?;
     drop(dropped);
-    // The guard keeps what it needs.
+    // The guard keeps the connection alive without the handle.
     assert!(guard.is_held());
     assert!(runtime.block_on(other.mutex("/a").try_acquire())?.is_none());
     drop(guard);
@@ -358,7 +362,7 @@ fn g05_locks_dropped_without_a_close_let_go(world: &World) -> Outcome {
     Ok(())
 }
 
-/// In a process of its own, with a server of its own, so that all there is to count is ours.
+/// Runs in its own process with its own server, so that other tests do not affect the counts.
 #[test]
 fn nothing_is_left_of_ten_runtimes() -> Outcome {
     if !alone("nothing_is_left_of_ten_runtimes") {
@@ -377,20 +381,20 @@ fn nothing_is_left_of_ten_runtimes() -> Outcome {
                 job(&locks, "ten", &inside, &done).await?;
                 let kept = locks.mutex("/kept").timeout(None).acquire().await?;
                 match round % 3 {
-                    // Closed, with a guard that is still there.
+                    // Close while a guard is still alive.
                     0 => locks.close().await,
                     1 => {
                         drop(kept);
                         locks.close().await;
                     }
-                    // Neither closed nor released, but dropped.
+                    // Drop everything without closing or releasing.
                     _ => {}
                 }
             }
             Ok::<_, Error>(())
         })?;
     }
-    // Connections of tasks that nobody awaited, and a call that was cut off.
+    // Connection attempts that are cancelled halfway must not leak anything either.
     let runtime = multi_thread(2)?;
     runtime.block_on(async {
         for polls in 0..6 {
@@ -413,7 +417,7 @@ fn nothing_is_left_of_ten_runtimes() -> Outcome {
     })
 }
 
-/// Threads of ours, sockets of this process, sessions and connections at the server.
+/// The zklock threads and the sockets of this process, and the sessions on the server.
 #[derive(Clone, Debug, PartialEq)]
 struct Counts {
     threads: Vec<String>,
@@ -422,12 +426,12 @@ struct Counts {
 }
 
 async fn counts(zookeeper: &ZooKeeper) -> Outcome<Counts> {
-    // The server's first: asking it takes sockets for a moment.
+    // Query the server first, because the query itself briefly uses a socket.
     let dump = zookeeper.word("dump").await?;
     let sessions = dump.lines().filter(|line| line.trim_start().starts_with("0x")).count();
     let mut threads = Vec::new();
     for task in fs::read_dir("/proc/self/task")? {
-        // One that ends meanwhile is gone.
+        // Skip a thread that has exited in the meantime.
         let Ok(name) = fs::read_to_string(task?.path().join("comm")) else { continue };
         if name.starts_with("zklock") {
             threads.push(name.trim().to_owned());
@@ -441,7 +445,8 @@ async fn counts(zookeeper: &ZooKeeper) -> Outcome<Counts> {
     Ok(Counts { threads, sockets, sessions })
 }
 
-/// What an application's subscriber does on zklock's own thread must not cost a lock.
+/// An application's `tracing` subscriber also runs on zklock's thread. If it panics there, the
+/// reaper must keep working.
 #[test]
 fn g06_a_subscriber_that_panics_does_not_end_the_watch() -> Outcome {
     if !alone("g06_a_subscriber_that_panics_does_not_end_the_watch") {
@@ -452,7 +457,8 @@ fn g06_a_subscriber_that_panics_does_not_end_the_watch() -> Outcome {
     multi_thread(1)?.block_on(async {
         let locks = World::memory().await?.locks().await?;
         let brief = Duration::from_millis(50);
-        // Nobody polls them or lets go of them, so each is warned of, stopped and released over its head.
+        // These guards are never run or dropped, so the reaper logs a warning for each and releases
+        // it by force.
         let guards = [
             locks.mutex("/a").timeout(brief).acquire().await?,
             locks.mutex("/b").timeout(2 * brief).acquire().await?,
@@ -467,7 +473,8 @@ fn g06_a_subscriber_that_panics_does_not_end_the_watch() -> Outcome {
     })
 }
 
-/// Nor the connection, which each cut is told of.
+/// zklock logs each lost connection. A subscriber that panics on that event must not prevent the
+/// reconnect.
 #[test]
 fn a_subscriber_that_panics_does_not_end_the_session() -> Outcome {
     if !alone("a_subscriber_that_panics_does_not_end_the_session") {
@@ -488,7 +495,7 @@ fn a_subscriber_that_panics_does_not_end_the_session() -> Outcome {
     })
 }
 
-/// Panics at each event of zklock's own thread, and counts.
+/// A subscriber that panics on each event from zklock's thread, and counts those panics.
 struct Panics(Arc<AtomicUsize>);
 
 impl tracing::Subscriber for Panics {

@@ -1,5 +1,5 @@
-//! What the attribute refuses, and in which words. A case holds one kind of mistake, since an error of the expansion
-//! hides what the compiler would find later.
+//! Checks the compile errors for misuses of the attribute. Each file contains one kind of mistake,
+//! because a macro error hides the compiler's later errors.
 
 #[test]
 fn refused() {

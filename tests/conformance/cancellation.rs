@@ -7,7 +7,7 @@ use zklock::{Error, Guard, Locks};
 
 use crate::support::{DropAt, Outcome, Random, World, poll_times, queued, soon};
 
-/// More polls than any of these futures takes.
+/// More polls than any of these futures needs to complete.
 const POLLS: usize = 12;
 
 pub(crate) async fn g08_a_wait_dropped_at_any_poll_leaves_nothing(world: World) -> Outcome {
@@ -17,7 +17,8 @@ pub(crate) async fn g08_a_wait_dropped_at_any_poll_leaves_nothing(world: World) 
             for drop_at in [DropAt::Once, DropAt::Wake] {
                 let guard = other.mutex(path(fair)).fair(fair).timeout(None).acquire().await?;
                 let wait = poll_times(polls, drop_at, locks.mutex(path(fair)).fair(fair).acquire());
-                // The release is what wakes the one that is dropped then.
+                // With `DropAt::Wake`, this release causes the wake-up at which the waiter is
+                // dropped.
                 let release = async {
                     if matches!(drop_at, DropAt::Wake) {
                         tokio::task::yield_now().await;
@@ -44,7 +45,8 @@ pub(crate) async fn g08_a_wait_dropped_at_any_poll_leaves_nothing(world: World) 
     Ok(())
 }
 
-/// A wait behind a holder who does not go is never polled that often: then it is dropped after a while.
+/// Drops the wait after 50 ms. While the holder keeps the lock, the waiter may never be woken often
+/// enough to use up its polls.
 async fn poll_or_time_out(
     wait: impl Future<Output = Option<Result<Guard, Error>>>,
 ) -> Option<Result<Guard, Error>> {
@@ -121,17 +123,20 @@ pub(crate) async fn g05_a_race_of_cancel_and_grant_has_one_outcome_unfair(world:
 
 async fn race_cancel_and_grant(world: World, fair: bool) -> Outcome {
     let [holder, waiter] = [world.locks().await?, world.locks().await?];
-    // 100,000 in memory and 2,000 on a server, with those of the other kind.
+    // Together with the test of the other fairness, this gives 100,000 rounds in memory and 2,000
+    // on a server.
     let rounds = if world.is_shared_by_processes() { 1_000 } else { 50_000 };
     let mut random = Random::new();
     let (mut granted, mut cancelled) = (0, 0);
-    // How long a hand-over takes on this machine, found out on the way, so that the two meet about half of the time.
+    // The loop adapts both delays, in microseconds, to the speed of this machine, so that each side
+    // wins about half of the races.
     let (mut cancel_within, mut release_within) = (200, 200);
     for round in 0..rounds {
         let guard = holder.mutex(path(fair)).fair(fair).timeout(None).acquire().await?;
         let cancel_after = Duration::from_micros(random.below(cancel_within));
         let release_after = Duration::from_micros(random.below(release_within));
-        // The two race on two workers, from the moment at which both are there.
+        // The barrier starts the cancellation and the release at the same time, on two worker
+        // threads.
         let start = std::sync::Arc::new(tokio::sync::Barrier::new(2));
         let waiting = tokio::spawn({
             let (lock, start) = (waiter.mutex(path(fair)).fair(fair).timeout(None), start.clone());
@@ -164,7 +169,8 @@ async fn race_cancel_and_grant(world: World, fair: bool) -> Outcome {
             cancelled += 1;
             (cancel_within, release_within) = (cancel_within * 11 / 10 + 1, (release_within * 9 / 10).max(1));
         }
-        // Either way it is free now; a grant that nobody took is on its way back.
+        // The lock must become free in both cases. A grant that the waiter never took is released
+        // in the background.
         let next = soon("the lock after the race", holder.mutex(path(fair)).fair(fair).acquire()).await?;
         next.release().await?;
     }
@@ -173,7 +179,8 @@ async fn race_cancel_and_grant(world: World, fair: bool) -> Outcome {
     free(&holder, fair).await
 }
 
-/// Releases at the very moment at which the limit passes: one of the two, once, and nothing is left in the tables.
+/// Releases a lock at the moment its hold limit expires. Exactly one of the two must end the hold,
+/// and the snapshot must be empty afterwards.
 pub(crate) async fn g05_a_race_of_release_and_limit_has_one_outcome(world: World) -> Outcome {
     let [locks, other] = [world.locks().await?, world.locks().await?];
     let mut random = Random::new();
@@ -195,7 +202,8 @@ pub(crate) async fn g05_a_race_of_release_and_limit_has_one_outcome(world: World
     free(&other, true).await
 }
 
-/// The same with many at a time: while the reaper goes through what is due, those further back are released.
+/// Races many releases against their hold limits, so that some holds are released while the reaper
+/// is working through the expired ones.
 pub(crate) async fn g05_many_releases_race_their_limits(world: World) -> Outcome {
     const HOLDS: usize = 100;
     let locks = world.locks().await?;
@@ -228,7 +236,7 @@ pub(crate) async fn g05_many_releases_race_their_limits(world: World) -> Outcome
     Ok(())
 }
 
-/// More exact than a timer.
+/// Waits by yielding, which is more precise than a timer.
 async fn pause(duration: Duration) {
     let start = Instant::now();
     while start.elapsed() < duration {
@@ -236,15 +244,17 @@ async fn pause(duration: Duration) {
     }
 }
 
-/// Tries leave in the background, so each kind has a path of its own.
+/// Gives fair and unfair locks separate paths. A dropped attempt is removed in the background, and
+/// could otherwise cause `WrongKind`.
 fn path(fair: bool) -> &'static str {
     if fair { "/fair" } else { "/unfair" }
 }
 
-/// Nothing is left in the queue, and the lock is to be had.
+/// Checks that the queue is empty and that the lock can be acquired.
 async fn free(locks: &Locks, fair: bool) -> Outcome {
     queued(locks, path(fair), 0).await?;
-    // Waiting for it: the create of a call that was dropped may still have been on its way to the server.
+    // Wait instead of trying once, because the request of a dropped call may still be on its way to
+    // the server.
     let guard = soon("the lock", locks.mutex(path(fair)).fair(fair).acquire()).await?;
     guard.release().await?;
     Ok(())

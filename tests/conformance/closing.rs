@@ -47,7 +47,7 @@ pub(crate) async fn closing_ends_holders_and_waiters_of_every_kind(world: World)
     for (path, lock) in world.kinds(&locks) {
         let lock = lock.timeout(None);
         let guard = lock.clone().acquire().await?;
-        // The writer in between makes readers and permits wait too.
+        // Queue a writer first, so that the second reader or permit has to wait too.
         let mut waiters = Vec::new();
         for lock in [locks.write(path), lock] {
             waiters.push(tokio::spawn(lock.acquire()));
@@ -95,7 +95,8 @@ pub(crate) async fn closing_may_be_cancelled_and_called_again(world: World) -> O
     soon("closing", locks.close()).await;
     assert!(!guard.is_held());
     if world.is_shared_by_processes() {
-        // Closed means that the session is over, whichever call began it.
+        // When `close` returns, the session has ended, even if an earlier, cancelled call started
+        // closing it.
         other.mutex("/a").try_acquire().await?.expect("free").release().await?;
     }
     Ok(())
@@ -119,7 +120,7 @@ pub(crate) async fn closing_waits_for_a_body_that_blocks_no_longer_than_the_grac
         }
     });
     soon("the body", runs).await?;
-    // The body is let go on only afterwards.
+    // The body stays blocked until after `close` has returned.
     soon("closing over a blocked body", locks.close()).await;
     if world.is_shared_by_processes() {
         world.locks().await?.mutex("/a").try_acquire().await?.expect("free").release().await?;
@@ -143,7 +144,8 @@ pub(crate) async fn a_closed_handle_grants_nothing(world: World) -> Outcome {
     Ok(())
 }
 
-/// Whatever it falls together with: an extension must not put off what `close` has ended.
+/// However `extend` and `close` interleave, an extension must not revive a hold that `close` has
+/// ended.
 pub(crate) async fn closing_while_limits_are_moved_does_not_hang(world: World) -> Outcome {
     for _ in 0..5 {
         let locks = if world.is_shared_by_processes() {
@@ -157,7 +159,8 @@ pub(crate) async fn closing_while_limits_are_moved_does_not_hang(world: World) -
             guards.push(locks.mutex(path.as_str()).timeout(None).acquire().await?);
         }
         let extending = tokio::task::spawn_blocking(move || {
-            // Until the last of them is closed, and kept afterwards: nobody lets go of them but the grace time.
+            // Keep extending until every hold is closed. The guards stay alive afterwards, so only
+            // the grace period can release them.
             while guards.iter().any(|guard| guard.extend(Duration::from_hours(1)).is_ok()) {}
             guards
         });

@@ -1,4 +1,4 @@
-//! What locks in a database are to hold, beside what all locks do.
+//! Tests that are specific to locks stored in PostgreSQL.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,8 @@ async fn many_who_create_the_tables_at_once_all_connect() -> Outcome {
     Ok(())
 }
 
-/// Each of them would grant twice, or lose a grant, if the locks left it as it is.
+/// zklock must override each of these database defaults. Otherwise it would grant a lock twice or
+/// lose a grant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_the_defaults_of_a_database_do_not_matter() -> Outcome {
     let url = database().await?;
@@ -58,7 +59,8 @@ async fn g01_the_defaults_of_a_database_do_not_matter() -> Outcome {
     granting::g01_one_holder_at_a_time_fair(World::at(url)).await
 }
 
-/// Its one connection first lacks what a session has prepared, then has what the next ones want to prepare.
+/// The pooler has one server connection. First that connection loses a session's prepared
+/// statements. Then it already has the statements that later sessions try to prepare.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_a_pooler_may_lose_and_share_prepared_statements() -> Outcome {
     let server = Postgres::shared().await?;
@@ -88,7 +90,7 @@ struct Shop {
 impl Shop {
     #[zk_lock(path = "/orders/{id}", locks = self.locks, transactional)]
     async fn pay(&self, id: i64, #[tx] tx: &mut PgConnection) -> Result<i64, Problem> {
-        // A lock inside of the transaction, while the only connection is in use.
+        // Take another lock while the transaction occupies the pool's only connection.
         let inner = self.locks.mutex("/inner").acquire().await?;
         let one = sqlx::query_scalar("SELECT $1 * 2").bind(id).fetch_one(&mut *tx).await?;
         inner.release().await?;
@@ -110,12 +112,13 @@ async fn ask(locks: &Locks, #[tx] tx: &mut PgConnection) -> Result<i32, Problem>
     Ok(sqlx::query_scalar("SELECT 1").fetch_one(&mut *tx).await?)
 }
 
-/// The lock would be taken in the transaction, on a link that gives no answers any more.
+/// The call tries to take a transaction lock on a connection that has stopped replying.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g13_a_silent_link_keeps_no_call_for_ever() -> Outcome {
     let url = database().await?;
     let proxy = Proxy::start(&url).await?;
-    // A connection that is looked at before it is used would be found out.
+    // Disable the pool's health check, which would detect the silent connection before zklock uses
+    // it.
     let pool = PgPoolOptions::new().max_connections(1).test_before_acquire(false);
     let pool = pool.connect(&proxy.url(&url)).await?;
     let locks = patient(&url).pool(pool.clone()).connect().await?;
@@ -123,13 +126,13 @@ async fn g13_a_silent_link_keeps_no_call_for_ever() -> Outcome {
     until("the connection is back in the pool", async || pool.num_idle() == 1).await?;
     proxy.black_hole(Direction::ToClient);
     assert!(soon("an error", ask(&locks)).await.is_err());
-    // Nothing of it is left in the way of others.
+    // The failed call must leave nothing that blocks others.
     proxy.heal()?;
     soon("the lock", locks.mutex("/silent").acquire()).await?.release().await?;
     Ok(())
 }
 
-/// The two forms of a lock, one in the line of its path and one in the transaction that needs it, keep each other out.
+/// A transaction lock and a queue entry on the same path must exclude each other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome {
     let url = database().await?;
@@ -155,7 +158,7 @@ async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome 
     Ok(())
 }
 
-/// As by an operator, or a restart.
+/// The pool's connection is terminated, as by an operator or a server restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_go_on_taking_their_locks_after_a_connection_was_ended() -> Outcome {
     let url = database().await?;
@@ -182,7 +185,8 @@ async fn g13_an_outage_is_told_before_the_wait_is_over() -> Outcome {
     until("a lock after the outage", async || locks.mutex("/b").acquire().await.is_ok()).await
 }
 
-/// A transaction that tries at the same moment would give way to that row, and nobody get a free lock.
+/// A failed `try_acquire` must not commit a queue row, even briefly. A transaction that tried at
+/// the same moment would yield to that row, and neither would get a free lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g03_a_try_that_a_transaction_refuses_is_never_seen_in_the_line() -> Outcome {
     let url = database().await?;
@@ -211,7 +215,8 @@ async fn g07_an_outage_ends_a_transactions_lock_and_the_wait_for_a_release() -> 
     Ok(())
 }
 
-/// All read, give way, and write what they have read plus one. Half of the transactions fail.
+/// Every task reads the counter, yields, and writes the value plus one. Half of the transactions
+/// fail on purpose.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_both_forms_count_exactly_together() -> Outcome {
     const ROUNDS: i64 = 40;
@@ -257,8 +262,8 @@ impl Till {
         Ok(Self { locks, pool })
     }
 
-    /// A call whose transaction has taken the lock. Where the pool has no connection at hand, a call stands in line: that can be on a
-    /// busy machine, and not for ever.
+    /// Starts a call that holds a transaction lock and pauses in its body. On a busy machine a call
+    /// may fall back to a queue entry, so this retries up to 100 times.
     async fn pause_in_a_transaction(
         &self,
         url: &str,
@@ -326,7 +331,7 @@ async fn g08_lost_answers_leave_nothing_in_the_line() -> Outcome {
     Ok(())
 }
 
-/// As after a fail-over to a server that has not got the last transactions.
+/// Simulates a failover to a server that is missing the last transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g02_tokens_grow_though_the_server_has_lost_the_last_ones() -> Outcome {
     let url = database().await?;
@@ -337,14 +342,15 @@ async fn g02_tokens_grow_though_the_server_has_lost_the_last_ones() -> Outcome {
     locks.close().await;
     let server = Postgres::shared().await?;
     server.sql(&url, "SELECT setval('zklock_ticket', 1)").await?;
-    // The server does so itself after a crash.
+    // PostgreSQL empties this unlogged table by itself after a crash.
     server.sql(&url, "TRUNCATE zklock_run").await?;
     let next = patient(&url).connect().await?.mutex("/a").acquire().await?.fencing_token();
     assert!(next > last, "{next} after {last}");
     Ok(())
 }
 
-/// Logical replication, as for a new major version, copies rows and no sequences.
+/// The ticket sequence goes back after a move by logical replication, which copies rows but not
+/// sequences.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_a_sequence_that_goes_back_lets_nobody_pass_the_holder() -> Outcome {
     let url = database().await?;
@@ -356,7 +362,7 @@ async fn g01_a_sequence_that_goes_back_lets_nobody_pass_the_holder() -> Outcome 
         let lock = other.mutex("/b");
         tokio::spawn(async move { lock.acquire().await?.release().await })
     };
-    // They may stand in line in any order.
+    // The waiters may join the queue in any order.
     let waiters = [turn(), turn(), turn()];
     queued(&other, "/b", 4).await?;
     assert!(guards.iter().all(Guard::is_held));
@@ -369,7 +375,7 @@ async fn g01_a_sequence_that_goes_back_lets_nobody_pass_the_holder() -> Outcome 
     Ok(())
 }
 
-/// An operator deletes a place by hand and forgets COMMIT.
+/// An operator locks a queue row, for example by deleting it, and forgets to commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_row_that_somebody_has_locked_holds_up_its_path_only() -> Outcome {
     let url = database().await?;
@@ -396,7 +402,8 @@ async fn g07_a_row_that_somebody_has_locked_holds_up_its_path_only() -> Outcome 
     Ok(())
 }
 
-/// The connection breaks while a request waits in the server, which then carries it out.
+/// The connection breaks while a request is blocked in the server. The server executes the request
+/// afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g08_a_process_that_closes_during_a_request_leaves_no_place() -> Outcome {
     let url = database().await?;
@@ -418,7 +425,8 @@ async fn g08_a_process_that_closes_during_a_request_leaves_no_place() -> Outcome
     Ok(())
 }
 
-/// Until so many wait for locks of the server, or have given up.
+/// Waits until `number` connections are blocked on a server lock, or until the zklock session is
+/// gone.
 async fn blocked(connection: &mut PgConnection, number: i64) -> Outcome {
     let query = "SELECT count(*) >= $1 OR NOT EXISTS (SELECT FROM zklock_session) FROM pg_stat_activity \
                  WHERE datname = current_database() AND wait_event_type = 'Lock'";

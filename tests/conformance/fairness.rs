@@ -35,7 +35,8 @@ pub(crate) async fn unfair_waiters_all_get_it_in_the_end(world: World) -> Outcom
     queued(&handles[0], "/a", 0).await
 }
 
-/// It would always be the quickest.
+/// A holder that re-acquires immediately would always win the race, unless zklock gives the other
+/// waiter a turn.
 pub(crate) async fn an_unfair_holder_that_comes_back_at_once_lets_others_in(world: World) -> Outcome {
     let locks = world.locks().await?;
     let lock = || locks.mutex("/a").fair(false);
@@ -88,8 +89,8 @@ pub(crate) async fn an_unfair_try_does_not_wait_for_the_waiters_beside_it(world:
         async move { lock.acquire().await?.release().await }
     });
     until("a waiter", async || !other.snapshot().waiting.is_empty()).await?;
-    // On the same handle as the waiter. Answers to be had at once, however slow the machine, do not take half a second
-    // each.
+    // Try on the waiter's own handle. Each try must fail at once, which takes far less than 500 ms
+    // even on a slow machine.
     let start = Instant::now();
     for _ in 0..TRIES {
         assert!(soon("a try", other.mutex("/a").fair(false).try_acquire()).await?.is_none());
@@ -100,7 +101,8 @@ pub(crate) async fn an_unfair_try_does_not_wait_for_the_waiters_beside_it(world:
     Ok(())
 }
 
-/// They exclude each other where the store has both on one path, and are refused else.
+/// A store that supports fair and unfair locks on one path makes them exclude each other. Other
+/// stores refuse the mix.
 pub(crate) async fn fair_and_unfair_do_not_mix_on_one_path(world: World) -> Outcome {
     let [one, other] = [world.locks().await?, world.locks().await?];
     if world.mixes_kinds() {

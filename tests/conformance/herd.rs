@@ -1,4 +1,5 @@
-//! What the server has to tell whom: only it can say, so there is no counterpart in memory.
+//! Checks that ZooKeeper wakes only a few waiters on a release. The tests read the server's list of
+//! watches, so they do not apply to other stores.
 
 use std::collections::HashMap;
 
@@ -6,7 +7,7 @@ use zklock_testkit::ZooKeeper;
 
 use crate::support::{Outcome, World, queued, soon, until};
 
-/// The sessions that watch each node below the chroot.
+/// Returns, for each node under the chroot, the number of sessions that watch it.
 async fn watchers(chroot: &str) -> Outcome<HashMap<String, usize>> {
     let answer = ZooKeeper::shared().await?.word("wchp").await?;
     let mut watchers = HashMap::new();
@@ -21,8 +22,8 @@ async fn watchers(chroot: &str) -> Outcome<HashMap<String, usize>> {
     Ok(watchers)
 }
 
-/// A release is told to the next in line, who has the lock then, and to the one behind it, who then sees that it is
-/// next; to nobody else, however many wait.
+/// However long the queue is, a release notifies at most two waiters: the new holder, and the
+/// waiter that is now next.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g09_a_release_is_told_to_two_at_most() -> Outcome {
     const WAITERS: usize = 12;
@@ -37,14 +38,15 @@ async fn g09_a_release_is_told_to_two_at_most() -> Outcome {
         queued(&handles[0], "/a", number + 2).await?;
     }
     for left in (0..WAITERS).rev() {
-        // The waiters, without the holder: each has its own node to watch, and all but a few have one.
+        // Wait until the watches are set. There must be at least one watched node for each
+        // remaining waiter.
         let mut seen = HashMap::new();
         let watched = until("one watch a waiter", async || {
             seen = watchers(&chroot).await.unwrap_or_default();
             seen.keys().filter(|node| node.contains("-lock-")).count() > left
         });
         watched.await.map_err(|error| format!("{error}: {left} of {seen:?}"))?;
-        // Those two, and whose node it is.
+        // A node may be watched by the two next waiters and by its owner.
         assert!(seen.values().all(|sessions| *sessions <= 3), "a herd at {left}: {seen:?}");
         let next = waiters.remove(0);
         last.release().await?;
@@ -54,7 +56,7 @@ async fn g09_a_release_is_told_to_two_at_most() -> Outcome {
     Ok(())
 }
 
-/// Of the waiters of one process for an unfair lock, one speaks for all.
+/// All waiters of one process for an unfair lock share a single watch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfair_waiters_of_one_process_watch_once() -> Outcome {
     let world = World::zookeeper().await?;
@@ -69,7 +71,7 @@ async fn unfair_waiters_of_one_process_watch_once() -> Outcome {
     until("ten waiters", async || other.snapshot().waiting.len() == 10).await?;
     until("a watch", async || watchers(&chroot).await.is_ok_and(|seen| !seen.is_empty())).await?;
     let seen = watchers(&chroot).await?;
-    // The holder watches its own node, once it has had it for a while.
+    // The second watch is the holder's. It starts watching its own node after a while.
     assert!(seen.values().sum::<usize>() <= 2, "{seen:?}");
     guard.release().await?;
     for waiter in waiters {

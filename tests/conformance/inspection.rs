@@ -47,7 +47,7 @@ pub(crate) async fn a_snapshot_shows_what_is_ending(world: World) -> Outcome {
     let (unblock, blocked) = mpsc::channel::<()>();
     let (running, runs) = oneshot::channel();
     let call = tokio::spawn({
-        // Long enough for the body to begin on a busy machine.
+        // This limit leaves a busy machine time to start the body.
         let lock = locks.mutex("/a").timeout(Duration::from_millis(500));
         async move {
             let guard = lock.acquire().await?;
@@ -59,7 +59,8 @@ pub(crate) async fn a_snapshot_shows_what_is_ending(world: World) -> Outcome {
         }
     });
     soon("the body", runs).await?;
-    // The grace time is longer than the machine takes to look; should it be missed, it is gone at the next look.
+    // The hold is in the `Ending` phase during the grace period. A slow machine may miss that
+    // phase, so an empty snapshot passes too.
     until("an ending hold, or none", async || {
         locks.snapshot().held.iter().all(|held| held.phase == HoldPhase::Ending)
     })
@@ -90,7 +91,7 @@ pub(crate) async fn inspect_shows_the_queue_of_all_handles(world: World) -> Outc
         for entry in &queue {
             assert_eq!(entry.identity.as_deref(), Some("a tester"));
             let since = entry.since.expect("ours say since when");
-            // Servers keep milliseconds.
+            // Allow some slack, because servers store the time only to the millisecond.
             assert!(
                 since + Duration::from_secs(1) >= started
                     && since <= SystemTime::now() + Duration::from_secs(1)

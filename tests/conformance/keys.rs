@@ -4,7 +4,7 @@ use zklock::{Error, LockPath};
 
 use crate::support::{Outcome, World, queued, soon};
 
-/// What a template, a configuration file or an attacker may come up with.
+/// Returns awkward paths that could come from a template, a configuration file or an attacker.
 fn nasty_paths() -> Vec<String> {
     let mut paths: Vec<String> = [
         "",
@@ -86,7 +86,7 @@ pub(crate) async fn g11_every_path_has_one_verdict(world: World) -> Outcome {
     let mut wrong = Vec::new();
     for text in nasty_paths() {
         let shown = || format!("{:.60?} ({} bytes)", text, text.len());
-        // The verdict is the path's own, so that it is the same on a laptop as on the server.
+        // `LockPath::new` alone decides whether a path is valid, so every store must agree with it.
         match (LockPath::new(&text), soon("a verdict", locks.mutex(text.as_str()).acquire()).await) {
             (Ok(path), Ok(guard)) => {
                 if path.as_str() != text {
@@ -134,8 +134,8 @@ pub(crate) async fn g11_a_path_above_a_held_one_is_a_lock_of_its_own(world: Worl
     apart(&world, ("/a/b", true), ("/a", true)).await
 }
 
-/// On ZooKeeper an unfair lock is a node of its own, which cannot have others below it: said, and not waited for. Elsewhere
-/// the two have nothing to do with each other.
+/// On ZooKeeper an unfair lock is an ephemeral node, which cannot have children. A lock below it
+/// must fail at once instead of waiting. In the databases and Redis the two paths are independent.
 pub(crate) async fn nothing_is_locked_below_a_held_unfair_path(world: World) -> Outcome {
     for fair in [true, false] {
         apart_is_wrong(&world, ("/a", false), ("/a/b", fair)).await?;
@@ -171,7 +171,8 @@ async fn apart_is_wrong(world: &World, first: (&str, bool), second: (&str, bool)
     queued(&other, second.0, 0).await
 }
 
-/// Both are held at a time, in either order of release, and are free afterwards.
+/// Checks that both locks can be held at once, and that both are free after either order of
+/// release.
 async fn apart(world: &World, first: (&str, bool), second: (&str, bool)) -> Outcome {
     let [one, other] = [world.locks().await?, world.locks().await?];
     for first_goes_first in [true, false] {

@@ -1,4 +1,4 @@
-//! Readers, writers and permits.
+//! Tests of read-write locks and semaphores.
 
 use std::{
     sync::{
@@ -21,7 +21,7 @@ async fn hold(lock: Lock) -> Outcome<Guard> {
     Ok(soon("a lock that is free", lock.timeout(None).acquire()).await?)
 }
 
-/// Gets in line as the contender with this number.
+/// Spawns an acquire, and returns once it has joined the queue as entry number `number`.
 async fn join(locks: &Locks, lock: Lock, number: usize) -> Outcome<Waiter> {
     let waiter = tokio::spawn(lock.timeout(None).acquire());
     queued(locks, PATH, number).await?;
@@ -32,7 +32,7 @@ async fn granted(waiter: Waiter) -> Outcome<Guard> {
     Ok(soon("a waiter's turn", waiter).await??)
 }
 
-/// It has left the line again when this returns.
+/// Returns whether `try_acquire` fails. The attempt has left the queue when this function returns.
 async fn is_busy(locks: &Locks, lock: Lock) -> Outcome<bool> {
     let before = locks.inspect(PATH).await?.len();
     let is_busy = lock.try_acquire().await?.is_none();
@@ -71,7 +71,8 @@ pub(crate) async fn g09_a_writer_waits_for_earlier_readers_only(world: World) ->
     for (number, locks) in [&other, &one, &one, &other, &one].into_iter().enumerate() {
         late.push(join(locks, locks.read(PATH), 4 + number).await?);
     }
-    // The reader right before the writer is not the last one to hold.
+    // Release the writer's direct predecessor first. The writer must keep waiting for the earlier
+    // reader.
     second.release().await?;
     queued(&one, PATH, 7).await?;
     assert_eq!(holders(&one).await?[..3], [true, false, false]);
@@ -163,7 +164,8 @@ pub(crate) async fn g09_whichever_permit_is_freed_goes_to_the_first_waiter(world
     Ok(())
 }
 
-/// A database counts only near the front of the line, and what is near follows from the declared number.
+/// A database store examines only the front of the queue, as far as the declared number of permits
+/// requires. It must look further when a higher number is stored.
 pub(crate) async fn g01_a_long_line_holds_as_many_permits_as_count(world: World) -> Outcome {
     let locks = world.locks().await?;
     let mut waiters: JoinSet<_> =
@@ -197,7 +199,7 @@ pub(crate) async fn the_number_of_permits_is_agreed_or_stored(world: World) -> O
     assert!(is_busy(&other, other.semaphore(PATH, 9)).await?);
     second.release().await?;
     queued(&one, PATH, 0).await?;
-    // The number outlasts an empty line.
+    // The stored number still applies after the queue has been empty.
     let third = hold(one.semaphore(PATH, 9)).await?;
     assert!(is_busy(&other, other.semaphore(PATH, 9)).await?);
     one.set_permits(PATH, None).await?;
@@ -206,7 +208,7 @@ pub(crate) async fn the_number_of_permits_is_agreed_or_stored(world: World) -> O
 }
 
 pub(crate) async fn g01_a_crowd_of_all_kinds_keeps_to_the_rule(world: World) -> Outcome {
-    // Readers, permits, and those who hold alone.
+    // The current number of readers, of permit holders, and of exclusive holders.
     let inside = Arc::new([0, 0, 0].map(AtomicU32::new));
     let mut tasks = JoinSet::new();
     for (task, locks) in world.handles(3).await?.into_iter().cycle().take(12).enumerate() {
@@ -221,7 +223,7 @@ pub(crate) async fn g01_a_crowd_of_all_kinds_keeps_to_the_rule(world: World) -> 
                 };
                 let _guard = hold(lock).await?;
                 assert!(inside[group].fetch_add(1, SeqCst) < most);
-                // The work.
+                // Simulate some work.
                 tokio::time::sleep(Duration::from_millis(2)).await;
                 assert!((0..3).all(|other| other == group || inside[other].load(SeqCst) == 0));
                 inside[group].fetch_sub(1, SeqCst);

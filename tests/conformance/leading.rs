@@ -1,4 +1,4 @@
-//! Work that one of several handles does at a time.
+//! Tests of leader election with `Locks::lead`.
 
 use std::{
     panic,
@@ -17,11 +17,11 @@ use zklock::{Error, Locks, LostReason, Term};
 
 use crate::support::{Outcome, World, queued, soon, until};
 
-/// Who leads, and whether there have ever been two.
+/// Counts the current leaders, and panics if there are ever two.
 #[derive(Clone, Default)]
 struct Throne(Arc<AtomicUsize>);
 
-/// On it until it is dropped.
+/// Counts as one leader until it is dropped.
 struct Seat(Throne);
 
 impl Throne {
@@ -37,7 +37,7 @@ impl Drop for Seat {
     }
 }
 
-/// Leads until it is stopped, and tells each term.
+/// Spawns a candidate that leads until it is stopped. The channel receives each of its terms.
 fn reign(locks: &Locks, throne: &Throne) -> (JoinHandle<Result<(), Error>>, mpsc::UnboundedReceiver<Term>) {
     let (tell, terms) = mpsc::unbounded_channel();
     let throne = throne.clone();
@@ -70,7 +70,7 @@ pub(crate) async fn one_leads_until_it_is_closed_and_the_next_takes_over(world: 
     queued(&other, "/indexer", 2).await?;
     assert!(others.try_recv().is_err());
     if !world.is_shared_by_processes() {
-        // There is one handle, so that closing would end both.
+        // In memory both handles are the same `Locks`, so closing one would stop both candidates.
         first.abort();
         let after = next(&mut others).await?;
         assert!(after.fencing_token() > term.fencing_token() && !term.is_leading());
@@ -107,7 +107,8 @@ pub(crate) async fn who_resigns_stands_behind_the_others(world: World) -> Outcom
     queued(&other, "/indexer", 0).await
 }
 
-/// Others take over at once, and it comes back after a pause.
+/// When a leader fails, another candidate takes over at once. The failed one rejoins the queue
+/// after a pause.
 pub(crate) async fn a_leader_that_fails_lets_others_lead(world: World) -> Outcome {
     let throne = Throne::default();
     let (locks, other) = (world.locks().await?, world.locks().await?);
@@ -126,7 +127,7 @@ pub(crate) async fn a_leader_that_fails_lets_others_lead(world: World) -> Outcom
                         let _ = told.await;
                         panic::resume_unwind(Box::new("as a body may"));
                     }
-                    // `?` takes what a body may fail with.
+                    // `?` must accept any error type in the leader's work.
                     _ => Err(std::io::Error::other("it cannot work"))?,
                 }
                 Ok(())
@@ -138,7 +139,7 @@ pub(crate) async fn a_leader_that_fails_lets_others_lead(world: World) -> Outcom
     queued(&other, "/indexer", 2).await?;
     drop(go_on);
     next(&mut others).await?;
-    // It asks again after a second.
+    // The failed leader rejoins the queue after about a second.
     queued(&other, "/indexer", 2).await?;
     second.abort();
     until("a second call", async || calls.load(SeqCst) >= 2).await?;
@@ -148,7 +149,7 @@ pub(crate) async fn a_leader_that_fails_lets_others_lead(world: World) -> Outcom
     Ok(())
 }
 
-/// Also what the work has given to tasks of its own.
+/// The next term must also wait for tasks that the leader has spawned with `Term::run`.
 pub(crate) async fn nobody_leads_before_the_tasks_of_a_term_have_stopped(world: World) -> Outcome {
     let locks = world.locks().await?;
     let throne = Throne::default();
@@ -162,7 +163,7 @@ pub(crate) async fn nobody_leads_before_the_tasks_of_a_term_have_stopped(world: 
                 let told = term.clone();
                 let task = tokio::spawn(term.run(async move {
                     let _seat = seat;
-                    // In the lock, as the work itself is.
+                    // The spawned task is inside the leader's lock, so it can re-enter that lock.
                     locks.mutex("/indexer").acquire().await?.release().await?;
                     let _ = tell.send(told);
                     std::future::pending::<Result<(), Error>>().await

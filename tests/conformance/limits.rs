@@ -76,15 +76,15 @@ pub(crate) async fn g10_extending_an_inner_lock_past_the_outer_limit_is_refused(
     Ok(())
 }
 
-/// Whoever extends at the very moment at which the limit passes is told one thing, and that one happens: either the
-/// lock is held for the new time, or it is over and is given back within the grace time.
+/// Calls `extend` at the moment the hold limit expires. If it succeeds, the lock must be held for
+/// the new time. If it fails, the lock must be released within the grace period.
 pub(crate) async fn g06_extending_does_not_put_off_a_force_release(world: World) -> Outcome {
     let [locks, other] = [world.locks().await?, world.locks().await?];
     let limit = Duration::from_millis(3);
     for round in 0..60 {
         let guard = locks.mutex("/a").timeout(limit).acquire().await?;
         let granted = Instant::now();
-        // Around the limit, by spinning: a timer is too coarse.
+        // Spin to keep extending close to the limit, because a timer is too coarse.
         let mut extended = Ok(());
         while granted.elapsed() < limit + Duration::from_micros(300) {
             extended = guard
@@ -94,7 +94,8 @@ pub(crate) async fn g06_extending_does_not_put_off_a_force_release(world: World)
             }
         }
         if extended.is_ok() {
-            // Not over: then a last extension counts for as long as it says, or was refused.
+            // The hold has survived so far. If one more extension succeeds, it must take full
+            // effect.
             if guard.extend(HOUR).is_ok() {
                 assert!(guard.is_held(), "extended, and over");
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -104,7 +105,7 @@ pub(crate) async fn g06_extending_does_not_put_off_a_force_release(world: World)
             }
         }
         assert!(!guard.is_held());
-        // Nobody runs it: after the grace time it is taken back. The guard stays until then.
+        // Keep the guard, so that only the reaper can release the lock, after the grace period.
         let next = soon("the lock after the grace time", other.mutex("/a").acquire()).await?;
         drop(guard);
         assert!(next.is_held());

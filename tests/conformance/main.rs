@@ -1,5 +1,5 @@
-//! One list of cases, run on every backend there is: what a test shows on a laptop with `Locks::memory()` is what
-//! the servers do.
+//! One list of tests that runs on every store. It ensures that code tested with `Locks::memory()`
+//! behaves the same on a real server.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -32,7 +32,8 @@ mod shared_transactions;
 mod sqlite_file;
 mod tokens;
 
-/// The list. A case is a function of its module that takes a `World`; two workers, so that one may be blocked.
+/// Lists the tests for one store. Each is a function that takes a `World`. The runtime has two
+/// workers, so that a test can block one of them.
 macro_rules! cases {
     ($world:ident) => {
         cases! { $world

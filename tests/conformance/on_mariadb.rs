@@ -1,4 +1,4 @@
-//! What locks in MariaDB are to hold, beside what all locks do. The same is run on MySQL.
+//! Tests that are specific to locks stored in MariaDB. They also run on MySQL.
 
 use std::time::Duration;
 
@@ -43,7 +43,8 @@ async fn many_who_create_the_tables_at_once_all_connect() -> Outcome {
     Ok(())
 }
 
-/// Each of them would grant twice, lose a grant, or fail, if the locks left it as it is.
+/// zklock must override each of these server defaults. Otherwise it would grant a lock twice, lose
+/// a grant or fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_the_defaults_of_a_server_do_not_matter() -> Outcome {
     let mut server = MariaDb::builder();
@@ -83,14 +84,14 @@ async fn g08_lost_answers_leave_nothing_in_the_line() -> Outcome {
     Ok(())
 }
 
-/// As after a fail-over to a server that has not got the last transactions, or has other numbers.
+/// Simulates a failover or a restart, after which the server's counter may be lower than before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g02_tokens_grow_though_the_server_is_another_one() -> Outcome {
     let url = database().await?;
     let [locks, other] = [patient(&url).connect().await?, patient(&url).connect().await?];
     let mut last = locks.mutex("/a").acquire().await?.fencing_token();
     for change in ["server = 'another one'", "started = started + 1"] {
-        // Those who are connected notice it as well.
+        // Processes that are already connected must notice the change too.
         MariaDb::shared().await?.sql(&url, &format!("UPDATE zklock_server SET {change}")).await?;
         for locks in [&other, &locks, &patient(&url).connect().await?] {
             let guard = soon("the lock", locks.mutex("/a").acquire()).await?;
@@ -103,8 +104,8 @@ async fn g02_tokens_grow_though_the_server_is_another_one() -> Outcome {
     Ok(())
 }
 
-/// An operator deletes a place by hand and forgets COMMIT. At a stricter isolation than this one, the server would lock what is beside
-/// the row too.
+/// An operator locks a queue row, for example by deleting it, and forgets to commit. The operator
+/// uses READ COMMITTED, because stricter levels would also lock the gaps next to the row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_row_that_somebody_has_locked_holds_up_its_path_only() -> Outcome {
     let url = database().await?;
@@ -132,7 +133,8 @@ async fn g07_a_row_that_somebody_has_locked_holds_up_its_path_only() -> Outcome 
     Ok(())
 }
 
-/// The connection breaks while a request waits in the server, which then carries it out.
+/// The connection breaks while a request is blocked in the server. The server executes the request
+/// afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g08_a_process_that_closes_during_a_request_leaves_no_place() -> Outcome {
     let url = database().await?;
@@ -185,7 +187,7 @@ async fn what_cannot_work_is_told_at_the_connection() -> Outcome {
     let error = refused(patient(&format!("{url}_that_is_not_there")).connect().await);
     assert!(matches!(&error, Error::Refused { .. }), "{error:?}");
     let error = refused(patient(&url.replace("root@", "nobody:wrong@")).connect().await);
-    // MySQL takes passwords over TLS only.
+    // MySQL accepts passwords only over TLS, so it gives `Error::Config` here.
     assert!(matches!(&error, Error::Refused { .. } | Error::Config { .. }), "{error:?}");
     let pool = MySqlPool::connect_lazy("mysql://root@127.0.0.1:1/shop")?;
     let error = refused(Locks::database(pool).connect_timeout(Duration::from_secs(5)).await);
@@ -193,7 +195,7 @@ async fn what_cannot_work_is_told_at_the_connection() -> Outcome {
     Ok(())
 }
 
-/// The two forms of a lock, one in the line of its path and one in the transaction that needs it, keep each other out.
+/// A transaction lock and a queue entry on the same path must exclude each other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome {
     let url = database().await?;
@@ -209,7 +211,8 @@ async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome 
             if count(&url, "SELECT COUNT(*) FROM zklock_line").await? == 0 {
                 break (call, body);
             }
-            // Where the pool has no connection at hand, the call stands in line. That can be on a busy machine, and not for ever.
+            // On a busy machine the pool may have no idle connection, and the call then uses a
+            // queue entry. Retry up to 100 times.
             tries += 1;
             assert!(tries < 100, "a row for each free lock, round {round}");
             body.go_on();
@@ -234,7 +237,8 @@ async fn g01_a_transaction_that_takes_its_lock_excludes_all_others() -> Outcome 
     Ok(())
 }
 
-/// Whoever looks whether a transaction has a path must not be taken for one.
+/// `inspect` probes for a transaction lock. Other processes must not mistake that probe for a
+/// holder.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g03_a_free_lock_is_free_while_others_look_at_it() -> Outcome {
     let url = database().await?;
@@ -258,7 +262,8 @@ async fn g03_a_free_lock_is_free_while_others_look_at_it() -> Outcome {
     }
 }
 
-/// All read, give way, and write what they have read plus one. Half of the transactions fail.
+/// Every task reads the counter, yields, and writes the value plus one. Half of the transactions
+/// fail on purpose.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_both_forms_count_exactly_together() -> Outcome {
     const ROUNDS: i64 = 40;

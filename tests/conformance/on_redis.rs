@@ -1,4 +1,4 @@
-//! What goes wrong with locks in Redis, each on a server of its own.
+//! Fault tests of locks stored in Redis. Each test starts its own server.
 
 use std::{
     process::Command,
@@ -17,14 +17,15 @@ fn at(url: &str) -> LocksBuilder {
     Locks::builder(url).session_timeout(LEASE).connect_timeout(SOON).default_timeout(None)
 }
 
-/// A server that grants locks at once, as if it had been running for long.
+/// Starts a server that grants locks at once, without the usual delay after a start.
 async fn running(settings: &[&str]) -> Outcome<Redis> {
     let server = Redis::start(settings).await?;
     server.backdate(&server.url())?;
     Ok(server)
 }
 
-/// A server, a process whose link can fail, and one whose link does not.
+/// Returns a server, a proxy, a `Locks` that connects through the proxy, and one that connects
+/// directly.
 async fn lab() -> Outcome<(Redis, Proxy, Locks, Locks)> {
     let server = running(&[]).await?;
     let proxy = Proxy::start(server.url()).await?;
@@ -32,7 +33,7 @@ async fn lab() -> Outcome<(Redis, Proxy, Locks, Locks)> {
     Ok((server, proxy, far, near))
 }
 
-/// Takes the lock that `old` had, which must have given up by then.
+/// Acquires the lock that `old` held, and checks that `old` no longer considers itself the holder.
 async fn take_over(locks: &Locks, old: &Guard) -> Outcome<Guard> {
     let new = locks.mutex(PATH).acquire().await?;
     assert!(!old.is_held(), "two holders");
@@ -47,7 +48,7 @@ async fn g08_a_lock_expires_though_nothing_came_after_the_request_that_took_it()
     let old = far.mutex(PATH).acquire().await?;
     proxy.black_hole(Direction::Both);
     let new = take_over(&near, &old).await?;
-    // Its heartbeats and its release arrive late, and touch nothing of the new holder.
+    // The old holder's heartbeats and release now arrive late. They must not affect the new holder.
     drop(old);
     proxy.heal()?;
     far.mutex("/other").acquire().await?.release().await?;
@@ -104,7 +105,8 @@ async fn g08_a_take_whose_answer_is_lost_or_which_arrives_late_leaves_no_orphan(
     Ok(())
 }
 
-/// The server finds out for all of them at once which paths are free.
+/// One batch releases and re-acquires many paths, and the script checks all of them together. The
+/// one path that has a waiter must go to that waiter.
 #[tokio::test]
 async fn g01_of_many_paths_that_are_left_and_joined_together_one_goes_to_who_waits_for_it() -> Outcome {
     let (_server, proxy, far, near) = lab().await?;
@@ -112,7 +114,7 @@ async fn g01_of_many_paths_that_are_left_and_joined_together_one_goes_to_who_wai
     let all = far.all(paths()).acquire().await?;
     let waiter = tokio::spawn(near.mutex(PATH).acquire());
     queued(&near, PATH, 2).await?;
-    // Behind a request without an answer, the rest gathers.
+    // Leave one request unanswered, so that the following requests accumulate in one batch.
     proxy.black_hole(Direction::Both);
     let other = tokio::spawn(far.mutex("/other").acquire());
     tokio::task::yield_now().await;
@@ -138,7 +140,7 @@ async fn tokens_grow_while_the_clock_of_the_server_is_behind() -> Outcome {
     let (server, _proxy, far, near) = lab().await?;
     let ticket = || -> Outcome<u64> { Ok(server.command("HGET zklock:server ticket")?.parse()?) };
     let mut last = near.mutex(PATH).acquire().await?.fencing_token();
-    // As if the last one was drawn an hour from now.
+    // Pretend that the last ticket was issued an hour in the future.
     let ahead = ticket()? + 3_600_000_000;
     server.command(&format!("HINCRBY zklock:server ticket {}", 3_600_000_000_u64))?;
     for locks in [&far, &far, &near] {
@@ -216,7 +218,8 @@ async fn g01_a_forgotten_holder_is_waited_for_by_a_process_with_a_shorter_lease(
         let stats = server.command("INFO commandstats").ok()?;
         stats.split_once("cmdstat_eval:calls=")?.1.split(',').next()?.parse::<u32>().ok()
     };
-    // The other process is told how long to wait before the holder is back.
+    // Let the other process connect first, so that it computes its delay before the holder has
+    // reported its longer lease.
     let other = tokio::spawn(at(&others_link.url(&url)).session_timeout(LEASE * 2).connect());
     until("the other process to ask", async || scripts_run() >= Some(1)).await?;
     others_link.black_hole(Direction::ToServer);
@@ -239,7 +242,8 @@ async fn g01_a_replica_is_refused_and_waits_for_old_holders_when_it_takes_over()
     let (primary, link, far, near) = lab().await?;
     far.close().await;
     let replica = Redis::start(&[]).await?;
-    // Old enough by its start: what it waits for later is the change of server.
+    // Connect once to wait out the delay after the replica's start. Any later delay is then due to
+    // the promotion.
     at(&replica.url()).await?.close().await;
     replica.command(&format!("REPLICAOF 127.0.0.1 {}", link.addr().port()))?;
     until("the copy", async || replica.command("HLEN zklock:sessions").is_ok_and(|count| count == "1"))
@@ -327,7 +331,8 @@ async fn the_documented_rights_are_enough_and_text_stays_text() -> Outcome {
     Ok(())
 }
 
-/// Whom a process trusts is in its environment, so the test runs itself once more.
+/// The trusted certificates come from the environment, so the test runs itself again in a child
+/// process.
 #[tokio::test]
 async fn tls_connects_to_a_server_that_is_trusted_and_to_no_other() -> Outcome {
     if let Ok(url) = std::env::var("ZKLOCK_TEST_TRUSTED_REDIS") {

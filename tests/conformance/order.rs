@@ -8,7 +8,7 @@ use zklock::{Error, Locks};
 
 use crate::support::{Outcome, World, queued, soon};
 
-/// A queue in which each waiter, once it is there, notes its number when its turn comes.
+/// Builds a queue of waiters, and records the order in which they get the lock.
 struct Line {
     watch: Locks,
     length: usize,
@@ -20,7 +20,7 @@ impl Line {
         Self { watch, length: 1, served: Arc::default() }
     }
 
-    /// Lets one more wait, and returns when it stands in the queue.
+    /// Spawns another waiter, and returns once it has joined the queue.
     async fn join(&mut self, locks: &Locks, number: usize) -> Outcome<JoinHandle<Result<(), Error>>> {
         let (lock, served) = (locks.mutex("/a").function("in line").timeout(None), self.served.clone());
         let task = tokio::spawn(async move {
@@ -43,7 +43,7 @@ pub(crate) async fn g09_first_come_first_served_across_handles(world: World) -> 
     let first = handles[0].mutex("/a").timeout(None).acquire().await?;
     let mut line = Line::behind_one_holder(handles[0].clone());
     let mut tasks = Vec::new();
-    // Neighbours of one handle, and of two.
+    // Adjacent waiters sometimes share a handle and sometimes do not.
     for (number, handle) in [0, 0, 1, 2, 2, 1, 0, 2, 0, 1, 1, 0].into_iter().enumerate() {
         tasks.push(line.join(&handles[handle], number).await?);
     }
@@ -63,7 +63,7 @@ pub(crate) async fn g09_cancelled_waiters_do_not_block_the_living(world: World) 
     for number in 0..8 {
         tasks.push(line.join(&handles[number % 2], number).await?);
     }
-    // The first, the last, and two neighbours.
+    // Cancel the first waiter, the last one, and two adjacent ones.
     for cancelled in [0, 3, 4, 7] {
         tasks[cancelled].abort();
     }
@@ -103,7 +103,7 @@ pub(crate) async fn g09_waiters_that_gave_up_do_not_block_the_living(world: Worl
 
 pub(crate) async fn g09_waiters_whose_locks_are_closed_do_not_block_the_living(world: World) -> Outcome {
     let [holder, other, dying] = [world.locks().await?, world.locks().await?, world.locks().await?];
-    // In memory all handles are one: closing one is closing all.
+    // In memory all handles are the same `Locks`, so closing one would close them all.
     let independent = world.is_shared_by_processes();
     let first = holder.mutex("/a").timeout(None).acquire().await?;
     let mut line = Line::behind_one_holder(holder.clone());
@@ -140,7 +140,8 @@ pub(crate) async fn g09_a_late_try_does_not_overtake(world: World) -> Outcome {
         tasks.push(line.join(&handles[number % 2], number).await?);
     }
     drop(first);
-    // Whatever moment of the hand-over they fall into, tries must not come before those that stood in line.
+    // Keep trying throughout the handovers. No try may succeed before all queued waiters have been
+    // served.
     let served = line.served.clone();
     let pushing = async {
         while handles[1].mutex("/a").try_acquire().await?.is_none() {}

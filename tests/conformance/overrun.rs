@@ -13,7 +13,8 @@ use crate::support::{Outcome, World, queued, soon, until};
 
 const BRIEF: Duration = Duration::from_millis(60);
 
-/// Many read zero as no limit: it would be a guard of a lock that is not held.
+/// Users often take zero to mean "no limit". Accepting it would return a guard whose lock has
+/// already expired.
 pub(crate) async fn g06_a_limit_of_zero_is_refused(world: World) -> Outcome {
     let locks = world.locks().await?;
     let result = locks.mutex("/a").timeout(Duration::ZERO).acquire().await;
@@ -23,7 +24,7 @@ pub(crate) async fn g06_a_limit_of_zero_is_refused(world: World) -> Outcome {
 }
 
 pub(crate) async fn g06_an_awaiting_body_is_stopped_before_the_next_holder_comes(world: World) -> Outcome {
-    /// Notes when the body is gone, slowly, as a destructor may be.
+    /// Records when the body is dropped. Its destructor is slow on purpose.
     struct Noted(Arc<Mutex<Vec<&'static str>>>);
     impl Drop for Noted {
         fn drop(&mut self) {
@@ -68,7 +69,7 @@ pub(crate) async fn g06_a_blocking_body_is_released_over_its_head(world: World) 
         let token = guard.fencing_token();
         let body = async move {
             let _ = running.send(token);
-            // Blocks its worker until it is told to go on: after the next holder has the lock.
+            // Block the worker thread until the next holder has the lock.
             let _ = blocked.recv();
         };
         let result = guard.run(body).await;
@@ -94,7 +95,7 @@ pub(crate) async fn g06_a_forgotten_child_task_does_not_keep_the_lock(world: Wor
     let guard = holder.mutex("/a").timeout(BRIEF).acquire().await?;
     let (started, child) = oneshot::channel();
     let body = async {
-        // Nobody awaits it: the body ends, the child goes on.
+        // The body does not await the child task, so the child outlives it.
         let _ = started.send(tokio::spawn(async move { ended.await.is_ok() }));
     };
     guard.run(body).await?;
@@ -104,7 +105,7 @@ pub(crate) async fn g06_a_forgotten_child_task_does_not_keep_the_lock(world: Wor
     assert!(!child.is_finished());
     next.release().await?;
 
-    // The body waits for its child, past its limit.
+    // This time the body awaits its child, and overruns.
     let guard = holder.mutex("/a").timeout(BRIEF).acquire().await?;
     let (never, waits) = oneshot::channel::<()>();
     let body = async {
@@ -141,7 +142,7 @@ pub(crate) async fn g06_every_kind_is_stopped_and_taken_back(world: World) -> Ou
         let guard = lock.timeout(BRIEF).acquire().await?;
         let result = soon("the overrun", guard.run(std::future::pending::<()>())).await;
         assert!(matches!(result, Err(Error::Overrun { .. })), "{path}: {result:?}");
-        // The guard is kept: only its limit can free the lock.
+        // The guard is still alive, so only the hold limit can free the lock.
         let next = soon(path, other.write(path).timeout(None).acquire()).await?;
         assert!(!guard.is_held() && next.fencing_token() > guard.fencing_token(), "{path}");
         next.release().await?;
@@ -158,7 +159,7 @@ pub(crate) async fn g06_the_limit_is_not_cut_short(world: World) -> Outcome {
         let granted = Instant::now();
         assert!(guard.remaining().is_some_and(|remaining| remaining <= limit));
         assert_eq!(soon("the overrun", guard.lost()).await, LostReason::Overrun);
-        // The grant lies between the two.
+        // The grant happened after `asked`, so at least `limit` must have passed since then.
         assert!(asked.elapsed() >= limit, "taken back {:?} after the grant", granted.elapsed());
         let _ = guard.release().await;
     }
@@ -174,7 +175,8 @@ pub(crate) async fn g06_the_limit_runs_from_the_grant_not_from_the_call(world: W
         async move { other.mutex("/a").timeout(limit).acquire().await }
     });
     queued(&holder, "/a", 2).await?;
-    // The wait is longer than the limit: the time passes here, not a hope.
+    // Make the waiter wait for longer than its hold limit. The elapsed time itself is what this
+    // test needs.
     tokio::time::sleep(limit).await;
     let released = Instant::now();
     first.release().await?;
@@ -197,7 +199,7 @@ pub(crate) async fn g06_no_limit_is_no_limit(world: World) -> Outcome {
 
 pub(crate) async fn g06_an_overrun_wakes_only_its_own_path(world: World) -> Outcome {
     let locks = world.locks().await?;
-    // Deadlines that come in another order than they were set.
+    // Set the deadlines in a different order from the one in which they expire.
     let mut guards = Vec::new();
     for number in [5_u64, 1, 4, 2, 3] {
         let path = format!("/{number}");
@@ -210,7 +212,7 @@ pub(crate) async fn g06_an_overrun_wakes_only_its_own_path(world: World) -> Outc
         let guard = &guards[position].1;
         assert_eq!(soon("the overrun", guard.lost()).await, LostReason::Overrun);
         for (number, later) in &guards[position + 1..] {
-            // A slow machine may see two of them end at once, but none before its time.
+            // On a slow machine two limits may expire together, but none may expire early.
             let due = Duration::from_millis(100 * number);
             assert!(later.is_held() || last.elapsed() >= due.saturating_sub(Duration::from_millis(100)));
         }
@@ -222,7 +224,8 @@ pub(crate) async fn g06_a_body_that_ended_past_its_limit_did_not_end_well(world:
     let locks = world.locks().await?;
     let guard = locks.mutex("/a").timeout(BRIEF).acquire().await?;
     let body = async {
-        // It blocks past the limit and ends without an await at which it could be stopped.
+        // The body blocks past the limit, then finishes without an await at which it could be
+        // stopped.
         std::thread::sleep(2 * BRIEF);
         "done"
     };
@@ -231,7 +234,8 @@ pub(crate) async fn g06_a_body_that_ended_past_its_limit_did_not_end_well(world:
     Ok(())
 }
 
-/// It is called by whoever ends the hold, who has others to see to.
+/// The reaper calls this waker when it ends the hold. A panic must not stop it from enforcing the
+/// other limits.
 pub(crate) async fn g06_a_waker_that_panics_does_not_end_the_watch(world: World) -> Outcome {
     struct Panics;
     impl Wake for Panics {

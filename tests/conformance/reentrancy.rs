@@ -48,7 +48,7 @@ pub(crate) async fn g10_a_path_is_entered_again_below_another(world: World) -> O
     Ok(())
 }
 
-/// Wherever it was made.
+/// A future belongs to the call chain that polls it, not to the one that created it.
 pub(crate) async fn g10_a_future_is_of_the_chain_that_runs_it(world: World) -> Outcome {
     let locks = world.locks().await?;
     let a = locks.mutex("/a").timeout(None).acquire().await?;
@@ -65,7 +65,8 @@ pub(crate) async fn g10_a_future_is_of_the_chain_that_runs_it(world: World) -> O
     Ok(())
 }
 
-/// Runs `future` in the body of `guard` until `reached`: from there on another task may have it.
+/// Polls `future` inside the lock of `guard` until `reached` completes. Returns the unfinished
+/// future, so that another task can take it over.
 async fn begin_in<F: Future + Unpin>(guard: &Guard, mut future: F, reached: impl Future) -> Outcome<F> {
     let body = async {
         tokio::select! {
@@ -77,7 +78,7 @@ async fn begin_in<F: Future + Unpin>(guard: &Guard, mut future: F, reached: impl
     Ok(future)
 }
 
-/// As where a body tries something briefly, and else leaves it to a task.
+/// This happens when a body polls a future briefly and then hands it to a spawned task.
 pub(crate) async fn g10_a_future_that_changes_its_task_leaves_the_lock_behind(world: World) -> Outcome {
     let locks = world.locks().await?;
     let a = locks.mutex("/a").timeout(None).acquire().await?;
@@ -249,7 +250,7 @@ pub(crate) async fn g10_another_task_is_not_the_same_chain(world: World) -> Outc
         })
         .await??;
     assert!(matches!(tried, Ok(false)), "{tried:?}");
-    // Nor is a future beside the body.
+    // Code in the same task, but outside `run`, cannot re-enter the lock either.
     assert!(locks.mutex("/a").try_acquire().await?.is_none());
     outer.release().await?;
     Ok(())
@@ -270,7 +271,8 @@ pub(crate) async fn g10_siblings_wait_for_each_other(world: World) -> Outcome {
             .await?;
         guard.release().await
     };
-    // Two branches of one body: neither is in the lock of the other, and waiting is no deadlock.
+    // Two branches of a `join!` do not share each other's locks. One waits for the other, and that
+    // is not a deadlock.
     let both = outer.run(async { tokio::join!(child(), child()) });
     let (one, other) = soon("both branches", both).await?;
     one?;
@@ -279,7 +281,7 @@ pub(crate) async fn g10_siblings_wait_for_each_other(world: World) -> Outcome {
     Ok(())
 }
 
-/// Takes `first`, waits until all have theirs, then asks for `second`.
+/// Takes `first`, waits until all tasks hold their first lock, then acquires `second`.
 async fn in_turn(locks: Locks, barrier: Arc<Barrier>, first: String, second: String) -> Result<(), Error> {
     let guard = locks.mutex(first.as_str()).timeout(None).acquire().await?;
     barrier.wait().await;
@@ -321,10 +323,11 @@ pub(crate) async fn g10_a_circle_of_three_does_not_stall(world: World) -> Outcom
     circle(&world.locks().await?, 3).await
 }
 
-/// Calls of different processes, which cannot see the circle. Names are the order in which they stand in it.
+/// Creates a deadlock between processes, which no single process can detect. `names` lists the
+/// paths in the order of the cycle.
 async fn circle_of_processes(world: &World, names: &[&str]) -> Outcome {
     let handles = world.handles(names.len()).await?;
-    // A machine that stands still at the wrong moment may make all of them give up at once.
+    // Try three times, because a pause of the machine can make all calls give up at once.
     for _ in 0..3 {
         let barrier = Arc::new(Barrier::new(names.len()));
         let mut tasks = Vec::new();
@@ -345,12 +348,13 @@ async fn circle_of_processes(world: &World, names: &[&str]) -> Outcome {
             match soon("not a silent stall", task).await? {
                 Ok(()) => went_on += 1,
                 Err(Error::Busy { holder, .. }) => holders.push(holder),
-                // They are of one process in memory.
+                // In memory all calls are in one process, so the deadlock is detected.
                 Err(Error::Deadlock { .. }) if !world.is_shared_by_processes() => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        // Who gives up after the first one may find that nobody holds the lock at that moment.
+        // Only one error has to name a holder. A call that gives up later may find the lock
+        // momentarily free.
         assert!(
             holders.is_empty() || holders.iter().any(Option::is_some),
             "nobody was told who held the lock"
@@ -382,7 +386,7 @@ pub(crate) async fn g10_a_try_never_deadlocks(world: World) -> Outcome {
         }
     });
     queued(&locks, "/a", 2).await?;
-    // It does not wait, so it closes no circle: the lock is just not free.
+    // `try_acquire` does not wait, so it cannot complete a deadlock. It just finds the lock taken.
     let tried = a.run(async { locks.mutex("/b").try_acquire().await.map(|guard| guard.is_some()) }).await?;
     assert!(matches!(tried, Ok(false)), "{tried:?}");
     a.release().await?;

@@ -10,7 +10,8 @@ use crate::support::{Failure, Outcome, World, queued, soon};
 
 pub(crate) async fn g05_releasing_lets_the_next_one_in_at_once(world: World) -> Outcome {
     let handles = world.handles(2).await?;
-    // A path that is locked again and again keeps its kind, until the server has swept its directory.
+    // Use separate paths, because on ZooKeeper a frequently locked path stays fair until the server
+    // has removed its directory.
     for (path, fair) in [("/fair", true), ("/unfair", false)] {
         for round in 0..20 {
             let guard = handles[round % 2].mutex(path).fair(fair).try_acquire().await?;
@@ -23,7 +24,8 @@ pub(crate) async fn g05_releasing_lets_the_next_one_in_at_once(world: World) -> 
 
 pub(crate) async fn g05_a_dropped_guard_lets_the_next_one_in(world: World) -> Outcome {
     let handles = world.handles(2).await?;
-    // Dropping releases in the background, so for a moment each path still has its kind.
+    // Use separate paths, because a dropped guard is released in the background and its path
+    // briefly keeps its fairness.
     for (path, fair) in [("/fair", true), ("/unfair", false)] {
         let guard = handles[0].mutex(path).fair(fair).timeout(None).acquire().await?;
         drop(guard);
@@ -77,7 +79,7 @@ pub(crate) async fn g05_a_panic_releases(world: World) -> Outcome {
     });
     assert!(soon("a panic", task).await.is_err_and(|error| error.is_panic()));
     free_again(&world).await?;
-    // Poisoned nothing.
+    // The panic must not have poisoned any internal state.
     let locks = world.locks().await?;
     let guard = locks.mutex("/a").acquire().await?;
     assert_eq!(locks.snapshot().held.len(), 1);
@@ -120,7 +122,7 @@ pub(crate) async fn g05_the_end_of_the_runtime_releases(world: World) -> Outcome
     });
     let locks = soon("the end of the runtime", elsewhere).await??;
     free_again(&world).await?;
-    // What was used in a runtime that is gone goes on in another.
+    // A handle that was used on a runtime that has shut down still works on another runtime.
     let guard = soon("the same handle, elsewhere", locks.mutex("/a").acquire()).await?;
     guard.release().await?;
     Ok(())
@@ -154,7 +156,7 @@ pub(crate) async fn g05_a_late_release_does_not_free_the_next_holder(world: Worl
     .await
 }
 
-/// A guard that was taken back is let go while the next holder has the lock.
+/// Drops or releases an expired guard while the next holder has the lock.
 async fn late(world: World, let_go: impl AsyncFn(Guard) -> Outcome) -> Outcome {
     let [old, new] = [world.locks().await?, world.locks().await?];
     for (path, fair) in [("/fair", true), ("/unfair", false)] {
@@ -176,7 +178,7 @@ async fn under_the_lock<T>(locks: &Locks, body: impl AsyncFnOnce(&Guard) -> Outc
     body(&guard).await
 }
 
-/// Another handle gets the lock, and nothing is left in the queue.
+/// Checks that the queue is empty and that another handle can get the lock.
 async fn free_again(world: &World) -> Outcome {
     let other = world.locks().await?;
     queued(&other, "/a", 0).await?;

@@ -1,4 +1,4 @@
-//! Several paths that are locked at once.
+//! Tests of locking several paths at once with `Locks::all`.
 
 use std::{
     sync::{
@@ -59,7 +59,7 @@ pub(crate) async fn g06_the_limit_of_several_paths_runs_from_the_last_grant(worl
     let held = others.mutex("/b").timeout(None).acquire().await?;
     let waits = tokio::spawn(locks.all(["/a", "/b"]).timeout(limit).wait(None).acquire());
     queued(&others, "/b", 2).await?;
-    // For longer than the first one may be held once they are all there.
+    // Make the call hold `/a` and wait for `/b` for longer than its hold limit.
     tokio::time::sleep(limit + Duration::from_millis(200)).await;
     held.release().await?;
     let guard = soon("the second path", waits).await??;
@@ -104,7 +104,8 @@ pub(crate) async fn g10_several_paths_never_wait_in_a_circle(world: World) -> Ou
     Ok(())
 }
 
-/// A function that locks them one by one, and one that wants both at once.
+/// One caller locks the paths one by one in the opposite order, while another locks them with
+/// `all`.
 pub(crate) async fn g10_several_paths_and_one_by_one_do_not_stall(world: World) -> Outcome {
     let locks = world.locks().await?;
     let b = locks.mutex("/b").timeout(None).acquire().await?;
@@ -115,7 +116,7 @@ pub(crate) async fn g10_several_paths_and_one_by_one_do_not_stall(world: World) 
     b.release().await?;
     soon("the one that goes on", both).await??.release().await?;
 
-    // The other way round: the last wait closes the circle.
+    // This time the last wait of `all` completes the cycle, so `all` gets the error.
     let b = locks.mutex("/b").timeout(None).acquire().await?;
     let c = locks.mutex("/c").timeout(None).acquire().await?;
     let both = tokio::spawn(locks.all(["/a", "/b", "/c"]).timeout(None).wait(None).acquire());
@@ -142,7 +143,7 @@ pub(crate) async fn g10_several_paths_are_entered_again(world: World) -> Outcome
             assert!(outer.tokens().any(|(_, token)| token == inner.fencing_token()));
             inner.release().await?;
         }
-        // One that is held, and one more.
+        // Lock one path that is already held and one that is not.
         let more = locks.all(["/b", "/c"]).acquire().await?;
         queued(&locks, "/c", 1).await?;
         let again = more.run(async { locks.all(["/a", "/b", "/c"]).acquire().await }).await??;

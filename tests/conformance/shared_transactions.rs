@@ -1,4 +1,4 @@
-//! Readers, permits and writers whose bodies are transactions.
+//! Tests of readers, permits and writers whose bodies run in transactions.
 
 use tokio::task::JoinHandle;
 use zklock::{Locks, LocksBuilder, lock, sqlx};
@@ -8,7 +8,8 @@ use crate::support::{Outcome, Pause, Paused, Problem, pause, queued, soon};
 const PATH: &str = "/prices";
 const TABLE: &str = "CREATE TABLE calls (number integer)";
 
-/// A call that waits in its body. It gives how many calls had committed when that began.
+/// A call that pauses in its body. Its result is the number of calls that had committed when the
+/// body began.
 struct Call(JoinHandle<Result<i64, Problem>>, Paused);
 
 impl Call {
@@ -31,7 +32,7 @@ impl Call {
     }
 }
 
-/// The annotated functions, for one type of database.
+/// Defines the annotated functions for one database type.
 macro_rules! service {
     ($database:ty) => {
         use super::*;
@@ -61,7 +62,7 @@ macro_rules! service {
             Ok(before)
         }
 
-        /// Two services on one new table.
+        /// Creates the table and connects two services to it.
         async fn services(url: &str, builder: impl Fn(Pool) -> LocksBuilder) -> Outcome<[Locks; 2]> {
             let pool = Pool::connect(url).await?;
             sqlx::query(TABLE).execute(&pool).await?;
@@ -78,7 +79,7 @@ macro_rules! call {
     }};
 }
 
-/// The case, for a database that runs transactions side by side.
+/// Defines the test for a database that can run transactions concurrently.
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 macro_rules! overlap {
     () => {
@@ -106,7 +107,8 @@ macro_rules! overlap {
             assert_eq!(writer.commit().await?, 6, "the writer began beside a permit");
             queued(&one, PATH, 0).await?;
 
-            // A writer that finds the path free may have no place in the line.
+            // A writer that finds the path free may take a transaction lock, and then has no queue
+            // entry to wait for.
             let writer = call!(write, one).begun().await?;
             let reader = call!(read, other);
             crate::support::until("the reader to wait", async || !other.snapshot().waiting.is_empty())
@@ -169,7 +171,7 @@ mod mariadb {
 mod sqlite {
     service!(sqlx::Sqlite);
 
-    /// Each transaction takes the write lock of the file.
+    /// Each transaction takes SQLite's write lock, so even readers run one at a time.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn g01_sharers_take_turns_and_a_writer_waits_for_all() -> Outcome {
         let folder = zklock_testkit::Folder::create("shared")?;

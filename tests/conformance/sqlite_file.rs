@@ -1,4 +1,4 @@
-//! What locks in a SQLite file are to hold, beside what all locks do.
+//! Tests that are specific to locks stored in a SQLite file.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ use zklock_testkit::Folder;
 
 use crate::support::{Outcome, Problem, queued, soon};
 
-/// A database of its own.
+/// A database file in a temporary folder.
 struct Data {
     _folder: Folder,
     file: PathBuf,
@@ -80,7 +80,7 @@ struct Shop {
 impl Shop {
     #[zk_lock(path = "/orders/{id}", locks = self.locks, transactional)]
     async fn pay(&self, id: i64, #[tx] tx: &mut SqliteConnection) -> Result<i64, Problem> {
-        // The transaction keeps all others from writing to the data, and not from locking.
+        // The transaction blocks other writers of the data file, but locks are in a separate file.
         let inner = self.locks.mutex("/inner").acquire().await?;
         let paid = sqlx::query_scalar("INSERT INTO paid VALUES ($1) RETURNING count")
             .bind(id)
@@ -107,7 +107,7 @@ async fn a_transaction_on_the_data_keeps_nobody_from_locking() -> Outcome {
     Ok(())
 }
 
-/// As when the data is restored, or moved to another machine, without the file of the locks.
+/// This happens when the data file is restored or moved without its lock file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g02_tokens_grow_though_the_locks_were_deleted() -> Outcome {
     let data = Data::create()?;
@@ -115,7 +115,7 @@ async fn g02_tokens_grow_though_the_locks_were_deleted() -> Outcome {
     sqlx::query("CREATE TABLE paid (count integer)").execute(&pool).await?;
     let shop = Shop { locks: Locks::database(pool.clone()).await? };
     shop.pay(1).await?;
-    // The clock was wrong, and is right again.
+    // Store a very high token, as if the clock had been far ahead and was then corrected.
     sqlx::query("UPDATE zklock_fence SET token = x'f000000000000000000000000000' WHERE token <> x''")
         .execute(&pool)
         .await?;
@@ -160,7 +160,7 @@ async fn g08_a_session_that_an_operator_deletes_takes_its_places_along() -> Outc
     Ok(())
 }
 
-/// Its locks are in memory too, and shared by all who share the pool.
+/// The locks of an in-memory database are in memory too. All `Locks` on the same pool share them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g01_a_database_in_memory_has_its_locks_there() -> Outcome {
     const ROUNDS: usize = 50;

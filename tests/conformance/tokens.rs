@@ -22,11 +22,12 @@ pub(crate) async fn g02_tokens_grow_across_kinds_and_force_releases(world: World
     let handles = world.handles(2).await?;
     let mut last = None;
     let mut kept = Vec::new();
-    // On ZooKeeper each of them takes away the directory of its first fair lock only: before one that is unfair it must be
-    // gone.
+    // The order matters on ZooKeeper. An unfair lock needs the path's directory to be gone, and
+    // each handle removes that directory only after its first fair lock.
     for (who, fair) in [(0, true), (1, false), (1, true), (0, false), (0, true), (1, true)] {
         let lock = handles[who].mutex("/a").fair(fair);
-        // Released by nobody: the next one gets it over the head of the last.
+        // The guards are never released, so each grant follows a forced release of the previous
+        // one.
         let guard = loop {
             match soon("the next grant", lock.clone().timeout(Duration::from_millis(10)).acquire()).await {
                 Err(zklock::Error::WrongKind { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,

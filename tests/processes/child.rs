@@ -11,13 +11,14 @@ use zklock_testkit::{Signal, send_signal};
 
 use crate::support::{Outcome, SOON};
 
-/// What a child is told to be.
+/// The environment variable that selects what a child process does.
 pub(crate) const ROLE: &str = "ZKLOCK_TEST_ROLE";
 
-/// What stands before each line that a child has to say: its test harness talks too.
+/// The prefix of each line that a child sends to its parent. It separates those lines from the
+/// output of the test harness.
 const MARK: &str = "@@ ";
 
-/// Another process, which runs this very program as its [`roles`](crate::roles) say.
+/// A child process that runs this same test binary in one of its [`roles`](crate::roles).
 pub(crate) struct Child {
     process: Process,
     input: Option<ChildStdin>,
@@ -46,7 +47,8 @@ impl Child {
         Ok(Self { process, input, lines })
     }
 
-    /// The next thing that it says, which must begin with `expected`; the rest of it.
+    /// Waits for the child's next line, which must start with `expected`. Returns the rest of the
+    /// line.
     pub(crate) fn says(&self, expected: &str) -> Outcome<String> {
         self.says_within(SOON, expected)
     }
@@ -69,7 +71,7 @@ impl Child {
         Ok(send_signal(self.process.id(), signal)?)
     }
 
-    /// Ends with success by itself.
+    /// Closes the child's input, and checks that the child exits successfully.
     pub(crate) fn ends(mut self) -> Outcome {
         drop(self.input.take());
         let status = self.process.wait()?;
@@ -84,12 +86,12 @@ impl Drop for Child {
     }
 }
 
-/// In the child: says a line to its parent.
+/// Sends a line to the parent. Call this in the child.
 pub(crate) fn say(line: &str) {
     println!("{MARK}{line}");
 }
 
-/// In the child: waits until its parent says something.
+/// Blocks until the parent sends a line. Call this in the child.
 pub(crate) fn hear() -> Outcome<String> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;

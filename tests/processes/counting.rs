@@ -23,7 +23,7 @@ async fn g09_two_processes_count_exactly_and_in_order(store: Store) -> Outcome {
     Ok(())
 }
 
-/// With nothing but the lock between them.
+/// Only the lock keeps the processes apart.
 async fn g01_two_processes_count_exactly_without_a_fence(store: Store) -> Outcome {
     let log = count(store, "fair unfenced", &[250, 250]).await?;
     is_first_come_first_served(&log);
@@ -34,7 +34,7 @@ async fn g01_two_processes_count_exactly_unfair_without_a_fence(store: Store) ->
     count(store, "unfair unfenced", &[250, 250]).await.map(drop)
 }
 
-/// One more of them is killed in the middle.
+/// A third process is killed while it is counting.
 async fn g02_a_killed_process_neither_loses_nor_doubles_a_count(store: Store) -> Outcome {
     for mode in ["fair", "unfair unfenced"] {
         count(store, mode, &[60, 60, usize::MAX]).await?;
@@ -50,14 +50,16 @@ struct Entry {
     node: String,
 }
 
-/// Lets processes count to so much each, and kills those without an end when they are on their way.
+/// Starts one process for each item of `rounds`, which gives its number of increments. A process
+/// with `usize::MAX` rounds is killed after 20 increments.
 async fn count(store: Store, mode: &str, rounds: &[usize]) -> Outcome<Vec<Entry>> {
     let place = store.place("counting").await?;
     if let Some(chroot) = &place.chroot
         && mode.starts_with("fair")
     {
         let zookeeper = ZooKeeper::shared().await?;
-        // A node that stays keeps the directory, and so the numbers that the server gives in it.
+        // A permanent child keeps the directory alive, so that ZooKeeper's sequence numbers do not
+        // restart.
         zookeeper.create_node(&format!("{}/counter", chroot.path()), b"").await?;
         zookeeper.create_node(&format!("{}/counter/stays", chroot.path()), b"").await?;
     }
@@ -111,7 +113,8 @@ async fn count(store: Store, mode: &str, rounds: &[usize]) -> Outcome<Vec<Entry>
             .fetch_all(&shop.pool)
             .await?;
     let log: Vec<_> = rows.into_iter().map(|(value, token, node)| Entry { value, token, node }).collect();
-    // Each increment wrote its line in its own transaction: none is lost, none is doubled.
+    // Each increment wrote one log row in the same transaction, so the row count must equal the
+    // counter.
     assert_eq!(i64::try_from(log.len())?, value, "lines against the count");
     let killed = rounds.contains(&usize::MAX);
     assert!(if killed { value >= told } else { value == told }, "{told} were told as done, {value} are");
@@ -125,11 +128,11 @@ async fn count(store: Store, mode: &str, rounds: &[usize]) -> Outcome<Vec<Entry>
     Ok(log)
 }
 
-/// The order of the grants is the order of the queue.
+/// Checks that the lock was granted in queue order.
 fn is_first_come_first_served(log: &[Entry]) {
-    // One that a transaction took by itself stood in no line.
+    // A transaction lock has no position in the queue.
     let log: Vec<_> = log.iter().filter(|entry| entry.node != "transaction").collect();
-    // The number behind `-lock-` of a node, or that of a ticket.
+    // The position is the sequence number at the end of a node's name, or the ticket number.
     let place =
         |entry: &Entry| entry.node.rsplit(['-', ' ']).next().and_then(|place| place.parse::<u64>().ok());
     for pair in log.windows(2) {

@@ -1,4 +1,4 @@
-//! Very many waiters, of several processes, for one lock.
+//! Tests with thousands of waiters for one lock, spread over several processes.
 
 use std::{
     env, fs,
@@ -22,10 +22,10 @@ use crate::{
 const PROCESSES: usize = 4;
 const PATH: &str = "/busy";
 
-/// Where the register is kept.
+/// The environment variable with the path of the [`Register`] file.
 const REGISTER: &str = "ZKLOCK_TEST_CHILD_REGISTER";
 
-/// Bounds what hangs; nothing here depends on how fast a machine is.
+/// This deadline only catches hangs, so it is long enough for any machine.
 const WATCHDOG: Duration = Duration::from_mins(10);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +56,7 @@ async fn the_same_holds_on_mysql() -> Outcome {
 
 async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries(store: Store) -> Outcome {
     const EACH: usize = 250;
-    /// The default, since heartbeats are queries too.
+    /// Use the default, because heartbeats count as queries and their rate depends on this value.
     const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
     const COUNTED_FOR: Duration = Duration::from_secs(3);
 
@@ -77,7 +77,7 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
     } else {
         "SELECT count(*) FROM information_schema.processlist WHERE db = database() AND id <> connection_id()"
     };
-    // The connection of the last question may still be ending.
+    // Retry, because the connection of the previous query may still be closing.
     until("one connection for each process, and the holder's", async || {
         count(store, &url, others).await.is_ok_and(|all| all == PROCESSES + 1)
     })
@@ -107,7 +107,7 @@ async fn count(store: Store, url: &str, query: &str) -> Outcome<usize> {
     Ok(count.parse()?)
 }
 
-/// A holder, and processes full of waiters behind it.
+/// One holder, and several processes whose tasks wait for its lock.
 struct Crowd {
     locks: Locks,
     first: Guard,
@@ -118,7 +118,8 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Takes the lock at `url`, and starts a process for each of `ways` to it, with `each` waiters.
+    /// Takes the lock at `url`. Then starts one process for each URL in `ways`, with `each` waiters
+    /// in it.
     async fn gather(url: &str, ways: &[String], each: usize, session: Duration) -> Outcome<Self> {
         let folder = Folder::create("crowd")?;
         let register = Register(folder.path().join("register"));
@@ -142,7 +143,7 @@ impl Crowd {
         Ok(Self { locks, first, children, waiters: ways.len() * each, register, _folder: folder })
     }
 
-    /// Lets go, and sees that each waiter has its turn. Gives the locks of the holder.
+    /// Releases the lock and checks that every waiter gets its turn. Returns the holder's `Locks`.
     async fn serve(self) -> Outcome<Locks> {
         assert!(self.first.is_held());
         self.first.release().await?;
@@ -160,7 +161,7 @@ impl Crowd {
     }
 }
 
-/// In a child: so many tasks that each want the lock once.
+/// Runs in a child process. It spawns tasks that each take the lock once.
 pub(crate) async fn wait() -> Outcome {
     let session = Duration::from_millis(env::var(SESSION)?.parse()?);
     let locks = settings(&env::var(URL)?, session).connect().await?;
@@ -188,16 +189,17 @@ pub(crate) async fn wait() -> Outcome {
     Ok(())
 }
 
-/// With which nothing runs out by itself.
+/// Returns a builder with no default limit on holding or waiting.
 fn settings(url: &str, session: Duration) -> LocksBuilder {
     Locks::builder(url).session_timeout(session).default_timeout(None).default_wait(None)
 }
 
-/// A number in a file, and the token that it was written under. Nothing keeps two writers apart but the lock.
+/// A file with a counter and the token of its last writer. Only the lock keeps writers apart.
 struct Register(PathBuf);
 
 impl Register {
-    /// The token tells the place in the queue: it grows where nobody is overtaken.
+    /// Increments the counter. Tokens follow the queue order, so a token that does not increase
+    /// means that a waiter was overtaken.
     fn increment(&self, guard: &Guard) -> Outcome {
         let (value, last) = self.read()?;
         let token = guard.fencing_token().to_string();

@@ -19,7 +19,7 @@ on_every_store! {
     g02_a_stopped_process_cannot_commit_when_it_goes_on_without_a_fence
 }
 
-/// The testkit's ZooKeeper expires sessions in steps of this, and a database is looked at more often.
+/// The interval at which the testkit's ZooKeeper expires sessions. Other stores check more often.
 const TICK: Duration = Duration::from_millis(500);
 
 struct Stage {
@@ -68,23 +68,24 @@ async fn follow_the_killed(stage: &Stage, mode: &str, lock: Lock) -> Outcome {
     holder.signal(Signal::Kill)?;
     let guard = soon("the lock of the dead", waiter).await??;
     let took = killed.elapsed();
-    // The last is for a machine that has other things to do.
+    // The last two seconds are slack for a busy machine.
     assert!(took <= session + TICK + Duration::from_secs(2), "it took {took:?}");
     Ok(guard.release().await?)
 }
 
-/// On one machine the others see that it is gone, and need not wait for heartbeats.
+/// With a SQLite file on Linux, waiters can see that the holder's process has exited. They need not
+/// wait for its session timeout.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn g08_a_process_that_has_ended_on_this_machine_keeps_no_lock_in_a_file() -> Outcome {
     let stage = Stage::set(Store::Sqlite).await?;
-    // Far longer than anything is waited for here.
+    // This session timeout is far longer than the test's deadline.
     let holder = stage.child("hold", "fair", Duration::from_mins(10))?;
     holder.says("held")?;
     let lock = stage.shop.locks.mutex("/held/fair").timeout(None);
     assert!(lock.clone().try_acquire().await?.is_none());
     let waiter = tokio::spawn(lock.acquire());
-    // Kills it, and takes note of its end.
+    // Dropping the child kills it and reaps the process.
     drop(holder);
     soon("the lock of the dead", waiter).await??.release().await?;
     Ok(())
@@ -92,7 +93,7 @@ async fn g08_a_process_that_has_ended_on_this_machine_keeps_no_lock_in_a_file() 
 
 async fn closing_hands_over_at_once_however_long_the_session_timeout(store: Store) -> Outcome {
     let stage = Stage::set(store).await?;
-    // Far longer than anything is waited for here.
+    // This session timeout is longer than the test's deadline.
     let session = Duration::from_mins(1);
     for (mode, fair) in [("fair", true), ("unfair", false)] {
         let lock = stage.shop.locks.mutex(format!("/held/{mode}")).fair(fair).timeout(None);
@@ -123,9 +124,10 @@ async fn stopped(store: Store, mode: &str) -> Outcome {
     let mut late = stage.child("write", mode, Duration::from_secs(2))?;
     late.says("written")?;
     late.signal(Signal::Stop)?;
-    // Its session ends, and the database rolls its transaction back by the limit of the lock.
+    // The stopped process loses its session, and the database's timeout rolls its transaction back.
     soon("the next holder's commit", stage.shop.write("the next one")).await?;
-    // Its body returns as soon as it runs again, and all it has looked at is from long ago.
+    // The body returns as soon as the process resumes, before it can have noticed that the lock is
+    // gone.
     late.tell("go on")?;
     late.signal(Signal::Continue)?;
     let refused = late.says("refused")?;

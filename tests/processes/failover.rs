@@ -1,4 +1,5 @@
-//! A standby takes over from the PostgreSQL server with the locks, and lacks its last commits.
+//! Tests a failover of the PostgreSQL server that stores the locks, to a standby that is missing
+//! the last commits.
 
 use std::time::Duration;
 
@@ -11,14 +12,15 @@ use crate::{
     support::{Outcome, Problem, queued, soon, until},
 };
 
-/// Long enough for an old holder to go on believing in its lock.
+/// Long enough that the old holder still considers its lock held after the failover.
 const SESSION: Duration = Duration::from_mins(10);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g02_a_standby_without_the_last_grants_gives_higher_tokens_and_fences_the_old_holder() -> Outcome {
     let primary = Postgres::start().await?;
     let database = primary.create_database("failover").await?;
-    // Where the services find the database, and where the locks of one go on looking for it.
+    // `address` follows the failover. `stale` keeps the old service's locks connected to the old
+    // primary.
     let (address, stale) = (Proxy::start(&database).await?, Proxy::start(&database).await?);
     let url = address.url(&database);
     let shop = Shop::open(&url, &url, Duration::from_secs(10)).await?;
@@ -31,14 +33,15 @@ async fn g02_a_standby_without_the_last_grants_gives_higher_tokens_and_fences_th
     let standby = Postgres::builder().standby_of(&replication.url(&primary.url())).start().await?;
     replication.refuse();
     replication.cut();
-    // More grants than a sequence writes ahead to its log.
+    // Use more tickets than PostgreSQL pre-logs for a sequence, so that the standby's sequence is
+    // really behind.
     for _ in 0..50 {
         shop.write("lost").await?;
     }
     let forgotten = shop.locks.mutex("/other").timeout(None).acquire().await?;
     let guard = old.locks.mutex("/row").timeout(None).acquire().await?;
 
-    // The old primary goes on answering, as after a partition.
+    // The old primary keeps serving, as it would in a network partition.
     assert_eq!(standby.sql(&standby.url(), "SELECT pg_promote()").await?, "t");
     address.redirect(&standby.url());
     address.cut();

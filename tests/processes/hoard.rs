@@ -1,4 +1,4 @@
-//! A process that dies with more locks than the servers can take away at once.
+//! Tests a process that dies with more locks than ZooKeeper can delete in one transaction.
 
 use std::{env, time::Duration};
 
@@ -13,25 +13,26 @@ use crate::{
 
 const HELD: usize = 3_000;
 
-/// The end of a session is one transaction that names all of its nodes. When it is longer than what a server reads, the
-/// server never starts again.
+/// ZooKeeper ends a session with one transaction that lists all its nodes. If that transaction is
+/// too large to read back from the log, the server can never start again.
 #[tokio::test(flavor = "multi_thread")]
 async fn g08_a_server_starts_again_after_a_process_with_thousands_of_locks_was_killed() -> Outcome {
-    // It reads twice as much at a time: more than one session may have, and less than all of these.
+    // The server can read twice this size. That is more than zklock puts in one session, but less
+    // than all the locks of this test.
     let server = ZooKeeper::builder().jute_max_buffer(550_000).start().await?;
     let holder = Child::start("hoard", &[(URL, &server.url())])?;
     holder.says_within(4 * SOON, "held")?;
     assert!(ephemerals(&server).await? >= HELD);
     holder.signal(Signal::Kill)?;
     until("all its sessions to end", async || matches!(ephemerals(&server).await, Ok(0))).await?;
-    // A write that is answered: what came before it is in the log.
+    // Once this write is acknowledged, the ends of the sessions are in the server's log.
     server.chroot("after").await?;
     server.restart().await.map_err(|error| format!("the server does not start again: {error}"))?;
     let locks = patient(&server.url()).connect().await?;
     Ok(soon("a lock of the dead", locks.mutex(path(0)).acquire()).await?.release().await?)
 }
 
-/// In a child: takes them all, and keeps them.
+/// Runs in a child process. It takes all the locks and keeps them.
 pub(crate) async fn child() -> Outcome {
     let locks = patient(&env::var(URL)?).session_timeout(Duration::from_secs(10)).connect().await?;
     let mut asked = JoinSet::new();
@@ -47,7 +48,7 @@ fn path(number: usize) -> String {
     format!("/orders/{}{number}", "x".repeat(400))
 }
 
-/// How many nodes of sessions the server has.
+/// Returns the number of ephemeral nodes on the server.
 async fn ephemerals(server: &ZooKeeper) -> Outcome<usize> {
     let figures = server.word("mntr").await?;
     let count = figures.lines().find_map(|line| line.strip_prefix("zk_ephemerals_count"));

@@ -1,4 +1,5 @@
-//! Leaders that die, sleep or lose their network. What they have done under the lock is in the database, and says who led when.
+//! Tests of leaders that are killed, paused or cut off. Each leader logs its token in the database,
+//! which shows who led when.
 
 use std::{
     env,
@@ -28,7 +29,7 @@ on_every_store! {
     a_leader_that_was_stopped_does_nothing_when_it_goes_on
 }
 
-/// A file has no network.
+/// These tests leave out SQLite, which has no network connection to cut.
 mod cut_off {
     use super::a_leader_that_is_cut_off_stops_before_the_next_one_begins;
 
@@ -39,7 +40,7 @@ mod cut_off {
 }
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
-/// The testkit's ZooKeeper expires sessions in steps of half a second. The rest is for a machine that has other things to do.
+/// The testkit's ZooKeeper expires sessions every 500 ms. The rest is slack for a busy machine.
 const SLACK: Duration = Duration::from_millis(2500);
 
 struct Stage {
@@ -64,7 +65,7 @@ impl Stage {
         )
     }
 
-    /// One that stands in line when this returns, or leads.
+    /// Starts a candidate, and returns once the queue has at least `place` entries.
     async fn stand_by(&self, place: usize, mode: &str) -> Outcome<Child> {
         let child = self.child(&self.place.url, mode)?;
         self.in_line(place).await?;
@@ -82,7 +83,8 @@ impl Stage {
         Ok(sqlx::query_scalar("SELECT token FROM steps ORDER BY id").fetch_all(&self.shop.pool).await?)
     }
 
-    /// Every leader has worked, each after the one before it.
+    /// Checks that there were `terms` terms, and that no leader wrote after its successor had
+    /// started.
     async fn had_one_leader_at_a_time(&self, terms: usize) -> Outcome {
         let mut steps = self.steps().await?;
         assert!(steps.is_sorted(), "an older leader was at work after a newer one: {steps:?}");
@@ -122,7 +124,7 @@ async fn a_leader_that_was_stopped_does_nothing_when_it_goes_on(store: Store) ->
     leads_within(&second, SESSION_TIMEOUT + SLACK)?;
     second.says("works")?;
     first.signal(Signal::Continue)?;
-    // It stands in line again.
+    // The resumed process rejoins the queue.
     stage.in_line(2).await?;
     second.signal(Signal::Kill)?;
     first.says("leads")?;
@@ -133,7 +135,8 @@ async fn a_leader_that_was_stopped_does_nothing_when_it_goes_on(store: Store) ->
 async fn a_leader_that_is_cut_off_stops_before_the_next_one_begins(store: Store) -> Outcome {
     let stage = Stage::set(store).await?;
     let proxy = Proxy::start(&stage.place.url).await?;
-    // The way to the database of its work is open all the time, and there is no fence: it has to stop by its own clock.
+    // The leader can still reach its database and is not fenced, so only its own lease timer can
+    // stop it.
     let first = stage.child(&proxy.url(&stage.place.url), BARE)?;
     first.says("leads")?;
     first.says("works")?;
@@ -155,7 +158,8 @@ impl Shop {
         Ok(insert(tx, guard.fencing_token()).await?)
     }
 
-    /// Stops this process in the middle of a step. Its fence row holds up the next leader's first step until `timeout`.
+    /// Sends SIGSTOP to this process in the middle of a step. Its locked fence row blocks the next
+    /// leader's first step until `timeout` expires.
     #[zk_lock(path = "/indexer", timeout = "5s", locks = self.locks, transactional)]
     async fn stop_in_a_step(&self, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Outcome {
         say("stops");
@@ -171,13 +175,14 @@ async fn insert(connection: &mut PgConnection, token: FencingToken) -> sqlx::Res
     sqlx::query(text).bind(token.to_string()).execute(connection).await.map(drop)
 }
 
-/// A leader whose work has no transaction.
+/// The mode of a leader that writes without a transaction.
 const BARE: &str = "bare";
 const FENCED: &str = "fenced";
-/// A fenced one that stops itself in its first term, when it is told to.
+/// The mode of a fenced leader that stops its own process in its first term, when the parent says
+/// so.
 const STOPS: &str = "stops";
 
-/// In a child: takes one step after the other whenever it leads.
+/// Runs in a child process. While it leads, it writes one step after another.
 pub(crate) async fn child() -> Outcome {
     let shop = Arc::new(Shop::of_child().await?);
     let locks = shop.locks.clone();

@@ -1,10 +1,11 @@
-//! Several real processes on one database, with their locks there or elsewhere: what they do is judged by what is in the
-//! database.
+//! Tests with several real processes that share one database, with their locks in any store. The
+//! contents of the database show whether they behaved correctly.
 
 #[path = "../support/mod.rs"]
 mod support;
 
-/// Each case is a function that takes a `Store`, and is run on all that processes can share.
+/// Defines a test for each case on every store that processes can share. A case is a function that
+/// takes a `Store`.
 macro_rules! on_every_store {
     ($($case:ident)+) => {
         on_every_store! { zookeeper: ZooKeeper, $($case)+ }

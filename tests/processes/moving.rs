@@ -1,4 +1,4 @@
-//! A service moves its locks to its database, by the steps of `docs/moving.md`.
+//! Moves a service's locks into its database, following the steps in `docs/moving.md`.
 
 use std::{env, time::Duration};
 
@@ -56,7 +56,8 @@ async fn g01_old_and_new_processes_count_exactly_beside_one_that_takes_both_lock
     Ok(())
 }
 
-/// The count is exact, and a forgotten old process commits nothing: not on a new path, nor after a sweep.
+/// Checks that the count is exact, and that a forgotten old process cannot commit, even on a new
+/// path or after the fence rows are cleaned up.
 async fn has_moved(new: &Shop, url: &str, database: &str, counted: i64) -> Outcome {
     let old = Shop::open(url, database, SESSION).await?;
     for _ in 0..2 {
@@ -71,7 +72,8 @@ async fn has_moved(new: &Shop, url: &str, database: &str, counted: i64) -> Outco
     }
     let value: i64 = sqlx::query_scalar("SELECT value FROM counter").fetch_one(&new.pool).await?;
     assert_eq!(value, counted, "{url}");
-    // Adopting again takes over the rows that it has left. The way back is open too.
+    // Adopting again takes over the rows that the refused process left. Moving back to the old
+    // store works too.
     for shop in [new, &old] {
         shop.locks.adopt_fence(&shop.pool, None).await?;
         for id in [1, 2] {
@@ -82,14 +84,14 @@ async fn has_moved(new: &Shop, url: &str, database: &str, counted: i64) -> Outco
     Ok(())
 }
 
-/// A process that has counted for a while, and goes on.
+/// Starts a process that keeps counting, and returns after its first 25 increments.
 fn start(release: &str, url: &str, database: &str) -> Outcome<Child> {
     let child = Child::start("move", &[(MODE, release), (URL, url), (DATABASE, database)])?;
     child.says("working")?;
     Ok(child)
 }
 
-/// Returns how often it has counted.
+/// Stops the process and returns its number of increments.
 fn stop(mut child: Child) -> Outcome<i64> {
     child.tell("stop")?;
     let counted = child.says("counted")?.parse()?;

@@ -20,7 +20,7 @@ use crate::{
     transfers,
 };
 
-/// The way into a child process; by itself it is no test.
+/// The entry point of a child process. It does nothing in a normal test run.
 #[test]
 fn child() -> Outcome {
     let Ok(role) = env::var(ROLE) else { return Ok(()) };
@@ -47,7 +47,7 @@ pub(crate) const SESSION: &str = "ZKLOCK_TEST_CHILD_SESSION";
 pub(crate) const MODE: &str = "ZKLOCK_TEST_CHILD_MODE";
 pub(crate) const ROUNDS: &str = "ZKLOCK_TEST_CHILD_ROUNDS";
 
-/// What each process has, the parent included.
+/// The locks and the pool of one process. Both the parent and the children use it.
 pub(crate) struct Shop {
     pub(crate) locks: Locks,
     pub(crate) pool: PgPool,
@@ -97,7 +97,7 @@ impl Shop {
         increment(self, tx, guard).await
     }
 
-    /// Writes the row and waits for a word before it ends.
+    /// Writes a row, then waits for a line from the parent.
     #[zk_lock(path = "/row", timeout = "3s", locks = self.locks, transactional)]
     async fn write_and_wait(&self, by: &'static str, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
         write_and_wait(tx, by).await
@@ -120,10 +120,11 @@ impl Shop {
     }
 }
 
-/// Reads, and writes what was read plus one: only the lock keeps two of these apart.
+/// Increments the counter with a separate read and write, so that overlapping calls lose updates.
 async fn increment(shop: &Shop, tx: &mut PgConnection, guard: &Guard) -> Result<(), Problem> {
     let value: i64 = sqlx::query_scalar("SELECT value FROM counter").fetch_one(&mut *tx).await?;
-    // Within a process the lock is handed over before the node of the last holder is gone.
+    // Wait until the previous holder's node is deleted, so that our entry is first in the queue. A
+    // handover within a process happens before that delete.
     while shop.locks.snapshot().deletes.pending > 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -179,7 +180,7 @@ async fn hold() -> Outcome {
     let guard = soon("the lock", lock.timeout(None).acquire()).await?;
     say("held");
     hear()?;
-    // It goes on living, so that only this can free the lock.
+    // The process stays alive and keeps its guard, so only `close` can free the lock.
     shop.locks.close().await;
     say("closed");
     hear()?;
@@ -191,7 +192,8 @@ async fn write_and_wait(tx: &mut PgConnection, by: &'static str) -> Result<(), P
     sqlx::query("INSERT INTO writes (writer) VALUES ($1)").bind(by).execute(&mut *tx).await?;
     sqlx::query("UPDATE counter SET value = value + 1").execute(&mut *tx).await?;
     say("written");
-    // Blocks the task, as a stopped process is: it comes to its commit without a look at anything.
+    // Block the thread, so that the call goes straight to its commit when the stopped process
+    // resumes.
     hear().map_err(|_| Problem::Own("the parent is gone"))?;
     Ok(())
 }
@@ -206,7 +208,7 @@ async fn write() -> Outcome {
         Ok(()) => "committed".to_owned(),
         Err(problem) => format!("refused {problem:?}"),
     });
-    // Whatever it does afterwards works again, once it has a session.
+    // Later calls must work again once the process has a new session.
     soon("a later call", shop.write("later")).await?;
     say("wrote later");
     shop.locks.close().await;

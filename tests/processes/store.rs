@@ -2,24 +2,24 @@ use zklock_testkit::{Chroot, Folder, MariaDb, Postgres, Redis, ZooKeeper};
 
 use crate::support::Outcome;
 
-/// Where the locks of a test live.
+/// The store in which a test keeps its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Store {
     ZooKeeper,
-    /// The very database that the processes write to.
+    /// The same database that the processes write their data to.
     Postgres,
-    /// Another database.
+    /// A separate database. The data stays in PostgreSQL.
     MariaDb,
-    /// A file.
+    /// A lock file. The data stays in PostgreSQL.
     Sqlite,
     Redis,
 }
 
-/// A database of its own for one test, and a place for its locks.
+/// A new database and a new lock store for one test.
 #[derive(Debug)]
 pub(crate) struct Place {
     pub(crate) database: String,
-    /// The address of the locks.
+    /// The URL of the lock store.
     pub(crate) url: String,
     pub(crate) chroot: Option<Chroot>,
     _folder: Option<Folder>,

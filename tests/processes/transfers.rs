@@ -1,4 +1,4 @@
-//! Money that is moved between accounts in both directions, by many at once.
+//! Many concurrent tasks transfer money between the same accounts, in both directions.
 
 use std::{
     env,
@@ -24,14 +24,14 @@ on_every_store! {
 }
 
 const PROCESSES: usize = 4;
-/// In each process.
+/// The number of tasks in each process.
 const TASKS: usize = 25;
 const ACCOUNTS: i64 = 10;
 const CENTS: i64 = 1_000;
-/// Bounds what hangs; nothing here depends on how fast a machine is.
+/// This deadline only catches hangs, so it is long enough for any machine.
 const WATCHDOG: Duration = Duration::from_mins(3);
 
-/// For as long as `ZKLOCK_TRANSFERS` says, in seconds.
+/// Returns how long the test runs. Set `ZKLOCK_TRANSFERS` to a number of seconds for a longer run.
 fn time() -> Outcome<Duration> {
     Ok(Duration::from_secs(env::var("ZKLOCK_TRANSFERS").map_or(Ok(2), |seconds| seconds.parse())?))
 }
@@ -85,7 +85,7 @@ impl Shop {
     ) -> Result<(), Problem> {
         sqlx::query("INSERT INTO moves DEFAULT VALUES").execute(&mut *tx).await?;
         for (account, change) in [(from, -cents), (to, cents)] {
-            // Reads, and writes what was read and a little more: only the locks keep two of these apart.
+            // The read and the write are separate, so only the locks prevent lost updates.
             let text = "SELECT cents FROM accounts WHERE id = $1";
             let before: i64 = sqlx::query_scalar(text).bind(account).fetch_one(&mut *tx).await?;
             let text = "UPDATE accounts SET cents = $2 WHERE id = $1";
@@ -95,7 +95,7 @@ impl Shop {
     }
 }
 
-/// In a child: every task moves money until the time is over, and once at least.
+/// Runs in a child process. Each task makes transfers until the time is up, and at least one.
 pub(crate) async fn child() -> Outcome {
     let shop = Arc::new(Shop::of_child().await?);
     let until = Instant::now() + time()?;
@@ -107,7 +107,8 @@ pub(crate) async fn child() -> Outcome {
             let mut account = || i64::try_from(random.below(ACCOUNTS.unsigned_abs())).map(|id| id + 1);
             let mut moved = 0;
             while moved == 0 || Instant::now() < until {
-                // Some have no patience, and must be told so no sooner than it has ended.
+                // Some tasks use a short `wait`. They must not get `Busy` before that time has
+                // passed.
                 let wait = (task % 5 == 0 && moved > 0).then_some(Duration::from_millis(20));
                 let asked = Instant::now();
                 match shop.transfer(account()?, account()?, 7, wait).await {

@@ -1,4 +1,4 @@
-//! A service that counts by reading a row and writing it back.
+//! A service that increments a counter with a separate read and write.
 
 use std::{env, sync::Arc, time::Duration};
 
@@ -35,7 +35,7 @@ impl Counter {
         Ok(Self { locks: locks.default_timeout(Duration::from_mins(1)).await?, pool })
     }
 
-    /// The count, after a check that no two calls have read the same value.
+    /// Returns the counter, after checking that no two calls have read the same value.
     pub(super) async fn value(&self) -> Outcome<i64> {
         let value: i64 = sqlx::query_scalar("SELECT value FROM counter").fetch_one(&self.pool).await?;
         let log: Vec<i64> =
@@ -49,7 +49,7 @@ impl Counter {
         add(tx, fails).await
     }
 
-    /// No fence: only the row in the line keeps it apart from the others.
+    /// Uses its own unfenced transaction, so only the queue entry keeps it apart from other calls.
     #[zk_lock(path = "/counter", locks = self.locks)]
     async fn add_by_hand(&self, fails: bool) -> Result<(), Problem> {
         let mut tx = self.pool.begin().await?;
@@ -62,7 +62,8 @@ impl Counter {
         added
     }
 
-    /// Counts, and blocks its thread until the parent speaks. False, and nothing is done, if the lock has the other form.
+    /// Increments the counter, then blocks its thread until the parent sends a line. Does nothing
+    /// and returns `false` if the lock does not have the form that `by_row` asks for.
     #[zk_lock(path = "/counter", timeout = limit, locks = self.locks, transactional)]
     async fn add_and_block(
         &self,
@@ -85,14 +86,15 @@ impl Counter {
             let guard = self.locks.mutex("/counter").timeout(limit).acquire().await?;
             return guard.run(self.add_and_block(true, limit)).await?.map(drop);
         }
-        // A call falls back to a row while the last one has not left the line, or the pool has no idle connection.
+        // Retry, because a call falls back to a queue entry while the previous entry is still there
+        // or the pool has no idle connection.
         while !self.add_and_block(false, limit).await? {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())
     }
 
-    /// Four tasks commit `calls` in all, and fail as often.
+    /// Runs four tasks, which together make `calls` successful calls and as many failing ones.
     async fn count(self: &Arc<Self>, by_row: bool, calls: u64) -> Outcome {
         let mut tasks = JoinSet::new();
         for task in 0..4 {
@@ -122,7 +124,8 @@ async fn add(tx: &mut Connection, fails: bool) -> Result<(), Problem> {
     if fails { Err(Problem::Own("the body failed")) } else { Ok(()) }
 }
 
-/// Another process, connected. `form` is `transaction` or `row`. Tell it `count <calls>` or `block <timeout in seconds>`.
+/// Starts a child process and waits until it is connected. `form` is `transaction` or `row`. The
+/// child accepts the commands `count <calls>` and `block <timeout in seconds>`.
 pub(super) fn start(url: &str, form: &str, session: Duration) -> Outcome<Child> {
     let session = session.as_millis().to_string();
     let child = Child::start("forms", &[(DATABASE, url), (MODE, form), (SESSION, &session)])?;

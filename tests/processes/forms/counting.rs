@@ -6,7 +6,7 @@ use super::{
 };
 use crate::support::{Outcome, queued};
 
-/// `ZKLOCK_COUNT` says how many calls commit for each pair of forms.
+/// Set `ZKLOCK_COUNT` to change the number of commits for each pair of lock forms.
 #[tokio::test(flavor = "multi_thread")]
 async fn g01_two_processes_count_exactly_though_half_of_the_bodies_fail() -> Outcome {
     let each = env::var("ZKLOCK_COUNT").map_or(Ok(40), |calls| calls.parse::<i64>())? / 2;

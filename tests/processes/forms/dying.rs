@@ -8,10 +8,11 @@ use super::{
 };
 use crate::support::{Outcome, soon, until};
 
-/// Far below the long lease, and above the short one by enough for a machine that has other things to do.
+/// Far below the long session timeout, and enough above the short one for a busy machine.
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// A lock that its transaction took does not wait for the lease, which is far longer here than the test waits.
+/// A transaction lock is freed when its connection dies, so the next holder need not wait for the
+/// long session timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn g08_a_killed_holder_makes_room() -> Outcome {
     let (url, _place) = create().await?;

@@ -1,4 +1,5 @@
-//! Locks in the database of the data, in both forms: taken by the transaction itself, and as a row in the line.
+//! Multi-process tests of locks stored in the service's own database, in both forms: transaction
+//! locks and queue entries.
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
@@ -28,7 +29,8 @@ mod postgres {
 
     type Database = sqlx::Postgres;
 
-    /// The address of a new database, and what must be kept while it is used.
+    /// Returns the URL of a new database, and a value that must be kept alive while the database is
+    /// in use.
     async fn create() -> Outcome<(String, impl Sized)> {
         Ok((Server::shared().await?.create_database("forms").await?, ()))
     }
@@ -60,7 +62,8 @@ mod mariadb {
     }
 }
 
-/// No server that could restart, or end the transaction of a stopped process.
+/// SQLite runs only the counting tests. It has no server that could restart or end a stopped
+/// process's transaction.
 #[path = "."]
 mod sqlite {
     use sqlx::Connection as _;

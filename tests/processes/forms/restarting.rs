@@ -11,7 +11,8 @@ use zklock::Error;
 use super::{Server, counter::Counter, restart};
 use crate::support::{Outcome, Problem, SOON, queued, soon, until};
 
-/// Three restarts: no update is lost, all calls say truly what became of them, and all work again afterwards.
+/// Restarts the database three times. No update may be lost, no call may report a wrong outcome,
+/// and calls must succeed again afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn g12_the_database_with_the_locks_restarts_under_load() -> Outcome {
     let server = Server::builder().fsync(true).start().await?;
@@ -31,7 +32,7 @@ async fn g12_the_database_with_the_locks_restarts_under_load() -> Outcome {
                     Err(Problem::Lock(
                         Error::CommitUnknown { .. } | Error::Lost { rolled_back: false, .. },
                     )) => unknown.fetch_add(1, Ordering::Relaxed),
-                    // The server is away, and it is known that nothing was done.
+                    // The server is down, and this error guarantees that nothing was committed.
                     Err(_) => {
                         tokio::time::sleep(Duration::from_millis(20)).await;
                         0
@@ -58,7 +59,7 @@ async fn g12_the_database_with_the_locks_restarts_under_load() -> Outcome {
         (committed..=committed + unknown).contains(&value),
         "{value} in the database, {committed} told as committed, {unknown} as unknown"
     );
-    // Nothing is left in the line, whoever lost an answer.
+    // The lost replies must not have left any entry in the queue.
     let guard = tokio::time::timeout(SOON, shops[1].locks.mutex("/counter").acquire()).await??;
     guard.release().await?;
     queued(&shops[0].locks, "/counter", 0).await
