@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use crate::error::Error;
 
-/// Drops a future at each point where its caller could, and lets `check` look for what it left
-/// behind: a node, an open transaction, a pool's permit.
+/// Tests cancel safety by dropping a future at every await point. After each drop, `check` looks
+/// for leaked resources, such as a node, an open transaction or a pool permit.
 ///
-/// `future` makes the future anew for each try. The first is dropped before it is polled, the next
-/// after it was polled once, and so on until one completes. Each number of polls is tried twice: the
-/// future is dropped as soon as it has to wait, and dropped when what it waits for has come, but it
-/// has not seen it yet; the lock was granted, say, to somebody who is gone. `check` is awaited after
-/// each drop and panics when it finds something.
+/// `future` creates a new future for each attempt. The first is dropped before it is polled, the
+/// next after one poll, and so on until one completes. Each number of polls is tried twice: once
+/// the future is dropped as soon as it returns `Pending`, and once after it has been woken but
+/// before it is polled again. The second case finds, for example, a lock that was granted to a
+/// cancelled waiter. `check` is awaited after each drop and should panic if it finds a leak.
 ///
-/// What the futures have in common, connections for instance, is made before and borrowed.
+/// Create shared resources, such as connections, beforehand and let the futures borrow them.
 ///
 /// # Errors
 ///
-/// [`Error::Deadline`] if a future waits for longer than 30 s.
+/// Returns [`Error::Deadline`] if an attempt takes longer than 30 s.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -65,16 +65,16 @@ async fn drop_fuzz_within<F: Future>(
             check(moment).await;
         }
     }
-    unreachable!("no future is polled without end")
+    unreachable!("the loop only ends by returning")
 }
 
-/// When [`drop_fuzz`] dropped a future.
+/// The point at which [`drop_fuzz`] dropped a future.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DropMoment {
-    /// How often it was polled before.
+    /// How many times the future had been polled.
     pub polls: usize,
-    /// Whether it had been woken, and would have been polled again.
+    /// Whether the future had been woken since its last poll.
     pub woken: bool,
 }
 
@@ -84,18 +84,21 @@ impl fmt::Display for DropMoment {
     }
 }
 
-/// What came of [`drop_fuzz`].
+/// The result of [`drop_fuzz`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct DropFuzzed<T> {
-    /// How many polls it took to complete. If this is 1, nothing was tried but not to begin at all.
+    /// How many polls the future needed to complete. If this is 1, the future never waited, so the
+    /// only case tested was a drop before the first poll.
     pub polls: usize,
-    /// What the one that completed gave.
+    /// The output of the future that completed.
     pub output: T,
 }
 
-/// Drives the future until the moment has come, then drops it; gives its output if it completes
-/// before. Polled only when woken, so that others who wake the same task do not count.
+/// Polls the future until `moment` and then drops it. Returns its output if it completes first.
+///
+/// The future is polled only when its own waker fires, so other wake-ups of the same task do not
+/// count as polls.
 async fn run_until<F: Future>(
     deadline: Duration,
     future: F,
@@ -124,7 +127,7 @@ async fn run_until<F: Future>(
         }
     });
     tokio::time::timeout(deadline, run).await.map_err(|_| Error::Deadline {
-        waited_for: format!("a future that was to be dropped {moment}"),
+        waited_for: format!("a future to reach its drop point {moment}"),
         waited: deadline,
     })
 }
@@ -159,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    /// Every moment at which something was left behind.
+    /// Returns every moment at which dropping the future left `left` set.
     async fn leaks<F: Future>(future: impl FnMut() -> F, left: &Cell<bool>) -> Vec<(usize, bool)> {
         let mut leaks = Vec::new();
         let check = async |moment: DropMoment| {
@@ -183,7 +186,7 @@ mod tests {
         assert_eq!(leaks(careless, &left).await, [(2, false), (2, true)]);
     }
 
-    /// The lock is handed to somebody who will not come for it.
+    /// Simulates a lock that is granted to a waiter which is dropped before it sees the grant.
     #[tokio::test]
     async fn finds_what_is_lost_between_wake_up_and_poll() {
         let lost = Cell::new(false);

@@ -7,12 +7,13 @@ use crate::proxy::{Direction, Protocol, Proxy};
 use crate::wait::wait_until;
 use crate::zookeeper::{Chroot, Mode, Server, ZooKeeper, ZooKeeperBuilder};
 
-/// Several ZooKeeper servers that replicate one another, with a [`Proxy`] on each link between two
-/// of them and one before each for its clients. So a follower can be cut off from its leader, but
-/// not from its clients, and answer them with what was.
+/// A ZooKeeper ensemble with a [`Proxy`] between each pair of servers, and another between each
+/// server and its clients. A test can therefore cut a follower off from its leader while the
+/// follower keeps serving stale data to clients.
 ///
-/// Members are numbered from 0. Like a single [`ZooKeeper`] they are child processes that end when
-/// this is dropped, and with the test process; `ZKLOCK_TEST_ZOOKEEPER` does not apply.
+/// Members are numbered from 0. Like a single [`ZooKeeper`], they are child processes that are
+/// killed when the ensemble is dropped or the test process ends. `ZKLOCK_TEST_ZOOKEEPER` does not
+/// apply to ensembles.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -39,7 +40,7 @@ pub struct Ensemble {
     links: Vec<OneWayLink>,
 }
 
-/// What one member uses to call another.
+/// The proxies through which member `from` connects to member `to`.
 #[derive(Debug)]
 struct OneWayLink {
     from: usize,
@@ -48,26 +49,28 @@ struct OneWayLink {
     election: Proxy,
 }
 
-/// How long an election may take on a busy machine; usually it is a second or two.
+/// The time limit for an election on a busy machine. An election usually takes a second or two.
 const ELECTION_DEADLINE: Duration = Duration::from_mins(1);
 
 impl Ensemble {
-    /// Starts so many servers with the default settings, and waits until all serve: about two
-    /// seconds for three of them.
+    /// Starts `servers` servers with the default settings and waits until all of them serve
+    /// clients. Three servers take about two seconds.
     ///
     /// # Errors
     ///
-    /// As for [`ZooKeeper::start`].
+    /// The same as for [`ZooKeeper::start`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future ends the servers.
+    /// Dropping the future kills the servers.
     pub async fn start(servers: usize) -> Result<Self, Error> {
         Self::start_with(servers, &ZooKeeper::builder()).await
     }
 
-    /// Starts so many servers with other settings. A leader counts a follower as lost after four
-    /// ticks without an answer (`syncLimit`), which is two seconds with the default tick.
+    /// Starts `servers` servers with the given settings.
+    ///
+    /// The leader gives up on a follower after four ticks without a reply (`syncLimit`), which is
+    /// two seconds with the default tick.
     pub async fn start_with(servers: usize, settings: &ZooKeeperBuilder) -> Result<Self, Error> {
         let ports = Ports::claim(servers)?;
         let configs: Vec<_> = (0..servers).map(|server| ports.config(server)).collect();
@@ -84,65 +87,69 @@ impl Ensemble {
         Ok(ensemble)
     }
 
-    /// How many members there are.
+    /// Returns the number of members.
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether there are none.
+    /// Returns `true` if the ensemble has no members.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// A member, to pause, kill or ask it; its address leads past the proxy.
+    /// Returns a member, so that a test can pause, kill or query it. The member's own address
+    /// bypasses the proxy.
     ///
     /// # Panics
     ///
-    /// If there is no such member.
+    /// Panics if there is no such member.
     pub fn member(&self, member: usize) -> &ZooKeeper {
         &self.members[member]
     }
 
-    /// The link between a member and its clients.
+    /// Returns the proxy between a member and its clients.
     ///
     /// # Panics
     ///
-    /// If there is no such member.
+    /// Panics if there is no such member.
     pub fn proxy(&self, member: usize) -> &Proxy {
         &self.proxies[member]
     }
 
-    /// The link between two members. It has two ends: [`Direction::ToServer`] is towards `there`,
-    /// [`Direction::ToClient`] towards `here`.
+    /// Returns the link between two members. On this link, [`Direction::ToServer`] means towards
+    /// `there` and [`Direction::ToClient`] means towards `here`.
     ///
     /// # Panics
     ///
-    /// If there are no such members, or the two are one.
+    /// Panics if either member does not exist, or if `here` equals `there`.
     pub fn link(&self, here: usize, there: usize) -> ServerLink<'_> {
         assert!(here != there && here.max(there) < self.len(), "no link between {here} and {there}");
         ServerLink { ensemble: self, here, there }
     }
 
-    /// Cuts a member off from all others, but not from its clients.
+    /// Cuts a member off from all other members, but not from its clients.
     ///
     /// # Panics
     ///
-    /// If there is no such member.
+    /// Panics if there is no such member.
     pub fn isolate(&self, member: usize) {
         for other in (0..self.len()).filter(|other| *other != member) {
             self.link(member, other).black_hole(Direction::Both);
         }
     }
 
-    /// Takes all followers away from the leader, which does not notice: it is cut off from them, and they are restarted, so
-    /// that they elect another one at once. The old one goes on answering what needs no majority until `syncLimit` is over, and
-    /// refuses its clients then. To end it, [`heal`](Self::heal) the links.
+    /// Replaces the leader without the leader noticing.
     ///
-    /// Does not wait until the others serve again.
+    /// This method isolates the leader and restarts the other members, so that they elect a new
+    /// leader at once. The old leader keeps answering requests that need no quorum until
+    /// `syncLimit` has passed, and then refuses its clients. Call [`heal`](Self::heal) to end the
+    /// partition.
+    ///
+    /// This method does not wait until the other members serve again.
     ///
     /// # Panics
     ///
-    /// If there is no such member.
+    /// Panics if there is no such member.
     pub fn desert(&self, leader: usize) -> Result<(), Error> {
         self.isolate(leader);
         let others = || (0..self.len()).filter(|other| *other != leader).map(|other| self.member(other));
@@ -150,18 +157,20 @@ impl Ensemble {
         others().try_for_each(ZooKeeper::start_again)
     }
 
-    /// Ends all faults of all links, those to clients included.
+    /// Removes all faults from all links, including the links to clients.
     pub fn heal(&self) -> Result<(), Error> {
         let between = self.links.iter().flat_map(|link| [&link.replication, &link.election]);
         between.chain(&self.proxies).try_for_each(Proxy::heal)
     }
 
-    /// The member that leads, once one does; of two (one of them cut off and not aware of it yet) the
-    /// one whose followers are more.
+    /// Waits until a member leads the ensemble and returns its number.
+    ///
+    /// An isolated leader may not have noticed yet that it was replaced. If two members claim to
+    /// lead, this method returns the one with more followers.
     ///
     /// # Errors
     ///
-    /// [`Error::Deadline`] if none leads within a minute.
+    /// Returns [`Error::Deadline`] if no member leads within a minute.
     pub async fn leader(&self) -> Result<usize, Error> {
         let mut leader = None;
         wait_until(ELECTION_DEADLINE, "a member to lead the ensemble", async || {
@@ -174,14 +183,17 @@ impl Ensemble {
                     (leader, best) = (Some(number), followers);
                 }
             }
-            // A leader without a majority is on its way out.
+            // A leader without a quorum is about to step down, so keep waiting for the next one.
             best + 1 > self.len() as u64 / 2 && leader.is_some()
         })
         .await?;
-        leader.ok_or_else(|| Error::Answer { asked: "the ensemble".into(), answer: "no leader".into() })
+        leader.ok_or_else(|| Error::Answer {
+            asked: "the leader query".into(),
+            answer: "no member leads".into(),
+        })
     }
 
-    /// The members that follow, as far as they know.
+    /// Returns the members that report themselves as followers.
     pub async fn followers(&self) -> Result<Vec<usize>, Error> {
         let mut followers = Vec::new();
         for (number, member) in self.members.iter().enumerate() {
@@ -192,7 +204,7 @@ impl Ensemble {
         Ok(followers)
     }
 
-    /// Waits until every member serves clients, at most a minute for each.
+    /// Waits until every member serves clients, for at most a minute per member.
     pub async fn wait_until_serving(&self) -> Result<(), Error> {
         for member in &self.members {
             member.wait_until_serving().await?;
@@ -200,9 +212,11 @@ impl Ensemble {
         Ok(())
     }
 
-    /// What an operator may do in despair: kills all servers that run, removes all their data, starts them again on the
-    /// same ports, and waits until they serve. It is another ensemble then: all sessions are over, and transaction
-    /// numbers start from the beginning.
+    /// Kills all members, deletes their data, restarts them on the same ports and waits until they
+    /// serve.
+    ///
+    /// The result is a new ensemble: all sessions are gone, and transaction ids start again from
+    /// the beginning.
     pub async fn wipe(&self) -> Result<(), Error> {
         self.members.iter().try_for_each(ZooKeeper::kill)?;
         self.members.iter().try_for_each(ZooKeeper::wipe_data)?;
@@ -210,8 +224,8 @@ impl Ensemble {
         self.wait_until_serving().await
     }
 
-    /// Restarts the servers one after the other, as for an upgrade: the next one goes when the last one is back and
-    /// follows a leader, so that there is a majority all the time.
+    /// Restarts the members one at a time, as in a rolling upgrade. Each restart waits until the
+    /// previous member is back and the ensemble has a leader, so a quorum is always running.
     pub async fn restart_rolling(&self, order: impl IntoIterator<Item = usize>) -> Result<(), Error> {
         for member in order {
             self.member(member).restart().await?;
@@ -220,27 +234,29 @@ impl Ensemble {
         Ok(())
     }
 
-    /// For ZooKeeper clients, by way of the proxies: `127.0.0.1:23456,127.0.0.1:23457,...`.
+    /// Returns the proxies' addresses for a ZooKeeper client, such as
+    /// `127.0.0.1:23456,127.0.0.1:23457`.
     pub fn connect_string(&self) -> String {
         let addresses: Vec<_> = self.proxies.iter().map(|proxy| proxy.addr().to_string()).collect();
         addresses.join(",")
     }
 
-    /// For `zklock`, by way of the proxies: `zk://127.0.0.1:23456,127.0.0.1:23457,...`.
+    /// Returns the proxies' addresses as a zklock URL, such as
+    /// `zk://127.0.0.1:23456,127.0.0.1:23457`.
     pub fn url(&self) -> String {
         format!("zk://{}", self.connect_string())
     }
 
-    /// Makes a node of its own for one test, `/<name>-<random>`.
+    /// Creates the node `/<name>-<random>` for the exclusive use of one test.
     pub async fn chroot(&self, name: &str) -> Result<Chroot, Error> {
         let chroot = self.member(self.leader().await?).chroot(name).await?;
         Ok(chroot.via(self.connect_string()))
     }
 }
 
-/// The link between two members of an [`Ensemble`], over which they replicate and vote.
+/// The link over which two members of an [`Ensemble`] replicate and vote.
 ///
-/// Faults are as those of a [`Proxy`]; [`Ensemble::heal`] ends them, too.
+/// It supports the same network faults as a [`Proxy`]. [`Ensemble::heal`] also removes them.
 #[derive(Debug, Clone, Copy)]
 pub struct ServerLink<'a> {
     ensemble: &'a Ensemble,
@@ -249,29 +265,30 @@ pub struct ServerLink<'a> {
 }
 
 impl ServerLink<'_> {
-    /// Ends all connections; the members connect again at once. See [`Proxy::cut`].
+    /// Closes all connections between the two members, which reconnect at once. See [`Proxy::cut`].
     pub fn cut(&self) {
         self.each(|proxy, _| proxy.cut());
     }
 
-    /// Lets nothing through in this direction. See [`Proxy::black_hole`].
+    /// Blocks all traffic in the given direction. See [`Proxy::black_hole`].
     pub fn black_hole(&self, direction: Direction) {
         self.each(|proxy, reversed| proxy.black_hole(turn(direction, reversed)));
     }
 
-    /// Lets everything arrive later in this direction: a follower that lags. See [`Proxy::delay`].
+    /// Delays all traffic in the given direction, which makes a follower lag. See [`Proxy::delay`].
     pub fn delay(&self, delay: Duration, direction: Direction) {
         self.each(|proxy, reversed| proxy.delay(delay, turn(direction, reversed)));
     }
 
-    /// Ends the faults of this link.
+    /// Removes all faults from this link.
     pub fn heal(&self) -> Result<(), Error> {
         let mut healed = Ok(());
         self.each(|proxy, _| healed = std::mem::replace(&mut healed, Ok(())).and_then(|()| proxy.heal()));
         healed
     }
 
-    /// All proxies between the two, and whether it is the other side that calls through them.
+    /// Calls `act` for each proxy between the two members. The flag is `true` if the proxy carries
+    /// connections from `there` to `here`, in which case directions must be swapped.
     fn each(&self, mut act: impl FnMut(&Proxy, bool)) {
         for link in &self.ensemble.links {
             let reversed = (link.from, link.to) == (self.there, self.here);
@@ -291,7 +308,7 @@ fn turn(direction: Direction, reversed: bool) -> Direction {
     }
 }
 
-/// All ports of an ensemble, before anything runs on them.
+/// All ports of an ensemble, claimed before any server or proxy starts.
 struct Ports {
     servers: Vec<ServerPorts>,
     links: Vec<LinkPorts>,
@@ -329,7 +346,8 @@ impl Ports {
         })
     }
 
-    /// The ensemble as one server sees it: itself where it is, the others behind proxies.
+    /// Returns the `zoo.cfg` lines for one server. They list the server's own real ports and, for
+    /// every other server, the ports of the proxies that lead to it.
     fn config(&self, server: usize) -> Vec<String> {
         let mut lines = vec!["initLimit=10".to_owned(), "syncLimit=4".into()];
         for (other, ports) in self.servers.iter().enumerate() {
@@ -338,7 +356,7 @@ impl Ports {
                 None => (&ports.replication, &ports.election),
             };
             let mut line = String::new();
-            // Writing to a String does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(line, "server.{}=", other + 1);
             let _ = write!(line, "127.0.0.1:{}:{}", replication.number(), election.number());
             lines.push(line);
@@ -350,7 +368,7 @@ impl Ports {
         self.links.iter().find(|link| (link.from, link.to) == (from, to))
     }
 
-    /// Starts the proxies between servers; what is left are the ports for clients.
+    /// Starts the proxies between the servers and returns them with the servers' client ports.
     fn into_links(self) -> Result<(Vec<Port>, Vec<OneWayLink>), Error> {
         let address = |port: &Port| format!("127.0.0.1:{}", port.number());
         let real = |ports: &ServerPorts| (address(&ports.replication), address(&ports.election));
@@ -363,8 +381,10 @@ impl Ports {
         let mut links = Vec::new();
         for (link, back) in self.links.into_iter().zip(back) {
             let (replication, election) = servers[link.to].clone();
-            // Of two servers the one with the higher number keeps the connection for votes: called
-            // by the other it hangs up, and calls back where the other said that it can be reached.
+            // Between two servers, only the election connection opened by the higher id is kept. If
+            // the lower id connects, the higher one hangs up and connects back to the address that
+            // the lower one announced. The proxy rewrites that address, so the new connection also
+            // uses a proxy.
             let votes = Protocol::Election {
                 address: servers[link.from].1.clone(),
                 instead: back.unwrap_or_default(),

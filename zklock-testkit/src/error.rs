@@ -3,56 +3,57 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-/// Why a server, a proxy or a helper of this crate could not do what was asked.
+/// An error from a server, a proxy or a helper of this crate.
 ///
-/// Every message says what is missing and what to do about it. A server that is not installed is an
-/// error like any other: nothing in this crate skips silently.
+/// The message says what went wrong and, where possible, how to fix it. A server that is not
+/// installed is an error too, so that no test is skipped silently.
 ///
-/// `Debug` prints the same message, since that is what a test prints that returns an error.
+/// `Debug` prints the same message as `Display`, because a test that returns an error is reported
+/// with `Debug`.
 #[non_exhaustive]
 pub enum Error {
-    /// A program that is needed is not on this machine.
+    /// A required program is not installed.
     NotInstalled {
-        /// What is missing, for people: `ZooKeeper`.
+        /// The name of the missing program, such as `ZooKeeper`.
         what: &'static str,
-        /// How to get it, or how to point at it where it is in an unusual place.
+        /// How to install the program, or how to point to an installation in an unusual location.
         how: &'static str,
     },
-    /// The server is there but did not come up.
+    /// The server is installed but failed to start.
     Start {
-        /// Which server.
+        /// The name of the server.
         server: &'static str,
-        /// What was seen.
+        /// Why the start is considered to have failed.
         reason: String,
-        /// The end of the server's own log.
+        /// The last lines of the server's log.
         log: String,
     },
-    /// The server was given by an environment variable, so it is not ours to pause, kill or wipe.
+    /// An environment variable selected an external server, which tests cannot pause, kill or wipe.
     NotOurs {
-        /// Which server.
+        /// The name of the server.
         server: &'static str,
-        /// The variable that gave it.
+        /// The environment variable that selected the external server.
         variable: &'static str,
     },
-    /// The condition did not hold within its time.
+    /// A condition did not become true before its deadline.
     Deadline {
-        /// What was waited for.
+        /// A description of the condition.
         waited_for: String,
-        /// For how long.
+        /// How long the caller waited.
         waited: Duration,
     },
-    /// A server answered with an error, or with something that makes no sense.
+    /// A server returned an error or an unexpected reply.
     Answer {
-        /// What was asked, of whom.
+        /// A description of the request.
         asked: String,
-        /// What came back.
+        /// The reply.
         answer: String,
     },
-    /// The operating system refused.
+    /// An I/O operation failed.
     Io {
-        /// What was attempted.
+        /// A description of the operation.
         doing: String,
-        /// Its answer.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -69,18 +70,18 @@ impl fmt::Display for Error {
         match self {
             Self::NotInstalled { what, how } => write!(f, "{what} is not installed: {how}"),
             Self::Start { server, reason, log } => {
-                write!(f, "{server} did not start: {reason}; its log ends with:\n{log}")
+                write!(f, "{server} failed to start: {reason}; its log ends with:\n{log}")
             }
             Self::NotOurs { server, variable } => write!(
                 f,
-                "{server} was given by {variable}, so it can be used but not paused, killed or wiped: \
-                 unset {variable} to let the tests start one of their own"
+                "{variable} selects an external {server} server, which tests cannot pause, kill or wipe; \
+                 unset {variable} to let the tests start their own server"
             ),
             Self::Deadline { waited_for, waited } => {
-                write!(f, "waited {waited:?} in vain for: {waited_for}")
+                write!(f, "timed out after {waited:?} waiting for {waited_for}")
             }
-            Self::Answer { asked, answer } => write!(f, "{asked} was answered with: {answer}"),
-            Self::Io { doing, source } => write!(f, "{doing}: {source}"),
+            Self::Answer { asked, answer } => write!(f, "unexpected result for {asked}: {answer}"),
+            Self::Io { doing, source } => write!(f, "error while {doing}: {source}"),
         }
     }
 }

@@ -1,48 +1,51 @@
-//! Real servers for tests, with faults on demand: ZooKeeper, PostgreSQL and MariaDB.
+//! Real ZooKeeper, PostgreSQL, MariaDB, MySQL and Redis servers for tests, with fault injection.
 //!
-//! A lock that was tested on a good day is not tested. This crate starts real servers, stops them in
-//! their tracks, kills them, and puts a network between them and the code under test that loses
-//! exactly the message that matters. But for the `torture` run it knows nothing of zklock, and works for
-//! any code that uses these servers: `default-features = false` leaves zklock out.
+//! This crate starts servers as child processes, so that a test can pause, kill or wipe them. A
+//! [`Proxy`] sits between a server and the code under test and can delay traffic or lose one
+//! particular message. The `torture` test combines these tools to run zklock under random faults.
+//! Nothing else in the crate depends on zklock, so it works for any code that uses these servers.
+//! Set `default-features = false` to leave zklock out.
 //!
-//! | to | use |
+//! | To | Use |
 //! |---|---|
-//! | have a server that all tests of a process share | [`ZooKeeper::shared`], [`Postgres::shared`], [`MariaDb::shared`] |
-//! | be alone on it | [`ZooKeeper::chroot`], [`Postgres::create_database`], [`MariaDb::create_database`] |
-//! | have a server that may be paused, killed, wiped | [`ZooKeeper::start`], [`Postgres::start`], [`MariaDb::start`] |
-//! | have several that vote, lag, and lose each other | [`Ensemble::start`] |
-//! | have a pooler in front of PostgreSQL | [`PgBouncer::shared`], [`PgBouncer::start`] |
-//! | lose a reply, a request, a link | [`Proxy`] |
-//! | end a session | [`ZooKeeper::expire_session`] |
-//! | see what is really on the server | [`ZooKeeper::node`], [`ZooKeeper::children`], [`Postgres::sql`], [`MariaDb::sql`] |
-//! | stop or kill a process of your own | [`send_signal`] |
-//! | cancel at every point | [`drop_fuzz`] |
-//! | keep files that go with the test process | [`Folder::create`] |
-//! | wait for something, not for time to pass | [`wait_until`], [`Rule::fired`] |
+//! | share a server between all tests of a process | [`ZooKeeper::shared`], [`Postgres::shared`], [`MariaDb::shared`] |
+//! | isolate a test on a shared server | [`ZooKeeper::chroot`], [`Postgres::create_database`], [`MariaDb::create_database`] |
+//! | start a server that the test may pause, kill or wipe | [`ZooKeeper::start`], [`Postgres::start`], [`MariaDb::start`] |
+//! | test elections, replication lag and partitions | [`Ensemble::start`] |
+//! | put a connection pooler in front of PostgreSQL | [`PgBouncer::shared`], [`PgBouncer::start`] |
+//! | lose a reply, a request or a connection | [`Proxy`] |
+//! | expire a session | [`ZooKeeper::expire_session`] |
+//! | inspect the data on a server | [`ZooKeeper::node`], [`ZooKeeper::children`], [`Postgres::sql`], [`MariaDb::sql`] |
+//! | pause or kill a process that the test started | [`send_signal`] |
+//! | cancel a future at every await point | [`drop_fuzz`] |
+//! | create files that are removed with the test process | [`Folder::create`] |
+//! | wait for an event instead of sleeping | [`wait_until`], [`Rule::fired`] |
 //!
-//! # What is needed
+//! # Requirements
 //!
-//! Linux, and the servers, which are not started by the system but from here:
-//! `apt-get install libzookeeper-java default-jre-headless postgresql pgbouncer mariadb-server`. ZooKeeper may also be an
-//! unpacked release that `ZOOKEEPER_HOME` points at. What is missing is an error that says how to get it,
-//! never a test that is skipped. But for [`MySql`], which Debian does not have: tests run on it where it is
-//! installed, and say in a line when they did not.
+//! The crate runs on Linux only. The servers must be installed, but need not be running: `apt-get
+//! install libzookeeper-java default-jre-headless postgresql pgbouncer mariadb-server
+//! redis-server`. For ZooKeeper, you can instead set `ZOOKEEPER_HOME` to an unpacked release.
 //!
-//! Servers that run already, in containers for instance, are used instead where these variables are
-//! set; tests that pause, kill or configure a server then fail, saying so:
+//! A missing server causes an error that explains how to install it; the test is not skipped. The
+//! exception is [`MySql`], which Debian does not package. Its tests run where it is installed, and
+//! otherwise print a line to say that they did not run.
 //!
-//! | variable | example |
+//! Set these variables to use servers that are already running, for example in containers. Tests
+//! that pause, kill or configure a server then fail with an explanation.
+//!
+//! | Variable | Example |
 //! |---|---|
 //! | `ZKLOCK_TEST_ZOOKEEPER` | `127.0.0.1:2181` |
 //! | `ZKLOCK_TEST_POSTGRES` | `postgres://postgres@127.0.0.1:5432/postgres` |
 //! | `ZKLOCK_TEST_MARIADB` | `mysql://root@127.0.0.1:3306/mysql` |
 //!
-//! # What is left behind
+//! # Cleanup
 //!
-//! Nothing. Servers are child processes on ports of 127.0.0.1 that are claimed for them, with their
-//! data below one temporary folder. They are killed when their owner is dropped. When the test
-//! process ends, by whatever means, SIGKILL included, a watchdog kills those that are left and removes
-//! the folder. Several test processes at a time do not disturb each other.
+//! Each server listens on a reserved port of 127.0.0.1 and stores its data under one temporary
+//! folder. A server is killed when its handle is dropped. When the test process ends, even by
+//! SIGKILL, a watchdog process kills the remaining servers and removes the folder. Several test
+//! processes can run at the same time without disturbing each other.
 //!
 //! # Example
 //!

@@ -7,12 +7,13 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use crate::error::Error;
 use crate::random::random;
 
-/// A TCP port on 127.0.0.1 that is ours until dropped, also while nothing listens on it.
+/// A TCP port on 127.0.0.1 that stays reserved until this value is dropped, even while nothing
+/// listens on it.
 ///
-/// A server that is killed must come back on its port, so the port must not be taken in between. Two
-/// things could take it. An outgoing connection, of anybody: so ports come from below the range that
-/// the kernel hands out. Another test process: so a port is claimed by an abstract unix socket of its
-/// name, which the kernel takes back when its owner dies, however it dies.
+/// A killed server must restart on the same port, so nothing else may take the port in between. To
+/// keep outgoing connections off the port, it is chosen below the kernel's ephemeral range. To keep
+/// other test processes off it, this value binds an abstract Unix socket named after the port. The
+/// kernel frees that socket when the process ends for any reason.
 #[derive(Debug)]
 pub(crate) struct Port {
     number: u16,
@@ -40,7 +41,7 @@ impl Port {
     }
 }
 
-/// A number from `low` to below `high`.
+/// Returns a random number in `low..high`.
 fn draw(low: u16, high: u16) -> u16 {
     let [first, second, ..] = random().to_le_bytes();
     low + u16::from_le_bytes([first, second]) % (high - low)
@@ -55,7 +56,8 @@ fn claim(number: u16) -> io::Result<Option<UnixListener>> {
     }
 }
 
-/// Where to look, below the range of outgoing connections if that leaves enough room.
+/// Returns the range of ports to choose from. The range ends below the kernel's ephemeral ports,
+/// unless that would leave too few.
 fn candidates() -> (u16, u16) {
     const LOWEST: u16 = 10_000;
     let outgoing_from = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")

@@ -1,8 +1,9 @@
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
 
-/// A number that other threads and processes are not going to draw: the standard library seeds each
-/// `RandomState` from the operating system. Good for names and ports, not for secrets.
+/// Returns a random number that other threads and processes are very unlikely to get too, because
+/// the standard library seeds `RandomState` from the operating system. Use it for names and ports,
+/// not for secrets.
 pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }

@@ -10,26 +10,29 @@ use crate::server::{Folder, Launch, Process, Server, find_program, port_was_take
 
 const MISSING: Error = Error::NotInstalled {
     what: "Redis",
-    how: "`apt-get install redis-server`, or set REDIS_BIN to the folder of Redis or Valkey",
+    how: "`apt-get install redis-server`, or set REDIS_BIN to the folder of the Redis or Valkey executables",
 };
 
-/// A Redis or Valkey server for tests, without persistence. Its programs are looked for in `REDIS_BIN`, then in `PATH`.
+/// A Redis or Valkey server for tests, with persistence turned off.
+///
+/// The executables are searched for in `REDIS_BIN` and then in `PATH`.
 #[derive(Debug)]
 pub struct Redis {
     server: Server,
     client: PathBuf,
     last_database: AtomicU32,
-    /// Where a node of a cluster listens for the others.
+    /// The port of the cluster bus, if the server runs in cluster mode.
     _bus: Option<Port>,
 }
 
 impl Redis {
-    /// Starts one, with more arguments for its command line, such as `["--maxmemory", "8mb"]`.
+    /// Starts a server with extra command-line arguments, such as `["--maxmemory", "8mb"]`.
     pub async fn start(settings: &[&str]) -> Result<Self, Error> {
         Self::start_on("--port", settings).await
     }
 
-    /// Starts one that speaks TLS only, and so takes no [`command`](Self::command).
+    /// Starts a server that accepts only TLS connections. [`command`](Self::command) does not work
+    /// on it.
     pub async fn start_with_tls(certificate: &Path, key: &Path) -> Result<Self, Error> {
         let (certificate, key) = (certificate.to_string_lossy(), key.to_string_lossy());
         let settings = [
@@ -45,9 +48,9 @@ impl Redis {
         Self::start_on("--tls-port", &settings).await
     }
 
-    /// Starts one with cluster mode on. It has no slots and knows no other node.
+    /// Starts a server in cluster mode. It has no slots and knows no other nodes.
     pub async fn start_as_cluster_node() -> Result<Self, Error> {
-        // The default, 10,000 above its own port, may be somebody else's.
+        // The default bus port (the client port plus 10,000) may be in use, so claim a free one.
         let bus = Port::claim()?;
         let settings = ["--cluster-enabled", "yes", "--cluster-port", &bus.number().to_string()];
         Ok(Self { _bus: Some(bus), ..Self::start(&settings).await? })
@@ -75,29 +78,32 @@ impl Redis {
         }
     }
 
-    /// The one that all tests of this process share.
+    /// Returns the server that all tests of this process share.
     pub async fn shared() -> Result<&'static Self, Error> {
         static SHARED: OnceCell<Redis> = OnceCell::const_new();
         SHARED.get_or_try_init(async || Self::start(&[]).await).await
     }
 
-    /// The port of 127.0.0.1 that it listens on.
+    /// Returns the port that the server listens on at 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.server.port()
     }
 
-    /// The address of database 0.
+    /// Returns the URL of database 0.
     pub fn url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port())
     }
 
-    /// The address of a database that nobody else gets.
+    /// Returns the URL of a database that no other caller receives.
     pub fn new_database(&self) -> String {
         format!("{}/{}", self.url(), self.last_database.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    /// Has zklock take the database at `url` for one that has long been running, until the next restart or flush. A new server
-    /// keeps its clients waiting for most of their session timeout.
+    /// Makes zklock treat the database at `url` as if the server had been running for a long time.
+    /// This lasts until the next restart or flush.
+    ///
+    /// Without this call, zklock makes the clients of a newly started server wait for most of their
+    /// session timeout.
     pub fn backdate(&self, url: &str) -> Result<(), Error> {
         let database = url.strip_prefix(&format!("{}/", self.url())).unwrap_or("0");
         let info = self.command("INFO server")?;
@@ -105,12 +111,12 @@ impl Redis {
         self.command(&format!("-n {database} HSET zklock:server run {run} since 0")).map(drop)
     }
 
-    /// Runs a command, whose words are apart by blanks, in database 0, and gives the answer.
+    /// Runs a command in database 0 and returns the reply. The arguments are separated by spaces.
     pub fn command(&self, command: &str) -> Result<String, Error> {
         let launch = Launch::new(&self.client, &env::temp_dir())
             .args(["-e", "-h", "127.0.0.1", "-p", &self.port().to_string()])
             .args(command.split(' '));
-        let (status, answer) = launch.output().map_err(Error::io("running the client of Redis"))?;
+        let (status, answer) = launch.output().map_err(Error::io("running the Redis client"))?;
         if status.success() {
             Ok(answer.trim().to_owned())
         } else {
@@ -118,17 +124,17 @@ impl Redis {
         }
     }
 
-    /// Kills it and starts it again, with what the last `SAVE` has written, if there was one.
+    /// Kills the server and restarts it with the data of the last `SAVE`, if there was one.
     pub async fn restart(&self) -> Result<(), Error> {
         self.server.restart().await
     }
 
-    /// Stops the process until [`resume`](Self::resume).
+    /// Suspends the server process until [`resume`](Self::resume) is called.
     pub fn pause(&self) -> Result<(), Error> {
         self.server.process().pause()
     }
 
-    /// Lets it go on.
+    /// Resumes a paused server.
     pub fn resume(&self) -> Result<(), Error> {
         self.server.process().resume()
     }

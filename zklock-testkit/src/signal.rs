@@ -3,24 +3,25 @@ use rustix::process::{Pid, kill_process};
 
 use crate::error::Error;
 
-/// What can be done to a process from outside.
+/// A signal that a test can send to a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
-    /// SIGSTOP: it stands still, as a machine that swaps or a virtual machine that is moved does.
+    /// SIGSTOP suspends the process, which simulates heavy swapping or the migration of a virtual
+    /// machine.
     Stop,
-    /// SIGCONT: it goes on as if nothing had been.
+    /// SIGCONT resumes a suspended process.
     Continue,
-    /// SIGKILL: it is gone, with no chance to tidy up.
+    /// SIGKILL ends the process without letting it clean up.
     Kill,
 }
 
-/// Sends a signal to a process, for example to a lock holder that a test has started.
+/// Sends a signal to a process, such as a lock holder that the test has started.
 ///
-/// A process that is already gone is no error.
+/// It is not an error if the process no longer exists.
 ///
 /// # Errors
 ///
-/// [`Error::Io`] if it is not ours to signal.
+/// Returns [`Error::Io`] if this process is not permitted to signal the target.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -43,7 +44,7 @@ pub fn send(process: u32, signal: Signal) -> Result<(), Error> {
     send_any(process, signal)
 }
 
-/// Any signal, for those that mean something to one program only.
+/// Sends an arbitrary signal, such as one that selects a shutdown mode of PostgreSQL.
 pub(crate) fn send_any(process: u32, signal: rustix::process::Signal) -> Result<(), Error> {
     let Some(id) = i32::try_from(process).ok().and_then(Pid::from_raw) else { return Ok(()) };
     match kill_process(id, signal) {

@@ -1,15 +1,24 @@
-//! Holders of zklock's locks, in processes of their own, while all around them fails at random; and a look through
-//! what they wrote down for anything that must not be.
+//! A torture test: several processes take zklock's locks while random faults are injected, and
+//! their logs are then checked for broken promises.
 //!
 //! `cargo run --release -p zklock-testkit --bin torture -- --minutes 2 --seed 1`
 //!
-//! Two hands make faults at a time: one those of the lock service, its network and its operators, the other those of
-//! the processes, the database and the way there. Each deals its kinds of faults from a deck, so that a few minutes have
-//! all of them, and all are counted and printed. A fault says two things of itself: which promise it excuses from
-//! ([`Excuse`]), which is close to none, and whom it may disturb with all promises kept ([`Reach`]): an error that is told to
-//! a caller while nothing reaches him is a violation.
+//! The `supervisor` starts the lock `store`, a PostgreSQL database with one counter per lock path,
+//! and several `holder` processes. Each holder runs random operations (`work`) that read or
+//! increment a counter under its lock, and writes every `event` to a `log`. At the end, `history`
+//! compares the logs with the database.
 //!
-//! The seed decides what is done, and not when it meets what: a run cannot be repeated to the letter.
+//! Two fault injectors run concurrently. One targets the lock store, its network and the actions of
+//! its operators (`faults`, `operator` and `table_faults`). The other targets the holders, the
+//! database and the network between them (`process_faults`). Each injector draws from a shuffled
+//! deck, so a run of a few minutes includes every kind of fault. The faults are counted in the
+//! printed summary.
+//!
+//! Each fault declares which promise it suspends ([`Excuse`], usually none) and which processes it
+//! may cause errors in ([`Reach`]). An error that no concurrent fault can explain is a violation.
+//!
+//! The seed determines the operations and the faults, but not their timing, so a run cannot be
+//! repeated exactly.
 
 mod args;
 mod event;
@@ -34,7 +43,8 @@ use self::args::Args;
 pub use self::event::{Event, LockKind, Outcome, What};
 pub use self::history::{Excuse, FaultWindow, History, Increment, Reach, Violation, Whose, check};
 
-/// The program: a failure if anything was wrong, 2 if it could not be run.
+/// Runs the `torture` program. The exit code is 1 if it found a violation, and 2 if it could not
+/// run.
 pub fn main() -> ExitCode {
     let done = Args::parse(std::env::args().skip(1), crate::random::random())
         .map_err(|wrong| format!("{wrong}\n\n{}", args::USAGE));
@@ -54,7 +64,8 @@ fn run(args: Args) -> Result<ExitCode, crate::Error> {
             println!("{}", args::USAGE);
             Ok(ExitCode::SUCCESS)
         }
-        // On one thread: the holders end with the thread that started them.
+        // The supervisor uses a single thread, because a holder is killed when the thread that
+        // started it exits.
         Args::Supervisor(supervision) => {
             start(tokio::runtime::Builder::new_current_thread())?.block_on(supervisor::run(supervision))
         }

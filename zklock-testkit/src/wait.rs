@@ -2,19 +2,19 @@ use std::time::{Duration, Instant};
 
 use crate::error::Error;
 
-/// Asks `condition` again and again until it is true; an error once `deadline` has passed.
+/// Polls `condition` until it returns `true`, or fails once `deadline` has passed.
 ///
-/// This is what to use instead of sleeping and hoping: it is as fast as the event, and it fails with
-/// a message that names what never happened. The condition is asked at once, then every 10 ms, and
-/// one last time after the deadline. A condition that does not answer is given up at the deadline.
+/// Use this function instead of a fixed sleep. It returns as soon as the condition holds, and its
+/// error names the condition. The condition is checked at once, then every 10 ms, and one last time
+/// after the deadline. A check that is still pending at the deadline is cancelled.
 ///
 /// # Errors
 ///
-/// [`Error::Deadline`], saying `what` was waited for and how long.
+/// Returns [`Error::Deadline`], which contains `what` and the time waited.
 ///
 /// # Cancel safety
 ///
-/// Safe to drop at any point; nothing is kept.
+/// This function is cancel safe.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

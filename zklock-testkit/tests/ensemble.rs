@@ -1,4 +1,4 @@
-//! An ensemble votes, loses members and links, and recovers.
+//! Tests that an ensemble elects a leader and recovers from lost members and links.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ async fn the_majority_goes_on_when_the_leader_is_killed() -> Result<(), Error> {
     assert_ne!(next, leader);
     ensemble.member(next).create_node(&format!("{}/after", chroot.path()), b"").await?;
 
-    // It comes back, as a follower, and catches up.
+    // The old leader restarts as a follower and catches up.
     ensemble.member(leader).restart().await?;
     wait_until(ENOUGH, "the old leader to catch up", async || {
         ensemble.member(leader).children(chroot.path()).await.is_ok_and(|names| names == ["after"])
@@ -29,7 +29,7 @@ async fn the_majority_goes_on_when_the_leader_is_killed() -> Result<(), Error> {
     Ok(())
 }
 
-/// What the validity of a lock must not rest on.
+/// This test shows why a successful read from a follower does not prove that a lock is still held.
 #[tokio::test]
 async fn a_follower_cut_off_from_its_leader_answers_reads_for_a_while() -> Result<(), Error> {
     let ensemble = Ensemble::start(3).await?;
@@ -41,7 +41,8 @@ async fn a_follower_cut_off_from_its_leader_answers_reads_for_a_while() -> Resul
     ensemble.link(leader, followers[0]).black_hole(Direction::Both);
     ensemble.member(leader).create_node("/not-seen", b"").await?;
     assert!(other.node("/not-seen").await?.is_some());
-    // Reads of its own tree; a session could not be made, since that is a write.
+    // The follower reports on its own stale tree. Opening a session would fail, because that is a
+    // write.
     assert_eq!(node_count(lagging).await, Some(6));
 
     wait_until(ENOUGH, "it to give up", async || lagging.mode().await.is_err()).await?;
@@ -81,8 +82,9 @@ async fn an_isolated_leader_is_replaced_and_comes_back() -> Result<(), Error> {
     Ok(())
 }
 
-/// Votes must not find a way past the proxies, not even over connections from before: the others
-/// would choose the one with the highest number, which they can not follow, again and again.
+/// Election traffic must never bypass the proxies, not even on older connections. Otherwise the
+/// other members would keep electing the isolated member, which has the highest id, and then fail
+/// to follow it.
 #[tokio::test]
 async fn an_isolated_member_takes_no_part_in_an_election() -> Result<(), Error> {
     const FAVOURITE: usize = 2;
@@ -119,12 +121,12 @@ async fn clients_are_cut_off_one_member_at_a_time() -> Result<(), Error> {
     Ok(())
 }
 
-/// How many nodes a member knows, which it tells without a session.
+/// Returns the number of nodes on a member. Reading this metric needs no session.
 async fn node_count(member: &zklock_testkit::ZooKeeper) -> Option<u64> {
     member.metric("zk_znode_count").await.ok()
 }
 
-/// A client that may go from one to the other notices no more than that.
+/// A rolling restart replaces every server process but keeps the data. A wipe loses the data.
 #[tokio::test]
 async fn a_rolling_restart_forgets_nothing_and_a_wipe_all() -> Result<(), Error> {
     let ensemble = Ensemble::start(3).await?;

@@ -1,4 +1,4 @@
-//! Faults of a link, seen by plain sockets.
+//! Tests the proxy's network faults with plain TCP sockets.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use zklock_testkit::{Direction, Error, Proxy, wait_until};
 
 const ENOUGH: Duration = Duration::from_secs(30);
-/// For what must not happen: long enough that it would have.
+/// How long to wait before concluding that an event does not happen.
 const A_WHILE: Duration = Duration::from_millis(200);
 
 #[tokio::test]
@@ -64,7 +64,7 @@ async fn a_black_hole_swallows_one_way_until_healed() -> Result<(), Error> {
         let arrived = if direction == Direction::ToClient { 2 } else { 1 };
         assert_eq!(heard.load(std::sync::atomic::Ordering::SeqCst), arrived, "{direction:?}");
         proxy.heal()?;
-        // The question from before is answered now.
+        // The byte that was sent during the black hole is echoed now.
         assert_eq!(timeout(ENOUGH, client.read_u8()).await.expect("in time").ok(), Some(b'?'));
     }
     Ok(())
@@ -81,7 +81,7 @@ async fn no_connection_gets_through_a_black_hole() -> Result<(), Error> {
     Ok(())
 }
 
-/// A peer that is cut off does not hear that the other is gone.
+/// A peer behind a black hole must not learn that the other side has closed the connection.
 #[tokio::test]
 async fn the_end_of_a_connection_does_not_get_through_a_black_hole() -> Result<(), Error> {
     let server = TcpListener::bind("127.0.0.1:0").await.expect("a server");
@@ -118,7 +118,7 @@ async fn a_delay_is_not_a_bottleneck() -> Result<(), Error> {
     Ok(())
 }
 
-/// Everything that a test's runtime does stands still while a test blocks it.
+/// The blocking calls below stall the test's runtime, so the proxy must not depend on that runtime.
 #[tokio::test]
 async fn goes_on_while_the_tests_runtime_is_blocked() -> Result<(), Error> {
     use std::io::{Read, Write};
@@ -156,7 +156,7 @@ async fn a_client_hears_that_the_server_is_gone() -> Result<(), Error> {
     drop(client);
     wait_until(ENOUGH, "the connection to be forgotten", async || proxy.connections() == 0).await?;
     drop(server);
-    // Nobody there: the connection ends at once.
+    // No server is listening now, so the proxy closes the connection at once.
     let mut client = connect(&proxy).await;
     assert!(timeout(ENOUGH, client.read_u8()).await.expect("in time").is_err());
     Ok(())
@@ -164,8 +164,8 @@ async fn a_client_hears_that_the_server_is_gone() -> Result<(), Error> {
 
 type Heard = std::sync::Arc<std::sync::atomic::AtomicUsize>;
 
-/// A server that says again what it hears, and how many bytes that was, behind a proxy. What it
-/// speaks is nothing that the proxy knows.
+/// Starts an echo server behind a proxy, and returns a count of the bytes that the server has
+/// echoed. The proxy does not recognize the protocol.
 async fn proxied_echo() -> Result<(Heard, Proxy), Error> {
     let server = TcpListener::bind("127.0.0.1:0").await.expect("a server");
     let proxy = Proxy::start(server.local_addr().expect("its address").to_string()).await?;
@@ -175,7 +175,8 @@ async fn proxied_echo() -> Result<(Heard, Proxy), Error> {
         while let Ok((mut client, _)) = server.accept().await {
             let counter = counter.clone();
             tokio::spawn(async move {
-                // Long enough a greeting, and an impossible one.
+                // Skip the client's 8-byte greeting, which makes the proxy treat the protocol as
+                // unknown.
                 let mut greeting = [0; 8];
                 client.read_exact(&mut greeting).await.ok()?;
                 let mut bytes = vec![0; 10_000];

@@ -1,4 +1,4 @@
-//! Rules about statements, seen by a real client and real databases.
+//! Tests the proxy's rules for SQL statements with a real client and real databases.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use zklock_testkit::{Error, MariaDb, Postgres, Proxy};
 const ENOUGH: Duration = Duration::from_secs(30);
 const A_WHILE: Duration = Duration::from_millis(200);
 
-/// The same situations on both databases.
+/// Defines the same tests for each database.
 macro_rules! situations {
     ($name:ident, $server:ty, $connection:ty, $insert:literal) => {
         mod $name {
@@ -81,7 +81,8 @@ macro_rules! situations {
                 Ok(())
             }
 
-            /// Answers are told apart even where they are long.
+            /// The proxy must still pair replies with requests after a reply that spans many
+            /// packets.
             #[tokio::test]
             async fn the_right_answer_is_swallowed_after_a_long_one() -> Result<(), Error> {
                 let (server, url, proxy, mut connection) = setup().await?;

@@ -1,4 +1,4 @@
-//! Rules about ZooKeeper's requests, seen by a real client and a real server.
+//! Tests the proxy's rules for ZooKeeper requests with a real client and a real server.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn a_swallowed_reply_means_done_and_not_known() -> Result<(), Error> {
     lost.fired().await?;
     assert_eq!(lost.seen(), 2);
     assert_eq!(zookeeper.children(chroot.path()).await?, ["first", "second"]);
-    // Once only.
+    // A rule fires only once.
     client.create("/third", b"", &PERSISTENT).await.expect("the third passes");
     Ok(())
 }
@@ -105,14 +105,14 @@ async fn a_held_request_does_not_get_to_the_server() -> Result<(), Error> {
     let create = client.create("/node", b"", &PERSISTENT);
     held.fired().await?;
     assert!(zookeeper.children(chroot.path()).await?.is_empty());
-    // Healing lets go, too.
+    // `heal` also releases held messages.
     proxy.heal()?;
     timeout(ENOUGH, create).await.expect("in time").expect("the answer");
     assert_eq!(zookeeper.children(chroot.path()).await?, ["node"]);
     Ok(())
 }
 
-/// The server has a session that no client knows of.
+/// Losing the connect reply leaves a session on the server that no client knows about.
 #[tokio::test]
 async fn even_the_first_message_can_be_lost() -> Result<(), Error> {
     let zookeeper = ZooKeeper::shared().await?;
@@ -134,7 +134,7 @@ async fn a_session_is_ended_from_outside() -> Result<(), Error> {
     let owner = zookeeper.node(&path).await?.expect("the node").ephemeral_owner;
     assert_eq!(owner, client.session_id().0);
 
-    // With a wrong password it is not.
+    // A wrong password must not expire the session.
     assert!(expire_session(zookeeper.connect_string(), owner, &[1; 16]).await.is_err());
     assert!(zookeeper.node(&path).await?.is_some());
 

@@ -1,4 +1,4 @@
-//! Each server starts, is paused, killed, brought back, and shared.
+//! Tests that each server can be started, paused, killed, restarted and shared.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use zklock_testkit::{Error, MariaDb, Mode, Postgres, Shutdown, ZooKeeper, expire_session, wait_until};
 
 const ENOUGH: Duration = Duration::from_secs(30);
-/// For what must not happen: long enough that it would have.
+/// How long to wait before concluding that an event does not happen.
 const A_WHILE: Duration = Duration::from_millis(300);
 
 #[tokio::test]
@@ -49,7 +49,7 @@ async fn zookeeper_is_empty_after_a_wipe() -> Result<(), Error> {
 async fn zookeeper_answers_nothing_while_paused() -> Result<(), Error> {
     let zookeeper = ZooKeeper::start().await?;
     zookeeper.pause()?;
-    // The kernel still accepts connections for it, as it does for a server that hangs.
+    // The kernel still accepts connections for a paused server, as it does for one that hangs.
     TcpStream::connect(zookeeper.connect_string()).await.expect("a connection to a paused server");
     assert!(timeout(A_WHILE, zookeeper.children("/")).await.is_err());
     zookeeper.resume()?;
@@ -75,7 +75,7 @@ async fn zookeeper_takes_its_settings() -> Result<(), Error> {
     }
     let environment = zookeeper.word("envi").await?;
     assert!(environment.contains("zookeeper"), "{environment}");
-    // The limit in action: the server cuts the connection.
+    // This request exceeds `jute_max_buffer`, so the server closes the connection.
     assert!(zookeeper.create_node("/large", &[0; 10_000]).await.is_err());
     zookeeper.create_node("/small", &[0; 1_000]).await
 }
@@ -94,7 +94,8 @@ async fn postgres_keeps_what_was_committed_and_comes_back() -> Result<(), Error>
     let url = postgres.create_database("shop").await?;
     postgres.sql(&url, "CREATE TABLE orders AS SELECT 42 AS id").await?;
 
-    // A busy child does not notice by itself that its server is gone.
+    // A busy backend process does not notice that the postmaster has died, so `restart` must kill
+    // it too.
     let busy = tokio::process::Command::new("psql")
         .args([&url, "-c", "SELECT count(*) FROM generate_series(1, 1000000000000)"])
         .stderr(std::process::Stdio::null())
@@ -181,7 +182,8 @@ async fn a_statement_that_fails_is_an_error_that_says_why() -> Result<(), Error>
     Ok(())
 }
 
-/// MariaDB removes the temporary tables of others if they lie in one folder.
+/// MariaDB deletes the temporary tables of other servers that use the same folder, so each server
+/// needs its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn several_start_at_once() -> Result<(), Error> {
     let (a, b, c, d) =
@@ -198,7 +200,8 @@ async fn several_start_at_once() -> Result<(), Error> {
     Ok(())
 }
 
-/// What every test with a shared server does: runtimes come and go, the server stays.
+/// Each test has its own runtime, so a shared server must keep working after the runtime that
+/// started it is gone.
 #[test]
 fn shared_servers_outlive_the_runtime_that_started_them() {
     let seen = [1, 2].map(|_| {
@@ -223,7 +226,8 @@ fn shared_servers_outlive_the_runtime_that_started_them() {
     assert_eq!(seen[0].3, seen[1].3);
 }
 
-/// A test may want to start them from a task of a runtime with many threads.
+/// The futures must be `Send`, so that a test can start servers from a task on a multi-threaded
+/// runtime.
 #[test]
 fn futures_can_be_sent() {
     fn is_send<T: Send>(_: T) {}

@@ -1,4 +1,4 @@
-//! The torture run, for a short time.
+//! Runs the torture test for a short time.
 
 use std::process::Command;
 

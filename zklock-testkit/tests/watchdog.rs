@@ -1,4 +1,4 @@
-//! Servers end with the process that started them, however it ends.
+//! Tests that servers end with the process that started them, however that process ends.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::process::Command as AsyncCommand;
 use zklock_testkit::{Error, MariaDb, Postgres, Signal, ZooKeeper, send_signal, wait_until};
 
-/// Tells this very program to play the owner of servers instead of a test.
+/// The environment variable that makes this executable act as the owner of servers in the `owner`
+/// test.
 const ROLE: &str = "TESTKIT_TEST_ROLE";
 const ENOUGH: Duration = Duration::from_secs(30);
 
@@ -22,7 +23,7 @@ async fn servers_end_when_their_owner_is_killed() -> Result<(), Error> {
     owner.wait_until_all_is_gone().await
 }
 
-/// The watchdog must not need a server's cooperation.
+/// The watchdog must also end servers that cannot react to a signal.
 #[tokio::test]
 async fn paused_servers_end_when_their_owner_is_killed() -> Result<(), Error> {
     let owner = Owner::start("pause");
@@ -30,7 +31,7 @@ async fn paused_servers_end_when_their_owner_is_killed() -> Result<(), Error> {
     owner.wait_until_all_is_gone().await
 }
 
-/// Shared servers live in statics, which nobody drops.
+/// Shared servers are stored in statics, which are never dropped, so the watchdog must kill them.
 #[tokio::test]
 async fn shared_servers_end_when_their_owner_exits() -> Result<(), Error> {
     let owner = Owner::start("exit");
@@ -49,7 +50,7 @@ async fn a_server_and_its_folder_end_when_dropped() -> Result<(), Error> {
     Ok(())
 }
 
-/// Somebody looks at a log while the tests run.
+/// The watchdog must not kill an unrelated process in the folder, such as a developer's shell.
 #[tokio::test]
 async fn a_bystander_in_the_folder_is_left_alone() -> Result<(), Error> {
     let owner = Owner::start("wait");
@@ -66,14 +67,15 @@ async fn a_bystander_in_the_folder_is_left_alone() -> Result<(), Error> {
     Ok(())
 }
 
-/// Not a test of its own: what the other tests run in a process that they kill.
+/// This is not a real test. The other tests run it in a child process, which they then kill.
 #[tokio::test]
 async fn owner() -> Result<(), Error> {
     let Ok(role) = std::env::var(ROLE) else { return Ok(()) };
     let (zookeeper, postgres, mariadb) =
         (ZooKeeper::shared().await?, Postgres::shared().await?, MariaDb::shared().await?);
     let own = ZooKeeper::start().await?;
-    // Postgres has children, with process groups of their own.
+    // Keep a PostgreSQL backend busy. Backends run in their own process groups and must be killed
+    // too.
     let url = postgres.url();
     let long = "SELECT count(*) FROM generate_series(1, 1000000000000)";
     let busy = tokio::spawn({
@@ -106,7 +108,7 @@ async fn owner() -> Result<(), Error> {
     Ok(())
 }
 
-/// A process of ours that owns servers.
+/// A child process that owns servers.
 struct Owner {
     child: Child,
     folder: PathBuf,
@@ -152,7 +154,7 @@ impl Owner {
     }
 }
 
-/// The folder that a server of ours works in.
+/// Returns the working directory of a server process.
 fn folder_of(process: u32) -> PathBuf {
     fs::read_link(format!("/proc/{process}/cwd")).expect("its working directory")
 }

@@ -1,4 +1,4 @@
-//! See `torture --help`.
+//! The entry point of the torture test. Run `torture --help` for its options.
 
 use std::process::ExitCode;
 

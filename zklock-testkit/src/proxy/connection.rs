@@ -13,18 +13,18 @@ use super::faults::Way;
 use super::link::Link;
 use super::rule::Rule;
 
-/// Carries one connection to its end; gives the rule that cut it, if one did. Dropping the future
-/// closes both sides.
-pub(crate) async fn carry(
+/// Forwards one connection until it ends, and returns the rule that cut it, if any. Dropping the
+/// future closes both sides.
+pub(crate) async fn forward(
     link: &Link,
     client: TcpStream,
     conversation: &Mutex<Conversation>,
 ) -> Option<Rule> {
-    // Over a dead link not even the wish to connect arrives.
+    // A black hole also blocks the TCP handshake, so do not connect to the server until it ends.
     link.faults.subscribe().wait_for(|faults| !faults.black_holes(Way::ToServer)).await.ok()?;
     let server = connect(link).await.ok()?;
     for side in [&client, &server] {
-        // A proxy that gathers bytes would be a fault that nobody asked for.
+        // Nagle's algorithm would add a delay that the test did not ask for.
         side.set_nodelay(true).ok()?;
     }
     let (from_client, to_client) = client.into_split();
@@ -39,30 +39,32 @@ pub(crate) async fn carry(
     }
 }
 
-/// Between servers, connecting takes some patience: a server that was just elected may not listen
-/// yet, and another that is turned away tries again, but one that gets through and is hung up on
-/// starts a new election.
+/// Connects to the target. Between ensemble members, it retries for up to two seconds.
+///
+/// A newly elected leader may not be listening yet. Without a proxy, the follower would be refused
+/// and would retry. Here the proxy has already accepted the follower's connection, and closing it
+/// would make the follower start a new election.
 async fn connect(link: &Link) -> io::Result<TcpStream> {
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const TIME_LIMIT: Duration = Duration::from_secs(2);
     const PAUSE: Duration = Duration::from_millis(10);
 
     let start = Instant::now();
     loop {
         let target = link.target.borrow().clone();
         match TcpStream::connect(target).await {
-            Err(_) if link.is_between_servers() && start.elapsed() < PATIENCE => sleep(PAUSE).await,
+            Err(_) if link.is_between_servers() && start.elapsed() < TIME_LIMIT => sleep(PAUSE).await,
             connected => return connected,
         }
     }
 }
 
-/// Why a connection ends before both sides have said all.
+/// The reason why a connection ended before both sides had closed it.
 enum End {
     Broken,
     Cut(Rule),
 }
 
-/// A step and when it is due.
+/// A step and the time at which it is due.
 type Queued = (Instant, Step);
 
 async fn one_way(
@@ -72,14 +74,15 @@ async fn one_way(
     from: OwnedReadHalf,
     to: OwnedWriteHalf,
 ) -> Result<(), End> {
-    // As much as a network would hold; then the sender has to wait.
+    // This limit stands in for a network's buffers. When the queue is full, the sender has to wait.
     const CAPACITY: usize = 1_000;
 
     let (sender, receiver) = mpsc::channel(CAPACITY);
     tokio::try_join!(read(link, way, conversation, from, sender), write(link, way, receiver, to)).map(drop)
 }
 
-/// Reads on while bytes are held back or delayed, so that many can be on their way at a time.
+/// Reads from one side and queues the resulting steps. Reading continues while earlier bytes are
+/// held or delayed, so a delay does not limit throughput.
 async fn read(
     link: &Link,
     way: Way,
@@ -89,8 +92,8 @@ async fn read(
 ) -> Result<(), End> {
     let mut buffer = vec![0; 16 * 1024];
     loop {
-        // A connection that was reset ends for the other side too, but in its turn: what is on the
-        // way, or held by a dead link, comes first.
+        // Treat a reset like a normal close. The other side then first receives the bytes that are
+        // still delayed or blocked, and only afterwards sees the connection end.
         let length = from.read(&mut buffer).await.unwrap_or(0);
         if length == 0 {
             return Ok(());
@@ -99,8 +102,8 @@ async fn read(
         let steps = {
             let mut conversation = conversation.lock().unwrap_or_else(PoisonError::into_inner);
             match way {
-                Way::ToServer => conversation.client_says(bytes, &link.rules),
-                Way::ToClient => conversation.server_says(bytes),
+                Way::ToServer => conversation.on_client_bytes(bytes, &link.rules),
+                Way::ToClient => conversation.on_server_bytes(bytes),
             }
         };
         let due = Instant::now() + link.faults.borrow().delay(way);
@@ -122,7 +125,7 @@ async fn write(
         if let Some((due, _)) = &next {
             sleep_until(*due).await;
         }
-        // The sender lives as long as the link.
+        // `wait_for` fails only if the sender is dropped, and `link` owns the sender.
         faults.wait_for(|faults| !faults.black_holes(way)).await.map_err(|_| End::Broken)?;
         match next {
             Some((_, Step::Forward(bytes))) => to.write_all(&bytes).await.map_err(|_| End::Broken)?,
@@ -131,7 +134,7 @@ async fn write(
                 rule.released().await;
             }
             Some((_, Step::Cut(rule))) => return Err(End::Cut(rule)),
-            // The other side has said all.
+            // The reading side has reached the end of its stream, so pass the close on.
             None => return to.shutdown().await.map_err(|_| End::Broken),
         }
     }

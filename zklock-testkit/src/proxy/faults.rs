@@ -1,13 +1,13 @@
 use std::time::Duration;
 
-/// Which way bytes go through a [`Proxy`](super::Proxy).
+/// A direction of traffic through a [`Proxy`](super::Proxy).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// From the client to the server: requests.
+    /// From the client to the server (requests).
     ToServer,
-    /// From the server to the client: answers.
+    /// From the server to the client (replies).
     ToClient,
-    /// Both ways.
+    /// Both directions.
     Both,
 }
 
@@ -21,14 +21,14 @@ impl Direction {
     }
 }
 
-/// One of the two.
+/// A single direction of traffic. Unlike `Direction`, it cannot be `Both`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
     ToServer,
     ToClient,
 }
 
-/// What is wrong with the link right now.
+/// The network faults that are currently active on a proxy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Faults {
     to_server: Fault,

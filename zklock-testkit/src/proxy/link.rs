@@ -11,34 +11,35 @@ use super::conversation::Conversation;
 use super::faults::Faults;
 use super::rule::{Rule, Rules};
 
-/// What the owner of a proxy, its listener and its connections share.
+/// The state that a `Proxy` shares with its listener task and its connection tasks.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) target: watch::Sender<String>,
     speaks: Protocol,
     pub(crate) faults: watch::Sender<Faults>,
-    /// Counts the cuts; connections from before the last one end.
+    /// The number of cuts so far. A connection closes when this number changes.
     cuts: watch::Sender<u64>,
     pub(crate) rules: Rules,
     status: Mutex<Status>,
     changed: Condvar,
 }
 
-/// What goes through a link.
+/// The kind of traffic that a proxy carries.
 #[derive(Debug, Clone)]
 pub(crate) enum Protocol {
-    /// Whatever a client of a server speaks: found out from its first bytes.
+    /// Traffic between clients and a server. The protocol is detected from the first bytes.
     Clients,
-    /// Replication among ZooKeeper servers, which rules do not look into.
+    /// Replication between ZooKeeper servers. Rules do not apply to it.
     Replication,
-    /// Elections among ZooKeeper servers: the caller's own address is replaced.
+    /// Elections between ZooKeeper servers. The proxy replaces the `address` that the connecting
+    /// server announces with `instead`.
     Election { address: String, instead: String },
 }
 
 #[derive(Debug, Default)]
 struct Status {
     listening: bool,
-    /// For each connection, how many cuts there had been when it came.
+    /// For each open connection, the value of `cuts` when the connection was accepted.
     connections: Vec<u64>,
     last_error: Option<io::Error>,
 }
@@ -56,7 +57,8 @@ impl Link {
         }
     }
 
-    /// Accepts connections, but while they are to be refused.
+    /// Accepts connections on `port`. Closes the listening socket while the `refuse` fault is
+    /// active.
     pub(crate) async fn listen(self: Arc<Self>, port: u16) {
         let mut faults = self.faults.subscribe();
         loop {
@@ -82,12 +84,13 @@ impl Link {
 
     async fn accept(self: &Arc<Self>, listener: &TcpListener) {
         loop {
-            // An error concerns one connection, or passes when there are file handles again.
+            // An error either affects only one connection or means that file descriptors have run
+            // out for now, so retry.
             let Ok((client, _)) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 continue;
             };
-            // From here on, and not only when the task is first polled.
+            // Subscribe before spawning, or the task would miss a cut that precedes its first poll.
             let mut cuts = self.cuts.subscribe();
             let came_at = *cuts.borrow_and_update();
             self.set(|status| status.connections.push(came_at));
@@ -105,7 +108,8 @@ impl Link {
         }
     }
 
-    /// Serves one client to the end, and says which rule ended it, if one did.
+    /// Serves one client until its connection ends. Returns the rule that cut the connection, if
+    /// any.
     async fn serve(&self, client: TcpStream, mut cuts: watch::Receiver<u64>) -> Option<Rule> {
         let conversation = Mutex::new(match &self.speaks {
             Protocol::Clients => Conversation::new(),
@@ -118,7 +122,7 @@ impl Link {
         });
         tokio::select! {
             _ = cuts.changed() => None,
-            rule = connection::carry(self, client, &conversation) => rule,
+            rule = connection::forward(self, client, &conversation) => rule,
         }
     }
 
@@ -130,10 +134,11 @@ impl Link {
         self.status().connections.len()
     }
 
-    /// Blocks until the proxy's thread has done it, which takes well under a millisecond.
+    /// Blocks until the proxy's thread has opened or closed the listening socket, which takes well
+    /// under a millisecond.
     ///
-    /// Blocking is right here: the thread does not depend on the caller's runtime, and a test may
-    /// rely on it that the fault is there when the call returns.
+    /// Blocking cannot deadlock, because the proxy's thread does not depend on the caller's
+    /// runtime. It lets a test rely on the fault being active when the call returns.
     pub(crate) fn wait_until_listening(&self, listening: bool) -> io::Result<()> {
         let status = self.wait(|status| status.listening != listening && status.last_error.is_none())?;
         match &status.last_error {
@@ -142,7 +147,8 @@ impl Link {
         }
     }
 
-    /// Ends all connections, but not those that clients make right after.
+    /// Closes all current connections and waits until they are gone. Later connections are not
+    /// affected.
     pub(crate) fn cut(&self) -> io::Result<()> {
         let mut now = 0;
         self.cuts.send_modify(|cuts| {

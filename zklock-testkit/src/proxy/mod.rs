@@ -1,3 +1,13 @@
+//! A TCP proxy that injects network faults between a client and a server.
+//!
+//! `Proxy` is the handle that tests use. It shares a `Link` with a listener task, which runs on the
+//! background runtime in `thread`. For each client, `connection` forwards the bytes in both
+//! directions and applies the active `faults`, such as delays and black holes.
+//!
+//! Faults that target a single request are rules. `request` describes which requests a rule
+//! matches, `rule` counts the matches, and `conversation` parses the wire protocol to find the
+//! request and its reply in the byte stream.
+
 mod connection;
 mod conversation;
 mod faults;
@@ -21,20 +31,23 @@ pub use self::rule::Rule;
 use crate::error::Error;
 use crate::port::Port;
 
-/// A network that fails on demand: clients connect to it in place of the server, and it passes on
-/// what both sides say, until told otherwise.
+/// A TCP proxy that injects faults on demand. Clients connect to the proxy instead of the server,
+/// and it forwards all traffic until the test adds a fault.
 ///
-/// There are two kinds of faults. Those of the link: [`cut`](Self::cut), [`refuse`](Self::refuse),
-/// [`black_hole`](Self::black_hole), [`delay`](Self::delay). And rules about one request, which know
-/// the protocols of ZooKeeper, PostgreSQL and MySQL: [`swallow_reply`](Self::swallow_reply),
-/// [`drop_request`](Self::drop_request), [`hold_reply`](Self::hold_reply),
-/// [`hold_request`](Self::hold_request). [`heal`](Self::heal) ends them all.
+/// There are two kinds of faults, and [`heal`](Self::heal) removes both:
 ///
-/// A fault is there when the call returns. Each rule gives a handle that tells when it has happened,
-/// so that no test needs to sleep.
+/// - Network faults affect all traffic: [`cut`](Self::cut), [`refuse`](Self::refuse),
+///   [`black_hole`](Self::black_hole) and [`delay`](Self::delay).
+/// - Rules affect a single ZooKeeper, PostgreSQL or MySQL request:
+///   [`swallow_reply`](Self::swallow_reply), [`drop_request`](Self::drop_request),
+///   [`hold_reply`](Self::hold_reply) and [`hold_request`](Self::hold_request). Rules do not work
+///   on encrypted connections.
 ///
-/// It runs on a thread of its own, and so goes on when the test's runtime is blocked. It ends, with
-/// its connections, when dropped. On an encrypted connection rules see nothing.
+/// A fault is active as soon as the method returns. Each rule has a handle that reports when the
+/// rule has fired, so tests do not need to sleep.
+///
+/// The proxy runs on a background thread, so it keeps working while the test's runtime is blocked.
+/// Dropping the proxy closes its connections.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -65,14 +78,15 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy before a server, given as `host:port` or as any URL that has such a part.
-    /// The server need not run yet: it is connected to for each client.
+    /// Starts a proxy in front of `target`, which is `host:port` or a URL that contains a host and
+    /// port. The server need not be running yet, because the proxy connects to it separately for
+    /// each client.
     ///
     /// # Errors
     ///
-    /// [`Error::Io`] if there is no port, or no thread, to be had.
+    /// Returns [`Error::Io`] if no port is free or the proxy's thread cannot be started.
     pub async fn start(target: impl AsRef<str>) -> Result<Self, Error> {
-        // Nothing to wait for; async so that this may change.
+        // Nothing here waits. The method is async so that this can change without breaking callers.
         std::future::ready(Self::between(server_in(target.as_ref()).1.to_owned(), Protocol::Clients)).await
     }
 
@@ -80,7 +94,7 @@ impl Proxy {
         Self::on(Port::claim()?, target, speaks)
     }
 
-    /// A proxy on a port that was claimed before.
+    /// Starts a proxy on a port that the caller has already claimed.
     pub(crate) fn on(port: Port, target: String, speaks: Protocol) -> Result<Self, Error> {
         let runtime = thread::runtime().map_err(Error::io("starting a thread for proxies"))?;
         let link = Arc::new(Link::new(target, speaks));
@@ -90,12 +104,12 @@ impl Proxy {
         Ok(proxy)
     }
 
-    /// Where clients connect to.
+    /// Returns the address that clients connect to.
     pub fn addr(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.port.number()).into()
     }
 
-    /// The same URL, but by way of this proxy: host and port are replaced.
+    /// Returns `url` with its host and port replaced by the address of this proxy.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -111,90 +125,97 @@ impl Proxy {
         format!("{before}{}{after}", self.addr())
     }
 
-    /// Leads new connections to another server, as an address does that follows a fail-over.
+    /// Sends new connections to another server, like a virtual address after a failover.
     pub fn redirect(&self, target: &str) {
         self.link.target.send_replace(server_in(target).1.to_owned());
     }
 
-    /// How many connections there are.
+    /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         self.link.connections()
     }
 
-    /// Ends all connections, at both sides; new ones are welcome. What was on its way is lost. They
-    /// are closed when this returns.
+    /// Closes all current connections on both sides and discards the data in transit. The
+    /// connections are closed when this method returns. The proxy still accepts new connections.
     pub fn cut(&self) {
-        // Fails only if the proxy's thread hangs, and then the test fails on its own.
+        // This fails only if the proxy's thread hangs, in which case the test fails anyway.
         let _ = self.link.cut();
     }
 
-    /// Turns new connections away, as a machine does where no server runs; those that there are go
-    /// on.
+    /// Refuses new connections, as if no server were listening. Existing connections keep working.
     pub fn refuse(&self) {
         self.link.faults.send_modify(|faults| faults.refuse = true);
         let _ = self.link.wait_until_listening(false);
     }
 
-    /// Lets nothing through any more in this direction, not even the end of a connection, as a
-    /// network does that loses all packets: connections stay open, and new ones do not get to the
-    /// server. After [`heal`](Self::heal) all of it arrives, since TCP would have sent it again.
+    /// Blocks all traffic in the given direction, like a network that loses every packet.
+    ///
+    /// Connections stay open, a close is not passed on, and new connections do not reach the
+    /// server. After [`heal`](Self::heal), all blocked data is delivered, because TCP would have
+    /// retransmitted it.
     pub fn black_hole(&self, direction: Direction) {
         self.link.faults.send_modify(|faults| faults.set_black_hole(direction));
     }
 
-    /// Ends a [`black_hole`](Self::black_hole), and no other fault.
+    /// Ends a [`black_hole`](Self::black_hole) and leaves all other faults active.
     pub fn let_through(&self) {
         self.link.faults.send_modify(faults::Faults::end_black_hole);
     }
 
-    /// Lets bytes arrive this much later in this direction, in order, and as many at a time as
-    /// before. Those that are on their way already keep their time.
+    /// Delays traffic in the given direction without reordering it or limiting its throughput.
+    /// Bytes that are already in transit keep their original delivery time.
     pub fn delay(&self, delay: Duration, direction: Direction) {
         self.link.faults.send_modify(|faults| faults.set_delay(delay, direction));
     }
 
-    /// Ends all faults: connections are accepted, what was withheld arrives, delays are over, rules
-    /// that have not happened yet will not happen.
+    /// Removes all faults. The proxy accepts connections again, delivers the data that it held
+    /// back, stops delaying traffic and discards the rules that have not fired.
     ///
     /// # Errors
     ///
-    /// [`Error::Io`] if the port is taken by someone else meanwhile.
+    /// Returns [`Error::Io`] if another process took the port while the proxy was refusing
+    /// connections.
     pub fn heal(&self) -> Result<(), Error> {
         self.link.rules.clear();
         self.link.faults.send_modify(|faults| *faults = faults::Faults::default());
         self.wait_until_listening(true)
     }
 
-    /// Lets the `nth` request of this kind (the first is 1, counted from now over all connections)
-    /// through to the server, waits for its answer, does not pass it on, and cuts the connection: the
-    /// server has acted, and the client cannot know.
+    /// Forwards the `nth` matching request, waits for the server's reply, and then cuts the
+    /// connection instead of forwarding the reply. The server has acted, but the client cannot know
+    /// that.
     ///
-    /// For a database the whole answer is withheld on PostgreSQL, and all from its first packet on
-    /// MySQL, which is the whole for statements that give no rows.
+    /// Requests are counted from 1, starting now, across all connections.
+    ///
+    /// On PostgreSQL, the proxy waits for the whole reply. On MySQL, it cuts at the first packet,
+    /// which is the whole reply for a statement that returns no rows.
     pub fn swallow_reply(&self, request: impl Into<Request>, nth: u64) -> Rule {
         self.link.rules.add(request.into(), nth, Action::SwallowReply)
     }
 
-    /// Cuts the connection when the `nth` request of this kind comes by, before it gets to the
-    /// server: to the client it looks like [`swallow_reply`](Self::swallow_reply), but nothing has
-    /// happened. (TCP does not lose a message and go on, so neither does this.)
+    /// Cuts the connection instead of forwarding the `nth` matching request. The client sees the
+    /// same as with [`swallow_reply`](Self::swallow_reply), but the server has not acted.
+    ///
+    /// The connection is cut because TCP never loses one message and then delivers the next.
     pub fn drop_request(&self, request: impl Into<Request>, nth: u64) -> Rule {
         self.link.rules.add(request.into(), nth, Action::DropRequest)
     }
 
-    /// Keeps the answer to the `nth` request of this kind, and all that follows it, until
-    /// [`Rule::release`]: the server has acted, and the client does not know yet.
+    /// Holds back the reply to the `nth` matching request, and all later replies on that
+    /// connection, until [`Rule::release`] is called. The server has acted, but the client does not
+    /// know that yet.
     pub fn hold_reply(&self, request: impl Into<Request>, nth: u64) -> Rule {
         self.link.rules.add(request.into(), nth, Action::HoldReply)
     }
 
-    /// Keeps the `nth` request of this kind, and all that follows it on its connection, until
-    /// [`Rule::release`].
+    /// Holds back the `nth` matching request, and all later requests on that connection, until
+    /// [`Rule::release`] is called.
     pub fn hold_request(&self, request: impl Into<Request>, nth: u64) -> Rule {
         self.link.rules.add(request.into(), nth, Action::HoldRequest)
     }
 
-    /// Counts requests of this kind from now on, with [`Rule::seen`], and does nothing to them.
+    /// Counts matching requests from now on, without affecting them. Read the count with
+    /// [`Rule::seen`].
     pub fn count(&self, request: impl Into<Request>) -> Rule {
         self.link.rules.add(request.into(), 0, Action::Count)
     }
@@ -207,14 +228,14 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // In this order: nobody comes in after the cut.
+        // Stop accepting first, so that no client can connect after the cut.
         self.refuse();
         self.listener.abort();
         self.cut();
     }
 }
 
-/// The part of a URL that names the server, between the two others.
+/// Splits a URL into the part before `host:port`, `host:port` itself, and the rest.
 fn server_in(url: &str) -> (&str, &str, &str) {
     let begin = url.find("://").map_or(0, |scheme| scheme + 3);
     let end = url[begin..].find(['/', '?']).map_or(url.len(), |slash| begin + slash);

@@ -1,19 +1,22 @@
-/// Which requests a rule of a [`Proxy`](super::Proxy) is about.
+/// Selects the requests that a rule of a [`Proxy`](super::Proxy) applies to.
 ///
-/// Made from an [`Op`] for ZooKeeper, and from a text for databases: a statement that contains it, in
-/// whatever case, be it sent as text or executed as a statement prepared before.
+/// For ZooKeeper, convert an [`Op`] into a `Request`. For a database, convert a string: it matches
+/// every statement that contains the string, ignoring case, whether the statement is sent as text
+/// or was prepared earlier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Request {
-    /// Every request but ZooKeeper's pings and what belongs to connecting.
+    /// Every request except ZooKeeper's pings and the connection handshake.
     Any,
-    /// ZooKeeper's requests of one kind.
+    /// ZooKeeper requests of one kind.
     Op(Op),
-    /// A database's statements that contain this text, in whatever case.
+    /// SQL statements that contain this text, ignoring case.
     Sql(String),
-    /// A database's COMMIT, unless the same message begins a transaction. The text `COMMIT` also finds that, and `READ COMMITTED`.
+    /// A COMMIT statement, unless the same message also begins a transaction. The string `"COMMIT"`
+    /// would match such a message too, as well as `READ COMMITTED`.
     Commit,
-    /// The same for ROLLBACK, also to a savepoint.
+    /// A ROLLBACK statement, including a rollback to a savepoint, unless the same message also
+    /// begins a transaction.
     Rollback,
 }
 
@@ -30,7 +33,7 @@ impl From<&str> for Request {
 }
 
 impl Request {
-    pub(crate) fn covers(&self, seen: &Seen<'_>) -> bool {
+    pub(crate) fn matches_request(&self, seen: &Seen<'_>) -> bool {
         match (self, seen) {
             (Self::Any, Seen::Op(op)) => !matches!(op, Op::Ping | Op::Connect),
             (Self::Any, Seen::Sql(_)) => true,
@@ -43,14 +46,14 @@ impl Request {
     }
 }
 
-/// A request on its way through a proxy.
+/// A request that the proxy has parsed from the client's traffic.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Seen<'a> {
     Op(Op),
     Sql(&'a [u8]),
 }
 
-/// Whether a statement of the message starts with `word`, and none begins a transaction.
+/// Returns `true` if a statement in `message` starts with `word` and none begins a transaction.
 fn ends_by(message: &[u8], word: &str) -> bool {
     let has = |word: &str| {
         let mut starts = message
@@ -65,14 +68,16 @@ fn contains(text: &[u8], wanted: &str) -> bool {
     wanted.is_empty() || text.windows(wanted.len()).any(|part| part.eq_ignore_ascii_case(wanted.as_bytes()))
 }
 
-/// A kind of request in ZooKeeper's protocol. The two forms of `create` and of `getChildren`, which
-/// differ in their answers only, are one.
+/// A kind of request in ZooKeeper's protocol.
+///
+/// The protocol has two forms each of `create` and `getChildren`, which differ only in their
+/// replies. Both forms map to the same variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Op {
-    /// The first message of a connection: makes a session, or moves it here.
+    /// The first message on a connection, which creates a session or resumes an existing one.
     Connect,
-    /// Creates a node of a simple kind.
+    /// Creates a persistent or ephemeral node.
     Create,
     /// Creates a container.
     CreateContainer,
@@ -80,23 +85,23 @@ pub enum Op {
     CreateTtl,
     /// Deletes a node.
     Delete,
-    /// Asks whether a node exists, and maybe sets a watch.
+    /// Checks whether a node exists, and optionally sets a watch.
     Exists,
-    /// Reads a node's data, and maybe sets a watch.
+    /// Reads a node's data, and optionally sets a watch.
     GetData,
     /// Writes a node's data.
     SetData,
-    /// Lists a node's children, and maybe sets a watch.
+    /// Lists a node's children, and optionally sets a watch.
     GetChildren,
-    /// Lets the server catch up with the leader.
+    /// Makes the server catch up with the leader.
     Sync,
     /// Checks a node's version, and does nothing else.
     Check,
-    /// Several operations, all or none.
+    /// Runs several operations atomically.
     Multi,
     /// Keeps the session alive.
     Ping,
-    /// Sets watches again on a new connection.
+    /// Restores the client's watches on a new connection.
     SetWatches,
     /// Sets a persistent watch.
     AddWatch,
@@ -106,7 +111,7 @@ pub enum Op {
     Auth,
     /// Ends the session.
     CloseSession,
-    /// Any other, by its number in `ZooDefs.OpCode`.
+    /// Any other request, identified by its number in `ZooDefs.OpCode`.
     Other(i32),
 }
 
@@ -142,14 +147,14 @@ mod tests {
     #[test]
     fn statements_are_found_in_any_case() {
         let commit = Request::from("commit");
-        assert!(commit.covers(&Seen::Sql(b"RELEASE SAVEPOINT s; COMMIT")));
-        assert!(!commit.covers(&Seen::Sql(b"ROLLBACK")));
-        assert!(!commit.covers(&Seen::Op(Op::Create)));
+        assert!(commit.matches_request(&Seen::Sql(b"RELEASE SAVEPOINT s; COMMIT")));
+        assert!(!commit.matches_request(&Seen::Sql(b"ROLLBACK")));
+        assert!(!commit.matches_request(&Seen::Op(Op::Create)));
     }
 
     #[test]
     fn any_leaves_out_what_comes_by_itself() {
-        assert!(Request::Any.covers(&Seen::Op(Op::Sync)));
-        assert!(!Request::Any.covers(&Seen::Op(Op::Ping)));
+        assert!(Request::Any.matches_request(&Seen::Op(Op::Sync)));
+        assert!(!Request::Any.matches_request(&Seen::Op(Op::Ping)));
     }
 }

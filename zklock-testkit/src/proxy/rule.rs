@@ -7,10 +7,10 @@ use tokio::sync::watch;
 use super::request::{Request, Seen};
 use crate::error::Error;
 
-/// What a [`Proxy`](super::Proxy) does to one request, set by [`swallow_reply`](super::Proxy::swallow_reply)
-/// and its like.
+/// A handle to a fault that a [`Proxy`](super::Proxy) applies to one request. It is returned by
+/// [`swallow_reply`](super::Proxy::swallow_reply) and similar methods.
 ///
-/// A handle to it, cheap to clone; dropping it changes nothing.
+/// The handle is cheap to clone. Dropping it does not remove the rule.
 #[derive(Debug, Clone)]
 pub struct Rule(Arc<State>);
 
@@ -24,32 +24,32 @@ struct State {
     released: watch::Sender<bool>,
 }
 
-/// What is done, and to which of the two messages.
+/// The effect of a rule on the matching request or its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// The request does not reach the server, the connection is cut.
+    /// Cuts the connection before the request reaches the server.
     DropRequest,
-    /// The request waits in the proxy, and all that follows it.
+    /// Holds the request, and all later requests on the connection, in the proxy.
     HoldRequest,
-    /// The server has acted, its answer does not reach the client, the connection is cut.
+    /// Lets the server act, then cuts the connection before the reply reaches the client.
     SwallowReply,
-    /// The server has acted, its answer waits in the proxy, and all that follows it.
+    /// Lets the server act, then holds the reply, and all later replies, in the proxy.
     HoldReply,
-    /// Nothing; it is counted.
+    /// Only counts the request.
     Count,
 }
 
 impl Rule {
-    /// Waits until it has happened: the connection is cut, or the message is held. A rule that
-    /// happened before answers at once.
+    /// Waits until the rule has fired, which means that the proxy has cut the connection or is
+    /// holding the message. Returns at once if the rule has already fired.
     ///
     /// # Errors
     ///
-    /// [`Error::Deadline`] after 30 s, saying what never came by.
+    /// Returns [`Error::Deadline`] after 30 s. The error describes the expected request.
     ///
     /// # Cancel safety
     ///
-    /// Safe to drop at any point.
+    /// This method is cancel safe.
     pub async fn fired(&self) -> Result<(), Error> {
         const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -60,17 +60,18 @@ impl Rule {
         }
     }
 
-    /// Whether it has happened.
+    /// Returns `true` if the rule has fired.
     pub fn has_fired(&self) -> bool {
         *self.0.fired.borrow()
     }
 
-    /// How many requests of this kind came by since the rule was set, this one included.
+    /// Returns how many matching requests the proxy has seen since the rule was added, including
+    /// the request that fired the rule.
     pub fn seen(&self) -> u64 {
         self.0.seen.load(Ordering::SeqCst)
     }
 
-    /// Lets a held message go on its way, or not be held when it comes.
+    /// Forwards the held message. If the message has not arrived yet, the proxy will not hold it.
     pub fn release(&self) {
         self.0.released.send_replace(true);
     }
@@ -84,17 +85,17 @@ impl Rule {
     }
 
     pub(crate) async fn released(&self) {
-        // The sender lives in this very handle.
+        // `wait_for` cannot fail, because `self` owns the sender.
         let _ = self.0.released.subscribe().wait_for(|released| *released).await;
     }
 
     fn describe(&self) -> String {
         let State { request, nth, action, .. } = &*self.0;
-        format!("{action:?} on request number {nth} of {request:?}, of which {} came by", self.seen())
+        format!("{action:?} to fire on match {nth} of {request:?} ({} matches so far)", self.seen())
     }
 }
 
-/// The rules of a proxy, which count over all its connections.
+/// The rules of one proxy. Each rule counts requests across all connections of the proxy.
 #[derive(Debug, Default)]
 pub(crate) struct Rules(Mutex<Vec<Rule>>);
 
@@ -112,10 +113,10 @@ impl Rules {
         rule
     }
 
-    /// Counts a request and gives the rule that it is up to, if there is one.
-    pub(crate) fn meet(&self, request: &Seen<'_>) -> Option<Rule> {
+    /// Counts `request` in every rule that matches it, and returns the first rule that fires on it.
+    pub(crate) fn match_request(&self, request: &Seen<'_>) -> Option<Rule> {
         let mut chosen = None;
-        for rule in self.lock().iter().filter(|rule| rule.0.request.covers(request)) {
+        for rule in self.lock().iter().filter(|rule| rule.0.request.matches_request(request)) {
             let number = rule.0.seen.fetch_add(1, Ordering::SeqCst) + 1;
             if number == rule.0.nth && rule.0.action != Action::Count && chosen.is_none() {
                 chosen = Some(rule.clone());
@@ -124,7 +125,7 @@ impl Rules {
         chosen
     }
 
-    /// Forgets what has not happened yet and lets go what is held; counting goes on.
+    /// Releases all held messages and removes all rules except those that only count.
     pub(crate) fn clear(&self) {
         self.lock().retain(|rule| {
             rule.release();
@@ -148,12 +149,12 @@ mod tests {
         let rule = rules.add(Op::Create.into(), 2, Action::SwallowReply);
         let all = rules.add(Request::Any, 1, Action::Count);
         let chosen: Vec<_> = [Op::Create, Op::Delete, Op::Create, Op::Create]
-            .map(|op| rules.meet(&Seen::Op(op)).is_some())
+            .map(|op| rules.match_request(&Seen::Op(op)).is_some())
             .into();
         assert_eq!(chosen, [false, false, true, false]);
         assert_eq!((rule.seen(), all.seen()), (3, 4));
         rules.clear();
-        assert!(rules.meet(&Seen::Op(Op::Create)).is_none());
+        assert!(rules.match_request(&Seen::Op(Op::Create)).is_none());
         assert_eq!((rule.seen(), all.seen()), (3, 5));
     }
 }

@@ -4,8 +4,8 @@ use std::thread;
 
 use tokio::runtime::{Builder, Handle};
 
-/// The runtime that all proxies of this process run on, on a thread of its own: it goes on while the
-/// test's runtime is blocked, and when it is gone.
+/// Returns the runtime shared by all proxies of this process. It has its own thread, so the proxies
+/// keep working while a test's runtime is blocked or after it has shut down.
 pub(crate) fn runtime() -> io::Result<Handle> {
     static RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
 

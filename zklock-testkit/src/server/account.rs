@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::error::Error;
 
-/// An unprivileged account of this machine.
+/// An unprivileged user account on this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Account {
     pub(crate) uid: u32,
@@ -12,7 +12,8 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// Whom to become for a server that refuses to run as root: none if we are not root.
+    /// Returns the account under which to run a server that refuses to run as root. Returns `None`
+    /// if this process is not running as root.
     pub(crate) fn unprivileged(preferred: &str) -> Result<Option<Self>, Error> {
         if !rustix::process::geteuid().is_root() {
             return Ok(None);
@@ -27,9 +28,9 @@ impl Account {
         }
     }
 
-    /// Makes it the owner of a file or folder.
+    /// Makes this account the owner of a file or folder.
     pub(crate) fn own(&self, path: &Path) -> Result<(), Error> {
-        let doing = format!("giving {} to account {}", path.display(), self.uid);
+        let doing = format!("changing the owner of {} to uid {}", path.display(), self.uid);
         chown(path, Some(self.uid), Some(self.gid)).map_err(Error::io(doing))
     }
 

@@ -10,26 +10,28 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::error::Error;
 use crate::random::random;
 
-/// A temporary folder, removed when dropped, and in any case when this process ends: also one in a `static`, and also when
-/// the process is killed.
+/// A temporary folder that is removed when dropped.
+///
+/// A watchdog also removes the folder when this process ends, even if the value is stored in a
+/// `static` or the process is killed.
 #[derive(Debug)]
 pub struct Folder {
     path: PathBuf,
 }
 
 impl Folder {
-    /// Makes one, whose name starts with `name`.
+    /// Creates a folder whose name starts with `name`.
     pub fn create(name: &str) -> Result<Self, Error> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
 
-        // A path would lead out of what is removed in the end.
+        // A name with slashes could point outside the root folder that the watchdog removes.
         let name = name.replace('/', "-");
         let path = root()?.join(format!("{name}-{}", NEXT.fetch_add(1, Ordering::Relaxed)));
         fs::create_dir(&path).map_err(Error::io(format!("creating {}", path.display())))?;
         Ok(Self { path })
     }
 
-    /// Where it is.
+    /// Returns the path of the folder.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -37,17 +39,18 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // What is left is removed by the watchdog when the process ends.
+        // If this fails, the watchdog removes the rest when the process ends.
         let _ = fs::remove_dir_all(&self.path);
     }
 }
 
-/// The folder of this process, with a watchdog that outlives it.
+/// The parent of all temporary folders of this process. A watchdog removes it after the process
+/// ends.
 #[derive(Debug)]
 struct Root {
     path: PathBuf,
-    // Never written to: the watchdog waits for the end of this pipe. The kernel closes it with the
-    // process, so not even SIGKILL gets past it; servers do not inherit it.
+    // Nothing is written to this pipe; the watchdog waits for it to close. The kernel closes it
+    // when this process ends, even by SIGKILL. Servers do not inherit it.
     _lifeline: ChildStdin,
 }
 
@@ -59,18 +62,19 @@ fn root() -> Result<PathBuf, Error> {
         return Ok(root.path.clone());
     }
     let path = create_root().map_err(Error::io("creating a temporary folder"))?;
-    let lifeline = start_watchdog(&path).map_err(Error::io("starting /bin/sh to watch over the servers"))?;
+    let lifeline = start_watchdog(&path).map_err(Error::io("starting the watchdog with /bin/sh"))?;
     Ok(root.insert(Root { path, _lifeline: lifeline }).path.clone())
 }
 
 fn create_root() -> io::Result<PathBuf> {
-    // The watchdog compares with what /proc says, where links are resolved.
+    // The watchdog compares this path with paths from `/proc`, in which symlinks are resolved.
     let parent = std::env::temp_dir().canonicalize()?;
     loop {
         let path = parent.join(format!("zklock-testkit-{}-{:016x}", std::process::id(), random()));
         match DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => {
-                // PostgreSQL runs as another account if we are root: let it pass, not look.
+                // If the tests run as root, PostgreSQL runs under another account. That account
+                // must be able to traverse this folder, but need not list it.
                 fs::set_permissions(&path, fs::Permissions::from_mode(0o711))?;
                 return Ok(path);
             }
@@ -81,7 +85,7 @@ fn create_root() -> io::Result<PathBuf> {
 }
 
 fn start_watchdog(root: &Path) -> io::Result<ChildStdin> {
-    // In a file, so that a list of processes shows what it is and not all of its text.
+    // Run the script from a file, so that `ps` shows its name instead of its whole text.
     let script = root.join("watchdog.sh");
     fs::write(&script, include_str!("watchdog.sh"))?;
     let mut watchdog = Command::new("/bin/sh")
@@ -91,7 +95,8 @@ fn start_watchdog(root: &Path) -> io::Result<ChildStdin> {
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
-        // Ctrl-C goes to the tests; the watchdog has its work to do just then.
+        // A separate process group keeps Ctrl-C from reaching the watchdog, which has to clean up
+        // after the interrupted tests.
         .process_group(0)
         .spawn()?;
     watchdog.stdin.take().ok_or_else(|| io::ErrorKind::BrokenPipe.into())

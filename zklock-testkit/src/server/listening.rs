@@ -4,18 +4,18 @@ use super::{folder::Folder, process::Process};
 use crate::error::Error;
 use crate::port::Port;
 
-/// How long a database may take to come up; usually it is a fraction of a second.
+/// The time limit for a server to start. Starting usually takes less than a second.
 const START_DEADLINE: Duration = Duration::from_mins(1);
 
-/// A database server of ours.
+/// A server process that this crate started, and that reports readiness in its log.
 #[derive(Debug)]
 pub(crate) struct Server {
     name: &'static str,
-    // Dropped in this order: what runs in the folder ends before the folder goes.
+    // Fields are dropped in order, so the process is killed before its folder is removed.
     process: Process,
     _folder: Folder,
     port: Port,
-    /// What it says, counted in its log, each time that it has come up.
+    /// The text that the server writes to its log each time it becomes ready.
     ready: &'static str,
 }
 
@@ -38,16 +38,16 @@ impl Server {
         self.port.number()
     }
 
-    /// Starts it if it does not run, and waits until it says that it is ready.
+    /// Starts the server if it is not running, and waits until its log reports that it is ready.
     ///
-    /// It is asked by its log and not by connecting: another server might answer on the port.
+    /// Connecting to the port would prove less, because another server might be listening there.
     pub(crate) async fn start(&self) -> Result<(), Error> {
         let came_up_before = self.came_up();
         self.process.start()?;
         let start = Instant::now();
         while self.came_up() == came_up_before {
             if let Some(status) = self.process.ended() {
-                return Err(self.failed(format!("it ended with {status}")));
+                return Err(self.failed(format!("it exited with {status}")));
             }
             if start.elapsed() > START_DEADLINE {
                 return Err(self.failed(format!("it was not ready within {START_DEADLINE:?}")));
@@ -71,7 +71,7 @@ impl Server {
     }
 }
 
-/// Whether another process was quicker to take the port.
+/// Returns `true` if the server failed to start because another process had taken its port.
 pub(crate) fn port_was_taken(error: &Error) -> bool {
     matches!(error, Error::Start { log, .. } if log.contains("Address already in use"))
 }

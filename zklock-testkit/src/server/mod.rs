@@ -1,4 +1,12 @@
-//! What all servers have in common: a folder, a process, an account, a watchdog.
+//! Process management that all test servers share.
+//!
+//! `program` finds a server's executable, and `folder` gives the server a temporary directory.
+//! `process` starts, pauses and kills the server together with its child processes, under an
+//! unprivileged `account` if necessary. `listening` waits until the server's log reports that it is
+//! ready.
+//!
+//! The first `Folder` also starts `watchdog.sh`, which kills the remaining servers and removes
+//! their files when the test process ends.
 
 mod account;
 mod folder;

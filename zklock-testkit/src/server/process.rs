@@ -13,12 +13,13 @@ use crate::error::Error;
 use crate::signal::{self, Signal};
 use crate::wait::wait_until;
 
-/// How to run a program, kept so that it can be run again.
+/// The command line of a program, stored so that the program can be restarted.
 #[derive(Debug, Clone)]
 pub(crate) struct Launch {
     program: PathBuf,
     args: Vec<OsString>,
-    // In a server's folder: by this the watchdog knows whom to end.
+    // The working directory. It must be inside a `Folder`, because the watchdog recognizes servers
+    // by their working directory.
     folder: PathBuf,
     account: Option<Account>,
 }
@@ -43,7 +44,7 @@ impl Launch {
         self
     }
 
-    /// Runs a program that ends by itself and gives what it printed.
+    /// Runs the program to completion and returns its exit status and combined output.
     pub(crate) fn output(&self) -> io::Result<(ExitStatus, String)> {
         let output = self.command().output()?;
         let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -61,11 +62,13 @@ impl Launch {
             .args(&self.args)
             .current_dir(&self.folder)
             .env("LC_ALL", "C")
-            // MariaDB, for one, removes at its start what others have in a shared one.
+            // Each server needs its own temporary directory. MariaDB, for example, deletes other
+            // servers' files from a shared one when it starts.
             .env("TMPDIR", &self.folder)
-            // The watchdog looks at this, too.
+            // The watchdog only kills processes whose standard input is `/dev/null`.
             .stdin(Stdio::null())
-            // Ctrl-C in a terminal ends the tests; what becomes of the servers is decided here.
+            // A separate process group keeps Ctrl-C from reaching the server, so that only this
+            // crate and its watchdog stop it.
             .process_group(0);
         if let Some(account) = &self.account {
             command.uid(account.uid).gid(account.gid);
@@ -74,7 +77,7 @@ impl Launch {
     }
 }
 
-/// A server as a child process, with its own children, killed when dropped.
+/// A server running as a child process. Dropping it kills the server and all its descendants.
 #[derive(Debug)]
 pub(crate) struct Process {
     launch: Launch,
@@ -83,12 +86,12 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Does not start it yet; what it will print goes to `server.log` in its folder.
+    /// Prepares the process without starting it. Its output will go to `server.log` in its folder.
     pub(crate) fn new(launch: Launch) -> Self {
         Self { log: launch.folder.join("server.log"), launch, child: Mutex::new(None) }
     }
 
-    /// Starts it if it does not run.
+    /// Starts the process unless it is already running.
     pub(crate) fn start(&self) -> Result<(), Error> {
         let mut child = self.child();
         if child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None))) {
@@ -103,37 +106,38 @@ impl Process {
         Ok(())
     }
 
-    /// The process number, if it runs.
+    /// Returns the process id, if the process is running.
     pub(crate) fn id(&self) -> Option<u32> {
         self.child().as_ref().map(Child::id)
     }
 
-    /// How it ended, if it ended by itself.
+    /// Returns the exit status if the process has exited by itself.
     pub(crate) fn ended(&self) -> Option<ExitStatus> {
         self.child().as_mut().and_then(|child| child.try_wait().ok().flatten())
     }
 
-    /// Stops the server and its children in their tracks.
+    /// Suspends the server and its descendants with SIGSTOP.
     pub(crate) fn pause(&self) -> Result<(), Error> {
         self.child().as_ref().map_or(Ok(()), |child| stop(child.id()).map(drop))
     }
 
-    /// Lets them go on.
+    /// Resumes the server and its descendants with SIGCONT.
     pub(crate) fn resume(&self) -> Result<(), Error> {
         let child = self.child();
         let Some(child) = &*child else { return Ok(()) };
-        // The server last, so that it does not find its children unresponsive.
+        // Resume the server last, so that it does not find its children unresponsive.
         for id in descendants(child.id()).into_iter().chain([child.id()]) {
             signal::send(id, Signal::Continue)?;
         }
         Ok(())
     }
 
-    /// Ends the server and its children, with no chance to tidy up, and returns once they are gone.
+    /// Kills the server and its descendants with SIGKILL, and returns once they are gone.
     pub(crate) fn kill(&self) -> Result<(), Error> {
         let mut slot = self.child();
         let Some(mut child) = slot.take() else { return Ok(()) };
-        // Stopped first: it can not start another child while the list is made.
+        // Suspend the server first, so that it cannot start another child while its children are
+        // listed.
         let children = stop(child.id())?;
         child.kill().map_err(Error::io("killing a server"))?;
         child.wait().map_err(Error::io("waiting for a killed server"))?;
@@ -144,10 +148,7 @@ impl Process {
         while children.iter().any(|id| runs(*id)) {
             if start.elapsed() > Duration::from_secs(10) {
                 return Err(Error::Deadline {
-                    waited_for: format!(
-                        "the end of the killed children of {}",
-                        self.launch.program.display()
-                    ),
+                    waited_for: format!("the killed children of {} to exit", self.launch.program.display()),
                     waited: start.elapsed(),
                 });
             }
@@ -156,22 +157,22 @@ impl Process {
         Ok(())
     }
 
-    /// Asks the server to end, and returns once it has.
+    /// Sends `signal` to the server and waits until the server has exited.
     pub(crate) async fn end(&self, signal: rustix::process::Signal, deadline: Duration) -> Result<(), Error> {
         let Some(id) = self.id() else { return Ok(()) };
         signal::send_any(id, signal)?;
-        let what = format!("the end of {}", self.launch.program.display());
+        let what = format!("{} to exit", self.launch.program.display());
         wait_until(deadline, what, async || self.ended().is_some()).await?;
         *self.child() = None;
         Ok(())
     }
 
-    /// Everything it printed so far.
+    /// Returns everything that the process has printed so far.
     pub(crate) fn log(&self) -> String {
         fs::read(&self.log).map(|log| String::from_utf8_lossy(&log).into_owned()).unwrap_or_default()
     }
 
-    /// The last lines of what it printed.
+    /// Returns the last 4,000 bytes that the process has printed.
     pub(crate) fn log_end(&self) -> String {
         const BYTES: i64 = 4_000;
 
@@ -193,12 +194,12 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The watchdog gets another chance when this process ends.
+        // If this fails, the watchdog tries again when the test process ends.
         let _ = self.kill();
     }
 }
 
-/// Stops a process and all below it, and says who they are.
+/// Suspends a process and all its descendants, and returns the ids of the descendants.
 fn stop(id: u32) -> Result<Vec<u32>, Error> {
     signal::send(id, Signal::Stop)?;
     let children = descendants(id);
@@ -208,8 +209,10 @@ fn stop(id: u32) -> Result<Vec<u32>, Error> {
     Ok(children)
 }
 
-/// All processes below this one. PostgreSQL puts its children into process groups of their own, so
-/// only their parents tell.
+/// Returns the ids of all descendants of a process.
+///
+/// PostgreSQL puts its children into separate process groups, so only their parent ids identify
+/// them.
 fn descendants(of: u32) -> Vec<u32> {
     let mut children = HashMap::<u32, Vec<u32>>::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -234,8 +237,8 @@ fn runs(id: u32) -> bool {
         .is_ok_and(|stat| state_and_parent(&stat).is_some_and(|(state, _)| !matches!(state, 'Z' | 'X')))
 }
 
-/// From `/proc/<id>/stat`: the third and fourth field, counted from behind the name, in which there
-/// may be anything.
+/// Parses the state and the parent id from the contents of `/proc/<id>/stat`. Both fields follow
+/// the process name, which may itself contain spaces and parentheses.
 fn state_and_parent(stat: &str) -> Option<(char, u32)> {
     let mut fields = stat.get(stat.rfind(')')? + 1..)?.split_whitespace();
     Some((fields.next()?.chars().next()?, fields.next()?.parse().ok()?))

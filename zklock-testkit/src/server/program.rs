@@ -2,7 +2,8 @@ use std::env;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Looks for a program in `first`, in this order, then in PATH, then where only root's PATH leads.
+/// Finds an executable with one of the given names. Searches the folders in `first`, then `PATH`,
+/// and then the `sbin` folders, which are usually only in root's `PATH`.
 pub(crate) fn find_program(names: &[&str], first: &[PathBuf]) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = first

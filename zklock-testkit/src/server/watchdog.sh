@@ -1,9 +1,11 @@
-# Runs as long as the test process does, then ends its servers and removes their folder.
+# Waits until the test process ends, then kills its servers and removes their folder.
 #
-# Standard input is a pipe that only the test process holds: it ends when that process does, by
-# whatever means. A server is known by its working directory, which lies in the folder, so that no
-# process number has to be handed over (nor can go stale) between the birth and the death of a server;
-# and by its input, so that somebody who looks around in the folder with a shell is left alone.
+# Standard input is a pipe that only the test process holds open, so `read` returns when that process
+# ends for any reason.
+#
+# A server is recognized by its working directory, which is inside the folder. No process ids have to
+# be passed to this script, so none can be missed or go stale. A server's standard input must also be
+# /dev/null, which spares a developer's shell in the same folder.
 trap '' HUP INT
 folder=$1
 read -r _

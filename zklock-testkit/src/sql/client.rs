@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use crate::error::Error;
 
-/// Runs a database's own command line client on one statement and gives what it printed.
+/// Runs one statement through a database's command-line client and returns the output.
 pub(crate) async fn ask<A: AsRef<OsStr>>(
     client: &Path,
     args: impl IntoIterator<Item = A>,

@@ -11,23 +11,25 @@ use crate::random::random;
 use crate::server::{Folder, Launch, Process, find_program};
 use crate::server::{Server, port_was_taken};
 
-/// Names a server that runs already, by its URL.
-pub(super) const GIVEN: &str = "ZKLOCK_TEST_MARIADB";
+/// The environment variable that holds the URL of an external server.
+pub(super) const EXTERNAL_SERVER: &str = "ZKLOCK_TEST_MARIADB";
 
 const MISSING: Error = Error::NotInstalled {
     what: "MariaDB",
     how: "`apt-get install mariadb-server`, or set MARIADB_BIN to the folder that holds `mariadbd`, \
-          `mariadb-install-db` and `mariadb`, or set ZKLOCK_TEST_MARIADB=mysql://.. to use a server that \
-          runs already",
+          `mariadb-install-db` and `mariadb`, or set ZKLOCK_TEST_MARIADB=mysql://.. to use an \
+          external server",
 };
 
-/// A MariaDB server for tests: a child process on a free port of 127.0.0.1, with its data in a
-/// temporary folder, killed and removed when this is dropped or when the test process ends, however
-/// it ends.
+/// A MariaDB server for tests.
 ///
-/// Its programs are looked for in `MARIADB_BIN`, then in `PATH` and `/usr/sbin`. A server that runs
-/// already can be given by `ZKLOCK_TEST_MARIADB=mysql://..`; to pause or kill it is
-/// [`Error::NotOurs`].
+/// The server is a child process on a free port of 127.0.0.1, with its data in a temporary folder.
+/// It is killed and its data is removed when this value is dropped, or when the test process ends
+/// for any reason.
+///
+/// The executables are searched for in `MARIADB_BIN`, then in `PATH` and `/usr/sbin`. Set
+/// `ZKLOCK_TEST_MARIADB=mysql://..` to use an external server instead. Pausing or killing an
+/// external server fails with [`Error::NotOurs`].
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -45,15 +47,15 @@ const MISSING: Error = Error::NotInstalled {
 pub struct MariaDb {
     url: String,
     client: PathBuf,
-    // None for a server that was given.
+    // `None` for an external server.
     server: Option<Server>,
 }
 
-/// Settings of a MariaDB server; see [`MariaDb::builder`].
+/// The settings of a MariaDB server, created by [`MariaDb::builder`].
 ///
-/// They do not apply to a server that is given by `ZKLOCK_TEST_MARIADB`.
+/// They do not apply to an external server selected by `ZKLOCK_TEST_MARIADB`.
 #[derive(Debug, Clone)]
-#[must_use = "it does nothing until started"]
+#[must_use = "a builder does nothing until `start` is called"]
 pub struct MariaDbBuilder {
     fsync: bool,
     max_connections: u32,
@@ -61,29 +63,30 @@ pub struct MariaDbBuilder {
 }
 
 impl MariaDbBuilder {
-    /// Whether each commit is forced to the disk before it is answered; default no.
+    /// Sets whether each commit is flushed to disk before the server replies. The default is
+    /// `false`.
     pub fn fsync(mut self, fsync: bool) -> Self {
         self.fsync = fsync;
         self
     }
 
-    /// How many connections there may be at a time; default 200.
+    /// Sets the maximum number of concurrent connections. The default is 200.
     pub fn max_connections(mut self, connections: u32) -> Self {
         self.max_connections = connections;
         self
     }
 
-    /// Any option of `mariadbd`: `"--general-log=ON"`.
+    /// Adds a command-line option for `mariadbd`, such as `"--general-log=ON"`.
     pub fn option(mut self, option: impl Into<String>) -> Self {
         self.options.push(option.into());
         self
     }
 
-    /// Starts the server and waits until it takes connections.
+    /// Starts the server and waits until it accepts connections.
     pub async fn start(self) -> Result<MariaDb, Error> {
         let bin: Vec<_> = env::var_os("MARIADB_BIN").map(PathBuf::from).into_iter().collect();
         let client = find_program(&["mariadb", "mysql"], &bin).ok_or(MISSING)?;
-        if let Some(url) = env::var(GIVEN).ok().filter(|url| !url.is_empty()) {
+        if let Some(url) = env::var(EXTERNAL_SERVER).ok().filter(|url| !url.is_empty()) {
             let given = MariaDb { url, client, server: None };
             given.sql(&given.url, "SELECT 1").await?;
             return Ok(given);
@@ -105,7 +108,7 @@ impl MariaDbBuilder {
         }
     }
 
-    /// Makes the data folder.
+    /// Initializes the data folder and returns a server that has not been started yet.
     fn prepare(&self, bin: &[PathBuf]) -> Result<Server, Error> {
         let install = find_program(&["mariadb-install-db"], bin).ok_or(MISSING)?;
         let mariadbd = find_program(&["mariadbd"], bin).ok_or(MISSING)?;
@@ -119,7 +122,7 @@ impl MariaDbBuilder {
             .arg(option("--tmpdir=", folder.path()));
         let (status, log) = install.output().map_err(Error::io("running mariadb-install-db"))?;
         if !status.success() {
-            let reason = format!("{} ended with {status}", install.program().display());
+            let reason = format!("{} exited with {status}", install.program().display());
             return Err(Error::Start { server: "MariaDB", reason, log });
         }
         let port = Port::claim()?;
@@ -139,7 +142,8 @@ impl MariaDbBuilder {
             .arg(format!("--innodb-flush-log-at-trx-commit={flush}"))
             .args([
                 "--bind-address=127.0.0.1",
-                // Beside the data: a whole path could be too long for a socket.
+                // This path is relative to the data folder. An absolute one could be too long for a
+                // socket.
                 "--socket=server.sock",
                 "--pid-file=server.pid",
                 "--skip-name-resolve",
@@ -153,62 +157,63 @@ impl MariaDbBuilder {
 }
 
 impl MariaDb {
-    /// Starts a server with the default settings, and waits until it takes connections: about a
-    /// second, most of it for making the data folder.
+    /// Starts a server with the default settings and waits until it accepts connections. This takes
+    /// about a second, mostly to initialize the data folder.
     ///
     /// # Errors
     ///
-    /// [`Error::NotInstalled`] with the command that installs what is missing; [`Error::Start`] with
-    /// the server's log.
+    /// Returns [`Error::NotInstalled`] with installation instructions, or [`Error::Start`] with the
+    /// server's log.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future ends the server, if it runs yet.
+    /// Dropping the future kills the server if it has already been started.
     pub async fn start() -> Result<Self, Error> {
         Self::builder().start().await
     }
 
-    /// For a server with other settings.
+    /// Returns a builder for a server with custom settings.
     pub fn builder() -> MariaDbBuilder {
         MariaDbBuilder { fsync: false, max_connections: 200, options: Vec::new() }
     }
 
-    /// The server that all tests of this process share: started by the first that asks, ended with
-    /// the process. Give each test its own database with [`create_database`](Self::create_database).
+    /// Returns the server that all tests of this process share. The first call starts it, and it
+    /// runs until the process ends. Give each test its own database with
+    /// [`create_database`](Self::create_database).
     ///
-    /// A test that pauses or kills a server starts its own.
+    /// A test that pauses or kills a server must start its own.
     pub async fn shared() -> Result<&'static Self, Error> {
-        // Statics are not dropped: the watchdog ends the server. Each test has its own runtime, and
-        // the server depends on none.
+        // Statics are never dropped, so the watchdog kills this server. The server does not depend
+        // on a runtime, so tests with separate runtimes can share it.
         static SHARED: OnceCell<MariaDb> = OnceCell::const_new();
         SHARED.get_or_try_init(Self::start).await
     }
 
-    /// For sqlx, its `mysql` database as root without a password:
+    /// Returns an sqlx URL for the `mysql` database, as root without a password, such as
     /// `mysql://root@127.0.0.1:23456/mysql`.
     pub fn url(&self) -> String {
         self.url.clone()
     }
 
-    /// The port that it listens on, if the server is ours.
+    /// Returns the server's port, or `None` for an external server.
     pub fn port(&self) -> Option<u16> {
         self.server.as_ref().map(Server::port)
     }
 
-    /// The server's process number, while it runs and is ours.
+    /// Returns the server's process id, or `None` if the server is external or not running.
     pub fn process_id(&self) -> Option<u32> {
         self.server.as_ref().and_then(|server| server.process().id())
     }
 
-    /// Makes a database of its own for one test, `<name>_<random>`, and gives its URL.
+    /// Creates the database `<name>_<random>` for one test and returns its URL.
     pub async fn create_database(&self, name: &str) -> Result<String, Error> {
         let name = format!("{name}_{:016x}", random());
         self.sql(&self.url, &format!("CREATE DATABASE `{name}`")).await?;
         Ok(with_database(&self.url, &name))
     }
 
-    /// Runs one statement through the `mariadb` client, independent of the code under test, and gives
-    /// what it printed: a line for each row, the columns separated by tabs.
+    /// Runs one statement through the `mariadb` client, independently of the code under test.
+    /// Returns one line per row, with the columns separated by tabs.
     pub async fn sql(&self, url: &str, sql: &str) -> Result<String, Error> {
         let mut args = vec!["--no-defaults".into(), "--batch".into(), "--skip-column-names".into()];
         args.extend(client_options(url)?);
@@ -216,33 +221,33 @@ impl MariaDb {
         client::ask(&self.client, args, sql).await
     }
 
-    /// Stops the server in its tracks (SIGSTOP): connections stay open, nothing is answered.
+    /// Suspends the server with SIGSTOP. Connections stay open, but get no replies.
     pub fn pause(&self) -> Result<(), Error> {
         self.ours()?.process().pause()
     }
 
-    /// Lets a paused server go on (SIGCONT).
+    /// Resumes a paused server with SIGCONT.
     pub fn resume(&self) -> Result<(), Error> {
         self.ours()?.process().resume()
     }
 
-    /// Ends the server with no chance to tidy up (SIGKILL) and returns once it is gone.
+    /// Kills the server with SIGKILL and returns once it is gone.
     pub fn kill(&self) -> Result<(), Error> {
         self.ours()?.process().kill()
     }
 
-    /// Kills the server if it runs, starts it again on the same port and the same data, and waits
-    /// until it takes connections.
+    /// Kills the server if it is running, restarts it with the same port and data, and waits until
+    /// it accepts connections.
     pub async fn restart(&self) -> Result<(), Error> {
         self.ours()?.restart().await
     }
 
     fn ours(&self) -> Result<&Server, Error> {
-        self.server.as_ref().ok_or(Error::NotOurs { server: "MariaDB", variable: GIVEN })
+        self.server.as_ref().ok_or(Error::NotOurs { server: "MariaDB", variable: EXTERNAL_SERVER })
     }
 }
 
-/// MariaDB runs as root only if told so.
+/// Returns `--user=root` if this process runs as root. MariaDB refuses to run as root without it.
 pub(super) fn as_root() -> Option<&'static str> {
     rustix::process::geteuid().is_root().then_some("--user=root")
 }
@@ -253,11 +258,11 @@ pub(super) fn option(name: &str, value: &Path) -> std::ffi::OsString {
     option
 }
 
-/// What the client wants in the place of a URL.
+/// Converts a URL into options for the command-line client, which does not accept URLs.
 pub(super) fn client_options(url: &str) -> Result<Vec<String>, Error> {
     let wrong = || Error::Answer {
         asked: format!("the address '{url}'"),
-        answer: "it should read mysql://user:password@host:port/database".into(),
+        answer: "expected the form mysql://user:password@host:port/database".into(),
     };
     let rest = url.strip_prefix("mysql://").or_else(|| url.strip_prefix("mariadb://")).ok_or_else(wrong)?;
     let rest = rest.split('?').next().unwrap_or_default();

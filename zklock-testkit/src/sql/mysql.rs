@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use tokio::sync::OnceCell;
 
 use super::client;
-use super::mariadb::{GIVEN, as_root, client_options, option};
+use super::mariadb::{EXTERNAL_SERVER, as_root, client_options, option};
 use super::postgres::with_database;
 use crate::error::Error;
 use crate::port::Port;
@@ -14,17 +14,19 @@ use crate::random::random;
 use crate::server::{Folder, Launch, Process};
 use crate::server::{Server, port_was_taken};
 
-/// Where its programs are looked for after `MYSQL_BIN`. Not in `PATH`: there `mysqld` is MariaDB's on Debian.
-const PLACES: [&str; 2] = ["/opt/mysql/bin", "/usr/local/mysql/bin"];
+/// The folders that are searched for MySQL after `MYSQL_BIN`. `PATH` is not searched, because on
+/// Debian the `mysqld` there belongs to MariaDB.
+const SEARCH_FOLDERS: [&str; 2] = ["/opt/mysql/bin", "/usr/local/mysql/bin"];
 
-/// A MySQL server for tests, as [`MariaDb`](crate::MariaDb) is one of MariaDB. It is no package of Debian, so
-/// that there may be none: [`start`](Self::start) then gives `None`.
+/// A MySQL server for tests, similar to [`MariaDb`](crate::MariaDb). Debian does not package MySQL,
+/// so it may be missing, in which case [`start`](Self::start) returns `None`.
 ///
-/// Its programs are looked for in `MYSQL_BIN`, then in `/opt/mysql/bin` and `/usr/local/mysql/bin`. They are at
-/// hand as the package `mysql` of conda-forge, for instance.
+/// The executables are searched for in `MYSQL_BIN`, then in `/opt/mysql/bin` and
+/// `/usr/local/mysql/bin`. One way to get them is the `mysql` package of conda-forge.
 ///
-/// Its root has no password, and so needs neither TLS nor sqlx's feature `mysql-rsa` to log in. Other users
-/// do, if nobody has logged in as them since the server was started: do so once with [`sql`](Self::sql).
+/// The root user has no password, so it needs neither TLS nor sqlx's `mysql-rsa` feature to log in.
+/// Other users need one of the two for their first login after the server starts. To avoid that,
+/// log in as the user once with [`sql`](Self::sql).
 #[derive(Debug)]
 pub struct MySql {
     url: String,
@@ -33,22 +35,23 @@ pub struct MySql {
 }
 
 impl MySql {
-    /// Starts a server and waits until it takes connections, which may take some seconds. `None` where MySQL is
-    /// not installed.
+    /// Starts a server and waits until it accepts connections, which may take a few seconds.
+    /// Returns `None` if MySQL is not installed.
     ///
     /// # Errors
     ///
-    /// [`Error::Start`] with the server's log.
+    /// Returns [`Error::Start`] with the server's log if the server fails to start.
     pub async fn start() -> Result<Option<Self>, Error> {
-        let places = env::var_os("MYSQL_BIN").map(PathBuf::from).into_iter().chain(PLACES.map(PathBuf::from));
-        let Some(bin) = places.into_iter().find(|folder| folder.join("mysqld").is_file()) else {
+        let folders =
+            env::var_os("MYSQL_BIN").map(PathBuf::from).into_iter().chain(SEARCH_FOLDERS.map(PathBuf::from));
+        let Some(bin) = folders.into_iter().find(|folder| folder.join("mysqld").is_file()) else {
             return Ok(None);
         };
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let place = bin.clone();
-            let prepared = tokio::task::spawn_blocking(move || prepare(&place)).await;
+            let folder = bin.clone();
+            let prepared = tokio::task::spawn_blocking(move || prepare(&folder)).await;
             let server = prepared.map_err(|error| Error::io("preparing MySQL")(error.into()))??;
             match server.start().await {
                 Ok(()) => {
@@ -61,25 +64,26 @@ impl MySql {
         }
     }
 
-    /// The server that all tests of this process share. `None` where MySQL is not installed.
+    /// Returns the server that all tests of this process share, or `None` if MySQL is not
+    /// installed.
     pub async fn shared() -> Result<Option<&'static Self>, Error> {
         static SHARED: OnceCell<Option<MySql>> = OnceCell::const_new();
         SHARED.get_or_try_init(Self::start).await.map(Option::as_ref)
     }
 
-    /// For sqlx, its `mysql` database as root without a password.
+    /// Returns an sqlx URL for the `mysql` database, as root without a password.
     pub fn url(&self) -> String {
         self.url.clone()
     }
 
-    /// Makes a database of its own for one test, `<name>_<random>`, and gives its URL.
+    /// Creates the database `<name>_<random>` for one test and returns its URL.
     pub async fn create_database(&self, name: &str) -> Result<String, Error> {
         let name = format!("{name}_{:016x}", random());
         self.sql(&self.url, &format!("CREATE DATABASE `{name}`")).await?;
         Ok(with_database(&self.url, &name))
     }
 
-    /// Runs one statement through the `mysql` client, and gives what it printed.
+    /// Runs one statement through the `mysql` client and returns the output.
     pub async fn sql(&self, url: &str, sql: &str) -> Result<String, Error> {
         let mut args = vec!["--no-defaults".into(), "--batch".into(), "--skip-column-names".into()];
         args.extend(client_options(url)?);
@@ -87,37 +91,41 @@ impl MySql {
         client::ask(&self.client, args, sql).await
     }
 
-    /// Runs those tests of this very program once more whose names hold `tests`, with a MySQL server in the
-    /// place of MariaDB, but for those that hold one of `except`. Where MySQL is not installed it says so in a line, and runs
-    /// none.
+    /// Runs tests of the current test executable again, with MySQL in place of MariaDB.
+    ///
+    /// A test runs if its name contains `tests` and none of the strings in `except`. If MySQL is
+    /// not installed, this function prints a notice and runs nothing.
     ///
     /// # Errors
     ///
-    /// [`Error::Answer`] with what was printed, if one of them fails.
+    /// Returns [`Error::Answer`] with the tests' output if any of them fails.
     pub async fn repeat(tests: &str, except: &[&str]) -> Result<(), Error> {
         let Some(server) = Self::shared().await? else {
-            // Not by `println!`, which a test that passes keeps to itself.
-            let line = format!("MySQL is not installed (MYSQL_BIN): no test of `{tests}` was run on it\n");
+            // Write to stderr directly, because the test harness hides the `println!` output of
+            // passing tests.
+            let line =
+                format!("MySQL is not installed (set MYSQL_BIN), so the `{tests}` tests did not run on it\n");
             let _ = std::io::stderr().write_all(line.as_bytes());
             return Ok(());
         };
-        let program = env::current_exe().map_err(Error::io("looking for this program"))?;
+        let program = env::current_exe().map_err(Error::io("locating the test executable"))?;
         let mut again = Command::new(program);
-        again.arg(tests).env(GIVEN, server.url()).stdin(Stdio::null());
+        again.arg(tests).env(EXTERNAL_SERVER, server.url()).stdin(Stdio::null());
         again.args(except.iter().flat_map(|name| ["--skip", name]));
         let output = tokio::task::spawn_blocking(move || again.output()).await;
-        let output =
-            output.unwrap_or_else(|error| Err(error.into())).map_err(Error::io("running the tests again"))?;
+        let output = output
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(Error::io("running the tests on MySQL"))?;
         if output.status.success() {
             return Ok(());
         }
         let answer =
             String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-        Err(Error::Answer { asked: format!("the tests of `{tests}` on MySQL"), answer })
+        Err(Error::Answer { asked: format!("the `{tests}` tests on MySQL"), answer })
     }
 }
 
-/// Makes the data folder.
+/// Initializes the data folder and returns a server that has not been started yet.
 fn prepare(bin: &std::path::Path) -> Result<Server, Error> {
     let folder = Folder::create("mysql")?;
     let data = folder.path().join("data");
@@ -131,13 +139,17 @@ fn prepare(bin: &std::path::Path) -> Result<Server, Error> {
     let install = launch().arg("--initialize-insecure");
     let (status, log) = install.output().map_err(Error::io("running mysqld --initialize-insecure"))?;
     if !status.success() {
-        return Err(Error::Start { server: "MySQL", reason: format!("its data folder: {status}"), log });
+        return Err(Error::Start {
+            server: "MySQL",
+            reason: format!("initializing its data folder failed with {status}"),
+            log,
+        });
     }
     let port = Port::claim()?;
-    // Names are resolved, unlike on MariaDB: there is only a `root@localhost`.
+    // Unlike for MariaDB, name resolution stays on, because the only account is `root@localhost`.
     let launch = launch().arg(format!("--port={}", port.number())).args([
         "--bind-address=127.0.0.1",
-        // Beside the data: a whole path could be too long for a socket.
+        // This path is relative to the data folder. An absolute one could be too long for a socket.
         "--socket=server.sock",
         "--pid-file=server.pid",
         "--mysqlx=OFF",

@@ -12,10 +12,11 @@ use crate::server::{Server, port_was_taken};
 
 const MISSING: Error = Error::NotInstalled { what: "PgBouncer", how: "`apt-get install pgbouncer`" };
 
-/// A pooler, `PgBouncer`, in transaction mode in front of a PostgreSQL server of the testkit: a client has a connection of the server's only
-/// while its transaction lasts, and mostly another one each time.
+/// A `PgBouncer` connection pooler in front of a [`Postgres`] test server.
 ///
-/// The users `postgres` and `app` are let in.
+/// The pooler runs in transaction mode: a client keeps a server connection only for one
+/// transaction, and usually gets a different one for the next. It accepts the users `postgres` and
+/// `app`.
 #[derive(Debug)]
 pub struct PgBouncer {
     server: Server,
@@ -23,7 +24,7 @@ pub struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts one that keeps up to `connections` of the server's for each database and user.
+    /// Starts a pooler that keeps up to `connections` server connections per database and user.
     pub async fn start(postgres: &Postgres, connections: u32) -> Result<Self, Error> {
         let to = postgres.port().ok_or(NOT_OURS)?;
         let program = find_program(&["pgbouncer"], &[]).ok_or(MISSING)?;
@@ -40,22 +41,23 @@ impl PgBouncer {
         }
     }
 
-    /// The one that all tests of this process share, in front of [`Postgres::shared`].
+    /// Returns the pooler that all tests of this process share, in front of [`Postgres::shared`].
     pub async fn shared() -> Result<&'static Self, Error> {
         SHARED.get_or_try_init(async || Self::start(Postgres::shared().await?, 20).await).await
     }
 
-    /// The same, if some test has asked for it already.
+    /// Returns the shared pooler if a test has already started it.
     pub fn running() -> Option<&'static Self> {
         SHARED.get()
     }
 
-    /// The port of 127.0.0.1 that it listens on.
+    /// Returns the port that the pooler listens on at 127.0.0.1.
     pub fn port(&self) -> u16 {
         self.server.port()
     }
 
-    /// How many prepared statements it follows from one of the server's connections to the next: none before `PgBouncer` 1.21.
+    /// Returns how many prepared statements the pooler tracks across server connections. This is 0
+    /// before `PgBouncer` 1.21.
     pub fn statements(&self) -> usize {
         self.statements
     }
@@ -63,7 +65,8 @@ impl PgBouncer {
 
 static SHARED: OnceCell<PgBouncer> = OnceCell::const_new();
 
-/// Of `PgBouncer 1.24.1`.
+/// Returns the version numbers that `--version` prints, such as `[1, 24, 1]` for `PgBouncer
+/// 1.24.1`.
 fn version(program: &Path) -> Result<Vec<u32>, Error> {
     let said = Command::new(program)
         .arg("--version")

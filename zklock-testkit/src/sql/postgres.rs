@@ -12,25 +12,29 @@ use crate::random::random;
 use crate::server::{Account, Folder, Launch, Process, find_program};
 use crate::server::{Server, port_was_taken};
 
-/// Names a server that runs already, by its URL.
-const GIVEN: &str = "ZKLOCK_TEST_POSTGRES";
+/// The environment variable that holds the URL of an external server.
+const EXTERNAL_SERVER: &str = "ZKLOCK_TEST_POSTGRES";
 
-pub(super) const NOT_OURS: Error = Error::NotOurs { server: "PostgreSQL", variable: GIVEN };
+pub(super) const NOT_OURS: Error = Error::NotOurs { server: "PostgreSQL", variable: EXTERNAL_SERVER };
 
 const MISSING: Error = Error::NotInstalled {
     what: "PostgreSQL",
     how: "`apt-get install postgresql`, or set PGBIN to the folder that holds `initdb`, `postgres` and \
-          `psql`, or set ZKLOCK_TEST_POSTGRES=postgres://.. to use a server that runs already",
+          `psql`, or set ZKLOCK_TEST_POSTGRES=postgres://.. to use an external server",
 };
 
-/// A PostgreSQL server for tests: a child process on a free port of 127.0.0.1, with its data in a
-/// temporary folder, killed and removed when this is dropped or when the test process ends, however
-/// it ends.
+/// A PostgreSQL server for tests.
 ///
-/// Its programs are looked for in `PGBIN`, then in `/usr/lib/postgresql/*/bin` (the newest), then in
-/// `PATH`. PostgreSQL refuses to run as root: then it runs as `postgres` or `nobody`. A server that
-/// runs already can be given by `ZKLOCK_TEST_POSTGRES=postgres://..`; to pause or kill it is
-/// [`Error::NotOurs`].
+/// The server is a child process on a free port of 127.0.0.1, with its data in a temporary folder.
+/// It is killed and its data is removed when this value is dropped, or when the test process ends
+/// for any reason.
+///
+/// The executables are searched for in `PGBIN`, then in `/usr/lib/postgresql/*/bin` (newest version
+/// first), then in `PATH`. PostgreSQL refuses to run as root, so if the tests run as root, the
+/// server runs as `postgres` or `nobody`.
+///
+/// Set `ZKLOCK_TEST_POSTGRES=postgres://..` to use an external server instead. Pausing or killing
+/// an external server fails with [`Error::NotOurs`].
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -48,60 +52,62 @@ const MISSING: Error = Error::NotInstalled {
 pub struct Postgres {
     url: String,
     psql: PathBuf,
-    // None for a server that was given.
+    // `None` for an external server.
     server: Option<Server>,
 }
 
-/// How a PostgreSQL server is shut down, as `pg_ctl stop -m` calls it.
+/// A shutdown mode of PostgreSQL, named as in `pg_ctl stop -m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
-    /// Transactions are rolled back, and all is written down.
+    /// The server rolls back open transactions and writes all data to disk.
     Fast,
-    /// At once: the next start recovers from the log.
+    /// The server exits at once, and recovers from its write-ahead log at the next start.
     Immediate,
 }
 
-/// Settings of a PostgreSQL server; see [`Postgres::builder`].
+/// The settings of a PostgreSQL server, created by [`Postgres::builder`].
 ///
-/// They do not apply to a server that is given by `ZKLOCK_TEST_POSTGRES`.
+/// They do not apply to an external server selected by `ZKLOCK_TEST_POSTGRES`.
 #[derive(Debug, Clone)]
-#[must_use = "it does nothing until started"]
+#[must_use = "a builder does nothing until `start` is called"]
 pub struct PostgresBuilder {
     fsync: bool,
     max_connections: u32,
     settings: Vec<String>,
-    /// The URL of the server that it replicates.
+    /// The URL of the primary, if this server is a standby.
     primary: Option<String>,
 }
 
 impl PostgresBuilder {
-    /// Whether each commit is forced to the disk before it is answered; default no.
+    /// Sets whether each commit is flushed to disk before the server replies. The default is
+    /// `false`.
     pub fn fsync(mut self, fsync: bool) -> Self {
         self.fsync = fsync;
         self
     }
 
-    /// How many connections there may be at a time; default 200.
+    /// Sets the maximum number of concurrent connections. The default is 200.
     pub fn max_connections(mut self, connections: u32) -> Self {
         self.max_connections = connections;
         self
     }
 
-    /// Any setting, as in `postgresql.conf`: `("log_statement", "all")`.
+    /// Sets a `postgresql.conf` parameter, such as `("log_statement", "all")`.
     pub fn setting(mut self, name: &str, value: &str) -> Self {
         self.settings.push(format!("{name}={value}"));
         self
     }
 
-    /// Makes it an asynchronous standby of the server at `url`. `SELECT pg_promote()` lets it take over.
+    /// Makes this server an asynchronous standby of the server at `url`. Run `SELECT pg_promote()`
+    /// to promote it.
     pub fn standby_of(mut self, url: &str) -> Self {
         self.primary = Some(url.to_owned());
         self
     }
 
-    /// Starts the server and waits until it takes connections.
+    /// Starts the server and waits until it accepts connections.
     pub async fn start(self) -> Result<Postgres, Error> {
-        if let Some(url) = env::var(GIVEN).ok().filter(|url| !url.is_empty()) {
+        if let Some(url) = env::var(EXTERNAL_SERVER).ok().filter(|url| !url.is_empty()) {
             let psql = find_program(&["psql"], &bin_folders()).ok_or(MISSING)?;
             let given = Postgres { url: url.trim_end_matches('/').to_owned(), psql, server: None };
             given.sql(&given.url, "SELECT 1").await?;
@@ -125,10 +131,11 @@ impl PostgresBuilder {
         }
     }
 
-    /// Makes the data folder.
+    /// Initializes the data folder. Returns the unstarted server and the folder of its executables.
     fn prepare(&self) -> Result<(Server, PathBuf), Error> {
         let initdb = find_program(&["initdb"], &bin_folders()).ok_or(MISSING)?;
-        // Debian's PATH leads to wrappers; what belongs together lies together.
+        // Take all executables from the folder of the real `initdb`, so that their versions match.
+        // On Debian, `PATH` only leads to wrappers.
         let bin =
             initdb.canonicalize().ok().and_then(|file| Some(file.parent()?.to_owned())).ok_or(MISSING)?;
         let account = Account::unprivileged("postgres")?;
@@ -150,9 +157,9 @@ impl PostgresBuilder {
                 .arg("--no-instructions"),
         };
         let fill = fill.arg("--pgdata").arg(&data).account(account.as_ref());
-        let (status, log) = fill.output().map_err(Error::io("making the data folder"))?;
+        let (status, log) = fill.output().map_err(Error::io("initializing the data folder"))?;
         if !status.success() {
-            let reason = format!("{} ended with {status}", fill.program().display());
+            let reason = format!("{} exited with {status}", fill.program().display());
             return Err(Error::Start { server: "PostgreSQL", reason, log });
         }
         let port = Port::claim()?;
@@ -164,7 +171,7 @@ impl PostgresBuilder {
     fn launch(&self, bin: &Path, folder: &Path, data: &Path, port: u16) -> Launch {
         let mut settings = vec![
             "listen_addresses=127.0.0.1".into(),
-            // No socket file: its path could be too long, and the port is enough.
+            // Disable the Unix socket. Its path could be too long, and the TCP port is enough.
             "unix_socket_directories=".into(),
             format!("port={port}"),
             format!("max_connections={}", self.max_connections),
@@ -182,92 +189,92 @@ impl PostgresBuilder {
 }
 
 impl Postgres {
-    /// Starts a server with the default settings, and waits until it takes connections: about a
-    /// second, most of it for making the data folder.
+    /// Starts a server with the default settings and waits until it accepts connections. This takes
+    /// about a second, mostly to initialize the data folder.
     ///
     /// # Errors
     ///
-    /// [`Error::NotInstalled`] with the command that installs what is missing; [`Error::Start`] with
-    /// the server's log.
+    /// Returns [`Error::NotInstalled`] with installation instructions, or [`Error::Start`] with the
+    /// server's log.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future ends the server, if it runs yet.
+    /// Dropping the future kills the server if it has already been started.
     pub async fn start() -> Result<Self, Error> {
         Self::builder().start().await
     }
 
-    /// For a server with other settings.
+    /// Returns a builder for a server with custom settings.
     pub fn builder() -> PostgresBuilder {
         PostgresBuilder { fsync: false, max_connections: 200, settings: Vec::new(), primary: None }
     }
 
-    /// The server that all tests of this process share: started by the first that asks, ended with
-    /// the process. Give each test its own database with [`create_database`](Self::create_database).
+    /// Returns the server that all tests of this process share. The first call starts it, and it
+    /// runs until the process ends. Give each test its own database with
+    /// [`create_database`](Self::create_database).
     ///
-    /// A test that pauses or kills a server starts its own.
+    /// A test that pauses or kills a server must start its own.
     pub async fn shared() -> Result<&'static Self, Error> {
-        // Statics are not dropped: the watchdog ends the server. Each test has its own runtime, and
-        // the server depends on none.
+        // Statics are never dropped, so the watchdog kills this server. The server does not depend
+        // on a runtime, so tests with separate runtimes can share it.
         static SHARED: OnceCell<Postgres> = OnceCell::const_new();
         SHARED.get_or_try_init(Self::start).await
     }
 
-    /// For sqlx, its `postgres` database as superuser without a password:
+    /// Returns an sqlx URL for the `postgres` database, as superuser without a password, such as
     /// `postgres://postgres@127.0.0.1:23456/postgres`.
     pub fn url(&self) -> String {
         if self.server.is_some() { self.url_of("postgres") } else { self.url.clone() }
     }
 
-    /// The port that it listens on, if the server is ours.
+    /// Returns the server's port, or `None` for an external server.
     pub fn port(&self) -> Option<u16> {
         self.server.as_ref().map(Server::port)
     }
 
-    /// The process number of the postmaster, while it runs and is ours.
+    /// Returns the postmaster's process id, or `None` if the server is external or not running.
     pub fn process_id(&self) -> Option<u32> {
         self.server.as_ref().and_then(|server| server.process().id())
     }
 
-    /// Makes a database of its own for one test, `<name>_<random>`, and gives its URL.
+    /// Creates the database `<name>_<random>` for one test and returns its URL.
     pub async fn create_database(&self, name: &str) -> Result<String, Error> {
         let name = format!("{name}_{:016x}", random());
         self.sql(&self.url(), &format!("CREATE DATABASE \"{name}\"")).await?;
         Ok(self.url_of(&name))
     }
 
-    /// Runs one statement through `psql`, independent of the code under test, and gives what it
-    /// printed: a line for each row, the columns separated by `|`.
+    /// Runs one statement through `psql`, independently of the code under test. Returns one line
+    /// per row, with the columns separated by `|`.
     pub async fn sql(&self, url: &str, sql: &str) -> Result<String, Error> {
         let args = ["-X", "-q", "-A", "-t", "-w", "-v", "ON_ERROR_STOP=1", "-d", url, "-c"];
         client::ask(&self.psql, args, sql).await
     }
 
-    /// Stops the server with all its children in their tracks (SIGSTOP): connections stay open,
-    /// nothing is answered.
+    /// Suspends the server and its child processes with SIGSTOP. Connections stay open, but get no
+    /// replies.
     pub fn pause(&self) -> Result<(), Error> {
         self.ours()?.process().pause()
     }
 
-    /// Lets a paused server go on (SIGCONT).
+    /// Resumes a paused server with SIGCONT.
     pub fn resume(&self) -> Result<(), Error> {
         self.ours()?.process().resume()
     }
 
-    /// Ends the server and its children with no chance to tidy up (SIGKILL), and returns once they
-    /// are gone.
+    /// Kills the server and its child processes with SIGKILL, and returns once they are gone.
     pub fn kill(&self) -> Result<(), Error> {
         self.ours()?.process().kill()
     }
 
-    /// Kills the server if it runs, starts it again on the same port and the same data, and waits
-    /// until it takes connections.
+    /// Kills the server if it is running, restarts it with the same port and data, and waits until
+    /// it accepts connections.
     pub async fn restart(&self) -> Result<(), Error> {
         self.ours()?.restart().await
     }
 
-    /// Shuts the server down as an operator does, and starts it again on the same port and the same data; returns when
-    /// it takes connections.
+    /// Shuts the server down in the given mode, restarts it with the same port and data, and waits
+    /// until it accepts connections.
     pub async fn restart_after(&self, shutdown: Shutdown) -> Result<(), Error> {
         const DEADLINE: Duration = Duration::from_mins(1);
 
@@ -289,7 +296,7 @@ impl Postgres {
     }
 }
 
-/// Puts a database's name into a URL that may have one already, and options.
+/// Sets or replaces the database name in `url`, and keeps the query parameters.
 pub(super) fn with_database(url: &str, database: &str) -> String {
     let (url, options) = url.split_once('?').map_or((url, None), |(url, options)| (url, Some(options)));
     let authority = url.find("://").map_or(0, |scheme| scheme + 3);
@@ -298,7 +305,8 @@ pub(super) fn with_database(url: &str, database: &str) -> String {
     format!("{}/{database}{options}", &url[..end])
 }
 
-/// Where to look before PATH, which on Debian leads to wrappers for clients only.
+/// Returns the folders to search before `PATH`, which on Debian contains only wrappers for the
+/// clients.
 fn bin_folders() -> Vec<PathBuf> {
     let mut folders: Vec<_> = env::var_os("PGBIN").map(PathBuf::from).into_iter().collect();
     let mut versions: Vec<(u32, PathBuf)> = Path::new("/usr/lib/postgresql")

@@ -6,27 +6,29 @@ use super::store::Kind;
 pub(super) const USAGE: &str = "\
 usage: torture [--minutes N] [--seed S] [--processes P] [--tasks T] [--store STORE] [--logs FOLDER]
 
-Runs holders of zklock's locks against a store of locks and PostgreSQL, breaks all of it at random, and looks through what they wrote down for anything that must not be.
+Runs processes that take zklock's locks and write to PostgreSQL, injects random faults, and checks
+the processes' logs for broken promises.
 
-  --minutes N     how long faults are made, for example 0.5; default 2
-  --seed S        decides which faults are made, and what the holders do; default: drawn, and printed
-  --processes P   how many processes hold locks; default 3
-  --tasks T       how many tasks there are in each; default 6
-  --store STORE   where the locks are: zookeeper (an ensemble of three, the default), postgres (the database that the
-                  holders write to), mariadb, mysql (MariaDB where MySQL is not installed), sqlite or redis
-  --logs FOLDER   where the logs are kept; default: a temporary folder, which is removed if all is well";
+  --minutes N     how long to inject faults, for example 0.5 (default: 2)
+  --seed S        the seed for the faults and operations (default: a random seed, which is printed)
+  --processes P   the number of processes that take locks (default: 3)
+  --tasks T       the number of tasks per process (default: 6)
+  --store STORE   the lock store: zookeeper (three servers, the default), postgres (the database that
+                  the processes write to), mariadb, mysql (MariaDB if MySQL is not installed), sqlite
+                  or redis
+  --logs FOLDER   where to keep the logs (default: a temporary folder that is removed on success)";
 
-/// What to do.
+/// The parsed command line, which selects the role of this process.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Args {
-    Supervisor(Supervision),
-    /// One of the processes that hold locks, started by the supervisor.
-    Holder(Holding),
+    Supervisor(SupervisorArgs),
+    /// Run as a lock-holding process. The supervisor starts these.
+    Holder(HolderArgs),
     Help,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Supervision {
+pub(super) struct SupervisorArgs {
     pub(super) time: Duration,
     pub(super) seed: u64,
     pub(super) processes: usize,
@@ -36,29 +38,29 @@ pub(super) struct Supervision {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Holding {
+pub(super) struct HolderArgs {
     pub(super) name: String,
-    /// The address of the locks.
+    /// The URL of the lock store.
     pub(super) locks: String,
-    /// By way of the proxy that fails.
+    /// The URL of the database, through the proxy that injects faults.
     pub(super) postgres: String,
-    /// Past it.
+    /// The URL of the database, bypassing the proxy.
     pub(super) direct: String,
     pub(super) log: PathBuf,
     pub(super) seed: u64,
-    /// Which holder it is, and which life of it.
+    /// The index of this holder. `generation` counts how often the holder has been restarted.
     pub(super) number: u64,
-    pub(super) life: u64,
+    pub(super) generation: u64,
     pub(super) tasks: usize,
 }
 
 impl Args {
     pub(super) fn parse(args: impl IntoIterator<Item = String>, drawn: u64) -> Result<Self, String> {
         let mut args = args.into_iter().peekable();
-        if args.next_if(|word| word == Holding::WORD).is_some() {
-            return Holding::parse(args).map(Self::Holder);
+        if args.next_if(|word| word == HolderArgs::WORD).is_some() {
+            return HolderArgs::parse(args).map(Self::Holder);
         }
-        let mut supervision = Supervision {
+        let mut supervision = SupervisorArgs {
             time: Duration::from_mins(2),
             seed: drawn,
             processes: 3,
@@ -78,19 +80,20 @@ impl Args {
                 "--tasks" => supervision.tasks = number(&name, &value)?,
                 "--store" => supervision.store = value.parse()?,
                 "--logs" => supervision.logs = Some(value.into()),
-                _ => return Err(format!("there is no option {name}")),
+                _ => return Err(format!("unknown option {name}")),
             }
         }
         Ok(Self::Supervisor(supervision))
     }
 }
 
-impl Holding {
+impl HolderArgs {
     const WORD: &str = "holder";
 
-    /// As the arguments of a process.
+    /// Returns the command-line arguments that start this holder.
     pub(super) fn to_args(&self) -> Vec<String> {
-        let numbers = [self.seed, self.number, self.life, self.tasks as u64].map(|number| number.to_string());
+        let numbers =
+            [self.seed, self.number, self.generation, self.tasks as u64].map(|number| number.to_string());
         let log = self.log.to_string_lossy().into_owned();
         let texts = [Self::WORD, &self.name, &self.locks, &self.postgres, &self.direct].map(str::to_owned);
         texts.into_iter().chain([log]).chain(numbers).collect()
@@ -98,8 +101,8 @@ impl Holding {
 
     fn parse(args: impl Iterator<Item = String>) -> Result<Self, String> {
         let args: Vec<_> = args.collect();
-        let [name, locks, postgres, direct, log, seed, holder, life, tasks] = args.as_slice() else {
-            return Err("a holder is started by the supervisor only".into());
+        let [name, locks, postgres, direct, log, seed, holder, generation, tasks] = args.as_slice() else {
+            return Err("only the supervisor can start a holder".into());
         };
         Ok(Self {
             name: name.clone(),
@@ -109,7 +112,7 @@ impl Holding {
             log: log.into(),
             seed: number("seed", seed)?,
             number: number("holder", holder)?,
-            life: number("life", life)?,
+            generation: number("generation", generation)?,
             tasks: number("tasks", tasks)?,
         })
     }
@@ -148,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_holder_reads_what_it_is_given() {
-        let holding = Holding {
+        let holding = HolderArgs {
             name: "p1.2".into(),
             locks: "zk://h:1,h:2/c".into(),
             postgres: "postgres://u@h:3/d".into(),
@@ -156,7 +159,7 @@ mod tests {
             log: "/tmp/a b".into(),
             seed: u64::MAX,
             number: 1,
-            life: 2,
+            generation: 2,
             tasks: 4,
         };
         assert_eq!(Args::parse(holding.to_args(), 0), Ok(Args::Holder(holding)));

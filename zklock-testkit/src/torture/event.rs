@@ -1,61 +1,64 @@
-//! What a process writes down while it works, one line each.
+//! The events that a holder writes to its log, one per line.
 
 use serde::{Deserialize, Serialize};
 
-/// One line of a log.
+/// One line of a holder's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// When, in nanoseconds of `CLOCK_BOOTTIME`, which all processes of a machine share.
+    /// The time of the event, in nanoseconds of `CLOCK_BOOTTIME`, which all processes on a machine
+    /// share.
     pub at: u64,
-    /// Which piece of work, `<process>-<task>-<number>`, unique in a run.
+    /// The id of the operation, `<process>-<task>-<number>`, which is unique within a run.
     pub op: String,
-    /// What happened to it.
+    /// The kind of event and its details.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// What can happen to a piece of work.
+/// A step in the life of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum What {
-    /// It is about to ask for a lock.
+    /// The operation is about to request a lock.
     Asked {
         /// The lock's path.
         path: String,
-        /// Whether waiters are served in the order of their coming.
+        /// Whether the lock is fair, which means that waiters are served in order of arrival.
         fair: bool,
-        /// Whether it is to increment the counter, in a transaction; else it reads it.
+        /// Whether the operation increments the counter in a transaction. Otherwise it only reads
+        /// it.
         increments: bool,
     },
-    /// What it asks for is no plain mutex.
+    /// The requested lock is not an ordinary mutex.
     As {
         /// The kind of lock.
         kind: LockKind,
     },
-    /// It has the lock.
+    /// The lock was granted.
     Granted {
-        /// The ensemble and the fencing token in the form that sorts, `<ensemble>/<token>`.
+        /// The ensemble id and the fencing token as `<ensemble>/<token>`. Within one ensemble,
+        /// these strings sort in token order.
         token: String,
     },
-    /// The guard said that the lock is held, when asked after this time.
+    /// `Guard::is_held` returned `true` when it was called just after the event's time.
     Held,
-    /// What the server has in front of it in the queue, asked after the grant.
+    /// The operation inspected the lock's queue after its grant.
     Queue {
-        /// The works that stand there, as far as they give their names.
+        /// The ids of the operations ahead of this one, where their queue entries contain an id.
         ahead: Vec<String>,
     },
-    /// What it read from the counter under the lock, outside of any transaction of zklock.
+    /// The operation read the counter under the lock, outside any zklock transaction.
     Read {
-        /// The value.
+        /// The value of the counter.
         value: i64,
     },
-    /// It is about to be cancelled from outside.
+    /// The operation's task is about to be cancelled.
     Leaving,
-    /// It is over for its caller.
+    /// The operation has finished, from its caller's point of view.
     End {
-        /// How.
+        /// The result that the caller received.
         outcome: Outcome,
-        /// The error, for people.
+        /// The error message, if any.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         detail: String,
     },
@@ -65,22 +68,22 @@ pub enum What {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LockKind {
-    /// Fair or unfair.
+    /// An exclusive lock, fair or unfair.
     #[default]
     Mutex,
-    /// Shares with other readers.
+    /// A read lock, which is shared with other readers.
     Read,
-    /// Alone; without a transaction it goes on as a reader.
+    /// A write lock. An operation without a transaction later downgrades it to a read lock.
     Write,
-    /// One of so many.
+    /// One permit of a semaphore with the given number of permits.
     Permit(u32),
-    /// Alone, in a node that outlives the session.
+    /// An exclusive lock with a time to live, whose node outlives the session.
     Ttl,
 }
 
 impl LockKind {
-    /// How many of this kind may hold at a time.
-    pub(crate) fn most(self) -> usize {
+    /// Returns how many locks of this kind may be held on one path at the same time.
+    pub(crate) fn max_holders(self) -> usize {
         match self {
             Self::Read => usize::MAX,
             Self::Permit(permits) => permits as usize,
@@ -89,17 +92,17 @@ impl LockKind {
     }
 }
 
-/// What the caller was told.
+/// The result of an operation, as its caller received it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// Done; if it had a transaction, that is committed.
+    /// The operation succeeded, and its transaction, if any, was committed.
     Ok,
-    /// The body itself gave an error, so its transaction is rolled back.
+    /// The body returned an error, so its transaction was rolled back.
     RolledBack,
     /// The body panicked.
     Panicked,
-    /// The caller went away.
+    /// The caller cancelled the operation.
     Cancelled,
     /// `Error::Busy`.
     Busy,
@@ -115,21 +118,22 @@ pub enum Outcome {
     ForeignFence,
     /// `Error::NotCommitted`.
     NotCommitted,
-    /// `Error::TransactionEnded`: for all that zklock knows the body has ended it, and some of it stands. Ours never do,
-    /// so nothing does.
+    /// `Error::TransactionEnded`. zklock has to assume that the body ended the transaction and may
+    /// have committed some writes. The bodies in this test never do, so nothing was committed.
     TransactionEnded,
     /// `Error::CommitUnknown`.
     CommitUnknown,
-    /// `Error::Database`, before the body.
+    /// `Error::Database`, which occurs before the body runs.
     Database,
-    /// `Error::Backend` or `Error::Closed`: servers that go away.
+    /// `Error::Backend` or `Error::Closed`, which can occur when a server goes down.
     Backend,
-    /// Any other error; nothing in a run should give one.
+    /// Any other error. No fault in this test should cause one.
     Unexpected,
 }
 
 impl Outcome {
-    /// Whether the transaction took effect, where the caller was told.
+    /// Returns whether this outcome claims that the transaction was committed, or `None` if the
+    /// outcome leaves that open.
     pub(crate) fn committed(self) -> Option<bool> {
         match self {
             Self::Ok => Some(true),

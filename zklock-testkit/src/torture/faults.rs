@@ -1,4 +1,4 @@
-//! What is done to the lock service and to the network before it, one fault after the other.
+//! Injects faults into a ZooKeeper ensemble and its network, one at a time.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::ensemble::Ensemble;
 use crate::error::Error;
 use crate::proxy::{Direction, Op};
 
-/// A fault of the lock service.
+/// A fault of the ZooKeeper ensemble, with its parameters.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
     CutClients { member: usize },
@@ -36,7 +36,7 @@ enum Fault {
     Wipe,
 }
 
-/// The kinds of faults, each as often as it is wanted.
+/// The deck of fault kinds. A kind that is listed more often is injected more often.
 const DECK: [Kind; 27] = [
     Kind::CutClients,
     Kind::CutAllClients,
@@ -59,7 +59,7 @@ const DECK: [Kind; 27] = [
     Kind::RestartRolling,
     Kind::Expire,
     Kind::Expire,
-    // These take no time.
+    // Deleting a waiter takes almost no time, so it can be frequent.
     Kind::DeleteWaiter,
     Kind::DeleteWaiter,
     Kind::DeleteWaiter,
@@ -91,8 +91,8 @@ enum Kind {
     Wipe,
 }
 
-/// Makes faults for so long, from choices that depend on the seed alone.
-pub(super) async fn keep_failing(
+/// Injects faults until the run's time is up. The choice of faults depends only on the seed.
+pub(super) async fn inject_faults(
     ensemble: &Ensemble,
     database: &str,
     mut random: Random,
@@ -105,8 +105,8 @@ pub(super) async fn keep_failing(
         if !record.pause(pause).await {
             return Ok(());
         }
-        let _stage = record.among_others().await;
-        fault.happen(ensemble, database, lasts, record).await?;
+        let _stage = record.start_shared_fault().await;
+        fault.inject(ensemble, database, lasts, record).await?;
     }
 }
 
@@ -143,7 +143,7 @@ impl Fault {
         (fault, lasts)
     }
 
-    async fn happen(
+    async fn inject(
         self,
         ensemble: &Ensemble,
         database: &str,
@@ -214,13 +214,15 @@ impl Fault {
         if matches!(self, Self::Kill { .. } | Self::KillLeader | Self::DesertLeader) {
             ensemble.wait_until_serving().await?;
         }
-        // Whoever could not be heard knows by then whether he has lost his locks.
+        // Within one more session timeout, every disconnected client knows whether it has lost its
+        // locks.
         record.end(window, SESSION);
         Ok(())
     }
 }
 
-/// How long a fault lasts: a moment, a while, or longer than a session.
+/// Draws the duration of a fault: under 0.5 s, under 3 s, or up to 7 s, which can exceed the
+/// session timeout.
 pub(super) fn lasts(random: &mut Random) -> Duration {
     Duration::from_millis(match random.index(10) {
         0..3 => random.between(50, 500),

@@ -1,4 +1,9 @@
-//! Looks through what all processes wrote down for anything that must not be.
+//! Checks the history of a run for violations of zklock's promises.
+//!
+//! [`check`] groups the logged events by operation and runs three checks. `holds` verifies mutual
+//! exclusion, token order and fairness. `commits` compares the database with the logs. `causes`
+//! verifies that every error can be explained by the `reach` of a concurrent fault. Each finding is
+//! a [`Violation`].
 
 mod causes;
 mod commits;
@@ -14,63 +19,66 @@ pub use self::reach::{Reach, Whose};
 pub use self::violation::Violation;
 use super::event::{Event, LockKind, Outcome, What};
 
-/// All that is known of a run.
+/// Everything that was recorded about a run.
 #[derive(Debug, Default)]
 pub struct History {
     /// The logs of all processes, in any order.
     pub events: Vec<Event>,
-    /// The increments that the database has, in the order of their commits.
+    /// The increments stored in the database, in commit order.
     pub increments: Vec<Increment>,
-    /// The counters that the database has in the end, by path.
+    /// The final value of each counter, by path.
     pub counters: BTreeMap<String, i64>,
-    /// What was done to the run.
+    /// The faults that occurred during the run.
     pub faults: Vec<FaultWindow>,
-    /// Whether a transaction takes its lock in the database that it writes to, which frees it when the transaction is over, though
-    /// the body may not know it yet.
+    /// Whether transactions take their lock in the database that they write to. The database then
+    /// frees the lock as soon as the transaction ends, possibly before the body notices.
     pub freed_by_database: bool,
 }
 
-/// One committed increment of a counter, written in the transaction that made it.
+/// A committed increment of a counter. The incrementing transaction writes this record too.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Increment {
-    /// The path of the lock, which names the counter too.
+    /// The path of the lock, which is also the name of the counter.
     pub path: String,
-    /// What the counter became.
+    /// The value of the counter after the increment.
     pub value: i64,
-    /// The fencing token of the lock that it was made under.
+    /// The fencing token of the lock that protected the increment.
     pub token: String,
-    /// The piece of work that made it.
+    /// The id of the operation that made the increment.
     pub op: String,
 }
 
-/// A fault, from when it was about to begin until it was over.
+/// A fault and the period during which it could have an effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FaultWindow {
-    /// What it was, for people.
+    /// A description of the fault.
     pub fault: String,
-    /// When it began, by the clock of the events.
+    /// The start of the period, on the same clock as [`Event::at`].
     pub begin: u64,
-    /// When it was over.
+    /// The end of the period.
     pub end: u64,
-    /// Which promise it may excuse from.
+    /// The promise that the fault suspends, if any.
     pub excuse: Excuse,
-    /// Whom it may disturb, with all promises kept.
+    /// The errors that the fault may cause without breaking a promise.
     pub reach: Reach,
 }
 
-/// What a lock service cannot help.
+/// An anomaly that no lock service can prevent during a fault, and that is therefore not a
+/// violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Excuse {
-    /// Nothing: all promises hold through it.
+    /// All promises must hold during the fault.
     None,
-    /// A COMMIT that was allowed may arrive late: it was kept on the wire, or its process was stopped between the
-    /// last look at the clock and the sending. The fence keeps it from doing harm to transactions, not to readers.
+    /// A COMMIT may arrive after the lock has passed on, because the network held it back or its
+    /// process was suspended between the last lease check and sending it. The fence protects other
+    /// transactions from such a COMMIT, but not readers without a transaction.
     LateCommit,
-    /// Somebody else ended the session of this process, who cannot know it before the server tells.
+    /// The session of the named process was expired from outside. The process cannot know this
+    /// until the server notifies it.
     Expired(String),
 }
 
-/// Gives all that is wrong, nothing if all is well.
+/// Returns all violations in `history`. An empty list means that the run passed.
 pub fn check(history: &History) -> Vec<Violation> {
     let works = works(&history.events);
     let mut violations = Vec::new();
@@ -80,7 +88,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// What happened to one piece of work, in its own order.
+/// The events of one operation, collected from the logs.
 #[derive(Debug, Default)]
 struct Work<'h> {
     path: &'h str,
@@ -89,24 +97,27 @@ struct Work<'h> {
     kind: LockKind,
     increments: bool,
     granted: Option<(u64, &'h str)>,
-    /// The last time that the lock was surely held.
+    /// The last time at which the guard confirmed that the lock was held.
     held_until: Option<u64>,
-    /// What stood in front of it, and when it was asked for.
+    /// When the operation inspected the queue, and which operations were ahead of it.
     queue: Option<(u64, &'h [String])>,
     read: Option<(u64, i64)>,
-    /// When it was cancelled or told its outcome, whichever was first.
+    /// When the operation was cancelled or returned its outcome, whichever came first.
     over: Option<u64>,
     end: Option<(Outcome, &'h str)>,
 }
 
 impl Work<'_> {
-    /// A transaction of which nothing was committed.
+    /// Returns `true` if the operation is a transaction that did not report a successful commit.
     fn is_undone(&self) -> bool {
         self.increments && self.end.is_none_or(|(outcome, _)| outcome.committed() != Some(true))
     }
 
-    /// From when to when the lock was surely held: from the time read after the grant to one read before a guard
-    /// said that it is held, since a guard that says so has held it all the time in between.
+    /// Returns the period during which the lock was certainly held.
+    ///
+    /// The period starts at a time read after the grant and ends at a time read before the last
+    /// successful `is_held` call. A guard that still holds its lock has held it ever since the
+    /// grant.
     fn hold(&self) -> Option<(u64, u64)> {
         let (granted, _) = self.granted?;
         self.held_until.filter(|until| *until >= granted).map(|until| (granted, until))
@@ -137,13 +148,14 @@ fn works(events: &[Event]) -> BTreeMap<&str, Work<'_>> {
     works
 }
 
-/// The process of a piece of work.
+/// Returns the name of the process that ran the operation `op`.
 fn process_of(op: &str) -> &str {
     op.split_once('-').map_or(op, |(process, _)| process)
 }
 
-/// Whether the token `earlier` is surely below `later`, for tokens as the logs have them, `<ensemble>/<token>`. Those of
-/// two ensembles do not compare.
+/// Returns `true` if the token `earlier` is lower than `later`. Both have the form
+/// `<ensemble>/<token>`. Tokens from different ensembles are not comparable, so the result is
+/// `false` for them.
 fn is_below(earlier: &str, later: &str) -> bool {
     same_ensemble(earlier, later) && earlier < later
 }

@@ -1,4 +1,7 @@
-//! A process that holds locks, and is not spared.
+//! A holder: a child process that takes locks while faults are injected into it.
+//!
+//! The supervisor controls a holder with one-line commands on its standard input, and reads the
+//! replies from its standard output.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,100 +14,107 @@ use zklock::sqlx::PgPool;
 use zklock::sqlx::postgres::{PgConnectOptions, PgPoolOptions};
 use zklock::{Error as LockError, Locks};
 
-use super::args::Holding;
+use super::args::HolderArgs;
 use super::log::Log;
 use super::random::Random;
-use super::work::{Desk, Work};
+use super::work::{Runner, Work};
 use crate::error::Error;
 
-/// After which the servers pass the locks of a process on that is not heard of.
+/// The session timeout. The store passes on the locks of a process that is silent for this long.
 pub(super) const SESSION: Duration = Duration::from_secs(4);
 
-/// Takes no more work. Answered with [`DRAINED`] when all that was begun is over.
+/// The command to stop starting operations. The holder replies with [`DRAINED`] once all running
+/// operations have finished.
 pub(super) const DRAIN: &str = "drain";
 pub(super) const DRAINED: &str = "drained";
 
-/// Keeps all threads busy that tasks run on, as careless code does. Answered with [`BLOCKED`] and their number when all
-/// are.
+/// The command to block all worker threads of the runtime, as blocking code in a task would. The
+/// holder replies with [`BLOCKED`] and the number of blocked threads.
 pub(super) const BLOCK: &str = "block";
 pub(super) const BLOCKED: &str = "blocked";
 
-/// Takes as many locks as a service may have that keeps one for each of its customers, and keeps them. Answered with [`HELD`]
-/// and how many it has got.
+/// The command to take and keep thousands of locks, like a service with one lock per customer. The
+/// holder replies with [`HELD`] and the number of locks that it got.
 pub(super) const HOLD_MANY: &str = "hold many";
 pub(super) const HELD: &str = "held";
 
-/// Ends the blockade. Answered with itself.
+/// The command to unblock the worker threads. The holder replies with the same word.
 pub(super) const UNBLOCK: &str = "unblock";
 
-/// Works until told otherwise: by a line of input, [`DRAIN`] and later the end of it.
-pub(super) async fn run(holding: Holding) -> Result<(), Error> {
-    // Not even a stopped holder outlives its supervisor.
+/// Runs operations until the supervisor sends [`DRAIN`]. When standard input is closed, closes the
+/// locks and returns.
+pub(super) async fn run(holding: HolderArgs) -> Result<(), Error> {
+    // Have the kernel kill this process when the supervisor dies. This works even while the process
+    // is suspended.
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-        .map_err(|error| Error::io("asking to end with the supervisor")(error.into()))?;
-    let orders = Arc::new(Orders::default());
-    listen(orders.clone());
-    let desk = open(&holding).await?;
-    tokio::spawn(hold_many(desk.clone(), orders.clone()));
+        .map_err(|error| Error::io("setting the parent death signal")(error.into()))?;
+    let commands = Arc::new(Commands::default());
+    listen(commands.clone());
+    let runner = open(&holding).await?;
+    tokio::spawn(hold_many(runner.clone(), commands.clone()));
     let tasks: Vec<_> = (0..holding.tasks)
-        .map(|task| tokio::spawn(keep_working(desk.clone(), holding.clone(), task, orders.clone())))
+        .map(|task| tokio::spawn(keep_working(runner.clone(), holding.clone(), task, commands.clone())))
         .collect();
     for task in tasks {
-        task.await.map_err(|error| Error::io("working")(error.into()))?;
+        task.await.map_err(|error| Error::io("running operations")(error.into()))?;
     }
     answer(DRAINED).map_err(Error::io("answering the supervisor"))?;
-    orders.ended().await;
-    desk.locks.close().await;
+    commands.ended().await;
+    runner.locks.close().await;
     Ok(())
 }
 
-/// Connects, as often as it takes: a holder may be born into any fault.
-pub(super) async fn open(holding: &Holding) -> Result<Arc<Desk>, Error> {
-    let Holding { name, locks, postgres, direct, log, .. } = holding;
+/// Connects to the lock store. Retries until it succeeds, because a holder may start during a
+/// fault.
+pub(super) async fn open(holding: &HolderArgs) -> Result<Arc<Runner>, Error> {
+    let HolderArgs { name, locks, postgres, direct, log, .. } = holding;
     let log = Log::create(log).map_err(Error::io(format!("creating {}", log.display())))?;
     let (pool, direct) = (pool(postgres)?, pool(direct)?);
     let has_ttl = locks.starts_with("zk://");
     loop {
         let builder = Locks::builder(locks).identity(name.as_str()).session_timeout(SESSION);
         match builder.pool(pool.clone()).connect().await {
-            Ok(locks) => return Ok(Arc::new(Desk { locks, direct, log, has_ttl })),
+            Ok(locks) => return Ok(Arc::new(Runner { locks, direct, log, has_ttl })),
             Err(LockError::Unavailable { .. } | LockError::Backend { .. }) => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
-            Err(error) => return Err(Error::io("connecting")(std::io::Error::other(error))),
+            Err(error) => {
+                return Err(Error::io("connecting to the lock store")(std::io::Error::other(error)));
+            }
         }
     }
 }
 
 fn pool(url: &str) -> Result<PgPool, Error> {
     let options: PgConnectOptions =
-        url.parse().map_err(|error| Error::io("reading a URL")(std::io::Error::other(error)))?;
+        url.parse().map_err(|error| Error::io("parsing the database URL")(std::io::Error::other(error)))?;
     let pool = PgPoolOptions::new().max_connections(6).acquire_timeout(Duration::from_secs(3));
     Ok(pool.connect_lazy_with(options))
 }
 
-async fn keep_working(desk: Arc<Desk>, holding: Holding, task: usize, orders: Arc<Orders>) {
-    let mut random = Random::new(holding.seed, &[holding.number, holding.life, task as u64]);
+async fn keep_working(runner: Arc<Runner>, holding: HolderArgs, task: usize, commands: Arc<Commands>) {
+    let mut random = Random::new(holding.seed, &[holding.number, holding.generation, task as u64]);
     let mut number = 0;
-    while !orders.drain.load(Ordering::Acquire) {
+    while !commands.drain.load(Ordering::Acquire) {
         number += 1;
-        let work = Work::draw(format!("{}-{task}-{number}", holding.name), task, desk.has_ttl, &mut random);
-        desk.work(work).await;
+        let work = Work::draw(format!("{}-{task}-{number}", holding.name), task, runner.has_ttl, &mut random);
+        runner.work(work).await;
         tokio::time::sleep(Duration::from_millis(random.between(5, 60))).await;
     }
 }
 
-/// When it is told to. Never gives them back.
-async fn hold_many(desk: Arc<Desk>, orders: Arc<Orders>) {
-    /// On paths of this length, more than a server reads at a time. See [`Ensemble`](crate::Ensemble) in the supervisor.
+/// Waits for the [`HOLD_MANY`] command, then takes thousands of locks and never releases them.
+async fn hold_many(runner: Arc<Runner>, commands: Arc<Commands>) {
+    /// Together, this many paths of 400 characters exceed the largest message that a ZooKeeper
+    /// server reads. `supervisor::ensemble` lowers that limit for this purpose.
     const MANY: usize = 3_000;
     const WAIT: Duration = Duration::from_secs(3);
 
-    orders.many.notified().await;
+    commands.many.notified().await;
     let long = "x".repeat(400);
     let mut asked = tokio::task::JoinSet::new();
     for number in 0..MANY {
-        asked.spawn(desk.locks.mutex(&*format!("/many-{long}{number}")).timeout(None).wait(WAIT).acquire());
+        asked.spawn(runner.locks.mutex(&*format!("/many-{long}{number}")).timeout(None).wait(WAIT).acquire());
     }
     let held: Vec<_> = asked.join_all().await.into_iter().flatten().collect();
     let _ = answer(&format!("{HELD} {}", held.len()));
@@ -112,14 +122,14 @@ async fn hold_many(desk: Arc<Desk>, orders: Arc<Orders>) {
 }
 
 #[derive(Debug, Default)]
-struct Orders {
+struct Commands {
     many: Notify,
     drain: AtomicBool,
     ended: AtomicBool,
     changed: Notify,
 }
 
-impl Orders {
+impl Commands {
     async fn ended(&self) {
         loop {
             let changed = self.changed.notified();
@@ -131,15 +141,15 @@ impl Orders {
     }
 }
 
-fn listen(orders: Arc<Orders>) {
+fn listen(commands: Arc<Commands>) {
     let tasks = Handle::current();
-    // Reading the input blocks; the thread ends with the process.
+    // Reading standard input blocks, so it needs its own thread. The thread ends with the process.
     std::thread::spawn(move || {
         let mut blockade = None;
         for line in std::io::stdin().lines().map_while(Result::ok) {
             match line.as_str() {
-                HOLD_MANY => orders.many.notify_one(),
-                DRAIN => orders.drain.store(true, Ordering::Release),
+                HOLD_MANY => commands.many.notify_one(),
+                DRAIN => commands.drain.store(true, Ordering::Release),
                 BLOCK => {
                     let made = Blockade::of(&tasks);
                     let _ = answer(&format!("{BLOCKED} {}", made.blocked()));
@@ -153,9 +163,9 @@ fn listen(orders: Arc<Orders>) {
             }
         }
         drop(blockade);
-        orders.drain.store(true, Ordering::Release);
-        orders.ended.store(true, Ordering::Release);
-        orders.changed.notify_waiters();
+        commands.drain.store(true, Ordering::Release);
+        commands.ended.store(true, Ordering::Release);
+        commands.changed.notify_waiters();
     });
 }
 
@@ -164,7 +174,7 @@ fn answer(line: &str) -> std::io::Result<()> {
     std::io::stdout().flush()
 }
 
-/// While it lives, no worker thread of a runtime does anything.
+/// Blocks all worker threads of a runtime until it is dropped.
 struct Blockade(Arc<Gate>);
 
 #[derive(Default)]
@@ -180,9 +190,10 @@ struct GateState {
 }
 
 impl Blockade {
-    /// Waits until all are blocked, for as long as that may take on a busy machine.
+    /// Spawns blocking tasks until all worker threads are blocked. Gives up after 20 seconds.
     fn of(tasks: &Handle) -> Self {
-        /// A worker may have taken two of the tasks to itself before others looked: then another one is needed.
+        /// How long to wait before spawning more tasks. One worker may have queued two of the tasks
+        /// locally, which leaves another worker unblocked.
         const AGAIN: Duration = Duration::from_millis(200);
         const ROUNDS: usize = 100;
 

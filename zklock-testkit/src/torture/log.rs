@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use super::event::{Event, What};
 
-/// The log of one process. Each line is one write to the file, so that what was said before a SIGKILL is there.
+/// The event log of one process. Each line is written with a single unbuffered write, so that it
+/// survives a SIGKILL.
 #[derive(Debug)]
 pub(super) struct Log(File);
 
@@ -13,24 +14,26 @@ impl Log {
         OpenOptions::new().create(true).append(true).open(path).map(Self)
     }
 
+    /// Appends an event to the log.
+    ///
     /// # Panics
     ///
-    /// If the line cannot be written: a run without its history shows nothing.
-    pub(super) fn say(&self, at: u64, op: &str, what: What) {
+    /// Panics if the write fails, because a run with an incomplete history cannot be checked.
+    pub(super) fn append(&self, at: u64, op: &str, what: What) {
         let event = Event { at, op: op.to_owned(), what };
         let line = serde_json::to_string(&event).map(|line| line + "\n").map_err(io::Error::from);
         line.and_then(|line| (&self.0).write_all(line.as_bytes())).expect("the log can be written");
     }
 }
 
-/// By the clock that all logs use.
+/// Returns the current time in nanoseconds of `CLOCK_BOOTTIME`, the clock that all logs use.
 pub(super) fn now() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let nanos = |value: i64| u64::try_from(value).unwrap_or_default();
     nanos(time.tv_sec) * 1_000_000_000 + nanos(time.tv_nsec)
 }
 
-/// Reads logs while they grow.
+/// Reads events from log files that are still being written.
 #[derive(Debug, Default)]
 pub(super) struct Follower {
     files: Vec<(PathBuf, u64)>,
@@ -42,13 +45,13 @@ impl Follower {
         self.files.push((path, 0));
     }
 
-    /// Takes in what came since. A last line without its end is left for the next time; after a SIGKILL it may never
-    /// be finished.
+    /// Reads the events that were added since the last call. An incomplete last line is left for
+    /// the next call; after a SIGKILL, it may never be completed.
     pub(super) fn catch_up(&mut self) -> io::Result<()> {
         for (path, read) in &mut self.files {
             let mut file = match File::open(&*path) {
                 Ok(file) => file,
-                // Its process has not come so far.
+                // The holder has not created its log yet.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };

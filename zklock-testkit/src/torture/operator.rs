@@ -1,4 +1,5 @@
-//! What operators do with the lock service while it is used.
+//! Faults that simulate an operator's actions on a live ZooKeeper ensemble, and queries that
+//! inspect the ensemble.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::ensemble::Ensemble;
 use crate::error::Error;
 use crate::zookeeper::ZooKeeper;
 
-/// Ends the session of whoever holds or waits.
+/// Expires the session of one holder or waiter of the lock at `path`.
 pub(super) async fn expire(
     ensemble: &Ensemble,
     (path, fair): (&str, bool),
@@ -36,46 +37,50 @@ pub(super) async fn expire(
     let owner = identity(&found.data);
     let (excuse, reach) = (Excuse::Expired(owner.clone()), Reach::process(&owner));
     let window = record.begin(&format!("Expire {{ process: {owner} }}"), excuse, reach);
-    // It may have ended by itself meanwhile.
+    // Ignore errors, because the session may have ended by itself in the meantime.
     let _ = server.expire_session(found.ephemeral_owner).await;
-    // It hears of it when it connects again, and by its own clock in any case.
+    // The process notices the expiry when it reconnects, or at the latest after one session
+    // timeout.
     record.end(window, SESSION);
     Ok(())
 }
 
-/// Takes the node of a waiter out of a queue. Nobody may notice but that waiter, who queues up anew.
+/// Deletes a waiter's node from a queue. Only that waiter may be affected, and it must join the
+/// queue again.
 ///
-/// G1 assumes that nobody deletes the node of a holder, nor of one whom the holder may hand its lock to in memory, before
-/// these can hear of it. So this never happens to such a one: the one before it must be of another session, and is there in
-/// the very transaction of the delete. With that nothing is excused, and a run in which it happens is judged like any other.
+/// Promise G1 assumes that a holder's node is not deleted from outside. It assumes the same for a
+/// waiter to which the holder can hand the lock in memory. This function therefore picks a waiter
+/// whose predecessor belongs to another session, and deletes it in a transaction that also checks
+/// that the predecessor still exists. All promises must hold during this fault.
 pub(super) async fn delete_waiter(
     ensemble: &Ensemble,
     contender: usize,
     record: &Record,
 ) -> Result<(), Error> {
-    /// Who holds is not among them.
+    /// The position of the first waiter. Position 0 is the holder.
     const FIRST: usize = 1;
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const TIME_LIMIT: Duration = Duration::from_secs(2);
 
     let (path, _) = CROWDED;
     let server = ensemble.member(ensemble.leader().await?);
     let start = tokio::time::Instant::now();
-    // Queues that are long enough come and go.
-    while start.elapsed() < PATIENCE {
+    // The queue does not always contain a suitable waiter, so retry for a while.
+    while start.elapsed() < TIME_LIMIT {
         let names = queue(server, path).await?;
         let waiters = names.len().saturating_sub(FIRST);
         if waiters > 0 {
-            let place = FIRST + contender % waiters;
-            let node = |place: usize| format!("{path}/{}", names[place]);
-            let (before, waiter) = (server.node(&node(place - 1)).await?, server.node(&node(place)).await?);
+            let position = FIRST + contender % waiters;
+            let node = |position: usize| format!("{path}/{}", names[position]);
+            let (before, waiter) =
+                (server.node(&node(position - 1)).await?, server.node(&node(position)).await?);
             if let (Some(before), Some(waiter)) = (before, waiter)
                 && before.ephemeral_owner != waiter.ephemeral_owner
             {
                 let fault = format!("DeleteWaiter {{ process: {} }}", identity(&waiter.data));
                 let begin = now();
-                if server.delete_node_while(&node(place), &node(place - 1)).await? {
+                if server.delete_node_while(&node(position), &node(position - 1)).await? {
                     let ago = Duration::from_nanos(now() - begin);
-                    record.was(&fault, ago, Duration::ZERO, Reach::NOTHING);
+                    record.add_past_fault(&fault, ago, Duration::ZERO, Reach::NOTHING);
                     return Ok(());
                 }
             }
@@ -85,12 +90,15 @@ pub(super) async fn delete_waiter(
     Ok(())
 }
 
-/// Loses all that the lock service knows. Its servers are away for longer than a session, as an operator must keep them
-/// who does this, so that nobody believes in an old lock when new ones are given; and the rows that the old locks have
-/// left in the database are adopted before anybody can write again.
+/// Deletes all data of the ensemble, and then recovers as an operator must.
+///
+/// The servers stay down for longer than the session timeout, so that all old holders have given up
+/// before new locks are granted. The fence rows of the old ensemble must then be adopted before
+/// transactions can write again.
 pub(super) async fn wipe(ensemble: &Ensemble, database: &str, record: &Record) -> Result<(), Error> {
-    /// Faults go on meanwhile, those of the database included.
-    const PATIENCE: Duration = Duration::from_mins(1);
+    /// The time limit for adopting the fence rows. It is generous, because database faults
+    /// continue.
+    const TIME_LIMIT: Duration = Duration::from_mins(1);
 
     let window = record.begin("Wipe", Excuse::None, Reach::ENSEMBLE);
     for member in 0..ensemble.len() {
@@ -98,11 +106,11 @@ pub(super) async fn wipe(ensemble: &Ensemble, database: &str, record: &Record) -
     }
     tokio::time::sleep(SESSION).await;
     ensemble.wipe().await?;
-    match tokio::time::timeout(PATIENCE, adopt(ensemble, database)).await {
+    match tokio::time::timeout(TIME_LIMIT, adopt(ensemble, database)).await {
         Ok(Ok(adopted)) => record.note("rows adopted after a wipe", adopted),
         Ok(Err(error)) => record.violation(Violation::Unexpected { op: "adopting".into(), error }),
         Err(_) => record.violation(Violation::NoProgress {
-            what: format!("fence rows could not be adopted within {PATIENCE:?}"),
+            what: format!("fence rows could not be adopted within {TIME_LIMIT:?}"),
         }),
     }
     record.end(window, SESSION);
@@ -132,13 +140,15 @@ async fn adopt(ensemble: &Ensemble, database: &str) -> Result<usize, String> {
     }
 }
 
-/// Whether a session lives. A session of zklock always has a node.
+/// Returns whether a ZooKeeper session is alive. `dump` lists the sessions that own ephemeral
+/// nodes, and a zklock session always owns one.
 pub(super) async fn is_alive(ensemble: &Ensemble, session: i64) -> Result<bool, Error> {
     let dump = ensemble.member(ensemble.leader().await?).word("dump").await?;
     Ok(dump.lines().any(|line| line.trim() == format!("{session:#x}:")))
 }
 
-/// The contenders of a fair lock in the order of the queue, while that is not at the end of its numbers.
+/// Returns the node names of a fair lock in queue order. The order is only correct while the
+/// sequence counter has not overflowed.
 async fn queue(server: &ZooKeeper, path: &str) -> Result<Vec<String>, Error> {
     let mut names = server.children(path).await?;
     names.retain(|name| name.contains("-lock-"));
@@ -146,16 +156,16 @@ async fn queue(server: &ZooKeeper, path: &str) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// A node of somebody who holds or waits.
+/// The queue entry of a holder or a waiter.
 #[derive(Debug)]
 pub(super) struct Contender {
     pub(super) node: String,
-    /// Who says to have made it.
+    /// The identity of the process that created the entry, as stored in the entry.
     pub(super) process: String,
     pub(super) session: i64,
 }
 
-/// All contenders of all paths.
+/// Returns the holders and waiters of all lock paths.
 pub(super) async fn contenders(ensemble: &Ensemble) -> Result<Vec<Contender>, Error> {
     let server = ensemble.member(ensemble.leader().await?);
     let mut contenders = Vec::new();
@@ -167,7 +177,8 @@ pub(super) async fn contenders(ensemble: &Ensemble) -> Result<Vec<Contender>, Er
         }
         for node in nodes {
             if let Some(found) = server.node(&node).await?.filter(|node| node.ephemeral_owner != 0) {
-                // Containers have an owner too, which is none.
+                // Skip container nodes, which report `i64::MIN` as their owner but belong to no
+                // session.
                 if fair || found.ephemeral_owner != i64::MIN {
                     let (process, session) = (identity(&found.data), found.ephemeral_owner);
                     contenders.push(Contender { node, process, session });
@@ -178,7 +189,7 @@ pub(super) async fn contenders(ensemble: &Ensemble) -> Result<Vec<Contender>, Er
     Ok(contenders)
 }
 
-/// Who says to have made a contender.
+/// Extracts the identity of the creating process from the data of a node.
 fn identity(data: &[u8]) -> String {
     let tag: Value = serde_json::from_slice(data).unwrap_or_default();
     tag["identity"].as_str().unwrap_or_default().to_owned()

@@ -1,4 +1,4 @@
-//! What is done to the processes that hold locks, to the database, and to the way there.
+//! Injects faults into the holder processes, the database, and the network between them.
 
 use std::time::Duration;
 
@@ -15,19 +15,19 @@ use crate::signal::Signal;
 use crate::sql::{Postgres, Shutdown};
 use crate::wait::wait_until;
 
-/// How far away the database is while nothing else is wrong.
-const FAR: Duration = Duration::from_millis(20);
+/// The network delay towards the database between faults.
+const BASE_DELAY: Duration = Duration::from_millis(20);
 
-/// What these faults are made to, and what they are seen by.
+/// The servers that these faults act on, and the lock store in which their effects are observed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Surroundings<'a> {
+pub(super) struct Targets<'a> {
     pub(super) store: &'a Store,
     pub(super) postgres: &'a Postgres,
-    /// Before the database.
+    /// The proxy in front of the database.
     pub(super) sql: &'a Proxy,
 }
 
-/// A fault of a process, of its database, or between the two.
+/// A fault of a holder process, of the database, or of the network between them.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
     Stop { process: usize },
@@ -47,7 +47,8 @@ enum Fault {
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Kind {
     StopBriefly,
-    /// Longer than its session: others have its locks when it goes on.
+    /// Suspends a process for longer than its session timeout, so that others hold its locks when
+    /// it resumes.
     StopForLong,
     Kill,
     KillWithMany,
@@ -62,7 +63,7 @@ enum Kind {
     HoldCommit,
 }
 
-/// The kinds of faults, each as often as it is wanted.
+/// The deck of fault kinds. A kind that is listed more often is injected more often.
 const DECK: [Kind; 21] = [
     Kind::StopBriefly,
     Kind::StopBriefly,
@@ -87,10 +88,10 @@ const DECK: [Kind; 21] = [
     Kind::HoldCommit,
 ];
 
-/// Makes faults for so long, from choices that depend on the seed alone.
-pub(super) async fn keep_failing(
+/// Injects faults until the run's time is up. The choice of faults depends only on the seed.
+pub(super) async fn inject_faults(
     holders: &mut Holders,
-    around: Surroundings<'_>,
+    targets: Targets<'_>,
     mut random: Random,
     record: &Record,
 ) -> Result<(), Error> {
@@ -98,18 +99,19 @@ pub(super) async fn keep_failing(
     loop {
         let (fault, lasts) = Fault::draw(&mut deck, &mut random, holders.len());
         let pause = Duration::from_millis(random.between(200, 2_500));
-        // A COMMIT takes longer than it takes to hand on the lock, so that one before the other shows.
-        around.sql.delay(FAR, Direction::ToServer);
+        // Make a COMMIT slower than a lock handover. If zklock released a lock before committing,
+        // the next holder would then read a stale value.
+        targets.sql.delay(BASE_DELAY, Direction::ToServer);
         let go_on = record.pause(pause).await;
-        around.sql.heal()?;
+        targets.sql.heal()?;
         if !go_on {
             return Ok(());
         }
         if let Fault::BlockWorkers { process } = fault {
-            block_workers(holders, process, around, lasts, record).await;
+            block_workers(holders, process, targets, lasts, record).await;
         } else {
-            let _stage = record.among_others().await;
-            fault.happen(holders, around, lasts, record).await?;
+            let _stage = record.start_shared_fault().await;
+            fault.inject(holders, targets, lasts, record).await?;
         }
     }
 }
@@ -138,28 +140,29 @@ impl Fault {
         (fault, lasts)
     }
 
-    async fn happen(
+    async fn inject(
         self,
         holders: &mut Holders,
-        around: Surroundings<'_>,
+        targets: Targets<'_>,
         lasts: Duration,
         record: &Record,
     ) -> Result<(), Error> {
-        let Surroundings { postgres, sql, .. } = around;
+        let Targets { postgres, sql, .. } = targets;
         let excuse = match self {
             Self::Stop { .. }
             | Self::Kill { .. }
             | Self::KillWithMany { .. }
             | Self::BlackHoleSql { .. }
             | Self::HoldCommit { .. } => Excuse::LateCommit,
-            // A delay is far shorter than what zklock allows for between the last look at the clock and the end of
-            // the session. And a database that was shut down has decided on all of its transactions.
+            // The other faults cannot make a COMMIT late. A delay is far shorter than zklock's
+            // margin between the last lease check and the end of the session. A database that has
+            // been shut down has already committed or aborted every transaction.
             _ => Excuse::None,
         };
         let reach = match self {
             Self::Stop { process } => Reach::process(holders.name(process)),
             Self::Restart { .. } => Reach::NOTHING,
-            _ if around.store.has_counters() => Reach::LOCKS,
+            _ if targets.store.has_counters() => Reach::LOCKS,
             _ => Reach::DATABASE,
         };
         let window = record.begin(&format!("{self:?}"), excuse, reach);
@@ -173,7 +176,7 @@ impl Fault {
             Self::Kill { process } => holders.kill(process).await?,
             Self::KillWithMany { process } => {
                 if let Some(held) = holders.hold_many(process).await {
-                    record.note("locks of killed processes that had thousands", held);
+                    record.note("locks taken in bulk by killed processes", held);
                 }
                 holders.kill(process).await?;
             }
@@ -199,32 +202,34 @@ impl Fault {
             }
             _ => {}
         }
-        // What was on its way arrives.
+        // Extend the fault's period so that it covers the messages that are still in transit.
         record.end(window, Duration::from_secs(5));
         Ok(())
     }
 }
 
-/// Keeps all threads of one process busy, for longer than its session may be silent. The session must live on: nothing
-/// else is wrong meanwhile, so a lost lock has no cause. And all that the process held or waited for must be given to
-/// others: it cannot be stopped, so it is reaped.
+/// Blocks all worker threads of one holder for longer than its session timeout, and checks two
+/// things.
+///
+/// The session must survive, because no other fault is active. And the reaper must release every
+/// lock that the process held or waited for, because the blocked tasks cannot do so themselves.
 async fn block_workers(
     holders: &mut Holders,
     process: usize,
-    around: Surroundings<'_>,
+    targets: Targets<'_>,
     lasts: Duration,
     record: &Record,
 ) {
-    /// Far longer than a wait, a hold and the grace time together.
+    /// Much longer than the wait limit, the hold limit and the grace period together.
     const REAPED: Duration = Duration::from_secs(30);
 
-    let _stage = record.alone().await;
-    // What others did is over by then for all whom it reached.
+    let _stage = record.start_exclusive_fault().await;
+    // Wait until the effects of earlier faults have passed.
     tokio::time::sleep(SESSION).await;
     let name = holders.name(process).to_owned();
     let mut session = None;
-    let seen = wait_until(REAPED, "a process to want something", async || {
-        let Ok(found) = around.store.contenders().await else { return false };
+    let seen = wait_until(REAPED, "a process to request a lock", async || {
+        let Ok(found) = targets.store.contenders().await else { return false };
         session = found.into_iter().find(|contender| contender.process == name);
         session.is_some()
     });
@@ -235,19 +240,20 @@ async fn block_workers(
         record.note("worker threads blocked", threads);
         tokio::time::sleep(lasts).await;
         let mut left = Vec::new();
-        let reaped = wait_until(REAPED, "what a blocked process holds to be reaped", async || {
-            let Ok(found) = around.store.contenders().await else { return false };
+        let reaped = wait_until(REAPED, "the locks of a blocked process to be released", async || {
+            let Ok(found) = targets.store.contenders().await else { return false };
             left = found.into_iter().filter(|contender| contender.process == name).collect();
             left.is_empty()
         });
         if reaped.await.is_err() {
-            let what = format!("{name} was blocked, and nobody took from it {left:?}");
+            let what = format!("{name} was blocked, and the reaper did not release {left:?}");
             record.violation(Violation::NoProgress { what });
         }
         if let Some(session) = session {
             record.note("sessions of blocked processes", 1);
-            let is_alive = matches!(around.store.is_alive(&session).await, Ok(true));
-            // A machine that stood still is noticed afterwards.
+            let is_alive = matches!(targets.store.is_alive(&session).await, Ok(true));
+            // A stall of the whole machine would excuse the lost session, but it is only recorded
+            // after it ends, so wait before deciding.
             tokio::time::sleep(SESSION).await;
             if !is_alive && !record.has_disturbed(&name, window) {
                 let what = format!(
@@ -261,7 +267,9 @@ async fn block_workers(
     } else {
         record.violation(Violation::NoProgress { what: format!("{name} could not be blocked") });
     }
-    // Its callers hear of it when they run again, and what they then begin has its connections ended behind its back.
+    // The blocked callers only see their errors once they run again. zklock may also still close
+    // the connections of the transactions that they begin then. Extend the fault's period to cover
+    // both.
     record.end(window, SESSION);
 }
 

@@ -1,4 +1,4 @@
-//! The processes that hold locks.
+//! The supervisor's handles to the holder processes.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::timeout;
 
-use super::args::Holding;
+use super::args::HolderArgs;
 use super::history::Violation;
 use super::holder::{BLOCK, BLOCKED, DRAIN, DRAINED, HELD, HOLD_MANY, UNBLOCK};
 use super::log::Follower;
@@ -17,49 +17,50 @@ use super::record::Record;
 use crate::error::Error;
 use crate::signal::{Signal, send};
 
-/// How long a process may take for what it has begun, which it bounds to a few seconds itself.
+/// How long a holder may take to reply or exit. Its operations time out after a few seconds.
 const ENOUGH: Duration = Duration::from_secs(40);
 
-/// All processes that hold locks now.
+/// All holder processes that are currently running.
 #[derive(Debug)]
 pub(super) struct Holders {
     alive: Vec<Holder>,
     logs: PathBuf,
-    /// Those that were started and not yet followed.
+    /// The log files of started holders that have not been passed to a `Follower` yet.
     started: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
 struct Holder {
-    holding: Holding,
+    holding: HolderArgs,
     child: Child,
     input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
 }
 
 impl Holders {
-    /// So many processes as `first`, which names neither itself nor its log.
-    pub(super) fn start(processes: usize, first: &Holding, logs: PathBuf) -> Result<Self, Error> {
+    /// Starts `processes` holders with the arguments in `first`. Each gets its own name and log
+    /// file.
+    pub(super) fn start(processes: usize, first: &HolderArgs, logs: PathBuf) -> Result<Self, Error> {
         let mut this = Self { alive: Vec::new(), logs, started: Vec::new() };
         for number in 0..processes {
-            let holder = this.spawn(Holding { number: number as u64, ..first.clone() })?;
+            let holder = this.spawn(HolderArgs { number: number as u64, ..first.clone() })?;
             this.alive.push(holder);
         }
         Ok(this)
     }
 
-    /// Lets `follower` know of the logs of all processes that were started.
-    pub(super) fn tell(&mut self, follower: &mut Follower) {
+    /// Adds the log files of all newly started holders to `follower`.
+    pub(super) fn register_logs(&mut self, follower: &mut Follower) {
         self.started.drain(..).for_each(|log| follower.add(log));
     }
 
-    fn spawn(&mut self, mut holding: Holding) -> Result<Holder, Error> {
-        holding.name = format!("p{}.{}", holding.number, holding.life);
+    fn spawn(&mut self, mut holding: HolderArgs) -> Result<Holder, Error> {
+        holding.name = format!("p{}.{}", holding.number, holding.generation);
         holding.log = self.logs.join(format!("{}.jsonl", holding.name));
         self.started.push(holding.log.clone());
         let errors = File::create(self.logs.join(format!("{}.stderr", holding.name)))
             .map_err(Error::io("creating a log"))?;
-        let program = std::env::current_exe().map_err(Error::io("looking for this program"))?;
+        let program = std::env::current_exe().map_err(Error::io("locating this executable"))?;
         let mut child = Command::new(program)
             .args(holding.to_args())
             .stdin(Stdio::piped())
@@ -74,7 +75,7 @@ impl Holders {
         Ok(Holder { holding, child, input: Some(input), output: BufReader::new(output) })
     }
 
-    /// How many there are.
+    /// Returns the number of holders.
     pub(super) fn len(&self) -> usize {
         self.alive.len()
     }
@@ -87,56 +88,56 @@ impl Holders {
         self.alive[number].send(signal)
     }
 
-    /// Kills one, and starts another in its place.
+    /// Kills a holder and starts a replacement.
     pub(super) async fn kill(&mut self, number: usize) -> Result<(), Error> {
         self.send(number, Signal::Kill)?;
         let _ = self.alive[number].child.wait().await;
-        self.next_life(number)
+        self.respawn(number)
     }
 
-    /// Has one take thousands of locks. How many it has got.
+    /// Makes a holder take thousands of locks, and returns how many it got.
     pub(super) async fn hold_many(&mut self, number: usize) -> Option<usize> {
-        let answer = self.alive[number].tell(HOLD_MANY).await?;
+        let answer = self.alive[number].request(HOLD_MANY).await?;
         answer.strip_prefix(HELD)?.trim().parse().ok()
     }
 
-    /// Has one come to its end, and starts another in its place.
+    /// Shuts a holder down cleanly and starts a replacement.
     pub(super) async fn restart(&mut self, number: usize, record: &Record) -> Result<(), Error> {
         self.alive[number].close(record).await;
-        self.next_life(number)
+        self.respawn(number)
     }
 
-    /// Keeps all threads busy that its tasks run on, until [`unblock`](Self::unblock). How many there are, if it
-    /// worked.
+    /// Blocks all worker threads of a holder until [`unblock`](Self::unblock) is called. Returns
+    /// the number of blocked threads, or `None` if the holder did not reply.
     pub(super) async fn block(&mut self, number: usize) -> Option<usize> {
-        let answer = self.alive[number].tell(BLOCK).await?;
+        let answer = self.alive[number].request(BLOCK).await?;
         answer.strip_prefix(BLOCKED)?.trim().parse().ok()
     }
 
     pub(super) async fn unblock(&mut self, number: usize) {
-        self.alive[number].tell(UNBLOCK).await;
+        self.alive[number].request(UNBLOCK).await;
     }
 
-    fn next_life(&mut self, number: usize) -> Result<(), Error> {
+    fn respawn(&mut self, number: usize) -> Result<(), Error> {
         let mut holding = self.alive[number].holding.clone();
-        holding.life += 1;
+        holding.generation += 1;
         self.alive[number] = self.spawn(holding)?;
         Ok(())
     }
 
-    /// Has all of them end what they have begun, and begin nothing more.
+    /// Makes all holders finish their running operations and start no new ones.
     pub(super) async fn drain(&mut self, record: &Record) {
         for holder in &mut self.alive {
             let name = holder.holding.name.clone();
             if !holder.drain().await {
                 record.violation(Violation::NoProgress {
-                    what: format!("{name} did not come to the end of what it had begun"),
+                    what: format!("{name} did not finish its running operations"),
                 });
             }
         }
     }
 
-    /// Has all of them close their locks and end.
+    /// Makes all holders close their locks and exit.
     pub(super) async fn close(&mut self, record: &Record) {
         for holder in &mut self.alive {
             holder.close(record).await;
@@ -146,14 +147,14 @@ impl Holders {
 
 impl Holder {
     async fn drain(&mut self) -> bool {
-        self.tell(DRAIN).await.is_some_and(|answer| answer == DRAINED)
+        self.request(DRAIN).await.is_some_and(|answer| answer == DRAINED)
     }
 
-    /// Says a line to it, and gives its answer.
-    async fn tell(&mut self, order: &str) -> Option<String> {
+    /// Sends a command to the holder and returns its reply, or `None` if there is none in time.
+    async fn request(&mut self, command: &str) -> Option<String> {
         let answer = async {
             let input = self.input.as_mut()?;
-            input.write_all(format!("{order}\n").as_bytes()).await.ok()?;
+            input.write_all(format!("{command}\n").as_bytes()).await.ok()?;
             let mut line = String::new();
             self.output.read_line(&mut line).await.ok()?;
             Some(line.trim().to_owned())
@@ -166,7 +167,7 @@ impl Holder {
         match timeout(ENOUGH, self.child.wait()).await {
             Ok(Ok(status)) if status.success() => {}
             Ok(ended) => record.violation(Violation::NoProgress {
-                what: format!("{} ended with {ended:?}", self.holding.name),
+                what: format!("{} exited with {ended:?}", self.holding.name),
             }),
             Err(_) => {
                 record.violation(Violation::NoProgress {

@@ -1,9 +1,9 @@
-/// Choices that depend on the seed alone (`SplitMix64`).
+/// A deterministic random number generator (`SplitMix64`).
 #[derive(Debug, Clone)]
 pub(super) struct Random(u64);
 
 impl Random {
-    /// Independent choices for each part of a run.
+    /// Creates a generator from `seed`. Each distinct `part` gives an independent sequence.
     pub(super) fn new(seed: u64, part: &[u64]) -> Self {
         let mut random = Self(seed);
         for number in part {
@@ -12,14 +12,14 @@ impl Random {
         random
     }
 
-    /// From `low` to below `high`.
+    /// Returns a number in `low..high`.
     pub(super) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.next() % (high - low)
     }
 
-    /// Below `count`.
+    /// Returns a number in `0..count`.
     pub(super) fn index(&mut self, count: usize) -> usize {
-        // The remainder of a usize is one.
+        // The remainder is below `count`, so it always fits in a `usize`.
         usize::try_from(self.next() % count as u64).unwrap_or_default()
     }
 
@@ -27,7 +27,7 @@ impl Random {
         self.between(0, 100) < percent
     }
 
-    /// All of them, in any order.
+    /// Returns a copy of `all` in random order.
     pub(super) fn shuffled<T: Clone>(&mut self, all: &[T]) -> Vec<T> {
         let mut all = all.to_vec();
         for end in (1..all.len()).rev() {
@@ -45,8 +45,8 @@ impl Random {
     }
 }
 
-/// Kinds of things to do, each as often as it is in the deck before any comes again: so that a short run has all of
-/// them.
+/// A shuffled deck that is dealt completely before it is reshuffled. Unlike independent random
+/// draws, it makes sure that a short run includes every item.
 #[derive(Debug)]
 pub(super) struct Deck<T: 'static> {
     all: &'static [T],
@@ -58,14 +58,16 @@ impl<T: Clone> Deck<T> {
         Self { all, left: Vec::new() }
     }
 
+    /// Draws the next item, and reshuffles first if the deck is used up.
+    ///
     /// # Panics
     ///
-    /// If nothing is in it.
+    /// Panics if the deck was created empty.
     pub(super) fn draw(&mut self, random: &mut Random) -> T {
         if self.left.is_empty() {
             self.left = random.shuffled(self.all);
         }
-        self.left.pop().expect("a deck has cards")
+        self.left.pop().expect("the deck is not empty")
     }
 }
 

@@ -8,19 +8,20 @@ use super::history::{Excuse, FaultWindow, Reach, Violation, Whose};
 use super::log::now;
 use crate::proxy::Rule;
 
-/// What the supervisor did and saw, by whichever of its parts.
+/// The faults, violations and counts that the supervisor's tasks record during a run.
 #[derive(Debug)]
 pub(super) struct Record {
     until: Instant,
     windows: RefCell<Vec<FaultWindow>>,
     violations: RefCell<Vec<Violation>>,
-    /// What is counted besides.
+    /// Additional counters for the summary, by label.
     notes: RefCell<BTreeMap<&'static str, usize>>,
-    /// Shared by all faults but those that must be alone.
+    /// Most faults take this lock for reading. A fault that must run alone takes it for writing.
     stage: RwLock<()>,
 }
 
-/// Of so many seconds the last ones are calm: what must go well when nothing is wrong shows then.
+/// The last `CALM` seconds of every `ROUND` seconds have no new faults, so the run also tests that
+/// nothing fails without a cause.
 const ROUND: u64 = 30;
 const CALM: u64 = 10;
 
@@ -39,7 +40,7 @@ impl Record {
         self.until.saturating_duration_since(Instant::now())
     }
 
-    /// Waits before the next fault; false when there is to be none.
+    /// Sleeps until the next fault is due. Returns `false` if the run's time is up.
     pub(super) async fn pause(&self, pause: Duration) -> bool {
         tokio::time::sleep(pause.min(self.remaining())).await;
         let left = self.remaining().as_secs() % ROUND;
@@ -50,54 +51,57 @@ impl Record {
         self.remaining() > Duration::ZERO
     }
 
-    /// For a fault that others may be made beside.
-    pub(super) async fn among_others(&self) -> RwLockReadGuard<'_, ()> {
+    /// Waits until a fault may start that can overlap with other faults.
+    pub(super) async fn start_shared_fault(&self) -> RwLockReadGuard<'_, ()> {
         self.stage.read().await
     }
 
-    /// For one that shows something only while nothing else is wrong.
-    pub(super) async fn alone(&self) -> RwLockWriteGuard<'_, ()> {
+    /// Waits until no other fault is active, and keeps new ones from starting until the guard is
+    /// dropped.
+    pub(super) async fn start_exclusive_fault(&self) -> RwLockWriteGuard<'_, ()> {
         self.stage.write().await
     }
 
-    /// A fault is about to begin.
+    /// Records that a fault is about to begin, and returns the index of its window.
     pub(super) fn begin(&self, fault: &str, excuse: Excuse, reach: Reach) -> usize {
         let mut windows = self.windows.borrow_mut();
         windows.push(FaultWindow { fault: fault.to_owned(), begin: now(), end: u64::MAX, excuse, reach });
         windows.len() - 1
     }
 
-    /// It is over, but for what may come of it for some time more.
+    /// Records that a fault has ended, but that its effects may last for the duration `more`.
     pub(super) fn end(&self, window: usize, more: Duration) {
         let more = u64::try_from(more.as_nanos()).unwrap_or_default();
         self.windows.borrow_mut()[window].end = now() + more;
     }
 
-    /// Something that was found out late: it began so long ago, and is over.
-    pub(super) fn was(&self, fault: &str, ago: Duration, more: Duration, reach: Reach) {
+    /// Records a fault after the fact. It began `ago` in the past, and its effects may last for
+    /// `more`.
+    pub(super) fn add_past_fault(&self, fault: &str, ago: Duration, more: Duration, reach: Reach) {
         let window = self.begin(fault, Excuse::None, reach);
         let ago = u64::try_from(ago.as_nanos()).unwrap_or_default();
         self.windows.borrow_mut()[window].begin -= ago;
         self.end(window, more);
     }
 
-    /// Whether something is being done to all locks just now.
+    /// Returns `true` if a fault that affects the locks of all processes is active.
     pub(super) fn is_disturbed(&self) -> bool {
         let windows = self.windows.borrow();
         windows.iter().any(|window| window.end == u64::MAX && window.reach.locks == Whose::Everybodys)
     }
 
-    /// Whether anything that could cost the locks of `process` has happened since the fault `window` began.
+    /// Returns `true` if a fault that can make `process` lose its locks has been active since the
+    /// fault `window` began.
     pub(super) fn has_disturbed(&self, process: &str, window: usize) -> bool {
         let windows = self.windows.borrow();
         let begin = windows[window].begin;
         windows.iter().any(|window| window.end >= begin && window.reach.locks.include(process))
     }
 
-    /// Counts the faults of a single request of which there was such a request.
+    /// Counts `rule` in the summary if it has fired, which means that it matched a real request.
     pub(super) fn fired(&self, rule: Option<&Rule>) {
         if rule.is_some_and(Rule::has_fired) {
-            self.note("single requests or answers hit", 1);
+            self.note("request rules fired", 1);
         }
     }
 
@@ -118,7 +122,7 @@ impl Record {
         self.violations.borrow().clone()
     }
 
-    /// How many faults there were of each kind.
+    /// Returns the number of faults of each kind.
     pub(super) fn counts(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
         for window in self.windows.borrow().iter() {

@@ -1,4 +1,5 @@
-//! Faults that nobody made: a machine with other things to do may stand still for longer than a session.
+//! Detects faults that the test did not inject: a busy machine may stall for longer than the
+//! session timeout.
 
 use std::time::Duration;
 
@@ -9,11 +10,12 @@ use super::holder::SESSION;
 use super::record::Record;
 use super::store::Store;
 
-/// Looks for times in which neither this process nor a server did anything, and writes them down as faults, so that a
-/// lock that is lost for it has its cause.
+/// Detects periods in which this process or the lock store did not respond, and records them as
+/// faults. A lock that is lost during such a stall then has a cause and is not a violation.
 pub(super) async fn watch<T>(store: &Store, record: &Record) -> T {
     const EACH: Duration = Duration::from_millis(100);
-    /// A few of these between a heartbeat and its answer, and the session is in doubt.
+    /// The shortest delay that counts as a stall. A few such delays between a heartbeat and its
+    /// reply put the session at risk.
     const LONG: Duration = Duration::from_millis(700);
 
     let mut turn = 0;
@@ -28,7 +30,7 @@ pub(super) async fn watch<T>(store: &Store, record: &Record) -> T {
         let took = start.elapsed();
         if took > EACH + LONG && undisturbed && !record.is_disturbed() {
             let fault = format!("Stall {{ took: {took:?} }}");
-            record.was(&fault, took, SESSION, Reach::LOCKS);
+            record.add_past_fault(&fault, took, SESSION, Reach::LOCKS);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where the locks of a run are.
+//! Starts and inspects the lock store of a run.
 
 use std::str::FromStr;
 
@@ -14,7 +14,7 @@ use crate::redis::Redis;
 use crate::server::Folder;
 use crate::sql::{MariaDb, MySql, Postgres};
 
-/// Which store is asked for.
+/// The kind of lock store selected with `--store`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     ZooKeeper,
@@ -36,37 +36,37 @@ impl FromStr for Kind {
             "mysql" => Ok(Self::MySql),
             "redis" => Ok(Self::Redis),
             "sqlite" => Ok(Self::Sqlite),
-            _ => Err(format!(
-                "--store {word}: zookeeper, postgres, mariadb, mysql, sqlite and redis are known"
-            )),
+            _ => {
+                Err(format!("unknown store {word}; use zookeeper, postgres, mariadb, mysql, sqlite or redis"))
+            }
         }
     }
 }
 
-/// A store with all that it takes.
+/// A running lock store, with its servers and proxies.
 #[derive(Debug)]
 pub(super) enum Store {
     ZooKeeper(Ensemble),
     Tables(Box<Tables>),
 }
 
-/// Locks in the rows of a database, or in Redis.
+/// A lock store in an SQL database or in Redis.
 #[derive(Debug)]
 pub(super) struct Tables {
-    /// For the holders.
+    /// The URL that the holders connect to.
     pub(super) url: String,
-    /// On that way, where there is a network.
+    /// The proxy between the holders and the store. SQLite has none, because it uses no network.
     pub(super) proxy: Option<Proxy>,
-    /// Somebody who sees what they have.
+    /// A client that bypasses the proxy to inspect the lock queues.
     pub(super) observer: Locks,
-    /// What is written under the locks is there too.
+    /// Whether the counters are stored in the same database as the locks.
     pub(super) has_counters: bool,
-    pub(super) home: Home,
+    pub(super) host: Host,
 }
 
 #[derive(Debug)]
-pub(super) enum Home {
-    /// The server of the counters.
+pub(super) enum Host {
+    /// The locks are stored on the PostgreSQL server that also stores the counters.
     Postgres,
     MariaDb(Box<MariaDb>),
     MySql {
@@ -79,48 +79,49 @@ pub(super) enum Home {
 }
 
 impl Store {
-    /// `counters` is the database that the holders write to, and its address.
+    /// Starts the store. `counters` is the server and the URL of the database that the holders
+    /// write to.
     pub(super) async fn start(kind: Kind, counters: (&Postgres, &str)) -> Result<Self, Error> {
         let (_, url) = counters;
-        let (direct, home) = match kind {
+        let (direct, host) = match kind {
             Kind::ZooKeeper => return Ok(Self::ZooKeeper(super::supervisor::ensemble().await?)),
-            Kind::Postgres => (url.to_owned(), Home::Postgres),
+            Kind::Postgres => (url.to_owned(), Host::Postgres),
             Kind::MariaDb | Kind::MySql => {
                 if kind == Kind::MySql
                     && let Some(server) = MySql::start().await?
                 {
                     println!("locks in MySQL");
-                    (server.create_database("locks").await?, Home::MySql { _server: Box::new(server) })
+                    (server.create_database("locks").await?, Host::MySql { _server: Box::new(server) })
                 } else {
                     println!("locks in MariaDB");
                     let server = MariaDb::start().await?;
-                    (server.create_database("locks").await?, Home::MariaDb(Box::new(server)))
+                    (server.create_database("locks").await?, Host::MariaDb(Box::new(server)))
                 }
             }
             Kind::Redis => {
                 let server = Redis::start(&[]).await?;
-                (server.url(), Home::Redis(Box::new(server)))
+                (server.url(), Host::Redis(Box::new(server)))
             }
             Kind::Sqlite => {
                 let folder = Folder::create("torture-locks")?;
                 let file = folder.path().join("locks.db");
-                (format!("sqlite:{}?mode=rwc", file.display()), Home::Sqlite { _folder: folder })
+                (format!("sqlite:{}?mode=rwc", file.display()), Host::Sqlite { _folder: folder })
             }
         };
         let observer = Locks::builder(&direct).identity("observer").session_timeout(SESSION).connect().await;
-        let observer =
-            observer.map_err(|error| Error::io("connecting to the locks")(std::io::Error::other(error)))?;
-        let (url, proxy) = if let Home::Sqlite { .. } = home {
+        let observer = observer
+            .map_err(|error| Error::io("connecting to the lock store")(std::io::Error::other(error)))?;
+        let (url, proxy) = if let Host::Sqlite { .. } = host {
             (direct, None)
         } else {
             let proxy = Proxy::start(&direct).await?;
             (proxy.url(&direct), Some(proxy))
         };
         let has_counters = kind == Kind::Postgres;
-        Ok(Self::Tables(Box::new(Tables { url, proxy, observer, has_counters, home })))
+        Ok(Self::Tables(Box::new(Tables { url, proxy, observer, has_counters, host })))
     }
 
-    /// What the holders are told.
+    /// Returns the URL that the holders connect to.
     pub(super) fn url(&self) -> String {
         match self {
             Self::ZooKeeper(ensemble) => ensemble.url(),
@@ -128,7 +129,8 @@ impl Store {
         }
     }
 
-    /// Whether a fault of the database that is written to is one of the locks too.
+    /// Returns `true` if the locks and the counters share a database, so that a fault of that
+    /// database affects both.
     pub(super) fn has_counters(&self) -> bool {
         matches!(self, Self::Tables(tables) if tables.has_counters)
     }
@@ -140,7 +142,7 @@ impl Store {
         }
     }
 
-    /// All contenders of all paths.
+    /// Returns the holders and waiters of all lock paths.
     pub(super) async fn contenders(&self) -> Result<Vec<Contender>, Error> {
         match self {
             Self::ZooKeeper(ensemble) => operator::contenders(ensemble).await,
@@ -148,16 +150,17 @@ impl Store {
         }
     }
 
-    /// Whether a session lives. A session of zklock always has a node.
+    /// Returns whether the session of `contender` is still alive.
     pub(super) async fn is_alive(&self, contender: &Contender) -> Result<bool, Error> {
         match self {
             Self::ZooKeeper(ensemble) => operator::is_alive(ensemble, contender.session).await,
-            // Its row is not shown without a place.
+            // These stores only show a session through its queue entries, so assume that it is
+            // alive.
             Self::Tables(_) => Ok(true),
         }
     }
 
-    /// Asks for next to nothing.
+    /// Sends a trivial request to the store, so that the caller can measure its response time.
     pub(super) async fn ping(&self, turn: usize) {
         match self {
             Self::ZooKeeper(ensemble) => {
@@ -172,9 +175,10 @@ impl Tables {
     async fn contenders(&self) -> Result<Vec<Contender>, Error> {
         let mut contenders = Vec::new();
         for (path, _) in PATHS {
-            let line = self.observer.inspect(path).await;
-            let line = line.map_err(|error| Error::io("looking at a line")(std::io::Error::other(error)))?;
-            contenders.extend(line.into_iter().map(|entry| Contender {
+            let queue = self.observer.inspect(path).await;
+            let queue =
+                queue.map_err(|error| Error::io("inspecting a queue")(std::io::Error::other(error)))?;
+            contenders.extend(queue.into_iter().map(|entry| Contender {
                 node: format!("{path}/{}", entry.name),
                 process: entry.identity.unwrap_or_default(),
                 session: 0,

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use super::args::{Holding, Supervision};
+use super::args::{HolderArgs, SupervisorArgs};
 use super::event::{Event, Outcome, What};
 use super::faults;
 use super::history::{self, History, Increment, Violation};
 use super::holder;
 use super::log::Follower;
 use super::operator::Contender;
-use super::process_faults::{self, Surroundings};
+use super::process_faults::{self, Targets};
 use super::processes::Holders;
 use super::random::Random;
 use super::record::Record;
@@ -28,15 +28,16 @@ use crate::sql::Postgres;
 use crate::wait::wait_until;
 use crate::zookeeper::ZooKeeper;
 
-/// How long a path may take to be locked once when nothing is wrong any more: what a killed process held is free
-/// after its session, and the machine may be busy.
+/// The time limit for locking a path after the faults have ended. The locks of a killed process are
+/// only freed after its session timeout, and the machine may be busy.
 const PROGRESS: Duration = Duration::from_secs(30);
 
-/// How many numbers there are left for the contenders of [`WRAPPING`], so that they end soon.
+/// How many sequence numbers remain for [`WRAPPING`] at the start, so that they run out early in
+/// the run.
 const LEFT: i32 = 60;
 
-/// Runs it all, prints what came of it, and says whether all was well.
-pub(super) async fn run(supervision: Supervision) -> Result<ExitCode, Error> {
+/// Runs the whole test, prints the results, and returns a failure code if there were violations.
+pub(super) async fn run(supervision: SupervisorArgs) -> Result<ExitCode, Error> {
     let seed = supervision.seed;
     let given = supervision.logs.clone();
     let logs = given.unwrap_or_else(|| std::env::temp_dir().join(format!("torture-{seed}-{:08x}", random())));
@@ -52,7 +53,7 @@ pub(super) async fn run(supervision: Supervision) -> Result<ExitCode, Error> {
 }
 
 async fn torture(
-    supervision: &Supervision,
+    supervision: &SupervisorArgs,
     servers: &Servers,
     record: &Record,
     logs: &Path,
@@ -62,14 +63,14 @@ async fn torture(
     let first = servers.holding(seed, supervision.tasks);
     let mut holders = Holders::start(supervision.processes, &first, logs.to_owned())?;
     tokio::try_join!(
-        servers.keep_failing(Random::new(seed, &[u64::MAX, 0]), record),
-        process_faults::keep_failing(
+        servers.inject_faults(Random::new(seed, &[u64::MAX, 0]), record),
+        process_faults::inject_faults(
             &mut holders,
-            servers.surroundings(),
+            servers.targets(),
             Random::new(seed, &[u64::MAX, 1]),
             record
         ),
-        tell_each_minute(record, logs),
+        report_each_minute(record, logs),
     )?;
     servers.store.heal()?;
     servers.sql.heal()?;
@@ -78,19 +79,19 @@ async fn torture(
     holders.drain(record).await;
     servers.look_for_leftovers(record).await?;
     let last = logs.join("end.jsonl");
-    progress(Holding { name: "end".into(), log: last.clone(), ..first }, record).await?;
+    progress(HolderArgs { name: "end".into(), log: last.clone(), ..first }, record).await?;
     holders.close(record).await;
     servers.look_for_leftovers(record).await?;
 
-    holders.tell(&mut follower);
+    holders.register_logs(&mut follower);
     follower.add(last);
     follower.catch_up().map_err(Error::io("reading the logs"))?;
     let history = servers.history(follower.events, record).await?;
-    keep(logs, &history).map_err(Error::io("writing to the logs"))?;
+    save_history(logs, &history).map_err(Error::io("writing to the logs"))?;
     let mut violations = record.violations();
     violations.extend(history::check(&history));
     println!("{}", summary(&history.events, history.increments.len(), record));
-    tell(&violations, seed);
+    print_violations(&violations, seed);
     if violations.is_empty() {
         if supervision.logs.is_none() {
             let _ = fs::remove_dir_all(logs);
@@ -101,14 +102,14 @@ async fn torture(
     Ok(ExitCode::FAILURE)
 }
 
-/// What holders need: a store of locks, and a database with a counter for each path.
+/// The servers of a run: a lock store, and a database with one counter per lock path.
 #[derive(Debug)]
 struct Servers {
-    /// Before the database that it may be in.
+    /// Declared first so that it is dropped before `postgres`, which may store the locks.
     store: Store,
     postgres: Postgres,
     url: String,
-    /// Before the database.
+    /// The proxy in front of the database.
     sql: Proxy,
 }
 
@@ -121,7 +122,7 @@ impl Servers {
              CREATE TABLE increment (id bigserial, path text, value bigint, token text, op text);",
         );
         for (path, _) in PATHS {
-            // Writing to a String does not fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(tables, "INSERT INTO counter VALUES ('{path}', 0);");
         }
         postgres.sql(&url, &tables).await?;
@@ -130,8 +131,8 @@ impl Servers {
         Ok(Self { store, postgres, url, sql })
     }
 
-    fn holding(&self, seed: u64, tasks: usize) -> Holding {
-        Holding {
+    fn holding(&self, seed: u64, tasks: usize) -> HolderArgs {
+        HolderArgs {
             name: String::new(),
             locks: self.store.url(),
             postgres: self.sql.url(&self.url),
@@ -139,30 +140,30 @@ impl Servers {
             log: PathBuf::new(),
             seed,
             number: 0,
-            life: 0,
+            generation: 0,
             tasks,
         }
     }
 
-    /// Makes faults of the locks.
-    async fn keep_failing(&self, random: Random, record: &Record) -> Result<(), Error> {
+    /// Injects faults into the lock store until the run's time is up.
+    async fn inject_faults(&self, random: Random, record: &Record) -> Result<(), Error> {
         match &self.store {
-            Store::ZooKeeper(ensemble) => faults::keep_failing(ensemble, &self.url, random, record).await,
-            Store::Tables(tables) => table_faults::keep_failing(tables, random, record).await,
+            Store::ZooKeeper(ensemble) => faults::inject_faults(ensemble, &self.url, random, record).await,
+            Store::Tables(tables) => table_faults::inject_faults(tables, random, record).await,
         }
     }
 
-    fn surroundings(&self) -> Surroundings<'_> {
-        Surroundings { store: &self.store, postgres: &self.postgres, sql: &self.sql }
+    fn targets(&self) -> Targets<'_> {
+        Targets { store: &self.store, postgres: &self.postgres, sql: &self.sql }
     }
 
-    /// With nobody at work there is no contender and no transaction; but what a killed process left takes the
-    /// session timeout.
+    /// Checks that no queue entry and no open transaction remains once all holders are idle. Waits
+    /// for them to disappear, because those of a killed process remain until its session times out.
     async fn look_for_leftovers(&self, record: &Record) -> Result<(), Error> {
         const SOON: Duration = Duration::from_secs(15);
 
         let mut left = Vec::new();
-        let gone = wait_until(SOON, "contenders to go", async || {
+        let gone = wait_until(SOON, "queue entries to disappear", async || {
             match self.store.contenders().await {
                 Ok(found) => left = found,
                 Err(_) => return false,
@@ -192,7 +193,8 @@ impl Servers {
     }
 
     async fn history(&self, events: Vec<Event>, record: &Record) -> Result<History, Error> {
-        let wrong = |answer: &str| Error::Answer { asked: "the database".into(), answer: answer.to_owned() };
+        let wrong =
+            |answer: &str| Error::Answer { asked: "the history query".into(), answer: answer.to_owned() };
         let asked =
             "SELECT path, value, token, op FROM increment ORDER BY pg_xact_commit_timestamp(xmin), id";
         let mut increments = Vec::new();
@@ -221,16 +223,18 @@ impl Servers {
     }
 }
 
-/// Three servers, with a directory whose sequence is about to end.
+/// Starts an ensemble of three servers in which the sequence counter of [`WRAPPING`] is about to
+/// overflow.
 pub(super) async fn ensemble() -> Result<Ensemble, Error> {
     const CATCH_UP: Duration = Duration::from_mins(1);
 
-    // A leader notices after five seconds that it has no followers, so that the others may have ended a session by then. And
-    // a server reads 1,100,000 bytes at a time, so that a process that is killed needs no more locks to be too much for it.
+    // With `syncLimit=10`, an isolated leader takes five seconds to notice, which is long enough
+    // for the other members to expire a session. The lowered buffer limit makes a server read at
+    // most 1,100,000 bytes per message, so a few thousand locks of a killed process exceed it.
     let settings = ZooKeeper::builder().config_line("syncLimit=10").jute_max_buffer(550_000);
     let ensemble = Ensemble::start_with(3, &settings).await?;
     let member = ensemble.member(ensemble.leader().await?);
-    // Its child keeps the directory from being deleted as an empty one.
+    // The child node keeps the directory from being deleted for being empty.
     let child = format!("{WRAPPING}/config");
     member.create_node(WRAPPING, b"").await?;
     member.create_node(&child, b"").await?;
@@ -251,15 +255,16 @@ pub(super) async fn ensemble() -> Result<Ensemble, Error> {
     Ok(ensemble)
 }
 
-/// Every path can be locked and counted once more.
-async fn progress(holding: Holding, record: &Record) -> Result<(), Error> {
-    let desk = holder::open(&holding).await?;
+/// Checks that every path can still be locked and its counter incremented.
+async fn progress(holding: HolderArgs, record: &Record) -> Result<(), Error> {
+    let runner = holder::open(&holding).await?;
     for (number, path) in PATHS.into_iter().enumerate() {
         let start = Instant::now();
         let mut tries = 0;
         loop {
             tries += 1;
-            let outcome = desk.work(Work::plain(format!("end-{number}-{tries}"), path, desk.has_ttl)).await;
+            let outcome =
+                runner.work(Work::plain(format!("end-{number}-{tries}"), path, runner.has_ttl)).await;
             if outcome == Outcome::Ok {
                 break;
             }
@@ -270,11 +275,11 @@ async fn progress(holding: Holding, record: &Record) -> Result<(), Error> {
             }
         }
     }
-    desk.locks.close().await;
+    runner.locks.close().await;
     Ok(())
 }
 
-async fn tell_each_minute(record: &Record, logs: &Path) -> Result<(), Error> {
+async fn report_each_minute(record: &Record, logs: &Path) -> Result<(), Error> {
     const MINUTE: Duration = Duration::from_mins(1);
 
     let mut follower = Follower::default();
@@ -298,7 +303,7 @@ fn logs_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files.into_iter().filter(|file| file.extension().is_some_and(|end| end == "jsonl")).collect())
 }
 
-/// Counts of what there was.
+/// Formats the numbers of grants, commits, outcomes and faults.
 fn summary(events: &[Event], increments: usize, record: &Record) -> String {
     let mut outcomes: BTreeMap<Outcome, usize> = BTreeMap::new();
     let mut granted: BTreeSet<&str> = BTreeSet::new();
@@ -326,7 +331,7 @@ fn summary(events: &[Event], increments: usize, record: &Record) -> String {
     if increments > 0 {
         let _ = write!(text, ", commits {increments}");
     }
-    let _ = write!(text, ", on {} {}, {within} of them within one process", CROWDED.0, crowd.len());
+    let _ = write!(text, ", grants on {} {} ({within} handed over within a process)", CROWDED.0, crowd.len());
     let _ = write!(text, ", cancelled before the grant {waiting}");
     let _ = write!(text, "\n  outcomes:");
     for (outcome, count) in outcomes {
@@ -342,7 +347,7 @@ fn summary(events: &[Event], increments: usize, record: &Record) -> String {
     text
 }
 
-fn tell(violations: &[Violation], seed: u64) {
+fn print_violations(violations: &[Violation], seed: u64) {
     const MOST: usize = 20;
 
     let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
@@ -357,8 +362,8 @@ fn tell(violations: &[Violation], seed: u64) {
     println!("seed {seed}, violations: {kinds}");
 }
 
-/// Puts what is not in the logs beside them.
-fn keep(logs: &Path, history: &History) -> std::io::Result<()> {
+/// Writes the faults and the committed increments to files next to the logs.
+fn save_history(logs: &Path, history: &History) -> std::io::Result<()> {
     let mut text = String::new();
     for fault in &history.faults {
         let _ = writeln!(text, "{} {} {} {:?}", fault.begin, fault.end, fault.fault, fault.excuse);

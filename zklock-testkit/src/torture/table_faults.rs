@@ -1,4 +1,4 @@
-//! What is done to a database that has the locks, and to the way there.
+//! Injects faults into an SQL or Redis lock store and the network that leads to it.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::history::{Excuse, Reach};
 use super::holder::SESSION;
 use super::random::{Deck, Random};
 use super::record::Record;
-use super::store::{Home, Tables};
+use super::store::{Host, Tables};
 use crate::error::Error;
 use crate::proxy::Direction;
 
@@ -20,7 +20,7 @@ enum Kind {
     Restart,
 }
 
-/// The kinds of faults, each as often as it is wanted.
+/// The deck of fault kinds. A kind that is listed more often is injected more often.
 const DECK: [Kind; 9] = [
     Kind::Cut,
     Kind::Cut,
@@ -33,10 +33,10 @@ const DECK: [Kind; 9] = [
     Kind::Restart,
 ];
 
-/// Makes faults for so long, from choices that depend on the seed alone.
-pub(super) async fn keep_failing(tables: &Tables, mut random: Random, record: &Record) -> Result<(), Error> {
+/// Injects faults until the run's time is up. The choice of faults depends only on the seed.
+pub(super) async fn inject_faults(tables: &Tables, mut random: Random, record: &Record) -> Result<(), Error> {
     let Some(proxy) = &tables.proxy else {
-        // A file has no faults but those of the processes that use it.
+        // SQLite has no server and no network, so only the process faults apply to it.
         tokio::time::sleep(record.remaining()).await;
         return Ok(());
     };
@@ -49,37 +49,41 @@ pub(super) async fn keep_failing(tables: &Tables, mut random: Random, record: &R
         if !record.pause(pause).await {
             return Ok(());
         }
-        let _stage = record.among_others().await;
+        let _stage = record.start_shared_fault().await;
         let window = record.begin(&format!("{kind:?}Locks {{ {direction:?} }}"), Excuse::None, Reach::LOCKS);
-        match (kind, &tables.home) {
+        match (kind, &tables.host) {
             (Kind::Cut, _) => proxy.cut(),
             (Kind::BlackHole, _) => proxy.black_hole(direction),
             (Kind::Delay, _) => proxy.delay(delay, Direction::Both),
-            (Kind::Pause, Home::MariaDb(server)) => {
+            (Kind::Pause, Host::MariaDb(server)) => {
                 server.pause()?;
                 tokio::time::sleep(lasts).await;
                 server.resume()?;
             }
-            (Kind::Restart, Home::MariaDb(server)) => server.restart().await?,
-            (Kind::Pause, Home::Redis(server)) => {
-                // The next restart goes back to this state; one before it loses everything.
+            (Kind::Restart, Host::MariaDb(server)) => server.restart().await?,
+            (Kind::Pause, Host::Redis(server)) => {
+                // The next restart rolls Redis back to this snapshot. A restart before the first
+                // snapshot loses all data.
                 server.command("SAVE")?;
                 server.command("SCRIPT FLUSH")?;
                 server.pause()?;
                 tokio::time::sleep(lasts).await;
                 server.resume()?;
             }
-            (Kind::Restart, Home::Redis(server)) => {
+            (Kind::Restart, Host::Redis(server)) => {
                 server.restart().await?;
-                // It grants nothing until the holders that it has forgotten have given up.
+                // After a restart, zklock grants no lock until the holders that Redis has forgotten
+                // have timed out.
                 tokio::time::sleep(SESSION).await;
             }
-            // The server of the counters has faults of its own.
-            (_, Home::Postgres | Home::MySql { .. } | Home::Sqlite { .. }) => {}
+            // Only MariaDB and Redis are paused and restarted here. `process_faults` restarts
+            // PostgreSQL.
+            (_, Host::Postgres | Host::MySql { .. } | Host::Sqlite { .. }) => {}
         }
         tokio::time::sleep(lasts).await;
         proxy.heal()?;
-        // Whoever could not be heard knows by then whether he has lost his locks.
+        // Within one more session timeout, every disconnected client knows whether it has lost its
+        // locks.
         record.end(window, SESSION);
     }
 }

@@ -1,4 +1,5 @@
-//! One piece of work: take a lock, do something that must not be done twice at a time, give it back.
+//! The operations that holders run: take a lock, read or increment its counter, and release the
+//! lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,34 +11,36 @@ use super::event::{LockKind, Outcome, What};
 use super::log::{Log, now};
 use super::random::Random;
 
-/// The locks of a run; each has a counter of its name.
+/// The lock paths of a run, each with a flag for whether it is fair. Each path has a counter of the
+/// same name.
 pub(super) const PATHS: [(&str, bool); 7] =
-    [CROWDED, ("/fair/0", true), ("/fair/1", true), (WRAPPING, true), ("/plain/0", false), SHARED, LASTING];
+    [CROWDED, ("/fair/0", true), ("/fair/1", true), (WRAPPING, true), ("/plain/0", false), SHARED, WITH_TTL];
 
-/// Where readers, writers, permits and mutexes meet.
+/// The path on which read locks, write locks, semaphores and mutexes are mixed.
 const SHARED: (&str, bool) = ("/shared", true);
 
-/// Locked with a TTL, where the store has that.
-const LASTING: (&str, bool) = ("/lasting", true);
+/// The path that is locked with a time to live, if the store supports that.
+const WITH_TTL: (&str, bool) = ("/lasting", true);
 const TTL: Duration = Duration::from_secs(6);
 
-/// Where several tasks of one process wait behind one another, and those of other processes between them.
+/// The most contended path. Its queue mixes several tasks of one process with tasks of other
+/// processes.
 pub(super) const CROWDED: (&str, bool) = ("/crowded", true);
 
-/// Its directory's sequence is about to come to the end of its numbers.
+/// The path whose ZooKeeper sequence counter is about to overflow.
 pub(super) const WRAPPING: &str = "/wrapping";
 
-/// What all the work of a process goes through.
+/// Runs the operations of one holder process, and owns the connections and the log that they share.
 #[derive(Debug)]
-pub(super) struct Desk {
+pub(super) struct Runner {
     pub(super) locks: Locks,
-    /// For readers, past the proxy that fails: so that they may be earlier than a COMMIT that is late.
+    /// A pool for readers that bypasses the proxy, so that a read can overtake a delayed COMMIT.
     pub(super) direct: PgPool,
     pub(super) log: Log,
     pub(super) has_ttl: bool,
 }
 
-/// What is to be done, drawn before anything happens.
+/// The plan of one operation, which is drawn at random before the operation starts.
 #[derive(Debug, Clone)]
 pub(super) struct Work {
     pub(super) op: String,
@@ -45,27 +48,29 @@ pub(super) struct Work {
     pub(super) fair: bool,
     kind: LockKind,
     pub(super) increments: bool,
-    /// How long the body takes, in steps between which it looks at its guard.
+    /// The body sleeps `steps` times for `step`, and checks its guard between the sleeps.
     pub(super) steps: u64,
     pub(super) step: Duration,
-    pub(super) gives: Ending,
-    /// When the caller goes away, if so.
-    pub(super) leaves: Option<Duration>,
+    pub(super) ending: Ending,
+    /// The delay after which the caller cancels the operation, if it does.
+    pub(super) cancel_after: Option<Duration>,
     pub(super) inspects: bool,
 }
 
-/// How a body ends that is not stopped.
+/// How the body ends if it is not cancelled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
-    Well,
+    Success,
     Error,
     Panic,
-    /// Well, for all that it says: it has given up a COPY, and its connection is an answer behind.
-    Behind,
+    /// The body returns `Ok` after abandoning a COPY, which leaves its connection one reply out of
+    /// step.
+    AbandonedCopy,
 }
 
 impl Work {
-    /// The tasks with an even number are those that crowd; one in six keeps to the path that is shared.
+    /// Draws a random operation. Tasks with an even number always use the crowded path, and one
+    /// task in six always uses the shared path.
     pub(super) fn draw(op: String, task: usize, has_ttl: bool, random: &mut Random) -> Self {
         let drawn = PATHS[random.index(PATHS.len())];
         let (path, fair) = match task % 6 {
@@ -74,65 +79,76 @@ impl Work {
             _ => drawn,
         };
         let kind = match ((path, fair), random.between(0, 10)) {
-            (LASTING, _) if has_ttl => LockKind::Ttl,
+            (WITH_TTL, _) if has_ttl => LockKind::Ttl,
             (SHARED, 0..3) => LockKind::Read,
             (SHARED, 3..7) => LockKind::Permit(2),
             (SHARED, 7..9) => LockKind::Write,
             _ => LockKind::Mutex,
         };
-        let is_alone = kind.most() == 1;
+        let is_alone = kind.max_holders() == 1;
         let (increments, inspects) = (is_alone && random.percent(60), is_alone && random.percent(50));
         let steps = random.between(1, 4);
         let millis = match random.between(0, 100) {
             0..70 => random.between(0, 10),
             70..92 => random.between(10, 100),
             92..97 => random.between(300, 800),
-            // Longer than the lock may be held.
+            // These bodies run for longer than the hold limit of one second.
             _ => random.between(1_000, 1_600),
         };
-        let gives = match random.between(0, 100) {
+        let ending = match random.between(0, 100) {
             0..5 => Ending::Error,
             5 => Ending::Panic,
-            6..9 => Ending::Behind,
-            _ => Ending::Well,
+            6..9 => Ending::AbandonedCopy,
+            _ => Ending::Success,
         };
-        // In a crowd the lock is waited for longer than that.
-        let leaves = random.percent(15).then(|| Duration::from_millis(random.between(0, 400)));
+        // On the crowded path, waiting takes longer than this delay, so waiters get cancelled too.
+        let cancel_after = random.percent(15).then(|| Duration::from_millis(random.between(0, 400)));
         let step = Duration::from_millis(millis) / u32::try_from(steps).unwrap_or(1);
-        Self { op, path, fair, kind, increments, steps, step, gives, leaves, inspects }
+        Self { op, path, fair, kind, increments, steps, step, ending, cancel_after, inspects }
     }
 
-    /// Something that is quick and must come to its end.
+    /// Returns a short increment that must succeed when no fault is active.
     pub(super) fn plain(op: String, (path, fair): (&'static str, bool), has_ttl: bool) -> Self {
-        let kind = if has_ttl && path == LASTING.0 { LockKind::Ttl } else { LockKind::Mutex };
-        let (steps, step, gives) = (1, Duration::ZERO, Ending::Well);
-        Self { op, path, fair, kind, increments: true, steps, step, gives, leaves: None, inspects: false }
+        let kind = if has_ttl && path == WITH_TTL.0 { LockKind::Ttl } else { LockKind::Mutex };
+        let (steps, step, ending) = (1, Duration::ZERO, Ending::Success);
+        Self {
+            op,
+            path,
+            fair,
+            kind,
+            increments: true,
+            steps,
+            step,
+            ending,
+            cancel_after: None,
+            inspects: false,
+        }
     }
 }
 
-impl Desk {
-    /// Does it, and writes down what happened.
+impl Runner {
+    /// Runs one operation, logs its events and returns its outcome.
     pub(super) async fn work(self: &Arc<Self>, work: Work) -> Outcome {
-        let Work { op, gives, leaves, .. } = work.clone();
+        let Work { op, ending, cancel_after, .. } = work.clone();
         self.asks(&work);
-        let desk = self.clone();
-        // A task, so that a panic in it is not ours.
+        let runner = self.clone();
+        // Run the body as a separate task, so that a panic in the body does not unwind this task.
         let mut body = tokio::spawn(async move {
             match (work.increments, work.fair) {
-                (true, _) if work.kind == LockKind::Write => increment_as_writer(&desk, &work).await,
-                (true, _) if work.kind == LockKind::Ttl => increment_with_ttl(&desk, &work).await,
-                (true, true) => increment_in_turn(&desk, &work).await.map(drop),
-                (true, false) => increment_unfairly(&desk, &work).await.map(drop),
-                (false, _) => desk.read(&work).await,
+                (true, _) if work.kind == LockKind::Write => increment_as_writer(&runner, &work).await,
+                (true, _) if work.kind == LockKind::Ttl => increment_with_ttl(&runner, &work).await,
+                (true, true) => increment_fairly(&runner, &work).await.map(drop),
+                (true, false) => increment_unfairly(&runner, &work).await.map(drop),
+                (false, _) => runner.read(&work).await,
             }
         });
-        let done = match leaves {
+        let done = match cancel_after {
             None => (&mut body).await,
             Some(after) => {
                 tokio::select! {
                     done = &mut body => done,
                     () = tokio::time::sleep(after) => {
-                        self.log.say(now(), &op, What::Leaving);
+                        self.log.append(now(), &op, What::Leaving);
                         body.abort();
                         (&mut body).await
                     }
@@ -141,27 +157,29 @@ impl Desk {
         };
         let (outcome, detail) = match done {
             Ok(Ok(())) => (Outcome::Ok, String::new()),
-            // What it has brought upon itself.
-            Ok(Err(Failure::Lock(Error::NotCommitted { .. }))) if gives == Ending::Behind => {
+            // The body caused this error itself by abandoning a COPY, so the error needs no fault
+            // as a cause.
+            Ok(Err(Failure::Lock(Error::NotCommitted { .. }))) if ending == Ending::AbandonedCopy => {
                 (Outcome::RolledBack, String::new())
             }
             Ok(Err(failure)) => failure.outcome(),
             Err(error) if error.is_panic() => (Outcome::Panicked, String::new()),
             Err(_) => (Outcome::Cancelled, String::new()),
         };
-        self.log.say(now(), &op, What::End { outcome, detail });
+        self.log.append(now(), &op, What::End { outcome, detail });
         outcome
     }
 
     fn asks(&self, work: &Work) {
         let &Work { ref op, path, fair, kind, increments, .. } = work;
-        self.log.say(now(), op, What::Asked { path: path.to_owned(), fair, increments });
+        self.log.append(now(), op, What::Asked { path: path.to_owned(), fair, increments });
         if kind != LockKind::Mutex {
-            self.log.say(now(), op, What::As { kind });
+            self.log.append(now(), op, What::As { kind });
         }
     }
 
-    /// Reads the counter with no transaction, and stays a while.
+    /// Takes the lock, reads the counter without a transaction, and keeps the lock for the planned
+    /// time.
     async fn read(&self, work: &Work) -> Result<(), Failure> {
         let lock = match work.kind {
             LockKind::Mutex => self.locks.mutex(work.path).fair(work.fair),
@@ -170,7 +188,9 @@ impl Desk {
             LockKind::Permit(permits) => self.locks.semaphore(work.path, permits),
             LockKind::Ttl => self.locks.mutex(work.path).ttl(TTL),
         };
-        // So that the queue tells which work stands where. A few bytes are never given back; so is the process.
+        // Pass the operation id as the function name, so that queue entries identify their
+        // operation. This leaks a few bytes per operation, which is harmless in a short-lived
+        // process.
         let function: &'static str = work.op.clone().leak();
         let mut guard = lock.timeout(HOLD).wait(WAIT).function(function).acquire().await?;
         self.granted(work, &guard);
@@ -179,7 +199,7 @@ impl Desk {
         }
         let read = guard.run(async {
             let value = counter(&self.direct, work.path).await?;
-            self.log.say(now(), &work.op, What::Read { value });
+            self.log.append(now(), &work.op, What::Read { value });
             self.stay(work, &guard).await
         });
         read.await??;
@@ -199,20 +219,21 @@ impl Desk {
         let Ok(queue) = self.locks.inspect(work.path).await else { return };
         let names = queue.into_iter().map(|entry| entry.function.unwrap_or_default());
         let ahead = names.take_while(|name| *name != work.op).collect();
-        self.log.say(asked, &work.op, What::Queue { ahead });
+        self.log.append(asked, &work.op, What::Queue { ahead });
         self.held(work, guard);
     }
 
     fn granted(&self, work: &Work, guard: &Guard) {
-        self.log.say(now(), &work.op, What::Granted { token: token(guard) });
+        self.log.append(now(), &work.op, What::Granted { token: token(guard) });
         self.held(work, guard);
     }
 
     fn held(&self, work: &Work, guard: &Guard) {
-        // Before the question: what is true afterwards was true all the time since the grant.
+        // Read the time before calling `is_held`. If the lock is still held afterwards, it was held
+        // at `at`.
         let at = now();
         if guard.is_held() {
-            self.log.say(at, &work.op, What::Held);
+            self.log.append(at, &work.op, What::Held);
         }
     }
 
@@ -222,21 +243,21 @@ impl Desk {
             tokio::time::sleep(work.step).await;
         }
         self.held(work, guard);
-        match work.gives {
-            Ending::Well | Ending::Behind => Ok(()),
+        match work.ending {
+            Ending::Success | Ending::AbandonedCopy => Ok(()),
             Ending::Error => Err(Failure::OnPurpose),
             Ending::Panic => panic!("on purpose"),
         }
     }
 
-    /// Reads in one statement and writes in another what was computed in between, which is wrong for whoever is not
-    /// alone.
+    /// Increments the counter with separate read and write statements. Without mutual exclusion,
+    /// this would lose updates.
     async fn increment(&self, work: &Work, guard: &Guard, tx: &mut PgConnection) -> Result<(), Failure> {
         self.granted(work, guard);
         let value = counter(&mut *tx, work.path).await? + 1;
         self.stay(work, guard).await?;
-        if work.gives == Ending::Behind {
-            return fall_behind(tx, work.path).await;
+        if work.ending == Ending::AbandonedCopy {
+            return abandon_copy(tx, work.path).await;
         }
         sqlx::query("UPDATE counter SET value = $1 WHERE path = $2")
             .bind(value)
@@ -255,8 +276,8 @@ impl Desk {
     }
 }
 
-/// Gives up a COPY, writes what must never be committed, and notices nothing.
-async fn fall_behind(tx: &mut PgConnection, path: &str) -> Result<(), Failure> {
+/// Abandons a COPY, then sends updates that must never be committed, and ignores all errors.
+async fn abandon_copy(tx: &mut PgConnection, path: &str) -> Result<(), Failure> {
     let mut inner = tx.begin().await?;
     drop(inner.copy_in_raw("COPY increment FROM STDIN").await?);
     let _ = inner.rollback().await;
@@ -270,51 +291,52 @@ async fn fall_behind(tx: &mut PgConnection, path: &str) -> Result<(), Failure> {
 const HOLD: Duration = Duration::from_secs(1);
 const WAIT: Duration = Duration::from_secs(3);
 
-#[zk_lock(path = path(work), timeout = "1s", wait = "3s", locks = desk.locks, transactional)]
-async fn increment_in_turn(
-    desk: &Desk,
+#[zk_lock(path = path(work), timeout = "1s", wait = "3s", locks = runner.locks, transactional)]
+async fn increment_fairly(
+    runner: &Runner,
     work: &Work,
     #[guard] guard: &Guard,
     #[tx] tx: &mut PgConnection,
 ) -> Result<(), Failure> {
-    desk.increment(work, guard, tx).await
+    runner.increment(work, guard, tx).await
 }
 
-#[zk_lock(path = path(work), fair = false, timeout = "1s", wait = "3s", locks = desk.locks, transactional)]
+#[zk_lock(path = path(work), fair = false, timeout = "1s", wait = "3s", locks = runner.locks, transactional)]
 async fn increment_unfairly(
-    desk: &Desk,
+    runner: &Runner,
     work: &Work,
     #[guard] guard: &Guard,
     #[tx] tx: &mut PgConnection,
 ) -> Result<(), Failure> {
-    desk.increment(work, guard, tx).await
+    runner.increment(work, guard, tx).await
 }
 
-#[zk_lock(path = path(work), write, timeout = "1s", wait = "3s", locks = desk.locks, transactional)]
+#[zk_lock(path = path(work), write, timeout = "1s", wait = "3s", locks = runner.locks, transactional)]
 async fn increment_as_writer(
-    desk: &Desk,
+    runner: &Runner,
     work: &Work,
     #[guard] guard: &Guard,
     #[tx] tx: &mut PgConnection,
 ) -> Result<(), Failure> {
-    desk.increment(work, guard, tx).await
+    runner.increment(work, guard, tx).await
 }
 
-#[zk_lock(path = path(work), ttl = TTL, timeout = "1s", wait = "3s", locks = desk.locks, transactional)]
+#[zk_lock(path = path(work), ttl = TTL, timeout = "1s", wait = "3s", locks = runner.locks, transactional)]
 async fn increment_with_ttl(
-    desk: &Desk,
+    runner: &Runner,
     work: &Work,
     #[guard] guard: &Guard,
     #[tx] tx: &mut PgConnection,
 ) -> Result<(), Failure> {
-    desk.increment(work, guard, tx).await
+    runner.increment(work, guard, tx).await
 }
 
 fn path(work: &Work) -> Result<LockPath, Error> {
     LockPath::try_from(work.path)
 }
 
-/// Tokens of two ensembles do not compare, so it says which one.
+/// Formats the fencing token with its ensemble id, because tokens of different ensembles are not
+/// comparable.
 fn token(guard: &Guard) -> String {
     let token = guard.fencing_token();
     format!("{}/{token}", token.ensemble())
@@ -324,11 +346,11 @@ async fn counter(database: impl sqlx::PgExecutor<'_>, path: &str) -> sqlx::Resul
     sqlx::query_scalar("SELECT value FROM counter WHERE path = $1").bind(path).fetch_one(database).await
 }
 
-/// Why a piece of work did not come to its end.
+/// The reason why an operation failed.
 #[derive(Debug)]
 pub(super) enum Failure {
     Lock(Error),
-    /// The body's own, so that it is rolled back.
+    /// A statement in the body failed, so the transaction is rolled back.
     Sql(sqlx::Error),
     OnPurpose,
 }

@@ -8,11 +8,11 @@ use super::install::Install;
 use crate::error::Error;
 use crate::server::Launch;
 
-/// Settings of a ZooKeeper server; see [`ZooKeeper::builder`].
+/// The settings of a ZooKeeper server, created by [`ZooKeeper::builder`].
 ///
-/// They do not apply to a server that is given by `ZKLOCK_TEST_ZOOKEEPER`.
+/// They do not apply to an external server selected by `ZKLOCK_TEST_ZOOKEEPER`.
 #[derive(Debug, Clone)]
-#[must_use = "it does nothing until started"]
+#[must_use = "a builder does nothing until `start` is called"]
 pub struct ZooKeeperBuilder {
     tick_time: Duration,
     min_session_timeout: Option<Duration>,
@@ -36,74 +36,79 @@ impl Default for ZooKeeperBuilder {
 }
 
 impl ZooKeeperBuilder {
-    /// The server's unit of time, in whole milliseconds; default 500 ms (ZooKeeper's own is 2 s or
-    /// 3 s). Sessions are expired in steps of a tick, so a short one makes for quick tests.
+    /// Sets the server's `tickTime`, in whole milliseconds. The default is 500 ms, where ZooKeeper
+    /// normally uses 2 s or 3 s. Sessions expire on tick boundaries, so a short tick makes tests
+    /// faster.
     pub fn tick_time(mut self, tick: Duration) -> Self {
         self.tick_time = tick;
         self
     }
 
-    /// The shortest session timeout that a client may have; default two ticks.
+    /// Sets the shortest session timeout that the server grants. The default is two ticks.
     pub fn min_session_timeout(mut self, timeout: Duration) -> Self {
         self.min_session_timeout = Some(timeout);
         self
     }
 
-    /// The longest session timeout that a client may have; default 60 s.
+    /// Sets the longest session timeout that the server grants. The default is 60 s.
     pub fn max_session_timeout(mut self, timeout: Duration) -> Self {
         self.max_session_timeout = timeout;
         self
     }
 
-    /// Whether each transaction is forced to the disk before it is answered; default no, which is
-    /// about twice as fast. Data survives [`ZooKeeper::kill`] either way, since the machine goes on.
+    /// Sets whether each transaction is flushed to disk before the server replies. The default is
+    /// `false`, which is about twice as fast. Data survives [`ZooKeeper::kill`] either way, because
+    /// the operating system keeps running.
     pub fn fsync(mut self, fsync: bool) -> Self {
         self.fsync = fsync;
         self
     }
 
-    /// The longest request or answer, in bytes (`jute.maxbuffer`); default ZooKeeper's own, 1 MiB.
+    /// Sets the maximum size of a request or reply in bytes (`jute.maxbuffer`). The default is
+    /// ZooKeeper's own, 1 MiB.
     pub fn jute_max_buffer(self, bytes: u32) -> Self {
         self.java_option(format!("-Djute.maxbuffer={bytes}"))
     }
 
-    /// How many connections one address may have (`maxClientCnxns`); default 0, which is no limit.
+    /// Sets the maximum number of connections per client address (`maxClientCnxns`). The default is
+    /// 0, which means no limit.
     pub fn max_client_connections(self, connections: u32) -> Self {
         self.config_line(format!("maxClientCnxns={connections}"))
     }
 
-    /// Whether nodes with a time to live are possible (`extendedTypesEnabled`); default yes, unlike in
-    /// ZooKeeper.
+    /// Sets whether nodes with a time to live are allowed (`extendedTypesEnabled`). The default is
+    /// `true`, unlike in ZooKeeper.
     pub fn extended_types(self, enabled: bool) -> Self {
         self.config_line(format!("extendedTypesEnabled={enabled}"))
     }
 
-    /// Any line of `zoo.cfg`; of two lines with the same name the later one counts.
+    /// Adds a line to `zoo.cfg`. If two lines set the same key, the later one wins.
     pub fn config_line(mut self, line: impl Into<String>) -> Self {
         self.config.push(line.into());
         self
     }
 
-    /// Any option of the Java machine, a system property for instance
-    /// (`-Dznode.container.checkIntervalMs=1000`); of two the later one counts.
+    /// Adds an option for the JVM, such as `-Dznode.container.checkIntervalMs=1000`. If two options
+    /// conflict, the later one wins.
     pub fn java_option(mut self, option: impl Into<String>) -> Self {
         self.java.push(option.into());
         self
     }
 
-    /// Starts the server and waits until it serves.
+    /// Starts the server and waits until it serves clients.
     pub async fn start(self) -> Result<ZooKeeper, Error> {
         ZooKeeper::start_with(&self).await
     }
 
-    /// Writes `zoo.cfg` into the folder and says how to run the server on it.
+    /// Writes `zoo.cfg` into `folder` and returns the command that starts the server with it.
     pub(crate) fn launch(&self, folder: &Path, port: u16, more: &[String]) -> Result<Launch, Error> {
         let install = Install::find()?;
         let config = folder.join("zoo.cfg");
         fs::write(&config, self.config(folder, port, more)).map_err(Error::io("writing zoo.cfg"))?;
         Ok(Launch::new(install.java, folder)
             .args([
-                // Start fast and stay small: there may be a dozen of these on two cores.
+                // Favor a fast start and little memory, because a dozen servers may share two
+                // cores.
                 "-Xmx256m",
                 "-XX:+UseSerialGC",
                 "-XX:TieredStopAtLevel=1",
@@ -115,7 +120,7 @@ impl ZooKeeperBuilder {
                 "-Dorg.slf4j.simpleLogger.showDateTime=true",
                 "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS",
                 "-Dzookeeper.jmx.log4j.disable=true",
-                // The log file is filled up to this size, in KiB, before anything is written.
+                // ZooKeeper preallocates its transaction log in blocks of this many KiB.
                 "-Dzookeeper.preAllocSize=256",
             ])
             .arg(format!("-Dzookeeper.forceSync={}", if self.fsync { "yes" } else { "no" }))
@@ -129,7 +134,7 @@ impl ZooKeeperBuilder {
     fn config(&self, folder: &Path, port: u16, more: &[String]) -> String {
         let mut text = String::new();
         let mut line = |name: &str, value: &dyn std::fmt::Display| {
-            // Writing to a String does not fail.
+            // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{name}={value}");
         };
         line("dataDir", &folder.join("data").display());

@@ -1,9 +1,9 @@
 use std::fmt;
 
-/// A node made for one test: below it the test is alone, on a server that it shares with others.
+/// A root node for one test, which isolates the test from others on a shared server.
 ///
-/// Made by [`ZooKeeper::chroot`](super::ZooKeeper::chroot). It is not deleted at the end, so that it
-/// can be looked at; it goes with the server.
+/// Created by [`ZooKeeper::chroot`](super::ZooKeeper::chroot). The node is not deleted when the
+/// test ends, so it can be inspected for as long as the server runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chroot {
     servers: String,
@@ -15,22 +15,23 @@ impl Chroot {
         Self { servers: servers.into(), path: path.into() }
     }
 
-    /// For `zklock`: `zk://127.0.0.1:23456/orders-1f3a`.
+    /// Returns the URL for zklock, such as `zk://127.0.0.1:23456/orders-1f3a`.
     pub fn url(&self) -> String {
         format!("zk://{self}")
     }
 
-    /// For other clients: `127.0.0.1:23456/orders-1f3a`.
+    /// Returns the connect string for a ZooKeeper client, such as `127.0.0.1:23456/orders-1f3a`.
     pub fn connect_string(&self) -> String {
         self.to_string()
     }
 
-    /// Where it is, seen from the root: `/orders-1f3a`.
+    /// Returns the absolute path of the node, such as `/orders-1f3a`.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// The same node by another way to the server, a [`Proxy`](crate::Proxy) for instance.
+    /// Returns the same node with a different server address, such as that of a
+    /// [`Proxy`](crate::Proxy).
     #[must_use]
     pub fn via(&self, servers: impl fmt::Display) -> Self {
         Self { servers: servers.to_string(), path: self.path.clone() }

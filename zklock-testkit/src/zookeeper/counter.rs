@@ -6,21 +6,22 @@ use super::ZooKeeper;
 use crate::error::Error;
 
 impl ZooKeeper {
-    /// Makes a server that was killed believe that `child` was the `counter`th child of its parent, where the next
-    /// sequential nodes are numbered on from: so a test gets to the end of the numbers, 2147483647, without two
-    /// billion nodes.
+    /// Sets the sequence counter of the parent of `child` on a server that has been killed. After a
+    /// restart, new sequential nodes are numbered from `counter`. This lets a test reach the last
+    /// sequence number, 2147483647, without creating two billion nodes.
     ///
-    /// It is a change to the creation of `child` in the server's transaction log. In an ensemble, kill all members
-    /// and do it to each.
+    /// The method edits the transaction that created `child` in the server's log. In an ensemble,
+    /// kill all members and call it on each of them.
     ///
     /// # Errors
     ///
-    /// [`Error::Io`] if the log cannot be changed, or the creation of `child` is not in it.
+    /// Returns [`Error::Io`] if the log cannot be edited, or does not contain exactly one creation
+    /// of `child`.
     pub fn set_child_counter(&self, child: &str, counter: i32) -> Result<(), Error> {
         let changed = change_all(&self.server()?.data().join("version-2"), child, counter);
         let changed = changed.and_then(|changed| match changed {
             1 => Ok(()),
-            other => Err(io::Error::other(format!("it was created {other} times"))),
+            other => Err(io::Error::other(format!("the log has {other} creations of the node, not one"))),
         });
         changed.map_err(Error::io(format!("changing the creation of {child} in ZooKeeper's log")))
     }
@@ -39,15 +40,19 @@ fn change_all(data: &Path, path: &str, counter: i32) -> io::Result<usize> {
     Ok(changed)
 }
 
-/// `FileTxnLog.java`: a head of 16 bytes, then of each transaction the checksum, the length, the bytes, and a `B`.
+/// Sets the counter in each log entry that creates `path`, and returns the number of changed
+/// entries.
+///
+/// The format is defined in `FileTxnLog.java`: a 16-byte header, and then for each transaction a
+/// checksum, a length, the payload and the byte `B`.
 fn change(log: &mut [u8], path: &str, counter: i32) -> usize {
     let mut changed = 0;
     let mut at = 16;
     while let Some(length) = number(log, at + 8) {
         let begin = at + 12;
         let Some(entry) = log.get_mut(begin..begin + length).filter(|entry| !entry.is_empty()) else { break };
-        if let Some(place) = counter_of(entry, path) {
-            entry[place..place + 4].copy_from_slice(&counter.to_be_bytes());
+        if let Some(offset) = counter_of(entry, path) {
+            entry[offset..offset + 4].copy_from_slice(&counter.to_be_bytes());
             let sum = u64::from(adler32(entry));
             log[at..at + 8].copy_from_slice(&sum.to_be_bytes());
             changed += 1;
@@ -57,10 +62,11 @@ fn change(log: &mut [u8], path: &str, counter: i32) -> usize {
     changed
 }
 
-/// Where the count stands in a `CreateTxn` for `path`: after path, data, access list and the ephemeral flag.
+/// Returns the offset of the parent's counter if `entry` is a `CreateTxn` for `path`. The counter
+/// follows the path, the data, the ACL and the ephemeral flag.
 fn counter_of(entry: &[u8], path: &str) -> Option<usize> {
     let skip = |at: usize| Some(at + 4 + number(entry, at)?);
-    // The transaction's own head: session, count, zxid, time, kind.
+    // The body follows the 32-byte transaction header: session, cxid, zxid, time and type.
     let body = 32;
     if !matches!(number(entry, 28)?, 1 | 15) || entry.get(body + 4..skip(body)?)? != path.as_bytes() {
         return None;
@@ -74,7 +80,7 @@ fn counter_of(entry: &[u8], path: &str) -> Option<usize> {
     Some(at + 1)
 }
 
-/// A length; "none", which is written as -1, is as short as nothing.
+/// Reads a big-endian length at offset `at`. ZooKeeper encodes null as -1, which is returned as 0.
 fn number(bytes: &[u8], at: usize) -> Option<usize> {
     let number = i32::from_be_bytes(bytes.get(at..at + 4)?.try_into().ok()?);
     usize::try_from(number.max(0)).ok()

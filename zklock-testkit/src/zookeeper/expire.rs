@@ -4,17 +4,17 @@ use super::ZooKeeper;
 use super::wire::Session;
 use crate::error::Error;
 
-/// Ends somebody else's session: a second client attaches to it with the same id and password, and
-/// closes it. The server deletes the session's ephemeral nodes at once; the first client hears of it
-/// when it connects again.
+/// Expires another client's session by attaching to it with its id and password and then closing
+/// it. The server deletes the session's ephemeral nodes at once, and the original client finds out
+/// when it reconnects.
 ///
-/// `connect_string` is that of any server that knows the session; a chroot in it is ignored. Where a
-/// client does not tell its password, use [`ZooKeeper::expire_session`].
+/// `connect_string` can name any server that knows the session; a chroot in it is ignored. If the
+/// client does not expose its password, use [`ZooKeeper::expire_session`].
 ///
 /// # Errors
 ///
-/// [`Error::Io`] if there is no such session (any more), the password is wrong, or nothing answers
-/// within 10 seconds.
+/// Returns [`Error::Io`] if the session does not exist, the password is wrong, or the server does
+/// not reply within 10 seconds.
 ///
 /// ```no_run
 /// # async fn example(id: i64, password: &[u8]) -> Result<(), zklock_testkit::Error> {
@@ -30,45 +30,48 @@ pub async fn expire_session(connect_string: &str, session_id: i64, password: &[u
         loop {
             let session = match Session::attach(server, session_id, password).await {
                 Ok(session) => session,
-                Err(error) if is_taken_back(&error) => {
+                Err(error) if is_owner_reconnected(&error) => {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                     continue;
                 }
-                // We have ended it, and only the answer was lost.
+                // The session is gone, so an earlier attempt closed it and only the reply was lost.
                 Err(error) if has_asked && error.kind() == ErrorKind::Other => return Ok(()),
                 Err(error) => return Err(error),
             };
             has_asked = true;
             match session.close().await {
-                Err(error) if is_taken_back(&error) => {}
+                Err(error) if is_owner_reconnected(&error) => {}
                 closed => return closed,
             }
         }
     };
     let done = tokio::time::timeout(Duration::from_secs(10), expire).await;
     done.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
-        .map_err(Error::io(format!("ending session {session_id:#x} at {server}")))
+        .map_err(Error::io(format!("expiring session {session_id:#x} at {server}")))
 }
 
-/// The first client has connected again: a session is on one connection at a time.
-fn is_taken_back(error: &std::io::Error) -> bool {
+/// Returns `true` if the error shows that the original client has reconnected. A session has one
+/// connection at a time, so the server then closes ours.
+fn is_owner_reconnected(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 
 impl ZooKeeper {
-    /// Ends somebody else's session, as [`expire_session`] does, without knowing its password. The
-    /// session of whoever holds an ephemeral node is [`Node::ephemeral_owner`](super::Node::ephemeral_owner).
+    /// Expires another client's session like [`expire_session`], but needs no password. To find the
+    /// session that owns an ephemeral node, read
+    /// [`Node::ephemeral_owner`](super::Node::ephemeral_owner).
     ///
     /// # Errors
     ///
-    /// As [`expire_session`].
+    /// The same as for [`expire_session`].
     pub async fn expire_session(&self, session_id: i64) -> Result<(), Error> {
         expire_session(self.connect_string(), session_id, &password_of(session_id)).await
     }
 }
 
-/// ZooKeeper's servers do not store passwords but derive them from the id, with Java's generator of
-/// random numbers and a constant: `ZooKeeperServer.generatePasswd`.
+/// Computes the password of a session. ZooKeeper does not store passwords. It derives them from the
+/// session id and a constant with Java's random number generator; see
+/// `ZooKeeperServer.generatePasswd`.
 fn password_of(session_id: i64) -> [u8; 16] {
     const SECRET: u64 = 0xB341_5C00;
     const MULTIPLIER: u64 = 0x5_DEEC_E66D;
@@ -78,7 +81,7 @@ fn password_of(session_id: i64) -> [u8; 16] {
     let mut password = [0; 16];
     for part in password.chunks_exact_mut(4) {
         state = state.wrapping_mul(MULTIPLIER).wrapping_add(0xB) & MASK;
-        // 32 bits from the 17th on, the lowest byte first.
+        // Like Java's `Random::nextBytes`, take bits 16 to 47 of the state, lowest byte first.
         part.copy_from_slice(&state.to_le_bytes()[2..6]);
     }
     password

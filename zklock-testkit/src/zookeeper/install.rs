@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::error::Error;
 use crate::server::find_program;
 
-/// A ZooKeeper on this machine.
+/// A ZooKeeper installation on this machine.
 #[derive(Debug, Clone)]
 pub(crate) struct Install {
     pub(crate) java: PathBuf,
@@ -19,7 +19,7 @@ impl Install {
         let java = find_program(&["java"], bin.as_slice()).ok_or(Error::NotInstalled {
             what: "Java, which ZooKeeper runs on,",
             how: "`apt-get install default-jre-headless`, or set JAVA_HOME, or set \
-                  ZKLOCK_TEST_ZOOKEEPER=host:port to use a server that runs already",
+                  ZKLOCK_TEST_ZOOKEEPER=host:port to use an external server",
         })?;
         Ok(Self { java, class_path })
     }
@@ -29,7 +29,7 @@ fn class_path() -> Result<OsString, Error> {
     if let Some(home) = env::var_os("ZOOKEEPER_HOME").filter(|home| !home.is_empty()) {
         return from_archive(Path::new(&home)).ok_or(Error::NotInstalled {
             what: "ZooKeeper",
-            how: "ZOOKEEPER_HOME is set, but there is no lib/zookeeper-<version>.jar below it: set it to the \
+            how: "ZOOKEEPER_HOME is set, but does not contain lib/zookeeper-<version>.jar; set it to the \
                   folder of an unpacked release 3.5.3 or later",
         });
     }
@@ -38,11 +38,11 @@ fn class_path() -> Result<OsString, Error> {
         .ok_or(Error::NotInstalled {
             what: "ZooKeeper",
             how: "`apt-get install libzookeeper-java`, or set ZOOKEEPER_HOME to the folder of an unpacked release, or \
-                  set ZKLOCK_TEST_ZOOKEEPER=host:port to use a server that runs already",
+                  set ZKLOCK_TEST_ZOOKEEPER=host:port to use an external server",
         })
 }
 
-/// An unpacked release has everything in `lib`.
+/// Returns the class path of the release unpacked at `home`, which has all its jars in `lib`.
 fn from_archive(home: &Path) -> Option<OsString> {
     let lib = home.join("lib");
     let has_it = lib.read_dir().ok()?.flatten().any(|file| {
@@ -53,7 +53,8 @@ fn from_archive(home: &Path) -> Option<OsString> {
     has_it.then(|| lib.join("*").into_os_string())
 }
 
-/// Debian's and Ubuntu's jar names its dependencies, but for something that writes the log.
+/// Returns the class path of the Debian or Ubuntu package. Its jar references all dependencies
+/// except a logging backend, so one is added here.
 fn from_debian() -> Option<OsString> {
     let jars = Path::new("/usr/share/java");
     let zookeeper = jars.join("zookeeper.jar");

@@ -1,18 +1,18 @@
-/// A node as the server has it, seen by a session that has nothing to do with the code under test.
+/// A ZooKeeper node, as read by a session that is independent of the code under test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Node {
-    /// What is stored in it.
+    /// The data stored in the node.
     pub data: Vec<u8>,
-    /// The transaction that made it.
+    /// The id of the transaction that created the node.
     pub czxid: i64,
-    /// The transaction that wrote its data last.
+    /// The id of the transaction that last changed the node's data.
     pub mzxid: i64,
-    /// How often its data was written since.
+    /// How many times the data has been changed since the node was created.
     pub version: i32,
-    /// The session that it belongs to; 0 if it is not ephemeral (ZooKeeper uses special values for
-    /// containers and nodes with a time to live).
+    /// The id of the owning session, or 0 if the node is not ephemeral. ZooKeeper uses special
+    /// values for containers and for nodes with a time to live.
     pub ephemeral_owner: i64,
-    /// How many children it has.
+    /// The number of children.
     pub children: i32,
 }

@@ -8,17 +8,18 @@ use crate::error::Error;
 use crate::port::Port;
 use crate::server::{Folder, Process};
 
-/// A ZooKeeper server of ours, alone or in an ensemble.
+/// A ZooKeeper process that this crate started, either standalone or as a member of an ensemble.
 #[derive(Debug)]
 pub(crate) struct Server {
-    // Dropped in this order: what runs in the folder ends before the folder goes.
+    // Fields are dropped in order, so the process is killed before its folder is removed.
     process: Process,
     folder: Folder,
     port: Port,
 }
 
 impl Server {
-    /// Starts a server; with `id`, as this member of the ensemble that `more` describes.
+    /// Starts a server. For a member of an ensemble, `id` is its server id and `more` holds the
+    /// `zoo.cfg` lines that describe the ensemble.
     pub(crate) fn spawn(
         settings: &ZooKeeperBuilder,
         port: Port,
@@ -48,7 +49,7 @@ impl Server {
         self.folder.path().join("data")
     }
 
-    /// Removes the data of a server that does not run, but for its place in an ensemble.
+    /// Deletes the data of a stopped server, but keeps its server id in the ensemble (`myid`).
     pub(crate) fn wipe(&self) -> Result<(), Error> {
         let data = self.data();
         let id = fs::read_to_string(data.join("myid")).ok().and_then(|id| id.trim().parse().ok());
@@ -56,15 +57,16 @@ impl Server {
         self.create_data(id)
     }
 
-    /// Waits until it answers, in whatever mode `srvr` gives.
+    /// Waits until the server serves clients, in any role.
     pub(crate) async fn serves(&self, deadline: Duration) -> Result<(), Error> {
         let start = Instant::now();
         let address = format!("127.0.0.1:{}", self.port());
         loop {
             if let Some(status) = self.process.ended() {
-                return Err(self.failed(format!("it ended with {status}")));
+                return Err(self.failed(format!("it exited with {status}")));
             }
-            // Whoever answers must be ours: the folder is named in the answer to `conf`.
+            // Another server might be listening on the port. The reply to `conf` contains the data
+            // folder, which shows whether the server is this one.
             if let Ok(answer) = words::ask(&address, "conf").await
                 && answer.contains(&*self.folder.path().to_string_lossy())
                 && let Ok(answer) = words::ask(&address, "srvr").await
@@ -72,14 +74,14 @@ impl Server {
             {
                 if let Some(version) = words::too_old(&answer) {
                     return Err(self.failed(format!(
-                        "version {version} is too old, 3.5.3 is the first with container nodes: set ZOOKEEPER_HOME \
+                        "version {version} is too old, because container nodes need 3.5.3; set ZOOKEEPER_HOME \
                          to the folder of a newer release"
                     )));
                 }
                 return Ok(());
             }
             if start.elapsed() > deadline {
-                return Err(self.failed(format!("it did not serve within {deadline:?}")));
+                return Err(self.failed(format!("it did not serve clients within {deadline:?}")));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -1,5 +1,5 @@
-//! As much of ZooKeeper's protocol as tests need to look at a server, and to end a session, without
-//! the code under test.
+//! A minimal ZooKeeper client, with which tests inspect a server and expire sessions independently
+//! of the code under test.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use tokio::net::{TcpStream, ToSocketAddrs};
 
 use super::node::Node;
 
-/// `OpCode` of `ZooDefs.java`.
+/// The request types, from `OpCode` in `ZooDefs.java`.
 mod opcode {
     pub(super) const CREATE: i32 = 1;
     pub(super) const DELETE: i32 = 2;
@@ -21,7 +21,8 @@ mod opcode {
 
 const NO_NODE: i32 = -101;
 
-/// A session, by a connection of its own. It does not ping, so it is for short use.
+/// A ZooKeeper session on its own connection. It sends no pings, so it is only suitable for brief
+/// use.
 #[derive(Debug)]
 pub(crate) struct Session {
     stream: TcpStream,
@@ -29,12 +30,12 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// A new session.
+    /// Opens a new session.
     pub(crate) async fn open(server: impl ToSocketAddrs) -> io::Result<Self> {
         Self::attach(server, 0, &[0; 16]).await
     }
 
-    /// Moves an existing session to this connection; id 0 asks for a new one.
+    /// Moves an existing session to a new connection. An `id` of 0 opens a new session.
     pub(crate) async fn attach(server: impl ToSocketAddrs, id: i64, password: &[u8]) -> io::Result<Self> {
         let mut stream = TcpStream::connect(server).await?;
         stream.set_nodelay(true)?;
@@ -47,17 +48,19 @@ impl Session {
         let (_version, timeout) = (answer.int()?, answer.int()?);
         let granted = answer.long()?;
         if timeout <= 0 || (id != 0 && granted != id) {
-            return Err(io::Error::other("no such session: it is over already, or the password is wrong"));
+            return Err(io::Error::other(
+                "no such session: it has already expired, or the password is wrong",
+            ));
         }
         Ok(Self { stream, last_xid: 0 })
     }
 
-    /// Ends the session: the server deletes its ephemeral nodes before it answers.
+    /// Closes the session. The server deletes the session's ephemeral nodes before it replies.
     pub(crate) async fn close(mut self) -> io::Result<()> {
         self.ask(opcode::CLOSE_SESSION, Record::default()).await.map(drop)
     }
 
-    /// Creates a persistent node that everybody may use.
+    /// Creates a persistent node that all clients may access.
     pub(crate) async fn create(&mut self, path: &str, data: &[u8]) -> io::Result<()> {
         const ALL: i32 = 31;
         const PERSISTENT: i32 = 0;
@@ -69,7 +72,7 @@ impl Session {
         self.ask(opcode::CREATE, body).await?.map(drop).map_err(|code| failed("create", path, code))
     }
 
-    /// Deletes a node of any version; false if it was not there.
+    /// Deletes a node regardless of its version. Returns `false` if the node did not exist.
     pub(crate) async fn delete(&mut self, path: &str) -> io::Result<bool> {
         let mut body = Record::default();
         body.bytes(path.as_bytes()).int(-1);
@@ -80,7 +83,8 @@ impl Session {
         }
     }
 
-    /// Deletes a node of any version if another one is there, in one transaction; false if either was not there.
+    /// Atomically deletes the node at `path`, regardless of its version, if the node `other`
+    /// exists. Returns `false` if either node did not exist.
     pub(crate) async fn delete_while(&mut self, path: &str, other: &str) -> io::Result<bool> {
         let mut body = Record::default();
         for (opcode, path) in [(opcode::CHECK, other), (opcode::DELETE, path)] {
@@ -93,14 +97,15 @@ impl Session {
             Err(NO_NODE) => return Ok(false),
             Err(code) => return Err(failed("multi", path, code)),
         };
-        // The answer to the check: its kind, or that of an error.
+        // The first result has the type `CHECK` if the transaction succeeded, and an error type
+        // otherwise.
         match Reader(&answer).int()? {
             opcode::CHECK => Ok(true),
             _ => Ok(false),
         }
     }
 
-    /// The node with its data, if it is there.
+    /// Reads a node with its data. Returns `None` if the node does not exist.
     pub(crate) async fn node(&mut self, path: &str) -> io::Result<Option<Node>> {
         let mut body = Record::default();
         body.bytes(path.as_bytes()).bool(false);
@@ -119,7 +124,7 @@ impl Session {
         Ok(Some(Node { data, czxid, mzxid, version, ephemeral_owner, children }))
     }
 
-    /// The names of its children, sorted; none if it is not there.
+    /// Returns the sorted names of a node's children, or an empty list if the node does not exist.
     pub(crate) async fn children(&mut self, path: &str) -> io::Result<Vec<String>> {
         let mut body = Record::default();
         body.bytes(path.as_bytes()).bool(false);
@@ -137,7 +142,7 @@ impl Session {
         Ok(names)
     }
 
-    /// One request, its answer's body or the server's error code.
+    /// Sends one request and returns the body of the reply, or the server's error code.
     async fn ask(&mut self, opcode: i32, body: Record) -> io::Result<Result<Vec<u8>, i32>> {
         self.last_xid += 1;
         let mut request = Record::default();
@@ -149,14 +154,14 @@ impl Session {
         let mut reader = Reader(&answer);
         let (xid, _zxid, code) = (reader.int()?, reader.long()?, reader.int()?);
         if xid != self.last_xid {
-            return Err(io::Error::other(format!("answer {xid} to request {}", self.last_xid)));
+            return Err(io::Error::other(format!("got a reply with xid {xid} to request {}", self.last_xid)));
         }
         Ok(if code == 0 { Ok(reader.0.to_vec()) } else { Err(code) })
     }
 }
 
 fn failed(operation: &str, path: &str, code: i32) -> io::Error {
-    io::Error::other(format!("{operation} of '{path}' failed with ZooKeeper's code {code}"))
+    io::Error::other(format!("{operation} of '{path}' failed with ZooKeeper error code {code}"))
 }
 
 async fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
@@ -166,7 +171,7 @@ async fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(frame)
 }
 
-/// Writes jute, ZooKeeper's way to put values into bytes.
+/// An encoder for Jute, ZooKeeper's serialization format.
 #[derive(Debug, Default)]
 struct Record(Vec<u8>);
 
@@ -199,12 +204,13 @@ impl Record {
     }
 }
 
-/// The length in front of a value. What is too long for it the server refuses anyway.
+/// Encodes the length prefix of a value. The length saturates, because the server would reject a
+/// value of that size anyway.
 fn length(value: &[u8]) -> [u8; 4] {
     u32::try_from(value.len()).unwrap_or(u32::MAX).to_be_bytes()
 }
 
-/// Reads jute.
+/// A decoder for Jute, ZooKeeper's serialization format.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -216,7 +222,7 @@ impl<'a> Reader<'a> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// A buffer or a text; ZooKeeper writes "none" as the length -1.
+    /// Reads a buffer or a string. ZooKeeper encodes null as length -1, which is returned as empty.
     fn bytes(&mut self) -> io::Result<&'a [u8]> {
         let length = usize::try_from(self.int()?).unwrap_or(0);
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(io::ErrorKind::UnexpectedEof)?;

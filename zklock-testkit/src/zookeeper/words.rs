@@ -4,9 +4,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Asks one of ZooKeeper's four-letter words on a connection of its own.
+/// Sends one of ZooKeeper's four-letter commands on a new connection and returns the reply.
 ///
-/// A server that is stopped accepts connections and does not answer, hence the limit of 2 seconds.
+/// The call times out after 2 seconds, because a paused server accepts connections but never
+/// replies.
 pub(crate) async fn ask(server: &str, word: &str) -> io::Result<String> {
     tokio::time::timeout(Duration::from_secs(2), async {
         let mut stream = TcpStream::connect(server).await?;
@@ -19,7 +20,7 @@ pub(crate) async fn ask(server: &str, word: &str) -> io::Result<String> {
     .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// The version that an answer to `srvr` tells, if it is too old for nodes that go when they are empty.
+/// Returns the version in a `srvr` reply if that version is too old to support container nodes.
 pub(crate) fn too_old(srvr: &str) -> Option<&str> {
     const OLDEST: [u32; 3] = [3, 5, 3];
 
@@ -29,22 +30,23 @@ pub(crate) fn too_old(srvr: &str) -> Option<&str> {
     numbers.lt(OLDEST).then_some(version)
 }
 
-/// The part that a server plays.
+/// The role of a ZooKeeper server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Mode {
-    /// It is alone.
+    /// The server is not part of an ensemble.
     Standalone,
-    /// It leads its ensemble.
+    /// The server leads its ensemble.
     Leader,
-    /// It follows the leader of its ensemble.
+    /// The server follows the leader of its ensemble.
     Follower,
-    /// It follows without a vote.
+    /// The server follows the leader, but does not vote.
     Observer,
 }
 
 impl Mode {
-    /// From the answer to `srvr`; none while the server serves nobody, as during an election.
+    /// Parses the role from a `srvr` reply. Returns `None` if the server is not serving clients,
+    /// for example during an election.
     pub(crate) fn from_srvr(answer: &str) -> Option<Self> {
         match answer.lines().find_map(|line| line.strip_prefix("Mode: "))?.trim() {
             "standalone" => Some(Self::Standalone),

@@ -1,5 +1,9 @@
-//! What client and server say to each other, as far as rules need it. No I/O here: bytes go in, and
-//! out comes what is to be done.
+//! Parses the wire protocols, as far as the proxy needs to match rules against requests.
+//!
+//! A `Conversation` detects the protocol from the first bytes of a connection and delegates to the
+//! parser in `zookeeper`, `postgres` or `mysql`. The parser splits the stream into messages with
+//! `frames`, matches each request against the rules, and pairs replies with requests. This module
+//! does no I/O: it takes bytes and returns the `Step`s that the connection must perform.
 
 mod frames;
 mod mysql;
@@ -11,29 +15,30 @@ use self::postgres::Postgres;
 use self::zookeeper::ZooKeeper;
 use super::rule::{Rule, Rules};
 
-/// What to do next in one direction.
+/// An action that the proxy performs on one direction of a connection.
 #[derive(Debug)]
 pub(crate) enum Step {
-    /// Pass this on.
+    /// Forward these bytes.
     Forward(Vec<u8>),
-    /// Wait until the rule lets go.
+    /// Wait until the rule is released.
     Hold(Rule),
-    /// End the connection.
+    /// Close the connection.
     Cut(Rule),
 }
 
-/// One connection's protocol and where it stands.
+/// The protocol and parser state of one connection.
 #[derive(Debug)]
 pub(crate) enum Conversation {
-    /// Nobody has said enough yet; what the client said so far.
+    /// The protocol is not known yet. Holds the bytes that the client has sent so far.
     Unknown(Vec<u8>),
     ZooKeeper(ZooKeeper),
     Postgres(Postgres),
     MySql(MySql),
-    /// A protocol that rules know nothing of, or one that is encrypted.
+    /// An unknown or encrypted protocol, whose bytes are forwarded without applying rules.
     Raw,
-    /// Between two ZooKeeper servers: in its first message a server says how it can be called back,
-    /// which must not lead past the proxies.
+    /// An election connection between two ZooKeeper servers. The first message contains the
+    /// sender's address for a return connection. The proxy replaces `address` with `instead`, so
+    /// that the return connection also goes through a proxy.
     Election {
         introduction: Vec<u8>,
         address: String,
@@ -46,22 +51,22 @@ impl Conversation {
         Self::Unknown(Vec::new())
     }
 
-    /// What the client says. Rules are asked here, before the server can answer.
-    pub(crate) fn client_says(&mut self, bytes: &[u8], rules: &Rules) -> Vec<Step> {
+    /// Handles bytes from the client. Rules are matched here, before the server can reply.
+    pub(crate) fn on_client_bytes(&mut self, bytes: &[u8], rules: &Rules) -> Vec<Step> {
         match self {
             Self::Unknown(said) => {
                 said.extend(bytes);
                 let said = std::mem::take(said);
-                let Some(conversation) = by_first_words(&said) else {
+                let Some(conversation) = detect_protocol(&said) else {
                     *self = Self::Unknown(said);
                     return Vec::new();
                 };
                 *self = conversation;
-                self.client_says(&said, rules)
+                self.on_client_bytes(&said, rules)
             }
-            Self::ZooKeeper(zookeeper) => zookeeper.client_says(bytes, rules),
-            Self::Postgres(postgres) => postgres.client_says(bytes, rules),
-            Self::MySql(mysql) => mysql.client_says(bytes, rules),
+            Self::ZooKeeper(zookeeper) => zookeeper.on_client_bytes(bytes, rules),
+            Self::Postgres(postgres) => postgres.on_client_bytes(bytes, rules),
+            Self::MySql(mysql) => mysql.on_client_bytes(bytes, rules),
             Self::Raw => vec![Step::Forward(bytes.to_vec())],
             Self::Election { introduction, address, instead } => {
                 introduction.extend(bytes);
@@ -72,28 +77,29 @@ impl Conversation {
         }
     }
 
-    /// What the server says.
-    pub(crate) fn server_says(&mut self, bytes: &[u8]) -> Vec<Step> {
+    /// Handles bytes from the server.
+    pub(crate) fn on_server_bytes(&mut self, bytes: &[u8]) -> Vec<Step> {
         match self {
-            // Of the protocols known here, only in this one the server begins.
+            // MySQL is the only supported protocol in which the server sends the first message.
             Self::Unknown(said) if said.is_empty() => {
                 *self = Self::MySql(MySql::default());
-                self.server_says(bytes)
+                self.on_server_bytes(bytes)
             }
-            Self::ZooKeeper(zookeeper) => zookeeper.server_says(bytes),
-            Self::Postgres(postgres) => postgres.server_says(bytes),
-            Self::MySql(mysql) => mysql.server_says(bytes),
+            Self::ZooKeeper(zookeeper) => zookeeper.on_server_bytes(bytes),
+            Self::Postgres(postgres) => postgres.on_server_bytes(bytes),
+            Self::MySql(mysql) => mysql.on_server_bytes(bytes),
             Self::Unknown(_) | Self::Raw | Self::Election { .. } => vec![Step::Forward(bytes.to_vec())],
         }
     }
 }
 
-/// The protocol, as soon as the client has said enough.
-fn by_first_words(said: &[u8]) -> Option<Conversation> {
+/// Detects the protocol from the client's first bytes. Returns `None` if more bytes are needed.
+fn detect_protocol(said: &[u8]) -> Option<Conversation> {
     const LONGEST_GREETING: u32 = 10_000;
 
-    // Greetings are short, so the first byte of their length tells other protocols already, and
-    // ZooKeeper's four-letter words.
+    // ZooKeeper and PostgreSQL clients begin with a short message whose big-endian length starts
+    // with a zero byte. Any other first byte means another protocol, or one of ZooKeeper's
+    // four-letter commands.
     if *said.first()? != 0 {
         return Some(Conversation::Raw);
     }
@@ -108,7 +114,11 @@ fn by_first_words(said: &[u8]) -> Option<Conversation> {
     })
 }
 
-/// Version (8 bytes), server number (8), length (4), address: see `QuorumCnxManager.InitialMessage`.
+/// Replaces `address` with `instead` in the first election message. Returns `None` if the message
+/// is incomplete.
+///
+/// The layout is version (8 bytes), server id (8), address length (4) and address. See ZooKeeper's
+/// `QuorumCnxManager.InitialMessage`.
 fn introduce(introduction: &[u8], address: &str, instead: &str) -> Option<Vec<u8>> {
     const HEAD: usize = 20;
 
@@ -126,7 +136,7 @@ fn introduce(introduction: &[u8], address: &str, instead: &str) -> Option<Vec<u8
 mod tests {
     use super::*;
 
-    /// All the bytes that steps let through.
+    /// Concatenates the bytes that `steps` forward.
     pub(super) fn forwarded(steps: &[Step]) -> Vec<u8> {
         let bytes = steps.iter().filter_map(|step| match step {
             Step::Forward(bytes) => Some(bytes.as_slice()),
@@ -139,9 +149,9 @@ mod tests {
     fn passes_on_what_it_does_not_know() {
         let mut conversation = Conversation::new();
         let rules = Rules::default();
-        assert_eq!(forwarded(&conversation.client_says(b"ru", &rules)), b"ru");
-        assert_eq!(forwarded(&conversation.client_says(b"ok", &rules)), b"ok");
-        assert_eq!(forwarded(&conversation.server_says(b"imok")), b"imok");
+        assert_eq!(forwarded(&conversation.on_client_bytes(b"ru", &rules)), b"ru");
+        assert_eq!(forwarded(&conversation.on_client_bytes(b"ok", &rules)), b"ok");
+        assert_eq!(forwarded(&conversation.on_server_bytes(b"imok")), b"imok");
     }
 
     #[test]
@@ -159,10 +169,10 @@ mod tests {
             instead: "127.0.0.1:10001".into(),
         };
         let rules = Rules::default();
-        assert_eq!(forwarded(&conversation.client_says(&said[..25], &rules)), b"");
+        assert_eq!(forwarded(&conversation.on_client_bytes(&said[..25], &rules)), b"");
         let mut rest = said[25..].to_vec();
         rest.extend(b"...");
-        assert_eq!(forwarded(&conversation.client_says(&rest, &rules)), wanted);
-        assert_eq!(forwarded(&conversation.client_says(b"more", &rules)), b"more");
+        assert_eq!(forwarded(&conversation.on_client_bytes(&rest, &rules)), wanted);
+        assert_eq!(forwarded(&conversation.on_client_bytes(b"more", &rules)), b"more");
     }
 }

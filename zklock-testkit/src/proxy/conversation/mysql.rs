@@ -5,8 +5,10 @@ use super::frames::Frames;
 use crate::proxy::request::Seen;
 use crate::proxy::rule::{Action, Rule, Rules};
 
-/// The protocol of MySQL and MariaDB: length (3 bytes), a sequence number that begins with 0 at each
-/// command, then the command. The answer's first packet has number 1.
+/// A parser for the protocol of MySQL and MariaDB.
+///
+/// A packet consists of a 3-byte length, a sequence number and the payload. Each command has
+/// sequence number 0, and the first packet of its reply has number 1.
 #[derive(Debug, Default)]
 pub(crate) struct MySql {
     requests: Frames,
@@ -16,7 +18,7 @@ pub(crate) struct MySql {
     answered: u64,
     last_number: u8,
     awaited: Option<(u64, Rule)>,
-    /// The statement being prepared, by the answer that will tell its number.
+    /// The statement that is being prepared, with the index of the reply that will contain its id.
     preparing: Option<(u64, Vec<u8>)>,
     statements: HashMap<u32, Vec<u8>>,
 }
@@ -33,7 +35,7 @@ mod command {
 }
 
 impl MySql {
-    pub(crate) fn client_says(&mut self, bytes: &[u8], rules: &Rules) -> Vec<Step> {
+    pub(crate) fn on_client_bytes(&mut self, bytes: &[u8], rules: &Rules) -> Vec<Step> {
         if self.encrypted {
             return vec![Step::Forward(bytes.to_vec())];
         }
@@ -41,7 +43,7 @@ impl MySql {
         let mut steps = Vec::new();
         while let Some(packet) = self.requests.next(length) {
             self.encrypted |= asks_for_encryption(&packet);
-            let rule = self.execution(&packet).and_then(|sql| rules.meet(&Seen::Sql(sql)));
+            let rule = self.execution(&packet).and_then(|sql| rules.match_request(&Seen::Sql(sql)));
             self.note_request(&packet);
             match rule.as_ref().map(Rule::action) {
                 Some(Action::DropRequest) => {
@@ -62,14 +64,15 @@ impl MySql {
         steps
     }
 
-    pub(crate) fn server_says(&mut self, bytes: &[u8]) -> Vec<Step> {
+    pub(crate) fn on_server_bytes(&mut self, bytes: &[u8]) -> Vec<Step> {
         if self.encrypted {
             return vec![Step::Forward(bytes.to_vec())];
         }
         self.answers.add(bytes);
         let mut steps = Vec::new();
         while let Some(packet) = self.answers.next(length) {
-            // A long answer comes by number 1 again, after 255 and 0.
+            // In a long reply, the sequence number wraps from 255 to 0. A 1 that follows a 0
+            // therefore does not start a new reply.
             let begins = packet[3] == 1 && self.last_number != 0;
             self.last_number = packet[3];
             if begins {
@@ -89,7 +92,7 @@ impl MySql {
         steps
     }
 
-    /// The statement that a packet executes.
+    /// Returns the text of the statement that `packet` executes, if any.
     fn execution<'a>(&'a self, packet: &'a [u8]) -> Option<&'a [u8]> {
         match command(packet)? {
             (command::QUERY, sql) => Some(sql),
@@ -130,13 +133,15 @@ fn length(bytes: &[u8]) -> Option<usize> {
     Some(HEAD + u32::from_le_bytes([*a, *b, *c, 0]) as usize)
 }
 
-/// Its kind and what follows, if this is a command; what belongs to connecting has other numbers.
+/// Returns the command byte and its arguments if `packet` is a command. Handshake packets are not
+/// commands, and have a non-zero sequence number.
 fn command(packet: &[u8]) -> Option<(u8, &[u8])> {
     let (kind, rest) = packet.get(HEAD..)?.split_first()?;
     (packet[3] == 0).then_some((*kind, rest))
 }
 
-/// The first answer of a client that goes on encrypted is short, and says so.
+/// Returns `true` if `packet` is the client's request to switch to TLS: a 32-byte handshake
+/// response with the `CLIENT_SSL` flag.
 fn asks_for_encryption(packet: &[u8]) -> bool {
     const CLIENT_SSL: u32 = 0x800;
 
@@ -163,9 +168,9 @@ mod tests {
 
     fn connected(rules: &Rules) -> MySql {
         let mut mysql = MySql::default();
-        mysql.server_says(&packet(0, b"\x0a10.11"));
-        mysql.client_says(&packet(1, &[0; 40]), rules);
-        mysql.server_says(&packet(2, b"\0\0\0"));
+        mysql.on_server_bytes(&packet(0, b"\x0a10.11"));
+        mysql.on_client_bytes(&packet(1, &[0; 40]), rules);
+        mysql.on_server_bytes(&packet(2, b"\0\0\0"));
         mysql
     }
 
@@ -175,11 +180,11 @@ mod tests {
         let mut mysql = connected(&rules);
         rules.add("COMMIT".into(), 1, Action::SwallowReply);
         let both = [packet(0, b"\x03SELECT 1"), packet(0, b"\x03COMMIT")].concat();
-        assert_eq!(forwarded(&mysql.client_says(&both, &rules)), both);
-        // So long that its numbers come round.
+        assert_eq!(forwarded(&mysql.on_client_bytes(&both, &rules)), both);
+        // This reply is long enough for its sequence numbers to wrap around.
         let numbers = (1..=255).chain(0..=255).chain(0..=100);
         let long: Vec<u8> = numbers.flat_map(|number| packet(number, b"row")).collect();
-        let steps = mysql.server_says(&[long.clone(), packet(1, b"\0ok")].concat());
+        let steps = mysql.on_server_bytes(&[long.clone(), packet(1, b"\0ok")].concat());
         assert_eq!(forwarded(&steps), long);
         assert!(matches!(steps.last(), Some(Step::Cut(_))));
     }
@@ -189,10 +194,10 @@ mod tests {
         let rules = Rules::default();
         let mut mysql = connected(&rules);
         let rule = rules.add("update orders".into(), 1, Action::DropRequest);
-        mysql.client_says(&packet(0, b"\x16UPDATE orders SET paid = ?"), &rules);
-        mysql.server_says(&packet(1, b"\0\x07\0\0\0rest"));
+        mysql.on_client_bytes(&packet(0, b"\x16UPDATE orders SET paid = ?"), &rules);
+        mysql.on_server_bytes(&packet(1, b"\0\x07\0\0\0rest"));
         assert_eq!(rule.seen(), 0);
-        let steps = mysql.client_says(&packet(0, b"\x17\x07\0\0\0rest"), &rules);
+        let steps = mysql.on_client_bytes(&packet(0, b"\x17\x07\0\0\0rest"), &rules);
         assert!(matches!(&*steps, [Step::Cut(_)]), "{steps:?}");
     }
 
@@ -200,11 +205,11 @@ mod tests {
     fn keeps_out_of_what_is_encrypted() {
         let rules = Rules::default();
         let mut mysql = MySql::default();
-        mysql.server_says(&packet(0, b"\x0a10.11"));
+        mysql.on_server_bytes(&packet(0, b"\x0a10.11"));
         let mut hello = packet(1, &[0; 32]);
         hello[5] = 0x08;
         let said = [hello, b"\x16\x03".to_vec()].concat();
-        assert_eq!(forwarded(&mysql.client_says(&said, &rules)), said);
-        assert_eq!(forwarded(&mysql.server_says(b"\x16\x03")), b"\x16\x03");
+        assert_eq!(forwarded(&mysql.on_client_bytes(&said, &rules)), said);
+        assert_eq!(forwarded(&mysql.on_server_bytes(b"\x16\x03")), b"\x16\x03");
     }
 }

@@ -5,23 +5,27 @@ use super::frames::{Frames, number, text};
 use crate::proxy::request::Seen;
 use crate::proxy::rule::{Action, Rule, Rules};
 
-/// PostgreSQL's protocol, version 3. What the client sends up to a Query or Sync is answered as a
-/// group, which ends with `ReadyForQuery`; so the answers are told apart by counting those.
+/// A parser for version 3 of the PostgreSQL protocol.
+///
+/// The server answers all messages up to a `Query` or `Sync` as one group, and ends its reply with
+/// `ReadyForQuery`. The parser pairs requests with replies by counting these groups.
 #[derive(Debug, Default)]
 pub(crate) struct Postgres {
     requests: Frames,
     answers: Frames,
     started: bool,
-    /// Requests for encryption, each answered with a single byte.
+    /// The number of unanswered encryption requests. The server answers each with a single byte.
     encryption_asked: u32,
     encrypted: bool,
-    /// Groups asked for and groups answered; connecting is the first.
+    /// The number of groups that the client has sent and the server has answered. The startup
+    /// exchange counts as the first group.
     asked: u64,
     answered: u64,
-    /// The answer that a rule waits for, and what has come of it.
+    /// The group whose reply a rule is waiting for. `withheld` buffers that reply until it is
+    /// complete.
     awaited: Option<(u64, Rule)>,
     withheld: Vec<u8>,
-    /// The text of prepared statements, and of portals bound to them, by their names.
+    /// The SQL text of each prepared statement and of each portal, by name.
     statements: HashMap<Vec<u8>, Vec<u8>>,
     portals: HashMap<Vec<u8>, Vec<u8>>,
 }
@@ -30,27 +34,27 @@ const SSL_REQUEST: i32 = 80_877_103;
 const GSS_REQUEST: i32 = 80_877_104;
 const VERSION_3: i32 = 3 << 16;
 
-/// Whether a connection that begins so speaks this protocol.
+/// Returns `true` if the code in a client's first message belongs to the PostgreSQL protocol.
 pub(super) fn begins_with(code: i32) -> bool {
     code & !0xffff == VERSION_3 || matches!(code, SSL_REQUEST | GSS_REQUEST)
 }
 
 impl Postgres {
-    pub(crate) fn client_says(&mut self, bytes: &[u8], rules: &Rules) -> Vec<Step> {
+    pub(crate) fn on_client_bytes(&mut self, bytes: &[u8], rules: &Rules) -> Vec<Step> {
         if self.encrypted {
             return vec![Step::Forward(bytes.to_vec())];
         }
         self.requests.add(bytes);
         let mut steps = Vec::new();
         while let Some(frame) = self.next_request() {
-            let rule = self.execution(&frame).and_then(|sql| rules.meet(&Seen::Sql(&sql)));
+            let rule = self.execution(&frame).and_then(|sql| rules.match_request(&Seen::Sql(&sql)));
             match rule.as_ref().map(Rule::action) {
                 Some(Action::DropRequest) => {
                     steps.extend(rule.map(Step::Cut));
                     return steps;
                 }
                 Some(Action::HoldRequest) => steps.extend(rule.map(Step::Hold)),
-                // Part of the group that is being asked for, which is not counted yet.
+                // This message belongs to a group that `self.asked` does not count yet.
                 Some(Action::SwallowReply | Action::HoldReply) => {
                     self.awaited = rule.map(|rule| (self.asked + 1, rule));
                 }
@@ -62,7 +66,7 @@ impl Postgres {
         steps
     }
 
-    pub(crate) fn server_says(&mut self, bytes: &[u8]) -> Vec<Step> {
+    pub(crate) fn on_server_bytes(&mut self, bytes: &[u8]) -> Vec<Step> {
         if self.encrypted {
             return vec![Step::Forward(bytes.to_vec())];
         }
@@ -93,7 +97,8 @@ impl Postgres {
         steps
     }
 
-    /// Messages before and including the startup message have no letter in front.
+    /// Returns the next complete client message. Messages up to and including the startup message
+    /// have no type byte.
     fn next_request(&mut self) -> Option<Vec<u8>> {
         let letter = usize::from(self.started);
         self.requests.next(|bytes| Some(letter + number(bytes.get(letter..)?)?.unsigned_abs() as usize))
@@ -109,7 +114,7 @@ impl Postgres {
         Some(answer)
     }
 
-    /// The statement that a message executes.
+    /// Returns the text of the statement that `frame` executes, if any.
     fn execution(&self, frame: &[u8]) -> Option<Vec<u8>> {
         let (letter, body) = self.letter_and_body(frame)?;
         let (first, _) = text(body)?;
@@ -172,14 +177,14 @@ mod tests {
         [8_i32.to_be_bytes(), code.to_be_bytes()].concat()
     }
 
-    /// A connection that has come up, with encryption asked for and declined.
+    /// Returns a parser after the startup exchange, in which the server declined encryption.
     fn connected(rules: &Rules) -> Postgres {
         let mut postgres = Postgres::default();
-        postgres.client_says(&hello(SSL_REQUEST), rules);
-        assert_eq!(forwarded(&postgres.server_says(b"N")), b"N");
-        postgres.client_says(&hello(VERSION_3), rules);
+        postgres.on_client_bytes(&hello(SSL_REQUEST), rules);
+        assert_eq!(forwarded(&postgres.on_server_bytes(b"N")), b"N");
+        postgres.on_client_bytes(&hello(VERSION_3), rules);
         let welcome = [message(b'R', &[0; 4]), message(b'Z', b"I")].concat();
-        assert_eq!(forwarded(&postgres.server_says(&welcome)), welcome);
+        assert_eq!(forwarded(&postgres.on_server_bytes(&welcome)), welcome);
         postgres
     }
 
@@ -189,13 +194,13 @@ mod tests {
         let mut postgres = connected(&rules);
         rules.add("commit".into(), 1, Action::SwallowReply);
         let both = [message(b'Q', b"SELECT 1\0"), message(b'Q', b"COMMIT\0")].concat();
-        assert_eq!(forwarded(&postgres.client_says(&both, &rules)), both);
+        assert_eq!(forwarded(&postgres.on_client_bytes(&both, &rules)), both);
         let first = [message(b'D', b"1"), message(b'C', b"SELECT 1\0"), message(b'Z', b"T")].concat();
         let second = [message(b'C', b"COMMIT\0"), message(b'Z', b"I")].concat();
         let (begin, end) = second.split_at(9);
-        let steps = postgres.server_says(&[&first, begin].concat());
+        let steps = postgres.on_server_bytes(&[&first, begin].concat());
         assert_eq!(forwarded(&steps), first);
-        assert!(matches!(&*postgres.server_says(end), [Step::Cut(_)]));
+        assert!(matches!(&*postgres.on_server_bytes(end), [Step::Cut(_)]));
     }
 
     #[test]
@@ -204,11 +209,11 @@ mod tests {
         let mut postgres = connected(&rules);
         let rule = rules.add("UPDATE orders".into(), 1, Action::DropRequest);
         let parse = [message(b'P', b"s1\0UPDATE orders SET paid = $1\0\0\0"), message(b'S', b"")].concat();
-        assert_eq!(forwarded(&postgres.client_says(&parse, &rules)), parse);
+        assert_eq!(forwarded(&postgres.on_client_bytes(&parse, &rules)), parse);
         assert_eq!(rule.seen(), 0);
         let bind = message(b'B', b"\0s1\0\0\0\0\0\0\0");
         let execute = [message(b'E', b"\0\0\0\0\0"), message(b'S', b"")].concat();
-        let steps = postgres.client_says(&[bind.clone(), execute].concat(), &rules);
+        let steps = postgres.on_client_bytes(&[bind.clone(), execute].concat(), &rules);
         assert_eq!(forwarded(&steps), bind);
         assert!(matches!(steps.last(), Some(Step::Cut(_))));
     }
@@ -217,9 +222,9 @@ mod tests {
     fn keeps_out_of_what_is_encrypted() {
         let rules = Rules::default();
         let mut postgres = Postgres::default();
-        postgres.client_says(&hello(SSL_REQUEST), &rules);
-        assert_eq!(forwarded(&postgres.server_says(b"S")), b"S");
-        assert_eq!(forwarded(&postgres.client_says(b"\x16\x03", &rules)), b"\x16\x03");
-        assert_eq!(forwarded(&postgres.server_says(b"\x16\x03")), b"\x16\x03");
+        postgres.on_client_bytes(&hello(SSL_REQUEST), &rules);
+        assert_eq!(forwarded(&postgres.on_server_bytes(b"S")), b"S");
+        assert_eq!(forwarded(&postgres.on_client_bytes(b"\x16\x03", &rules)), b"\x16\x03");
+        assert_eq!(forwarded(&postgres.on_server_bytes(b"\x16\x03")), b"\x16\x03");
     }
 }

@@ -3,23 +3,25 @@ use super::frames::{Frames, number};
 use crate::proxy::request::{Op, Seen};
 use crate::proxy::rule::{Action, Rule, Rules};
 
-/// ZooKeeper's client protocol: length, then number of the request (xid) and its kind; the answer
-/// carries the same number. The first message each way has neither.
+/// A parser for ZooKeeper's client protocol.
+///
+/// A request starts with its length, its id (xid) and its opcode, and the reply carries the same
+/// xid. The first message in each direction has neither an xid nor an opcode.
 #[derive(Debug, Default)]
 pub(crate) struct ZooKeeper {
     requests: Frames,
     answers: Frames,
     client_connected: bool,
     server_connected: bool,
-    /// Answers that rules wait for, by the number of their request.
+    /// The rules that are waiting for a reply, each with the xid of its request.
     awaited: Vec<(i32, Rule)>,
 }
 
-/// In place of the number that the first message does not have.
+/// A placeholder xid for the connect request, which has none.
 const CONNECT: i32 = i32::MIN;
 
 impl ZooKeeper {
-    pub(crate) fn client_says(&mut self, bytes: &[u8], rules: &Rules) -> Vec<Step> {
+    pub(crate) fn on_client_bytes(&mut self, bytes: &[u8], rules: &Rules) -> Vec<Step> {
         self.requests.add(bytes);
         let mut steps = Vec::new();
         while let Some(frame) = self.requests.next(length) {
@@ -29,7 +31,7 @@ impl ZooKeeper {
                 self.client_connected = true;
                 (CONNECT, Op::Connect)
             };
-            if let Some(rule) = rules.meet(&Seen::Op(op)) {
+            if let Some(rule) = rules.match_request(&Seen::Op(op)) {
                 match rule.action() {
                     Action::DropRequest => {
                         steps.push(Step::Cut(rule));
@@ -45,7 +47,7 @@ impl ZooKeeper {
         steps
     }
 
-    pub(crate) fn server_says(&mut self, bytes: &[u8]) -> Vec<Step> {
+    pub(crate) fn on_server_bytes(&mut self, bytes: &[u8]) -> Vec<Step> {
         self.answers.add(bytes);
         let mut steps = Vec::new();
         while let Some(frame) = self.answers.next(length) {
@@ -55,8 +57,8 @@ impl ZooKeeper {
                 self.server_connected = true;
                 CONNECT
             };
-            if let Some(place) = self.awaited.iter().position(|(awaited, _)| *awaited == xid) {
-                let (_, rule) = self.awaited.remove(place);
+            if let Some(index) = self.awaited.iter().position(|(awaited, _)| *awaited == xid) {
+                let (_, rule) = self.awaited.remove(index);
                 if rule.action() == Action::SwallowReply {
                     steps.push(Step::Cut(rule));
                     return steps;
@@ -78,9 +80,11 @@ fn op(frame: &[u8]) -> Op {
     if op == Op::Multi && is_check(frame).unwrap_or(false) { Op::Check } else { op }
 }
 
-/// Whether a multi has one operation, and that is a check: clients have no other way to send one.
+/// Returns whether a multi request consists of a single check. Clients can only send a check inside
+/// a multi.
 fn is_check(frame: &[u8]) -> Option<bool> {
-    /// Before each operation, and at the end: its kind, whether that is the end, and an error.
+    /// The size of the header that precedes each operation and ends the list: an opcode, a "done"
+    /// flag and an error code.
     const HEADER: usize = 4 + 1 + 4;
     const VERSION: usize = 4;
 
@@ -109,15 +113,15 @@ mod tests {
         let requests =
             [message(&[0, 9]), message(&[1, 15, 7]), message(&[2, 8]), message(&[3, 1]), message(&[4, 1])]
                 .concat();
-        // However the bytes come in.
+        // The parser must not depend on how the stream is split into reads.
         for part in requests.chunks(3) {
-            for step in zookeeper.client_says(part, &rules) {
+            for step in zookeeper.on_client_bytes(part, &rules) {
                 assert!(matches!(step, Step::Forward(_)));
             }
         }
         let answers = [message(&[0]), message(&[1, 0]), message(&[-1, 5]), message(&[2, 0])].concat();
-        assert_eq!(forwarded(&zookeeper.server_says(&answers)), answers);
-        let steps = zookeeper.server_says(&[message(&[3, 0]), message(&[4, 0])].concat());
+        assert_eq!(forwarded(&zookeeper.on_server_bytes(&answers)), answers);
+        let steps = zookeeper.on_server_bytes(&[message(&[3, 0]), message(&[4, 0])].concat());
         assert!(matches!(&*steps, [Step::Cut(_)]), "{steps:?}");
         assert_eq!(rule.seen(), 3);
     }
@@ -140,7 +144,7 @@ mod tests {
         rules.add(Op::Delete.into(), 1, Action::DropRequest);
         let mut zookeeper = ZooKeeper::default();
         let before = [message(&[0]), message(&[1, 9])].concat();
-        let steps = zookeeper.client_says(&[before.clone(), message(&[2, 2])].concat(), &rules);
+        let steps = zookeeper.on_client_bytes(&[before.clone(), message(&[2, 2])].concat(), &rules);
         assert_eq!(forwarded(&steps), before);
         assert!(matches!(steps.last(), Some(Step::Cut(_))));
     }

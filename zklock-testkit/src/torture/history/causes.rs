@@ -2,8 +2,10 @@ use std::collections::BTreeMap;
 
 use super::{History, Outcome, Reach, Violation, Work, process_of};
 
-/// Whoever was told that something failed must have had a fault that reaches him: when nothing is wrong nothing fails,
-/// but for bodies that fail by themselves or take too long, and callers who wait too long.
+/// Checks that every failed operation overlaps a fault that can cause its error.
+///
+/// Without a fault, an operation may fail only if its body fails or takes too long, or if it waits
+/// too long for the lock.
 pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violations: &mut Vec<Violation>) {
     for (op, work) in works {
         let Some((outcome, detail)) = work.end else { continue };
@@ -17,7 +19,8 @@ pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violati
             | Outcome::TransactionEnded
             | Outcome::CommitUnknown
             | Outcome::Database => Box::new(|reach| reach.transactions.include(process)),
-            // A statement of the body failed; on purpose there is nothing to say about it.
+            // A non-empty `detail` means that a statement in the body failed. Deliberate failures
+            // have no detail and need no cause.
             Outcome::RolledBack if !detail.is_empty() => {
                 Box::new(|reach| reach.transactions.include(process))
             }

@@ -2,7 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Excuse, History, Increment, Outcome, Violation, Work, ensemble_of, is_below, same_ensemble};
 
-/// Each increment once, in the order of the tokens, under its lock, and as its caller was told.
+/// Checks that each increment was committed once, in token order, under its lock, and in agreement
+/// with the outcome that its caller received.
 pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violations: &mut Vec<Violation>) {
     let mut paths: BTreeMap<&str, Vec<&Increment>> = BTreeMap::new();
     for increment in &history.increments {
@@ -19,7 +20,8 @@ pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violati
     honest(history, works, violations);
 }
 
-/// Each increment must have seen all others: the values are 1, 2, 3.. up to what the counter is.
+/// Checks that no update was lost: every increment produced a different value, and the counter
+/// equals the number of increments.
 fn lost_updates(path: &str, counter: i64, increments: &[&Increment], violations: &mut Vec<Violation>) {
     let mut values: BTreeMap<i64, &Increment> = BTreeMap::new();
     for increment in increments {
@@ -44,7 +46,8 @@ fn lost_updates(path: &str, counter: i64, increments: &[&Increment], violations:
 fn stale(path: &str, increments: &[&Increment], violations: &mut Vec<Violation>) {
     let mut gone = BTreeSet::new();
     for pair in increments.windows(2) {
-        // Of two ensembles the later one is that of the later commits: rows are given from one to the next.
+        // When the ensemble changes, the fence rows are handed over to the new one. A later commit
+        // with a token from a replaced ensemble is therefore stale.
         let stale = if same_ensemble(&pair[0].token, &pair[1].token) {
             pair[1].token < pair[0].token
         } else {
@@ -61,7 +64,7 @@ fn stale(path: &str, increments: &[&Increment], violations: &mut Vec<Violation>)
     }
 }
 
-/// Who has the lock must see all that was done under it before.
+/// Checks that each reader saw all increments that earlier holders of the lock committed.
 fn late(
     increments: &[&Increment],
     path: &str,

@@ -2,7 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Excuse, History, LockKind, Violation, Work, ensemble_of, process_of, same_ensemble};
 
-/// No more holders than their kind allows, in the order of the tokens, nobody past one who waits.
+/// Checks that no lock had more holders than its kind allows, that grants followed token order, and
+/// that no waiter was overtaken.
 pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violations: &mut Vec<Violation>) {
     let mut paths: BTreeMap<&str, Vec<Hold<'_>>> = BTreeMap::new();
     for (op, work) in works {
@@ -21,14 +22,14 @@ pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violati
         holds.sort_by_key(|hold| hold.begin);
         let certain = |hold: &&Hold<'_>| !history.freed_by_database || !works[hold.op].is_undone();
         overlaps(path, holds.iter().filter(certain), history, violations);
-        // Those who share are in no order among themselves.
-        holds.retain(|hold| hold.kind.most() == 1);
+        // Holders of a shared lock have no order among themselves, so only check exclusive holders.
+        holds.retain(|hold| hold.kind.max_holders() == 1);
         order(path, &holds, violations);
     }
     overtaken(works, violations);
 }
 
-/// The lock was surely held from begin to end.
+/// A period during which an operation certainly held its lock.
 struct Hold<'h> {
     op: &'h str,
     fair: bool,
@@ -47,7 +48,7 @@ fn overlaps<'a, 'h: 'a>(
     let mut holding: Vec<&Hold<'h>> = Vec::new();
     for hold in holds.filter(|hold| !expired(hold, history)) {
         holding.retain(|earlier| hold.begin < earlier.end);
-        let is_full = holding.len() >= hold.kind.most();
+        let is_full = holding.len() >= hold.kind.max_holders();
         if let Some(earlier) = holding.iter().find(|earlier| is_full || earlier.kind != hold.kind) {
             violations.push(Violation::Overlap {
                 path: path.to_owned(),
@@ -60,7 +61,7 @@ fn overlaps<'a, 'h: 'a>(
     }
 }
 
-/// Somebody ended its session behind its back, while it held the lock.
+/// Returns `true` if a fault expired the holder's session during `hold`.
 fn expired(hold: &Hold<'_>, history: &History) -> bool {
     history.faults.iter().any(|fault| {
         matches!(&fault.excuse, Excuse::Expired(process) if process == process_of(hold.op))
@@ -84,7 +85,7 @@ fn order(path: &str, holds: &[Hold<'_>], violations: &mut Vec<Violation>) {
         }
         if let Some(earlier) = highest.filter(|earlier| hold.token <= earlier.token) {
             let (path, earlier, later) = (path.to_owned(), earlier.op.to_owned(), hold.op.to_owned());
-            // On a fair path a token is the place in the queue.
+            // On a fair lock, the order of the tokens is the order of the queue.
             violations.push(if hold.fair {
                 Violation::OutOfOrder { path, earlier, later }
             } else {
@@ -96,7 +97,8 @@ fn order(path: &str, holds: &[Hold<'_>], violations: &mut Vec<Violation>) {
     }
 }
 
-/// Who was granted a fair lock while the server had somebody in front of him who waited, and went on to wait.
+/// Reports every fair lock that was granted while an operation ahead in the queue was still
+/// waiting.
 fn overtaken(works: &BTreeMap<&str, Work<'_>>, violations: &mut Vec<Violation>) {
     for (op, work) in works {
         let (Some((asked, ahead)), Some((_, held))) = (work.queue, work.hold()) else { continue };

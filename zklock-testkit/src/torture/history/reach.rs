@@ -1,36 +1,42 @@
-/// Whom a fault may disturb, and how: what a caller is told otherwise has no cause.
+/// The errors that a fault may cause, and in which processes. An error outside the reach of every
+/// concurrent fault is a violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reach {
-    /// Whose locks may be lost, or not be had because the lock service does not answer.
+    /// The processes that may lose locks, or fail to get them because the lock store does not
+    /// respond.
     pub locks: Whose,
-    /// Whose transactions may be rolled back, refused, or left unknown.
+    /// The processes whose transactions may be rolled back, be refused, or end with an unknown
+    /// outcome.
     pub transactions: Whose,
-    /// Whether fence rows may be found that were written under another ensemble.
+    /// Whether transactions may find fence rows that were written under a different ensemble.
     pub ensembles: bool,
 }
 
-/// Of which processes.
+/// The set of processes that a fault affects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Whose {
-    /// None.
+    /// No process.
     Nobodys,
-    /// The one of this name.
+    /// The process with this name.
     Of(String),
-    /// All.
+    /// All processes.
     Everybodys,
 }
 
 impl Reach {
-    /// It may disturb nobody.
+    /// The reach of a fault that must not cause any error.
     pub const NOTHING: Self = Self { locks: Whose::Nobodys, transactions: Whose::Nobodys, ensembles: false };
-    /// The database or the way to it.
+    /// The reach of a fault in the database or in the network that leads to it.
     pub const DATABASE: Self = Self { transactions: Whose::Everybodys, ..Self::NOTHING };
-    /// The lock service or the way to it. Who has lost a lock may keep the next one's transaction waiting.
+    /// The reach of a fault in the lock store or in the network that leads to it. It includes
+    /// transactions, because a holder that has lost its lock may block the next holder's
+    /// transaction.
     pub const LOCKS: Self = Self { locks: Whose::Everybodys, ..Self::DATABASE };
-    /// The lock service has another identity afterwards.
+    /// The reach of a fault after which the lock store has a new ensemble id.
     pub const ENSEMBLE: Self = Self { ensembles: true, ..Self::LOCKS };
 
-    /// One process, which may keep the transactions of the others waiting.
+    /// Returns the reach of a fault in one process. That process may lose its locks, and may block
+    /// the transactions of all other processes.
     pub fn process(name: &str) -> Self {
         Self { locks: Whose::Of(name.to_owned()), ..Self::DATABASE }
     }

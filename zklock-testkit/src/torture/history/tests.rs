@@ -1,14 +1,14 @@
-//! Histories that must be caught, and such that must not.
+//! Tests that the checker rejects invalid histories and accepts valid ones.
 
 use super::*;
 
-/// A history under construction, of one fair path.
+/// A builder for the history of one fair lock.
 #[derive(Default)]
-struct Story(History);
+struct Scenario(History);
 
 const PATH: &str = "/a";
 
-impl Story {
+impl Scenario {
     fn says(mut self, at: u64, op: &str, what: What) -> Self {
         self.0.events.push(Event { at, op: op.into(), what });
         self
@@ -64,9 +64,9 @@ impl Story {
     }
 }
 
-/// Two increments, one after the other.
-fn good() -> Story {
-    Story::default()
+/// Returns a valid history with two consecutive increments.
+fn good() -> Scenario {
+    Scenario::default()
         .asks("p0-0-1", true)
         .asks("p1-0-1", true)
         .holds("p0-0-1", "01", 10, 20)
@@ -84,29 +84,30 @@ fn nothing_is_wrong_with_a_good_one() {
 
 #[test]
 fn lines_come_in_any_order() {
-    let mut story = good();
-    story.0.events.reverse();
-    story.is(&[]);
+    let mut scenario = good();
+    scenario.0.events.reverse();
+    scenario.is(&[]);
 }
 
 #[test]
 fn two_hold_at_one_time() {
-    let story = || {
-        let story = Story::default().asks("p0-0-1", false).asks("p1-0-1", false);
-        story.holds("p0-0-1", "01", 10, 20).holds("p1-0-1", "02", 19, 30)
+    let scenario = || {
+        let scenario = Scenario::default().asks("p0-0-1", false).asks("p1-0-1", false);
+        scenario.holds("p0-0-1", "01", 10, 20).holds("p1-0-1", "02", 19, 30)
     };
-    story().is(&["overlap"]);
-    // Its session was ended behind its back, at that time or not.
-    story().with(18, 25, Excuse::Expired("p0".into())).is(&[]);
-    story().with(18, 25, Excuse::Expired("p2".into())).is(&["overlap"]);
-    story().with(21, 25, Excuse::Expired("p0".into())).is(&["overlap"]);
-    story().with(0, 99, Excuse::LateCommit).is(&["overlap"]);
+    scenario().is(&["overlap"]);
+    // An overlap is excused only if a holder's own session was expired during its hold.
+    scenario().with(18, 25, Excuse::Expired("p0".into())).is(&[]);
+    scenario().with(18, 25, Excuse::Expired("p2".into())).is(&["overlap"]);
+    scenario().with(21, 25, Excuse::Expired("p0".into())).is(&["overlap"]);
+    scenario().with(0, 99, Excuse::LateCommit).is(&["overlap"]);
 }
 
 #[test]
 fn a_long_hold_overlaps_more_than_its_neighbour() {
-    let story = ["p0-0-1", "p1-0-1", "p2-0-1"].into_iter().fold(Story::default(), |s, op| s.asks(op, false));
-    story
+    let scenario =
+        ["p0-0-1", "p1-0-1", "p2-0-1"].into_iter().fold(Scenario::default(), |s, op| s.asks(op, false));
+    scenario
         .holds("p0-0-1", "01", 10, 100)
         .holds("p1-0-1", "02", 20, 30)
         .holds("p2-0-1", "03", 40, 50)
@@ -115,52 +116,53 @@ fn a_long_hold_overlaps_more_than_its_neighbour() {
 
 #[test]
 fn a_hold_that_nobody_confirmed_is_none() {
-    let story = Story::default().asks("p0-0-1", false).asks("p1-0-1", false);
-    let story = story.says(10, "p0-0-1", What::Granted { token: "01".into() });
-    story.holds("p1-0-1", "02", 10, 30).is(&[]);
+    let scenario = Scenario::default().asks("p0-0-1", false).asks("p1-0-1", false);
+    let scenario = scenario.says(10, "p0-0-1", What::Granted { token: "01".into() });
+    scenario.holds("p1-0-1", "02", 10, 30).is(&[]);
 }
 
 #[test]
 fn tokens_go_back() {
-    let story = || {
-        let story = Story::default().asks("p0-0-1", false).asks("p1-0-1", false);
-        story.holds("p0-0-1", "02", 10, 20).holds("p1-0-1", "01", 30, 40)
+    let scenario = || {
+        let scenario = Scenario::default().asks("p0-0-1", false).asks("p1-0-1", false);
+        scenario.holds("p0-0-1", "02", 10, 20).holds("p1-0-1", "01", 30, 40)
     };
-    story().is(&["out of order"]);
-    story().unfair().is(&["token regression"]);
-    let same = Story::default().asks("p0-0-1", false).asks("p1-0-1", false).unfair();
+    scenario().is(&["out of order"]);
+    scenario().unfair().is(&["token regression"]);
+    let same = Scenario::default().asks("p0-0-1", false).asks("p1-0-1", false).unfair();
     same.holds("p0-0-1", "01", 10, 20).holds("p1-0-1", "01", 30, 40).is(&["token regression"]);
 }
 
 #[test]
 fn one_is_granted_past_another() {
-    let story = || {
-        Story::default()
+    let scenario = || {
+        Scenario::default()
             .asks("p0-0-1", false)
             .asks("p1-0-1", false)
             .says(11, "p1-0-1", What::Queue { ahead: vec!["p0-0-1".into(), "unknown".into()] })
             .holds("p1-0-1", "02", 10, 20)
     };
-    story().is(&["overtaken"]);
-    story().ends(30, "p0-0-1", Outcome::Busy).is(&["overtaken"]);
-    // It had gone, or it had had it, and its node was still to be deleted.
-    story().ends(9, "p0-0-1", Outcome::Busy).is(&[]);
-    story().says(9, "p0-0-1", What::Leaving).is(&[]);
-    story().holds("p0-0-1", "01", 5, 6).is(&[]);
+    scenario().is(&["overtaken"]);
+    scenario().ends(30, "p0-0-1", Outcome::Busy).is(&["overtaken"]);
+    // It is no violation if the operation ahead had already left or held the lock, and only its
+    // node remained to be deleted.
+    scenario().ends(9, "p0-0-1", Outcome::Busy).is(&[]);
+    scenario().says(9, "p0-0-1", What::Leaving).is(&[]);
+    scenario().holds("p0-0-1", "01", 5, 6).is(&[]);
 }
 
 #[test]
 fn an_update_is_lost() {
-    let story = good().asks("p2-0-1", true).holds("p2-0-1", "03", 50, 60);
-    story.commits("p2-0-1", "03", 2).ends(65, "p2-0-1", Outcome::Ok).is(&["lost update", "wrong count"]);
-    let mut story = good();
-    story.0.counters.insert(PATH.into(), 3);
-    story.is(&["wrong count"]);
+    let scenario = good().asks("p2-0-1", true).holds("p2-0-1", "03", 50, 60);
+    scenario.commits("p2-0-1", "03", 2).ends(65, "p2-0-1", Outcome::Ok).is(&["lost update", "wrong count"]);
+    let mut scenario = good();
+    scenario.0.counters.insert(PATH.into(), 3);
+    scenario.is(&["wrong count"]);
 }
 
 #[test]
 fn a_stale_holder_commits() {
-    Story::default()
+    Scenario::default()
         .asks("p0-0-1", true)
         .asks("p1-0-1", true)
         .holds("p0-0-1", "01", 10, 20)
@@ -174,19 +176,19 @@ fn a_stale_holder_commits() {
 
 #[test]
 fn the_lock_is_released_before_the_commit() {
-    let story = |value| {
+    let scenario = |value| {
         good()
             .asks("p2-0-1", false)
             .holds("p2-0-1", "03", 50, 60)
             .says(55, "p2-0-1", What::Read { value })
             .ends(65, "p2-0-1", Outcome::Ok)
     };
-    story(2).is(&[]);
-    story(1).is(&["commit after release"]);
-    story(0).is(&["commit after release", "commit after release"]);
-    story(1).with(35, 45, Excuse::LateCommit).is(&[]);
-    story(1).with(1, 5, Excuse::LateCommit).is(&["commit after release"]);
-    story(1).with(0, 99, Excuse::None).is(&["commit after release"]);
+    scenario(2).is(&[]);
+    scenario(1).is(&["commit after release"]);
+    scenario(0).is(&["commit after release", "commit after release"]);
+    scenario(1).with(35, 45, Excuse::LateCommit).is(&[]);
+    scenario(1).with(1, 5, Excuse::LateCommit).is(&["commit after release"]);
+    scenario(1).with(0, 99, Excuse::None).is(&["commit after release"]);
 }
 
 #[test]
@@ -203,9 +205,9 @@ fn a_commit_twice() {
 
 #[test]
 fn a_dishonest_outcome() {
-    let story = |outcome| {
-        let story = good().asks("p2-0-1", true).holds("p2-0-1", "03", 50, 60);
-        story.ends(65, "p2-0-1", outcome).reached(50, 60, Reach::ENSEMBLE)
+    let scenario = |outcome| {
+        let scenario = good().asks("p2-0-1", true).holds("p2-0-1", "03", 50, 60);
+        scenario.ends(65, "p2-0-1", outcome).reached(50, 60, Reach::ENSEMBLE)
     };
     let not = [
         Outcome::RolledBack,
@@ -222,24 +224,24 @@ fn a_dishonest_outcome() {
         Outcome::Backend,
     ];
     for outcome in not {
-        story(outcome).is(&[]);
-        story(outcome).commits("p2-0-1", "03", 3).is(&["dishonest outcome"]);
+        scenario(outcome).is(&[]);
+        scenario(outcome).commits("p2-0-1", "03", 3).is(&["dishonest outcome"]);
     }
-    story(Outcome::Ok).is(&["dishonest outcome"]);
+    scenario(Outcome::Ok).is(&["dishonest outcome"]);
     for unknown in [Outcome::CommitUnknown, Outcome::Cancelled] {
-        story(unknown).is(&[]);
-        story(unknown).commits("p2-0-1", "03", 3).is(&[]);
+        scenario(unknown).is(&[]);
+        scenario(unknown).commits("p2-0-1", "03", 3).is(&[]);
     }
 }
 
 #[test]
 fn a_killed_one_may_have_committed_or_not() {
-    let story = || good().asks("p2-0-1", true).holds("p2-0-1", "03", 50, 60);
-    story().is(&[]);
-    story().commits("p2-0-1", "03", 3).is(&[]);
+    let scenario = || good().asks("p2-0-1", true).holds("p2-0-1", "03", 50, 60);
+    scenario().is(&[]);
+    scenario().commits("p2-0-1", "03", 3).is(&[]);
 }
 
-/// Each failure that only a fault may cause, with one that may and such that may not.
+/// Pairs each error that needs a cause with one fault that explains it and some that do not.
 #[test]
 fn a_failure_without_a_cause() {
     let elsewhere =
@@ -256,38 +258,38 @@ fn a_failure_without_a_cause() {
         (Outcome::ForeignFence, Reach::ENSEMBLE, vec![Reach::LOCKS, Reach::DATABASE]),
     ];
     for (outcome, may, may_not) in cases {
-        let story = || Story::default().says(10, "p0-0-1", asked()).ends(20, "p0-0-1", outcome);
+        let scenario = || Scenario::default().says(10, "p0-0-1", asked()).ends(20, "p0-0-1", outcome);
         let name = ["failure without a cause"];
-        story().is(&name);
-        story().reached(15, 30, may.clone()).is(&[]);
-        // Too early, or too late.
-        story().reached(0, 9, may.clone()).reached(21, 30, may).is(&name);
+        scenario().is(&name);
+        scenario().reached(15, 30, may.clone()).is(&[]);
+        // A fault that ends before the operation or begins after it explains nothing.
+        scenario().reached(0, 9, may.clone()).reached(21, 30, may).is(&name);
         for reach in may_not {
-            story().reached(0, 99, reach).is(&name);
+            scenario().reached(0, 99, reach).is(&name);
         }
     }
     for outcome in
         [Outcome::Busy, Outcome::Overrun, Outcome::Panicked, Outcome::Cancelled, Outcome::RolledBack]
     {
-        Story::default().says(10, "p0-0-1", asked()).ends(20, "p0-0-1", outcome).is(&[]);
+        Scenario::default().says(10, "p0-0-1", asked()).ends(20, "p0-0-1", outcome).is(&[]);
     }
     let statement = What::End { outcome: Outcome::RolledBack, detail: "cut".into() };
-    let story = || Story::default().says(10, "p0-0-1", asked()).says(20, "p0-0-1", statement.clone());
-    story().is(&["failure without a cause"]);
-    story().reached(0, 99, Reach::DATABASE).is(&[]);
+    let scenario = || Scenario::default().says(10, "p0-0-1", asked()).says(20, "p0-0-1", statement.clone());
+    scenario().is(&["failure without a cause"]);
+    scenario().reached(0, 99, Reach::DATABASE).is(&[]);
 }
 
 fn asked() -> What {
     What::Asked { path: PATH.into(), fair: true, increments: false }
 }
 
-/// Tokens of two ensembles do not compare, but the earlier ensemble does not come back.
+/// Tokens of different ensembles are not comparable, but a replaced ensemble must never reappear.
 #[test]
 fn an_ensemble_follows_another() {
-    let story = |third: &str, fourth: &str| {
+    let scenario = |third: &str, fourth: &str| {
         ["p0-0-1", "p1-0-1", "p2-0-1", "p3-0-1"]
             .into_iter()
-            .fold(Story::default(), |story, op| story.asks(op, true))
+            .fold(Scenario::default(), |scenario, op| scenario.asks(op, true))
             .holds("p0-0-1", "old/08", 10, 20)
             .commits("p0-0-1", "old/08", 1)
             .ends(25, "p0-0-1", Outcome::Ok)
@@ -301,24 +303,24 @@ fn an_ensemble_follows_another() {
             .commits("p3-0-1", fourth, 4)
             .ends(85, "p3-0-1", Outcome::Ok)
     };
-    story("new/02", "new/03").is(&[]);
-    story("new/02", "new/01").is(&["out of order", "stale commit"]);
-    story("old/09", "old/10").is(&["old ensemble", "stale commit"]);
+    scenario("new/02", "new/03").is(&[]);
+    scenario("new/02", "new/01").is(&["out of order", "stale commit"]);
+    scenario("old/09", "old/10").is(&["old ensemble", "stale commit"]);
 }
 
 #[test]
 fn an_error_that_nothing_accounts_for() {
-    Story::default().asks("p0-0-1", true).ends(5, "p0-0-1", Outcome::Unexpected).is(&["unexpected error"]);
+    Scenario::default().asks("p0-0-1", true).ends(5, "p0-0-1", Outcome::Unexpected).is(&["unexpected error"]);
 }
 
 #[test]
 fn lines_are_read_as_they_were_written() {
-    let story = good()
+    let scenario = good()
         .says(1, "p", What::Queue { ahead: vec!["a".into()] })
         .says(2, "p", What::Leaving)
         .says(3, "p", What::Read { value: -1 })
         .says(4, "p", What::End { outcome: Outcome::CommitUnknown, detail: "why".into() });
-    for event in story.0.events {
+    for event in scenario.0.events {
         let line = serde_json::to_string(&event).unwrap();
         assert_eq!(serde_json::from_str::<Event>(&line).unwrap(), event, "{line}");
     }
@@ -328,9 +330,14 @@ fn lines_are_read_as_they_were_written() {
 fn only_readers_and_so_many_permits_hold_together() {
     use LockKind::{Permit, Read, Write};
     let together = |kinds: &[LockKind]| {
-        kinds.iter().zip(1..).fold(Story::default(), |story, (&kind, number)| {
+        kinds.iter().zip(1..).fold(Scenario::default(), |scenario, (&kind, number)| {
             let op = format!("p{number}-0-1");
-            story.asks(&op, false).says(0, &op, What::As { kind }).holds(&op, &number.to_string(), number, 9)
+            scenario.asks(&op, false).says(0, &op, What::As { kind }).holds(
+                &op,
+                &number.to_string(),
+                number,
+                9,
+            )
         })
     };
     together(&[Read, Read, Read]).is(&[]);
