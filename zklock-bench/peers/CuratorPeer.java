@@ -14,7 +14,7 @@ import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
 import org.apache.curator.retry.ExponentialBackoffRetry;
 
-/** Curator's InterProcessMutex as a contestant of zklock-bench: it does as it is told, line by line. */
+/** Curator's InterProcessMutex as a contestant of zklock-bench. Executes one command per line of input. */
 public final class CuratorPeer {
     private final CuratorFramework client;
     /** Whether all threads of a path use one mutex object, or each has its own. */
@@ -34,26 +34,26 @@ public final class CuratorPeer {
 
     public static void main(String[] args) throws Exception {
         CuratorPeer peer = new CuratorPeer(args[0], args[1].equals("shared"));
-        say("{}");
+        reply("{}");
         BufferedReader lines = new BufferedReader(new InputStreamReader(System.in));
         for (String line = lines.readLine(); line != null; line = lines.readLine()) {
             try {
-                say(peer.obey(line.split(" ")));
+                reply(peer.execute(line.split(" ")));
             } catch (Exception error) {
                 error.printStackTrace();
-                say("{\"error\":\"" + error.toString().replace('"', '\'').replace('\n', ' ') + "\"}");
+                reply("{\"error\":\"" + error.toString().replace('"', '\'').replace('\n', ' ') + "\"}");
             }
         }
         peer.client.close();
         System.exit(0);
     }
 
-    private static void say(String answer) {
+    private static void reply(String answer) {
         System.out.println(answer);
         System.out.flush();
     }
 
-    private String obey(String[] words) throws Exception {
+    private String execute(String[] words) throws Exception {
         switch (words[0]) {
             case "cycles":
                 return cycles(words[1], Integer.parseInt(words[2]), Long.parseLong(words[3]));

@@ -1,4 +1,4 @@
-"""kazoo's Lock as a contestant of zklock-bench: it does as it is told, line by line."""
+"""kazoo's Lock as a contestant of zklock-bench. Executes one command per line of input."""
 
 import json
 import sys
@@ -16,7 +16,7 @@ class Peer:
         self.held = None
         self.waiters = []
 
-    def obey(self, words):
+    def execute(self, words):
         order, args = words[0], words[1:]
         if order == "cycles":
             return self.cycles(args[0], int(args[1]), int(args[2]))
@@ -63,7 +63,7 @@ class Peer:
                 lock.release()
             return latencies
 
-        latencies = sorted(sum(side_by_side(run, tasks), []))
+        latencies = sorted(sum(run_concurrently(run, tasks), []))
         return {
             "count": len(latencies),
             "nanos": time.monotonic_ns() - start,
@@ -84,11 +84,11 @@ class Peer:
                 lock.release()
             return holds
 
-        return {"holds": sum(side_by_side(run, tasks), [])}
+        return {"holds": sum(run_concurrently(run, tasks), [])}
 
 
-def side_by_side(run, tasks):
-    """What `run` returns for each task; a thread that fails fails all."""
+def run_concurrently(run, tasks):
+    """Calls `run` on one thread per task and returns the results, or raises the first error."""
     results, errors = [None] * tasks, []
 
     def keep(task):
@@ -117,7 +117,7 @@ def main():
     print("{}", flush=True)
     for line in sys.stdin:
         try:
-            answer = peer.obey(line.split())
+            answer = peer.execute(line.split())
         except Exception as error:
             traceback.print_exc()
             answer = {"error": repr(error)}

@@ -8,50 +8,55 @@ use crate::{
     workload::{Store, Workload},
 };
 
-/// Measures zklock beside raw create + delete of nodes, and beside other locks, on servers of its own.
+/// Compares zklock with raw ZooKeeper requests and with other lock libraries, on servers that it
+/// starts itself.
 ///
-/// In each round all contestants run once, in turn, so that what else the machine does hits all alike; what is shown
-/// are medians of the rounds, and ratios that were formed within a round.
+/// Each contestant runs once per round, so background load affects all of them alike. The report
+/// shows medians over the rounds. Ratios are calculated within each round.
 ///
-/// `all` takes up to half an hour on two cores, which it wants for itself, and writes docs/benchmarks.md. A single
-/// workload takes a minute or two, and prints its tables: `paths --rounds 1 --skip kazoo` is quick.
+/// `all` takes up to half an hour on two otherwise idle cores. It writes the headline results to
+/// docs/benchmarks.md and the complete tables to target/benchmark-tables.md. A single workload
+/// takes a minute or two and prints its tables. For a quick run, try `paths --rounds 1 --skip
+/// kazoo`.
 #[derive(Debug, Parser)]
 #[command(name = "zklock-bench", arg_required_else_help = true)]
 pub(crate) struct Args {
-    /// What to measure.
+    /// The workload to run.
     #[arg(value_enum)]
     what: What,
 
-    /// How often each contestant runs.
+    /// How many times each contestant runs.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
 
-    /// How long each run takes.
+    /// The duration of each run, in seconds.
     #[arg(long, default_value = "1.5", value_parser = seconds)]
     seconds: Duration,
 
-    /// A peer to leave out; may be given several times. One that is not left out must start.
+    /// A peer to skip. Can be repeated. The benchmark fails if a peer that is not skipped cannot
+    /// start.
     #[arg(long, value_name = "PEER", value_parser = peer)]
     skip: Vec<String>,
 
-    /// How many servers vote [default: both, one after the other, for `all`; else one].
+    /// The number of ZooKeeper servers [default: both for `all`, otherwise one].
     #[arg(long)]
     servers: Option<Servers>,
 
-    /// Whether servers force each transaction to the disk [default: both for `all`; else on].
+    /// Whether the servers flush each transaction to disk [default: both for `all`, otherwise on].
     #[arg(long)]
     fsync: Option<Fsync>,
 
-    /// Where the locks of `payment` live; may be given several times [default: all].
+    /// The lock store for the `payment` workload. Can be repeated [default: all stores].
     #[arg(long)]
     store: Vec<Store>,
 
-    /// Where to write the report [default: docs/benchmarks.md, and payments.md beside it, for `all`; else none is written].
+    /// Where to write the report [default: docs/benchmarks.md and docs/payments.md for `all`,
+    /// otherwise no file].
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
 
-/// What is to be done, all defaults filled in.
+/// The options of a run, with all defaults filled in.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) workloads: Vec<Workload>,
@@ -61,14 +66,15 @@ pub(crate) struct Plan {
     pub(crate) setups: Vec<Setup>,
     pub(crate) out: Option<PathBuf>,
     pub(crate) stores: Vec<Store>,
-    /// Payments have a page of their own.
+    /// The output file of the `payment` workload, which has its own page.
     pub(crate) payments_out: Option<PathBuf>,
-    /// Whether all is measured, so that what stands beside the targets must be short.
+    /// Whether all workloads run. If so, setups other than `Setup::MAIN` are shortened to save
+    /// time.
     all: bool,
 }
 
 impl Plan {
-    /// Whether a setup is measured for less long, with fewer contestants.
+    /// Returns `true` if `setup` is measured with shorter runs and fewer contestants.
     pub(crate) fn is_brief_on(&self, setup: Setup) -> bool {
         self.all && setup != Setup::MAIN
     }
@@ -101,7 +107,7 @@ impl ValueEnum for What {
 
     fn to_possible_value(&self) -> Option<clap::builder::PossibleValue> {
         Some(match self {
-            Self::All => clap::builder::PossibleValue::new("all").help("all of these"),
+            Self::All => clap::builder::PossibleValue::new("all").help("all workloads below"),
             Self::One(workload) => clap::builder::PossibleValue::new(workload.word()).help(workload.about()),
         })
     }
@@ -166,7 +172,7 @@ fn seconds(text: &str) -> Result<Duration, String> {
     let seconds: f64 = text.parse().map_err(|error| format!("{error}"))?;
     match Duration::try_from_secs_f64(seconds) {
         Ok(time) if !time.is_zero() => Ok(time),
-        Ok(_) => Err("nothing can be seen in no time".into()),
+        Ok(_) => Err("the duration must be greater than zero".into()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -177,7 +183,7 @@ fn peer(word: &str) -> Result<String, String> {
     known
         .contains(&word)
         .then(|| word.to_owned())
-        .ok_or_else(|| format!("the peers are {}", known.join(", ")))
+        .ok_or_else(|| format!("unknown peer; use one of {}", known.join(", ")))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::{
     args::Plan,
     contestant::Contestant,
     launch::Launch,
-    processors::Processors,
+    processors::CpuTime,
     protocol::{Cycles, Order, Shape},
     report,
     results::{Case, Metric, Results, Sample, Topic},
@@ -25,7 +25,7 @@ pub(crate) fn main(plan: &Plan) -> anyhow::Result<()> {
 }
 
 async fn run(plan: &Plan) -> anyhow::Result<()> {
-    let (begun, processors) = (Instant::now(), Processors::now());
+    let (begun, processors) = (Instant::now(), CpuTime::now());
     let mut results = Results::default();
     for &setup in &plan.setups {
         let mut bench = Bench {
@@ -42,28 +42,30 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
             eprintln!("{setup}: warmed up for {seconds} s");
         }
         for workload in plan.workloads_on(setup) {
-            // Idle ones disturb the others.
+            // Stop the processes that this workload does not use, because even idle ones disturb
+            // the measurement.
             bench.teams.retain(|(_, processes), _| *processes == workload.processes());
             workload.run(&mut bench).await.with_context(|| format!("{workload}, {setup}"))?;
         }
     }
     let took = begun.elapsed();
-    let taken = Processors::now().zip(processors).map(|(now, then)| now.taken_since(then));
+    let steal = CpuTime::now().zip(processors).map(|(now, then)| now.steal_since(then));
     match &plan.out {
-        Some(out) => report::write(out, &results, plan, took, taken)?,
+        Some(out) => report::write(out, &results, plan, took, steal)?,
         None if matches!(plan.workloads[..], [Workload::Payment | Workload::Redis]) => {}
         None => print!("{}\n{}", report::text(&results), report::summary(&results)),
     }
-    eprintln!("{} s in all; taken by the host: {}", took.as_secs(), report::taken(taken));
+    eprintln!("finished in {} s; steal time: {}", took.as_secs(), report::steal(steal));
     Ok(())
 }
 
-/// One setup, with all that runs in it.
+/// The servers and contestant processes of one setup, and the methods with which workloads measure
+/// them.
 pub(crate) struct Bench<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) setup: Setup,
-    /// Started when they are first needed, and kept: a Java machine gets quick only with time. Before the servers, since
-    /// they end first.
+    /// The contestants' processes. They start on first use and are reused, because a JVM needs time
+    /// to warm up. This field precedes `servers` so that the processes are stopped first.
     teams: BTreeMap<(Contestant, usize), Team>,
     pub(crate) servers: Servers,
     sides: BTreeMap<Contestant, SideServer>,
@@ -76,12 +78,12 @@ impl Bench<'_> {
         Case { topic, setup: self.setup, size }
     }
 
-    /// How long a run takes.
+    /// Returns the duration of one run.
     pub(crate) fn time(&self) -> Duration {
         if self.is_brief() { self.plan.time / 2 } else { self.plan.time }
     }
 
-    /// Whether this setup stands beside that of the targets in a long run.
+    /// Returns `true` if this setup is measured with shorter runs and fewer contestants.
     pub(crate) fn is_brief(&self) -> bool {
         self.plan.is_brief_on(self.setup)
     }
@@ -90,7 +92,8 @@ impl Bench<'_> {
         if self.is_brief() { self.plan.rounds.min(3) } else { self.plan.rounds }
     }
 
-    /// Has each of the contestants that take part run once in each round; who begins changes from round to round.
+    /// Calls `run` once per round for each participating contestant, and records the samples. The
+    /// order of the contestants rotates between rounds.
     pub(crate) async fn rounds(
         &mut self,
         case: Case,
@@ -100,7 +103,7 @@ impl Bench<'_> {
         self.some_rounds(self.round_count(), case, contestants, run).await
     }
 
-    /// The same for at most so many rounds.
+    /// Like `rounds`, but runs at most the given number of rounds.
     pub(crate) async fn some_rounds(
         &mut self,
         rounds: usize,
@@ -114,8 +117,10 @@ impl Bench<'_> {
         .await
     }
 
-    /// The same in so many rounds that are too short to be shown one by one: for what is so brief that the machine may be
-    /// another one when the next has its turn.
+    /// Like `rounds`, but runs exactly the given number of rounds and does not print each one.
+    ///
+    /// Use many short rounds for small differences that changes in the machine's speed would
+    /// otherwise hide.
     pub(crate) async fn short_rounds(
         &mut self,
         rounds: usize,
@@ -152,7 +157,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// What a contestant reached in a round.
+    /// Prints and records the sample of one contestant in one round.
     pub(crate) fn add(&mut self, case: Case, round: usize, contestant: Contestant, sample: &Sample) {
         progress(case, round, contestant, sample);
         self.results.add(case, contestant, sample);
@@ -160,13 +165,14 @@ impl Bench<'_> {
 
     fn takes_part(&self, contestant: Contestant) -> bool {
         let skipped = contestant.peer().is_some_and(|peer| self.plan.skip.iter().any(|skip| skip == peer));
-        // Those are single servers, and force what they write to the disk.
+        // Redis, etcd and PostgreSQL run as single servers with fsync, so they are only comparable
+        // with the main setup.
         let elsewhere = !contestant.is_on_zookeeper() && self.setup != Setup::MAIN;
         let in_brief = contestant.peer().is_none_or(|peer| peer == "curator");
         !skipped && !elsewhere && (in_brief || !self.is_brief()) && SideServer::is_installed(contestant)
     }
 
-    /// So many processes of a contestant.
+    /// Returns the team of `processes` processes for a contestant, and starts it if necessary.
     pub(crate) async fn team(
         &mut self,
         contestant: Contestant,
@@ -176,10 +182,10 @@ impl Bench<'_> {
             let team = self.start(contestant, processes).await?;
             self.teams.insert((contestant, processes), team);
         }
-        self.teams.get_mut(&(contestant, processes)).context("it was just started")
+        self.teams.get_mut(&(contestant, processes)).context("the team is missing after it was started")
     }
 
-    /// Processes that nobody has used before.
+    /// Starts and warms up a new team that no earlier run has used.
     pub(crate) async fn start(&mut self, contestant: Contestant, processes: usize) -> anyhow::Result<Team> {
         let address = self.address(contestant).await?;
         let mut commands = Vec::new();
@@ -205,7 +211,7 @@ impl Bench<'_> {
         Ok(side.address().to_owned())
     }
 
-    /// Has a team's processes take and give back locks, all at the same time.
+    /// Makes all processes of a team acquire and release locks concurrently for one run.
     pub(crate) async fn cycles(
         &mut self,
         contestant: Contestant,
@@ -216,7 +222,7 @@ impl Bench<'_> {
         self.cycles_for(self.time(), contestant, processes, shape, tasks).await
     }
 
-    /// The same for so long.
+    /// Like `cycles`, but runs for the given `time`.
     pub(crate) async fn cycles_for(
         &mut self,
         time: Duration,
@@ -231,13 +237,10 @@ impl Bench<'_> {
         let all: Vec<Cycles> =
             self.team(contestant, processes).await?.ask(Order::Cycles { shape, tasks, millis }).await?;
         let requests = self.servers.requests().await? - before;
-        ensure!(
-            all.iter().all(|one| one.in_order != Some(false)),
-            "served a later contender before an earlier one"
-        );
+        ensure!(all.iter().all(|one| one.in_order != Some(false)), "the lock was not granted in FIFO order");
         let cycles: u64 = all.iter().map(|one| one.count).sum();
         let nanos = all.iter().map(|one| one.nanos).max().unwrap_or(0);
-        // Of several processes, the slowest.
+        // With several processes, report the latency of the slowest one.
         let micros = |of: fn(&Cycles) -> u64| all.iter().map(of).max().unwrap_or(0) as f64 / 1e3;
         let mut sample = vec![
             (Metric::CyclesPerSecond, cycles as f64 / (nanos as f64 / 1e9)),
@@ -251,7 +254,7 @@ impl Bench<'_> {
     }
 }
 
-/// So that whoever waits sees something.
+/// Prints one sample to stderr as a progress report.
 fn progress(case: Case, round: usize, contestant: Contestant, sample: &Sample) {
     let values: Vec<_> = sample
         .iter()

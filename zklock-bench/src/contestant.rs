@@ -1,41 +1,41 @@
 use std::fmt;
 
-/// Who is measured.
+/// A lock implementation or a baseline that the benchmark measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Contestant {
-    /// Create and delete of a node, which is no lock.
+    /// A baseline that creates and deletes a node without locking anything.
     Raw,
-    /// The requests that a fair lock of zklock sends, and nothing else.
+    /// A baseline that sends only the requests of zklock's fair lock, without using zklock.
     Bare,
     /// zklock with `fair = true`.
     Zklock,
     /// zklock with `fair = false`.
     ZklockUnfair,
-    /// The lock that comes with zookeeper-client.
+    /// The lock of the `zookeeper-client` crate.
     ClientLock,
-    /// Curator's `InterProcessMutex`, an object for each thread.
+    /// Curator's `InterProcessMutex`, with one object per thread.
     CuratorEach,
-    /// The same, one object for all threads.
+    /// Curator's `InterProcessMutex`, with one object shared by all threads.
     CuratorShared,
     Kazoo,
     Redis,
     Etcd,
     PostgresAdvisory,
-    /// A function that does next to nothing.
+    /// A trivial function without a lock.
     Plain,
-    /// Its body under a lock that is taken and given back by hand.
+    /// The trivial function under a lock that is acquired through the `Locks` API.
     ByHand,
-    /// The same function with the attribute.
+    /// The trivial function with `#[zk_lock]`.
     Annotated,
-    /// sqlx's begin and commit around a body, with no lock.
+    /// An sqlx transaction without a lock.
     PlainTransaction,
-    /// The same within a function that has the attribute without `transactional`.
+    /// An sqlx transaction inside a `#[zk_lock]` function that is not `transactional`.
     PlainTransactionUnderLock,
-    /// The attribute with it: fenced, with all that guards a transaction.
+    /// A `#[zk_lock(transactional)]` function, with fencing and all other safety checks.
     Transactional,
 }
 
-/// The two uses of Curator: which of them is better depends on what is done.
+/// The two ways to use Curator. Which one is faster depends on the workload.
 pub(crate) const CURATOR: [Contestant; 2] = [Contestant::CuratorEach, Contestant::CuratorShared];
 
 impl Contestant {
@@ -59,7 +59,7 @@ impl Contestant {
         Self::Transactional,
     ];
 
-    /// In tables.
+    /// Returns the name that is shown in tables.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Raw => "raw create + delete",
@@ -82,7 +82,8 @@ impl Contestant {
         }
     }
 
-    /// On the command line; the two uses of Curator are left out together.
+    /// Returns the name that `--skip` accepts, or `None` if this contestant cannot be skipped. Both
+    /// uses of Curator share one name.
     pub(crate) fn peer(self) -> Option<&'static str> {
         match self {
             Self::ClientLock => Some("client-lock"),
@@ -95,13 +96,14 @@ impl Contestant {
         }
     }
 
-    /// For processes and nodes.
+    /// Returns the name in a form that is valid as a command-line argument and as a node name.
     pub(crate) fn word(self) -> String {
         let letters = self.name().chars().filter(|letter| letter.is_ascii_alphanumeric() || *letter == ' ');
         letters.collect::<String>().to_lowercase().replace(' ', "-")
     }
 
-    /// Whether it uses the servers that all others use.
+    /// Returns `true` if the contestant uses the shared ZooKeeper servers and needs no server of
+    /// its own.
     pub(crate) fn is_on_zookeeper(self) -> bool {
         !matches!(self, Self::Redis | Self::Etcd | Self::PostgresAdvisory)
     }

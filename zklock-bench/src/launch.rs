@@ -1,4 +1,4 @@
-//! How the process of a contestant is started.
+//! Builds the command that starts a contestant's process.
 
 use std::{
     env,
@@ -15,10 +15,11 @@ use crate::{contestant::Contestant, peer};
 
 const CURATOR: &str = include_str!("../peers/CuratorPeer.java");
 const KAZOO: &str = include_str!("../peers/kazoo_peer.py");
-/// Where Debian and Ubuntu have them; what these need in turn they name themselves.
+/// The jars that Curator needs, as Debian and Ubuntu name them. Their manifests reference their
+/// dependencies.
 const JARS: [&str; 5] = ["curator-recipes", "curator-framework", "curator-client", "zookeeper", "slf4j-nop"];
 
-/// Makes what peers in other languages need, once.
+/// Builds the contestants' commands, and prepares the Java and Python peers on first use.
 #[derive(Default)]
 pub(crate) struct Launch {
     folder: Option<Folder>,
@@ -32,7 +33,7 @@ impl Launch {
             Contestant::CuratorShared => self.curator(address, "shared").await,
             Contestant::Kazoo => self.kazoo(address),
             _ => {
-                let mut command = ending_with_this(env::current_exe()?);
+                let mut command = killed_on_exit(env::current_exe()?);
                 command.args([peer::WORD, &contestant.word(), address]);
                 Ok(command)
             }
@@ -42,7 +43,7 @@ impl Launch {
     async fn curator(&mut self, address: &str, usage: &str) -> anyhow::Result<Command> {
         let jars = JARS.map(|jar| format!("/usr/share/java/{jar}.jar"));
         if let Some(missing) = jars.iter().find(|jar| !Path::new(jar).is_file()) {
-            bail!("there is no {missing}: run scripts/install-peers, or leave it out with --skip curator");
+            bail!("{missing} is missing; run scripts/install-peers, or pass --skip curator");
         }
         let classes = self.folder()?;
         let class_path = format!("{}:{}", classes.display(), jars.join(":"));
@@ -51,13 +52,14 @@ impl Launch {
             fs::write(&source, CURATOR)?;
             let mut javac = Command::new("javac");
             javac.args(["-nowarn", "-cp", &class_path, "-d"]).arg(&classes).arg(&source);
-            let compiled = javac.output().await.context(
-                "javac does not start: run scripts/install-peers, or leave Curator out with --skip curator",
-            )?;
+            let compiled = javac
+                .output()
+                .await
+                .context("javac failed to start; run scripts/install-peers, or pass --skip curator")?;
             ensure!(compiled.status.success(), "javac: {}", String::from_utf8_lossy(&compiled.stderr));
             self.curator_is_compiled = true;
         }
-        let mut java = ending_with_this("java");
+        let mut java = killed_on_exit("java");
         java.args(["-cp", &class_path, "CuratorPeer", address, usage]);
         Ok(java)
     }
@@ -66,12 +68,12 @@ impl Launch {
         let python = kazoo_python()?;
         ensure!(
             python.is_file(),
-            "there is no {}: run scripts/install-peers, or leave it out with --skip kazoo",
+            "{} is missing; run scripts/install-peers, or pass --skip kazoo",
             python.display()
         );
         let script = self.folder()?.join("kazoo_peer.py");
         fs::write(&script, KAZOO)?;
-        let mut command = ending_with_this(python);
+        let mut command = killed_on_exit(python);
         command.arg(script).arg(address);
         Ok(command)
     }
@@ -80,20 +82,27 @@ impl Launch {
         if self.folder.is_none() {
             self.folder = Some(Folder::create("peers")?);
         }
-        Ok(self.folder.as_ref().context("it was just made")?.path().to_owned())
+        Ok(self.folder.as_ref().context("the folder is missing after it was created")?.path().to_owned())
     }
 }
 
-/// A contestant that waits for a lock does not see the end of its input, nor does it give up when the servers are gone.
-fn ending_with_this(program: impl AsRef<OsStr>) -> Command {
+/// Returns a command whose process is killed when the benchmark exits. A contestant that is waiting
+/// for a lock would notice neither the end of its input nor the loss of the servers.
+fn killed_on_exit(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "--"]).arg(program);
     command
 }
 
-/// In the folder that cargo builds in, which this program is two levels below.
+/// Returns the interpreter of the virtual environment in which `scripts/install-peers` installs
+/// kazoo.
 pub(crate) fn kazoo_python() -> anyhow::Result<PathBuf> {
+    Ok(target_folder()?.join("kazoo/bin/python"))
+}
+
+/// Returns Cargo's target folder, which is two levels above this executable.
+pub(crate) fn target_folder() -> anyhow::Result<PathBuf> {
     let program = env::current_exe()?;
-    let target = program.ancestors().nth(2).context("this program is nowhere")?;
-    Ok(target.join("kazoo/bin/python"))
+    let target = program.ancestors().nth(2).context("this executable is not in a Cargo target folder")?;
+    Ok(target.to_owned())
 }

@@ -1,6 +1,16 @@
-//! Measures zklock beside raw nodes, Curator, kazoo and other locks, all in one run; `--help` says how.
+//! Benchmarks zklock against raw ZooKeeper requests, Curator, kazoo and other locks. Run it with
+//! `--help` for the options.
+//!
+//! `args` turns the command line into a plan. For each server setup in the plan, `bench` starts the
+//! `servers`, runs `warm_up`, and then runs each `workload`. A workload measures each `contestant`
+//! once per round and adds the samples to the `results`, from which `report` writes tables and
+//! plots.
+//!
+//! Most contestants run in separate processes. `launch` builds their command lines, `running` and
+//! `team` control them, and `protocol` defines the messages. For the Rust contestants, this
+//! executable starts itself again as a `peer`. The Java and Python peers are in the `peers` folder.
 
-// What is counted here has no digits to lose.
+// All counts in this program are small enough to convert to `f64` exactly.
 #![allow(clippy::cast_precision_loss)]
 
 mod args;

@@ -1,71 +1,72 @@
-//! What the bench and its contestants, each a process, say to one another: a line of words there, a line of JSON back.
+//! The protocol between the benchmark and a contestant's process. The benchmark sends a command as
+//! one line of words, and the contestant replies with one line of JSON.
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// What a contestant is told to do. The peers in other languages read the same lines.
+/// A command for a contestant. The Java and Python peers parse the same text format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Take and give back locks for so long: answered with [`Cycles`].
+    /// Acquire and release locks for `millis` milliseconds. The reply is [`Cycles`].
     Cycles { shape: Shape, tasks: usize, millis: u64 },
-    /// Hold one lock in turn with other processes: answered with [`Holds`]. Task `i` begins at
-    /// `start + i * stride`, and all end at `end`, by the clock that processes share.
+    /// Take turns with other processes in holding one lock. Task `i` starts at `start + i *
+    /// stride`, and all tasks stop at `end`, measured on the shared clock. The reply is [`Holds`].
     Holds { tasks: usize, hold_micros: u64, start: u64, stride: u64, end: u64 },
-    /// Hold the lock that others will queue for.
+    /// Acquire the lock that the waiters of `Queue` will wait for.
     Hold,
-    /// Give it back.
+    /// Release the lock acquired by `Hold`.
     Release,
-    /// Have so many tasks queue for it, each of which gives it back at once.
+    /// Start `tasks` waiters, each of which releases the lock as soon as it is granted.
     Queue { tasks: usize },
-    /// Answer when all of them have had it.
+    /// Reply once all waiters have held and released the lock.
     Drained,
-    /// Hold so many locks: answered with [`Kept`].
+    /// Acquire `locks` different locks and keep them. The reply is [`Kept`].
     Keep { locks: usize },
-    /// Give them back.
+    /// Release the locks acquired by `Keep`.
     Unkeep,
 }
 
-/// On which paths the tasks of [`Order::Cycles`] lock.
+/// The paths that the tasks of [`Order::Cycles`] lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// Each on one of its own, over and over.
+    /// Each task repeatedly locks its own path.
     Own,
-    /// All on one.
+    /// All tasks lock the same path.
     Shared,
-    /// Each cycle on one that was never used before.
+    /// Each cycle locks a path that has never been used.
     Cold,
-    /// As `Own`, with nothing on its way when a cycle begins.
+    /// Like `Own`, but each cycle starts only after all earlier requests have completed.
     Idle,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Cycles {
     pub(crate) count: u64,
-    /// Until the last lock was given back.
+    /// The duration of the run in nanoseconds, until the last release completed.
     pub(crate) nanos: u64,
-    /// Nanoseconds from the call to the grant.
+    /// The median time from the call to the grant, in nanoseconds.
     pub(crate) acquire_p50: u64,
     pub(crate) acquire_p99: u64,
-    /// Whether tokens grew from grant to grant, where they say in which order the holders came.
+    /// Whether the grants were in FIFO order, or `None` if the lock does not expose its order.
     #[serde(default)]
     pub(crate) in_order: Option<bool>,
 }
 
-/// When the lock was granted and when it was given back, hold by hold.
+/// The grant time and the release time of each hold.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Holds {
     pub(crate) holds: Vec<(u64, u64)>,
 }
 
-/// Bytes in memory.
+/// The resident set size in bytes before and after the locks were acquired.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Kept {
     pub(crate) before: u64,
     pub(crate) after: u64,
 }
 
-/// An answer that says no more than that it is done.
+/// A reply that only confirms that the command has completed.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Done {}
 
@@ -74,7 +75,7 @@ pub(crate) struct Failed {
     pub(crate) error: String,
 }
 
-/// Below the contestant's chroot.
+/// The paths that the workloads lock, relative to the contestant's chroot.
 pub(crate) const SHARED_PATH: &str = "/shared";
 pub(crate) const DRAINED_PATH: &str = "/drained";
 pub(crate) const COLD_FOLDER: &str = "/cold";
@@ -120,7 +121,7 @@ impl FromStr for Order {
             ["drained"] => Self::Drained,
             ["keep", locks] => Self::Keep { locks: locks.parse()? },
             ["unkeep"] => Self::Unkeep,
-            _ => anyhow::bail!("no contestant understands '{line}'"),
+            _ => anyhow::bail!("unknown command '{line}'"),
         })
     }
 }
@@ -140,7 +141,7 @@ impl Shape {
         shapes
             .into_iter()
             .find(|shape| shape.word() == word)
-            .ok_or_else(|| anyhow::anyhow!("there is no shape '{word}'"))
+            .ok_or_else(|| anyhow::anyhow!("unknown shape '{word}'"))
     }
 }
 

@@ -2,20 +2,20 @@ use std::{collections::BTreeMap, fmt};
 
 use crate::{contestant::Contestant, servers::Setup, stats::median};
 
-/// What was measured, for whom, round by round.
+/// All measurements by case, contestant and metric, with one value per round.
 #[derive(Debug, Default)]
 pub(crate) struct Results(BTreeMap<Case, BTreeMap<Contestant, BTreeMap<Metric, Vec<f64>>>>);
 
-/// What all contestants of a round had to do.
+/// One measured scenario, which becomes one table in the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Case {
     pub(crate) topic: Topic,
     pub(crate) setup: Setup,
-    /// How many tasks, waiters or locks there were.
+    /// The number of tasks, waiters or locks.
     pub(crate) size: usize,
 }
 
-/// What is looked at, in the order of the report.
+/// The subject of a table. The variants are in the order of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     Serial,
@@ -26,55 +26,55 @@ pub(crate) enum Topic {
     Handover,
     Drain,
     Memory,
-    /// Cycles against the number of tasks, each on its own path.
+    /// Throughput by number of tasks, each on its own path.
     Tasks,
-    /// What a waiter costs against the length of the queue, all of one process.
+    /// The cost per waiter by queue length, with all waiters in one process.
     LocalQueue,
-    /// The same, of two processes.
+    /// The cost per waiter by queue length, with the waiters split between two processes.
     ForeignQueue,
-    /// What an acquire costs against the number of locks that are held.
+    /// The cost of an acquire by the number of locks that are already held.
     Held,
     Macro,
     Transaction,
-    /// The same with locks in memory.
+    /// Like `Transaction`, but with in-memory locks.
     TransactionInMemory,
 }
 
-/// What is measured.
+/// A measured quantity, which becomes one column in a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Metric {
     CyclesPerSecond,
-    /// Microseconds from the call to the grant.
+    /// The time from the call to the grant, in microseconds.
     AcquireP50,
     AcquireP99,
-    /// The same, with nothing on its way when the call begins.
+    /// Like `AcquireP50`, but with no other request in flight when the call starts.
     IdleP50,
-    /// Microseconds from the call that gives back in one process to the grant in another.
+    /// The time from a release in one process to the grant in another, in microseconds.
     HandoverP50,
     HandoverP99,
-    /// How many of those there were.
+    /// The number of hand-overs that were measured.
     Handovers,
-    /// Requests at the servers.
+    /// The number of requests that the servers received per cycle.
     RequestsPerCycle,
-    /// From the release of the first holder to the end of the last.
+    /// The requests per waiter from the first release until the queue is empty.
     RequestsPerWaiter,
-    /// From the first waiter's call to the last one's place in the queue.
+    /// The requests per waiter from the first call until all waiters are in the queue.
     RequestsToQueue,
-    /// Microseconds, a waiter.
+    /// The time per waiter to fill the queue, in microseconds. `DrainTime` is the time to empty it.
     QueueTime,
     DrainTime,
-    /// Nodes that are still there a moment later.
+    /// The number of nodes that remain shortly after the run.
     LeftBehind,
-    /// Millions of bytes.
+    /// The growth of the resident set, in millions of bytes.
     MemoryGrowth,
-    /// Nanoseconds.
+    /// The time per call, in nanoseconds.
     CallTime,
-    /// Microseconds.
+    /// The median time per call, in microseconds.
     CallP50,
     CallP99,
 }
 
-/// What one run of one contestant gave.
+/// The measurements from one run of one contestant.
 pub(crate) type Sample = Vec<(Metric, f64)>;
 
 impl Metric {
@@ -86,14 +86,14 @@ impl Metric {
             Self::IdleP50 => "idle acquire p50, µs",
             Self::HandoverP50 => "hand-over p50, µs",
             Self::HandoverP99 => "hand-over p99, µs",
-            Self::Handovers => "hand-overs seen",
+            Self::Handovers => "hand-overs",
             Self::RequestsPerCycle => "requests/cycle",
             Self::RequestsPerWaiter => "requests/waiter to drain",
             Self::RequestsToQueue => "requests/waiter to queue",
             Self::QueueTime => "µs/waiter to queue",
             Self::DrainTime => "µs/waiter to drain",
             Self::LeftBehind => "nodes left behind",
-            Self::MemoryGrowth => "RSS grown by, MB",
+            Self::MemoryGrowth => "RSS growth, MB",
             Self::CallTime => "ns/call",
             Self::CallP50 => "call p50, µs",
             Self::CallP99 => "call p99, µs",
@@ -105,24 +105,24 @@ impl Topic {
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::Serial => "One task on one path",
-            Self::Cold => "One task, never the same path twice",
-            Self::Paths => "64 tasks of one session, each on a path of its own",
-            Self::OnePath => "64 tasks of one session on one path",
+            Self::Cold => "One task, with a new path for each cycle",
+            Self::Paths => "64 tasks in one session, each on its own path",
+            Self::OnePath => "64 tasks in one session on one path",
             Self::Processes => "4 processes with 8 tasks each on one path",
             Self::Handover => "Hand-over between processes",
-            Self::Drain => "A queue of 4 processes that is drained",
+            Self::Drain => "Draining a queue shared by 4 processes",
             Self::Memory => "Memory of held locks",
-            Self::Tasks => "Tasks, each on a path of its own",
-            Self::LocalQueue => "A queue of one process",
-            Self::ForeignQueue => "A queue of two processes",
+            Self::Tasks => "Scaling with one path per task",
+            Self::LocalQueue => "Waiters in one process",
+            Self::ForeignQueue => "Waiters in two processes",
             Self::Held => "An acquire while other locks are held",
-            Self::Macro => "What the attribute adds, with locks in memory",
-            Self::Transaction => "Transactions on PostgreSQL, with a lock of ZooKeeper",
-            Self::TransactionInMemory => "Transactions on PostgreSQL, with a lock in memory",
+            Self::Macro => "Overhead of the attribute, with in-memory locks",
+            Self::Transaction => "Transactions on PostgreSQL, with a ZooKeeper lock",
+            Self::TransactionInMemory => "Transactions on PostgreSQL, with an in-memory lock",
         }
     }
 
-    /// What the size of a case counts, where it is not said by the title.
+    /// Returns the unit of a case's `size`, or `None` if the title already states the size.
     pub(crate) fn unit(self) -> Option<&'static str> {
         match self {
             Self::Handover | Self::Drain | Self::LocalQueue | Self::ForeignQueue => Some("waiters"),
@@ -155,7 +155,7 @@ impl Results {
         self.0.keys().copied()
     }
 
-    /// The cases of a topic on one setup, by size.
+    /// Returns the cases of one topic on one setup, ordered by size.
     pub(crate) fn cases_of(&self, topic: Topic, setup: Setup) -> Vec<Case> {
         self.cases().filter(|case| case.topic == topic && case.setup == setup).collect()
     }
@@ -164,7 +164,7 @@ impl Results {
         self.0.get(&case).into_iter().flat_map(|contestants| contestants.keys().copied())
     }
 
-    /// What is known of at least one contestant.
+    /// Returns the metrics that were measured for at least one contestant in `case`.
     pub(crate) fn metrics(&self, case: Case) -> Vec<Metric> {
         let contestants = self.0.get(&case).into_iter().flat_map(BTreeMap::values);
         let mut metrics: Vec<_> = contestants.flat_map(|metrics| metrics.keys().copied()).collect();
@@ -177,12 +177,12 @@ impl Results {
         median(self.values(case, contestant, metric))
     }
 
-    /// The largest of all rounds, for what must never be.
+    /// Returns the maximum over all rounds, for a metric whose limit must hold in every round.
     pub(crate) fn most(&self, case: Case, contestant: Contestant, metric: Metric) -> Option<f64> {
         self.values(case, contestant, metric).iter().copied().reduce(f64::max)
     }
 
-    /// How many times the one has what the other has: the median of what it was in each round.
+    /// Returns the median of the per-round ratios of `one` to `other`.
     pub(crate) fn ratio(
         &self,
         case: Case,
@@ -193,7 +193,8 @@ impl Results {
         self.within_rounds(&[(case, one, metric), (case, other, metric)], |values| values[0] / values[1])
     }
 
-    /// The median of what is formed of several values in each round.
+    /// Applies `form` to each round's values of the series in `of`, and returns the median of the
+    /// results.
     pub(crate) fn within_rounds(
         &self,
         of: &[(Case, Contestant, Metric)],
@@ -222,7 +223,7 @@ mod tests {
     fn ratios_are_formed_within_a_round() {
         let mut results = Results::default();
         let case = Case { topic: Topic::Serial, setup: Setup::MAIN, size: 1 };
-        // The machine was busy in the second round.
+        // The second round simulates a busy machine, which slows both contestants.
         for (raw, zklock) in [(100.0, 200.0), (10.0, 20.0), (100.0, 190.0)] {
             results.add(case, Contestant::Raw, &vec![(Metric::CyclesPerSecond, raw)]);
             results.add(case, Contestant::Zklock, &vec![(Metric::CyclesPerSecond, zklock)]);

@@ -10,20 +10,21 @@ use tokio::{
 
 use crate::protocol::{Done, Failed, Order};
 
-/// Nothing that is asked takes longer, however slow a contestant is with the longest queue.
-const PATIENCE: Duration = Duration::from_mins(10);
+/// The time limit for a reply. It is long enough for the slowest contestant to drain the longest
+/// queue.
+const REPLY_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// A contestant's process, which lives until this is dropped.
+/// A contestant's process, which is killed when this value is dropped.
 pub(crate) struct Process {
     name: String,
     _child: Child,
-    // Its input ends before the process is killed.
+    // The pipe for commands. The contestant exits when it is closed.
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
 impl Process {
-    /// Returns when it is connected.
+    /// Starts the process and waits until it has connected to its servers.
     pub(crate) async fn start(name: String, mut command: Command) -> anyhow::Result<Self> {
         let mut child = command
             .stdin(Stdio::piped())
@@ -31,8 +32,8 @@ impl Process {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("starting {name}: {command:?}"))?;
-        let input = child.stdin.take().context("it has an input")?;
-        let output = child.stdout.take().context("it has an output")?;
+        let input = child.stdin.take().context("the process has no standard input")?;
+        let output = child.stdout.take().context("the process has no standard output")?;
         let mut process = Self { name, _child: child, input, output: BufReader::new(output) };
         let Done {} = process.answer().await?;
         Ok(process)
@@ -42,19 +43,19 @@ impl Process {
         self.input
             .write_all(format!("{order}\n").as_bytes())
             .await
-            .with_context(|| format!("{} has ended", self.name))?;
+            .with_context(|| format!("{} has exited", self.name))?;
         self.answer().await
     }
 
     async fn answer<A: DeserializeOwned>(&mut self) -> anyhow::Result<A> {
         let mut line = String::new();
-        let read = timeout(PATIENCE, self.output.read_line(&mut line)).await;
-        if read.with_context(|| format!("{} did not answer within {PATIENCE:?}", self.name))?? == 0 {
-            bail!("{} has ended; what it printed says why", self.name);
+        let read = timeout(REPLY_TIMEOUT, self.output.read_line(&mut line)).await;
+        if read.with_context(|| format!("{} did not reply within {REPLY_TIMEOUT:?}", self.name))?? == 0 {
+            bail!("{} has exited; see its output above for the reason", self.name);
         }
         if let Ok(Failed { error }) = serde_json::from_str(&line) {
             bail!("{}: {error}", self.name);
         }
-        serde_json::from_str(&line).with_context(|| format!("{} answered: {line}", self.name))
+        serde_json::from_str(&line).with_context(|| format!("{} sent an invalid reply: {line}", self.name))
     }
 }

@@ -1,4 +1,5 @@
-/// The middle value, or the mean of the two in the middle; `None` of nothing.
+/// Returns the median, or `None` if `values` is empty. For an even count, this is the mean of the
+/// two middle values.
 pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -7,7 +8,8 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
     Some(if sorted.len().is_multiple_of(2) { f64::midpoint(sorted[middle - 1], upper) } else { upper })
 }
 
-/// The value that `percent` of all do not exceed (nearest rank); 0 of nothing. Sorts `values`.
+/// Sorts `values` and returns the given percentile by the nearest-rank method, or 0 if `values` is
+/// empty.
 pub(crate) fn percentile(values: &mut [u64], percent: usize) -> u64 {
     values.sort_unstable();
     let rank = (values.len() * percent).div_ceil(100).max(1);

@@ -9,15 +9,15 @@ use crate::{
     together,
 };
 
-/// Processes of one contestant, which share their paths.
+/// The processes of one contestant, which all lock the same paths.
 pub(crate) struct Team {
-    /// Of the servers, with the chroot where they are ZooKeeper's.
+    /// The address of the servers. For ZooKeeper, it includes the team's chroot.
     pub(crate) address: String,
     pub(crate) processes: Vec<Process>,
 }
 
 impl Team {
-    /// Java gets quick only with time.
+    /// Runs unmeasured cycles. Curator gets more time, because the JVM must compile its code first.
     pub(crate) async fn warm_up(&mut self, contestant: Contestant, brief: bool) -> anyhow::Result<()> {
         let time = match contestant {
             Contestant::CuratorEach | Contestant::CuratorShared => Duration::from_secs(4),
@@ -30,12 +30,12 @@ impl Team {
         Ok(())
     }
 
-    /// Asks all at the same time.
+    /// Sends `order` to all processes concurrently and returns their replies.
     pub(crate) async fn ask<A: DeserializeOwned>(&mut self, order: Order) -> anyhow::Result<Vec<A>> {
         self.ask_each(|_| order).await
     }
 
-    /// The same with an order for each.
+    /// Like `ask`, but builds a separate command for each process from its index.
     pub(crate) async fn ask_each<A: DeserializeOwned>(
         &mut self,
         order: impl Fn(usize) -> Order,

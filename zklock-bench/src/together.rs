@@ -1,6 +1,6 @@
 use std::{future::poll_fn, task::Poll};
 
-/// Waits for all of them, side by side.
+/// Runs all futures concurrently and returns their outputs in order.
 pub(crate) async fn all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let mut waiting: Vec<_> = futures.into_iter().map(|future| (Box::pin(future), None)).collect();
     poll_fn(|context| {

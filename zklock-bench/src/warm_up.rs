@@ -9,22 +9,24 @@ use crate::{
 const CONTESTANTS: [Contestant; 3] = [Raw, Zklock, ZklockUnfair];
 const SHAPES: [Shape; 2] = [Shape::Own, Shape::Shared];
 const TASKS: usize = 64;
-/// What one contestant does at a time.
+/// The duration of one warm-up run of one contestant.
 const RUN: Duration = Duration::from_secs(1);
 
-/// What the compilers may still use of one processor.
+/// The servers count as warm once their JIT compilers use less than this fraction of one CPU.
 const QUIET: f64 = 0.04;
 
-/// How many seconds it takes at most, about.
-pub(crate) const MOST: u64 = 90;
-/// The same where a setup stands beside that of the targets.
-pub(crate) const MOST_IN_BRIEF: u64 = 30;
+/// The approximate time limit for the warm-up, in seconds.
+pub(crate) const MAX_SECONDS: u64 = 90;
+/// The time limit for the warm-up of a shortened setup, in seconds.
+pub(crate) const MAX_SECONDS_IF_BRIEF: u64 = 30;
 
-/// Has contestants use the servers until the Java machines of these hardly compile any more: until then they are slow, and
-/// their compilers take the processors from whoever is measured. Where that cannot be seen, it takes all the time that it may.
-/// Returns how many seconds it took.
+/// Puts load on the servers until their JVMs have almost stopped compiling, and returns the seconds
+/// that this took.
+///
+/// Until then, the servers are slow and their JIT compilers take CPU time from the contestants. If
+/// the compilers cannot be observed, the warm-up runs until its time limit.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<u64> {
-    let most = Duration::from_secs(if bench.is_brief() { MOST_IN_BRIEF } else { MOST });
+    let most = Duration::from_secs(if bench.is_brief() { MAX_SECONDS_IF_BRIEF } else { MAX_SECONDS });
     let begun = Instant::now();
     loop {
         let (turn, before) = (Instant::now(), bench.servers.compilers());

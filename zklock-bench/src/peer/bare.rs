@@ -10,16 +10,18 @@ use zookeeper_client::{Acls, Client, CreateMode, MultiWriteResult};
 
 use super::{locker::Locker, zookeeper};
 
-/// As zklock names its nodes, but that all have one name here.
+/// A node name in zklock's format. Unlike in zklock, all nodes use the same UUID.
 const NAME: &str = "_c_00000000-0000-4000-8000-000000000000-lock-";
-/// As long as what zklock writes into them.
+/// Node data of the same length as the data that zklock writes.
 const DATA: &[u8] = br#"{"identity":"host:12345","function":"mutex","limit":5000}"#;
 
-/// What a fair lock of zklock asks the server for when all goes well, with nothing around it: a contender and the
-/// count of those that are there, in one request; where it is not the first, watches on the one before it, and on the one
-/// before that, which tells whether it is its turn when the first has gone. Sent from a thread of its own, as there. Of
-/// many tasks, all that they want at once.
-/// What zklock takes beyond it is its own doing; what this takes is the least.
+/// A baseline that sends the same requests as zklock's fair lock, without any error handling or
+/// bookkeeping. The difference between zklock and this baseline is zklock's own overhead.
+///
+/// One request creates the queue node and reads the queue's length. If the node is not first, the
+/// baseline watches the two nodes ahead of it; the second watch shows whether the lock is free once
+/// the predecessor has gone. As in zklock, a dedicated thread sends the requests, and the requests
+/// of many tasks are batched.
 #[derive(Clone)]
 pub(super) struct Bare {
     client: Client,
@@ -30,7 +32,7 @@ impl Bare {
     pub(super) async fn connect(address: &str) -> anyhow::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let thread = runtime.handle().clone();
-        // As long as the process lives.
+        // This thread runs until the process exits.
         thread::spawn(move || runtime.block_on(pending::<()>()));
         let address = address.to_owned();
         let client = thread.spawn(async move { zookeeper::connect(&address).await }).await??;
@@ -64,7 +66,8 @@ impl Locker for Bare {
     }
 }
 
-/// All nodes go and come back in one request. No task waits for its own, and so only the server takes time.
+/// Repeatedly deletes and recreates the nodes of all `directories` in one multi request. No tasks
+/// are involved, so this measures only the server.
 async fn cycle_together(
     client: &Client,
     directories: &[String],
@@ -82,7 +85,8 @@ async fn cycle_together(
         for directory in directories {
             request.add_create(&format!("{directory}/{NAME}"), DATA, &options)?;
         }
-        // Once: it tells when all this was done.
+        // As in zklock, each batch has one `setData`, whose reply contains the transaction id of
+        // the batch.
         request.add_set_data(&directories[0], b"", None)?;
         let created = request.commit().await?.into_iter().filter_map(|result| match result {
             MultiWriteResult::Create { path, .. } => Some(path),
@@ -97,7 +101,7 @@ async fn cycle_together(
     Ok(latencies)
 }
 
-/// Returns the node once nobody is before it.
+/// Joins the queue in `directory` and returns the new node once it is first.
 async fn queue(client: &Client, directory: &str) -> anyhow::Result<String> {
     let prefix = format!("{directory}/{NAME}");
     let options = CreateMode::EphemeralSequential.with_acls(Acls::anyone_all());
@@ -108,10 +112,11 @@ async fn queue(client: &Client, directory: &str) -> anyhow::Result<String> {
         [MultiWriteResult::Create { path, .. }, MultiWriteResult::SetData { stat }] => {
             (path.clone(), stat.num_children)
         }
-        other => anyhow::bail!("asked for a node and its directory's data, and got {other:?}"),
+        other => anyhow::bail!("expected the results of a create and a setData, but got {other:?}"),
     };
     if children > 1 {
-        let sequence: u32 = node.strip_prefix(&prefix).context("a node of another name")?.parse()?;
+        let sequence: u32 =
+            node.strip_prefix(&prefix).context("the created node has an unexpected name")?.parse()?;
         let name = |distance: u32| format!("{prefix}{:010}", sequence - distance);
         let before = async {
             if let (Some(_), watcher) = client.check_and_watch_stat(&name(1)).await? {
@@ -120,14 +125,16 @@ async fn queue(client: &Client, directory: &str) -> anyhow::Result<String> {
             anyhow::Ok(())
         };
         let ahead = async {
-            // As there: who watches the children of a node is told after those who watch the node.
+            // As in zklock, this is a child watch, because ZooKeeper fires child watches after data
+            // watches on a node.
             if children > 2
                 && let Ok((_, watcher)) = client.list_and_watch_children(&name(2)).await
             {
                 watcher.changed().await;
             }
         };
-        // Nobody gives up here, so all before those are gone when they are.
+        // No waiter gives up in this benchmark, so once these two nodes are gone, all earlier ones
+        // are gone too.
         tokio::join!(before, ahead).0?;
     }
     Ok(node)

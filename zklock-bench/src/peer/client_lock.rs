@@ -2,7 +2,7 @@ use zookeeper_client::{Acls, Client, CreateMode, LockOptions, LockPrefix, OwnedL
 
 use super::{locker::Locker, zookeeper};
 
-/// The lock that comes with zookeeper-client.
+/// The lock of the `zookeeper-client` crate.
 #[derive(Clone)]
 pub(super) struct ClientLock(Client);
 
@@ -22,14 +22,14 @@ impl Locker for ClientLock {
         Ok(self.0.lock(prefix, b"", options).await?.into_owned())
     }
 
-    /// Dropping is the only way: it deletes in the background.
+    /// This lock can only be released by dropping it, which deletes the node in the background.
     async fn release(&self, held: OwnedLockClient) -> anyhow::Result<()> {
         drop(held);
         Ok(())
     }
 
     async fn settled(&self) -> anyhow::Result<()> {
-        // Answered after all that was asked before.
+        // The server replies in order, so this reply shows that all earlier deletes have completed.
         self.0.check_stat("/").await?;
         Ok(())
     }

@@ -11,7 +11,7 @@ use crate::{
     stats::percentile,
 };
 
-/// How long a task of [`Shape::Idle`] does nothing before a cycle.
+/// How long a [`Shape::Idle`] task pauses before each cycle.
 const PAUSE: Duration = Duration::from_millis(1);
 
 pub(super) async fn run<L: Locker>(
@@ -42,7 +42,8 @@ pub(super) async fn run<L: Locker>(
     })
 }
 
-/// How long each took to get, and whether they came in order, where that can be told.
+/// Runs `tasks` tasks until `end`. Returns the latency of each acquire, and whether the grants were
+/// in FIFO order if the lock can report that.
 async fn with_tasks<L: Locker>(
     locker: &L,
     shape: Shape,
@@ -50,7 +51,7 @@ async fn with_tasks<L: Locker>(
     end: Instant,
 ) -> anyhow::Result<(Vec<Duration>, Option<bool>)> {
     let order = (shape == Shape::Shared).then(|| Arc::new(Mutex::new(Order::default())));
-    // By the clock, so that no two runs use the same paths.
+    // The current time makes the cold paths of this run different from those of all other runs.
     let run = crate::clock::shared_nanos();
     let mut set = JoinSet::new();
     for task in 0..tasks {
@@ -59,8 +60,9 @@ async fn with_tasks<L: Locker>(
             let mut latencies = Vec::new();
             while Instant::now() < end {
                 if shape == Shape::Idle {
-                    // Timers of the runtime go off at whole milliseconds: how long the server has had nothing to do, and so how
-                    // quick it is, would depend on how long the cycle before took.
+                    // Tokio's timers fire on whole milliseconds. With them, the server's idle time,
+                    // and hence its response time, would depend on how long the previous cycle
+                    // took.
                     tokio::task::spawn_blocking(|| std::thread::sleep(PAUSE)).await?;
                 }
                 let cycle = if L::MAKES_PATHS { latencies.len() } else { 0 };
@@ -69,8 +71,8 @@ async fn with_tasks<L: Locker>(
                 let held = locker.acquire(&path).await?;
                 latencies.push(asked.elapsed());
                 if let Some(order) = &order {
-                    let place = locker.place(&held);
-                    order.lock().unwrap_or_else(PoisonError::into_inner).granted(place);
+                    let position = locker.position(&held);
+                    order.lock().unwrap_or_else(PoisonError::into_inner).granted(position);
                 }
                 match shape {
                     Shape::Idle => locker.release_and_settle(held).await?,
@@ -97,7 +99,7 @@ fn path(shape: Shape, task: usize, cycle: usize, run: u64) -> String {
     }
 }
 
-/// Whether each holder came after the one before it, by its place.
+/// Checks that each holder has a higher queue position than the previous holder.
 #[derive(Default)]
 struct Order {
     last: Option<u128>,
@@ -105,9 +107,9 @@ struct Order {
 }
 
 impl Order {
-    fn granted(&mut self, place: Option<u128>) {
-        self.broken |= place.is_some() && place <= self.last;
-        self.last = place;
+    fn granted(&mut self, position: Option<u128>) {
+        self.broken |= position.is_some() && position <= self.last;
+        self.last = position;
     }
 
     fn verdict(&self) -> Option<bool> {
@@ -121,10 +123,10 @@ mod tests {
 
     #[test]
     fn a_step_back_breaks_the_order() {
-        let verdict = |places: &[u128]| {
+        let verdict = |positions: &[u128]| {
             let mut order = Order::default();
-            for &place in places {
-                order.granted(Some(place));
+            for &position in positions {
+                order.granted(Some(position));
             }
             order.verdict()
         };

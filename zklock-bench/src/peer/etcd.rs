@@ -9,7 +9,8 @@ use tokio::{
 
 use super::{locker::Locker, pool::Pool};
 
-/// etcd's own lock service, spoken to as HTTP. A lease makes a contender, so each connection has its own.
+/// A client for etcd's lock service over HTTP. etcd identifies a contender by its lease, so each
+/// connection has its own lease.
 #[derive(Clone)]
 pub(super) struct Etcd(Arc<Inner>);
 
@@ -28,7 +29,7 @@ pub(super) struct Held {
     key: Value,
 }
 
-/// Longer than any run: nobody keeps it alive.
+/// The lease is never renewed, so it must outlast the whole benchmark.
 const LEASE_SECONDS: u32 = 3_600;
 
 impl Etcd {
@@ -41,7 +42,7 @@ impl Etcd {
         stream.set_nodelay(true)?;
         let mut stream = BufStream::new(stream);
         let granted = post(&mut stream, "/v3/lease/grant", &json!({ "TTL": LEASE_SECONDS })).await?;
-        Ok(Connection { stream, lease: granted.get("ID").context("no lease")?.clone() })
+        Ok(Connection { stream, lease: granted.get("ID").context("etcd returned no lease id")?.clone() })
     }
 }
 
@@ -76,7 +77,7 @@ async fn post(stream: &mut BufStream<TcpStream>, path: &str, body: &Value) -> an
     let (mut status, mut length) = (String::new(), None);
     loop {
         let mut line = String::new();
-        ensure!(stream.read_line(&mut line).await? > 0, "etcd hung up");
+        ensure!(stream.read_line(&mut line).await? > 0, "etcd closed the connection");
         let line = line.trim_end();
         if status.is_empty() {
             line.clone_into(&mut status);
@@ -92,7 +93,11 @@ async fn post(stream: &mut BufStream<TcpStream>, path: &str, body: &Value) -> an
         Some(length) => exactly(stream, length).await?,
         None => chunks(stream).await?,
     };
-    ensure!(status.contains(" 200 "), "etcd says: {status} {}", String::from_utf8_lossy(&answer));
+    ensure!(
+        status.contains(" 200 "),
+        "etcd returned an error: {status} {}",
+        String::from_utf8_lossy(&answer)
+    );
     Ok(serde_json::from_slice(&answer)?)
 }
 
@@ -122,9 +127,9 @@ fn base64(bytes: &[u8]) -> String {
     for three in bytes.chunks(3) {
         let bits =
             three.iter().fold(0u32, |bits, &byte| bits << 8 | u32::from(byte)) << (8 * (3 - three.len()));
-        for place in 0..4 {
-            let digit = DIGITS[(bits >> (18 - 6 * place)) as usize & 63];
-            text.push(if place <= three.len() { digit.into() } else { '=' });
+        for position in 0..4 {
+            let digit = DIGITS[(bits >> (18 - 6 * position)) as usize & 63];
+            text.push(if position <= three.len() { digit.into() } else { '=' });
         }
     }
     text

@@ -8,7 +8,8 @@ use crate::{
     protocol::{Holds, SHARED_PATH},
 };
 
-/// Each task holds in turn; between those of other processes, since all begin at times that interleave.
+/// Runs tasks that take turns holding one lock, and returns the start and end of each hold. The
+/// start times are staggered so that the tasks of different processes alternate in the queue.
 pub(super) async fn run<L: Locker>(
     locker: &L,
     tasks: usize,

@@ -4,17 +4,17 @@ use tokio::task::JoinSet;
 use super::locker::Locker;
 use crate::protocol::{Done, Kept};
 
-/// So many tasks at a time take the locks.
+/// The number of tasks that acquire the locks concurrently.
 const TASKS: usize = 64;
 
-/// Holds many locks, to see what they weigh.
-pub(super) struct Keeper<L: Locker> {
+/// Holds many locks at once to measure their memory use.
+pub(super) struct HeldLocks<L: Locker> {
     kept: Vec<L::Held>,
 }
 
-impl<L: Locker> Keeper<L> {
+impl<L: Locker> HeldLocks<L> {
     pub(super) async fn keep(&mut self, locker: &L, locks: usize) -> anyhow::Result<Kept> {
-        // What the first lock of a process costs is not what each costs.
+        // Take one lock first, so that one-time allocations are not counted.
         locker.prepare("/kept-first").await?;
         let first = locker.acquire("/kept-first").await?;
         locker.release(first).await?;
@@ -43,7 +43,7 @@ impl<L: Locker> Keeper<L> {
         Ok(Kept { before, after: resident()? })
     }
 
-    pub(super) async fn give_back(&mut self, locker: &L) -> anyhow::Result<Done> {
+    pub(super) async fn release_all(&mut self, locker: &L) -> anyhow::Result<Done> {
         let mut set = JoinSet::new();
         for held in self.kept.drain(..) {
             let locker = locker.clone();
@@ -57,7 +57,7 @@ impl<L: Locker> Keeper<L> {
     }
 }
 
-impl<L: Locker> Default for Keeper<L> {
+impl<L: Locker> Default for HeldLocks<L> {
     fn default() -> Self {
         Self { kept: Vec::new() }
     }
@@ -67,7 +67,7 @@ fn path<L: Locker>(lock: usize) -> String {
     if L::MAKES_PATHS { format!("/kept/{lock}") } else { "/kept".into() }
 }
 
-/// Of this process, in bytes.
+/// Returns the resident set size of this process in bytes.
 fn resident() -> anyhow::Result<u64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;

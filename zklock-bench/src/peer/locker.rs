@@ -3,14 +3,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A kind of lock, as its users use it in a loop.
+/// The interface that each Rust contestant implements for the workloads.
 pub(super) trait Locker: Clone + Send + Sync + 'static {
     type Held: Send;
 
-    /// Whether a path that was never used before is made by `acquire`; else cold keys make no difference to it.
+    /// Whether `acquire` creates a missing path. If not, the cold workload reuses one prepared
+    /// path.
     const MAKES_PATHS: bool = true;
 
-    /// What must be there before the clock starts.
+    /// Creates anything that `path` needs before the measurement starts.
     fn prepare(&self, path: &str) -> impl Future<Output = anyhow::Result<()>> + Send {
         let _ = path;
         async { Ok(()) }
@@ -18,14 +19,14 @@ pub(super) trait Locker: Clone + Send + Sync + 'static {
 
     fn acquire(&self, path: &str) -> impl Future<Output = anyhow::Result<Self::Held>> + Send;
 
-    /// As `acquire`, for a hold without a limit.
+    /// Like `acquire`, but without a limit on how long the lock may be held.
     fn acquire_for_long(&self, path: &str) -> impl Future<Output = anyhow::Result<Self::Held>> + Send {
         self.acquire(path)
     }
 
     fn release(&self, held: Self::Held) -> impl Future<Output = anyhow::Result<()>> + Send;
 
-    /// The same, to the end.
+    /// Releases the lock and waits until the server has processed the release.
     fn release_and_settle(&self, held: Self::Held) -> impl Future<Output = anyhow::Result<()>> + Send {
         async {
             self.release(held).await?;
@@ -33,13 +34,14 @@ pub(super) trait Locker: Clone + Send + Sync + 'static {
         }
     }
 
-    /// Nothing that was released is still on its way.
+    /// Waits until the server has processed all earlier releases.
     fn settled(&self) -> impl Future<Output = anyhow::Result<()>> + Send {
         async { Ok(()) }
     }
 
-    /// Has the lock of each path taken and given back at the same time, over and over, by nobody. Says how long each took to
-    /// get, or `None` if it wants tasks for that.
+    /// Acquires and releases the locks of all `paths` in batches until `end`, without spawning
+    /// tasks. Returns the latency of each acquire, or `None` if this contestant must be run with
+    /// tasks.
     fn cycle_together(
         &self,
         paths: &[String],
@@ -49,13 +51,14 @@ pub(super) trait Locker: Clone + Send + Sync + 'static {
         async { Ok(None) }
     }
 
-    /// Grows in the order in which holders must be served, where it can be told.
-    fn place(&self, held: &Self::Held) -> Option<u128> {
+    /// Returns a number that increases in queue order, or `None` if the lock does not expose its
+    /// order.
+    fn position(&self, held: &Self::Held) -> Option<u128> {
         let _ = held;
         None
     }
 
-    /// How many tasks wait, where it can be told.
+    /// Returns the number of waiting tasks, or `None` if the lock does not expose it.
     fn waiting(&self) -> Option<usize> {
         None
     }

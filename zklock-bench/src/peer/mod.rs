@@ -1,4 +1,9 @@
-//! A contestant as a process of its own: it does as it is told, line by line, until its input ends.
+//! The child process that runs one Rust contestant.
+//!
+//! The process reads one command per line from standard input and replies with one line of JSON,
+//! until its input ends. `cycles`, `holds`, `queue` and `kept` implement the commands on top of the
+//! `Locker` trait in `locker`. `raw`, `bare`, `zklock`, `client_lock`, `redis`, `etcd` and
+//! `postgres` each implement that trait for one contestant.
 
 mod bare;
 mod client_lock;
@@ -19,22 +24,24 @@ use anyhow::{Context as _, bail};
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, stdin, stdout};
 
-use self::{kept::Keeper, locker::Locker, queue::Queue};
+use self::{kept::HeldLocks, locker::Locker, queue::Queue};
 use crate::{
     contestant::Contestant,
     protocol::{Done, Failed, Order},
 };
 
-/// The first argument of a process that is a contestant; its name and the servers' address follow.
+/// The first argument of a contestant's process. The contestant's name and the server address
+/// follow.
 pub(crate) const WORD: &str = "peer";
 
-/// `address` is that of the servers, with the contestant's own chroot where they are ZooKeeper's.
+/// Runs `contestant` until standard input ends. For ZooKeeper, `address` includes the contestant's
+/// chroot.
 pub(crate) fn main(contestant: &str, address: &str) -> anyhow::Result<()> {
-    // As a service may have it, and the same for all that are written in Rust.
+    // All Rust contestants use the same runtime, with two worker threads like a small service.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         let contestant = Contestant::ALL.into_iter().find(|known| known.word() == contestant);
-        match contestant.context("no such contestant is in this program")? {
+        match contestant.context("unknown contestant")? {
             Contestant::Raw => serve(raw::Raw::connect(address).await?).await,
             Contestant::Bare => serve(bare::Bare::connect(address).await?).await,
             Contestant::Zklock => serve(zklock::Zklock::connect(address, true).await?).await,
@@ -43,19 +50,19 @@ pub(crate) fn main(contestant: &str, address: &str) -> anyhow::Result<()> {
             Contestant::Redis => serve(redis::Redis::new(address)).await,
             Contestant::Etcd => serve(etcd::Etcd::new(address)).await,
             Contestant::PostgresAdvisory => serve(postgres::PostgresAdvisory::connect(address).await?).await,
-            other => bail!("{other} is no process of this program"),
+            other => bail!("{other} does not run as a Rust peer process"),
         }
     })
 }
 
 async fn serve<L: Locker>(locker: L) -> anyhow::Result<()> {
-    say(&Done {}).await?;
-    let mut peer = Peer { queue: Queue::default(), keeper: Keeper::default(), locker };
+    send_reply(&Done {}).await?;
+    let mut peer = Peer { queue: Queue::default(), held_locks: HeldLocks::default(), locker };
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let order = line.parse()?;
-        if let Err(error) = peer.obey(order).await.with_context(|| line.clone()) {
-            say(&Failed { error: format!("{error:#}") }).await?;
+        if let Err(error) = peer.execute(order).await.with_context(|| line.clone()) {
+            send_reply(&Failed { error: format!("{error:#}") }).await?;
         }
     }
     peer.locker.close().await;
@@ -65,29 +72,29 @@ async fn serve<L: Locker>(locker: L) -> anyhow::Result<()> {
 struct Peer<L: Locker> {
     locker: L,
     queue: Queue<L>,
-    keeper: Keeper<L>,
+    held_locks: HeldLocks<L>,
 }
 
 impl<L: Locker> Peer<L> {
-    async fn obey(&mut self, order: Order) -> anyhow::Result<()> {
+    async fn execute(&mut self, order: Order) -> anyhow::Result<()> {
         match order {
             Order::Cycles { shape, tasks, millis } => {
-                say(&cycles::run(&self.locker, shape, tasks, millis).await?).await
+                send_reply(&cycles::run(&self.locker, shape, tasks, millis).await?).await
             }
             Order::Holds { tasks, hold_micros, start, stride, end } => {
-                say(&holds::run(&self.locker, tasks, hold_micros, start, stride, end).await?).await
+                send_reply(&holds::run(&self.locker, tasks, hold_micros, start, stride, end).await?).await
             }
-            Order::Hold => say(&self.queue.hold(&self.locker).await?).await,
-            Order::Release => say(&self.queue.release(&self.locker).await?).await,
-            Order::Queue { tasks } => say(&self.queue.start(&self.locker, tasks).await?).await,
-            Order::Drained => say(&self.queue.drained().await?).await,
-            Order::Keep { locks } => say(&self.keeper.keep(&self.locker, locks).await?).await,
-            Order::Unkeep => say(&self.keeper.give_back(&self.locker).await?).await,
+            Order::Hold => send_reply(&self.queue.hold(&self.locker).await?).await,
+            Order::Release => send_reply(&self.queue.release(&self.locker).await?).await,
+            Order::Queue { tasks } => send_reply(&self.queue.start(&self.locker, tasks).await?).await,
+            Order::Drained => send_reply(&self.queue.drained().await?).await,
+            Order::Keep { locks } => send_reply(&self.held_locks.keep(&self.locker, locks).await?).await,
+            Order::Unkeep => send_reply(&self.held_locks.release_all(&self.locker).await?).await,
         }
     }
 }
 
-async fn say(answer: &impl Serialize) -> anyhow::Result<()> {
+async fn send_reply(answer: &impl Serialize) -> anyhow::Result<()> {
     let mut line = serde_json::to_vec(answer)?;
     line.push(b'\n');
     let mut out = stdout();

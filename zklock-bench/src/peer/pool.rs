@@ -1,6 +1,6 @@
 use std::sync::{Mutex, PoisonError};
 
-/// Connections that nobody uses at the moment.
+/// A pool of idle connections.
 pub(super) struct Pool<C>(Mutex<Vec<C>>);
 
 impl<C> Pool<C> {

@@ -2,7 +2,7 @@ use zklock::sqlx::{PgPool, Postgres, pool::PoolConnection, postgres::PgPoolOptio
 
 use super::locker::Locker;
 
-/// `pg_advisory_lock`: a connection for each that holds or waits.
+/// A lock based on `pg_advisory_lock`. Each holder and each waiter occupies a connection.
 #[derive(Clone)]
 pub(super) struct PostgresAdvisory(PgPool);
 

@@ -4,7 +4,7 @@ use tokio::task::JoinSet;
 use super::locker::Locker;
 use crate::protocol::{DRAINED_PATH, Done};
 
-/// Those who wait for one lock, and the hold that they wait for.
+/// The state of the drain workload: one held lock and the tasks that wait for it.
 pub(super) struct Queue<L: Locker> {
     held: Option<L::Held>,
     waiters: JoinSet<anyhow::Result<()>>,
@@ -18,11 +18,12 @@ impl<L: Locker> Queue<L> {
     }
 
     pub(super) async fn release(&mut self, locker: &L) -> anyhow::Result<Done> {
-        locker.release(self.held.take().context("nothing is held")?).await?;
+        locker.release(self.held.take().context("there is no held lock to release")?).await?;
         Ok(Done {})
     }
 
-    /// Returns when all wait, as far as that can be told from here.
+    /// Spawns `tasks` waiters. If the lock reports its waiters, returns only once all of them are
+    /// waiting.
     pub(super) async fn start(&mut self, locker: &L, tasks: usize) -> anyhow::Result<Done> {
         for _ in 0..tasks {
             let locker = locker.clone();

@@ -2,8 +2,8 @@ use zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{locker::Locker, zookeeper};
 
-/// No lock at all: an ephemeral sequential node is made, and deleted again. What any lock of ZooKeeper needs at least,
-/// and so what all are compared with.
+/// A baseline that creates an ephemeral sequential node and deletes it, without locking anything.
+/// Every ZooKeeper lock must do at least this much, so the other contestants are compared with it.
 #[derive(Clone)]
 pub(super) struct Raw(Client);
 

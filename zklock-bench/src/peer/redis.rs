@@ -15,7 +15,8 @@ use tokio::{
 
 use super::{locker::Locker, pool::Pool};
 
-/// The usual recipe: SET NX with a time to live, tried again and again; deleted by a script where it is still ours.
+/// The usual Redis lock. It retries `SET NX` with a time to live until it succeeds, and releases
+/// with a script that deletes the key only if the key still contains the holder's token.
 #[derive(Clone)]
 pub(super) struct Redis(Arc<Inner>);
 
@@ -32,7 +33,7 @@ pub(super) struct Held {
 }
 
 const LEASE_MILLIS: &str = "30000";
-/// Between two tries.
+/// The pause between two attempts to acquire.
 const PAUSE: Duration = Duration::from_millis(1);
 const DELETE_OURS: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
@@ -63,17 +64,18 @@ impl Locker for Redis {
 
     async fn release(&self, mut held: Held) -> anyhow::Result<()> {
         let deleted = ask(&mut held.connection, &["EVAL", DELETE_OURS, "1", &held.path, &held.token]).await?;
-        anyhow::ensure!(deleted.as_deref() == Some("1"), "the lock was not ours any more");
+        anyhow::ensure!(deleted.as_deref() == Some("1"), "the lock was lost before it was released");
         self.0.pool.put(held.connection);
         Ok(())
     }
 }
 
-/// Of the answers, those that these two questions have: simple text, a number, nothing, an error.
+/// Sends a command and parses the reply. Only the reply types of `SET` and the release script are
+/// supported: simple string, integer, nil and error.
 async fn ask(connection: &mut BufStream<TcpStream>, words: &[&str]) -> anyhow::Result<Option<String>> {
     let mut request = format!("*{}\r\n", words.len());
     for word in words {
-        // Writing to a String does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(request, "${}\r\n{word}\r\n", word.len());
     }
     connection.write_all(request.as_bytes()).await?;
@@ -85,7 +87,7 @@ async fn ask(connection: &mut BufStream<TcpStream>, words: &[&str]) -> anyhow::R
     match kind {
         b'+' | b':' => Ok(Some(line.into())),
         b'$' if line == "-1" => Ok(None),
-        b'-' => bail!("Redis says: {line}"),
-        other => Err(anyhow::anyhow!("{}{line}", char::from(other))).context("an answer that nobody expects"),
+        b'-' => bail!("Redis returned an error: {line}"),
+        other => Err(anyhow::anyhow!("{}{line}", char::from(other))).context("unexpected reply from Redis"),
     }
 }

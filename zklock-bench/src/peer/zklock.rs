@@ -4,7 +4,7 @@ use zklock::{Guard, Lock, Locks};
 
 use super::{locker::Locker, zookeeper};
 
-/// One `Locks`, as a process has it.
+/// zklock with one `Locks` per process, as a service would use it.
 #[derive(Clone)]
 pub(super) struct Zklock {
     locks: Locks,
@@ -15,7 +15,7 @@ impl Zklock {
     pub(super) async fn connect(address: &str, fair: bool) -> anyhow::Result<Self> {
         let locks = Locks::builder(&format!("zk://{address}"))
             .session_timeout(zookeeper::SESSION)
-            // The longest queues take long.
+            // Waiters in the longest queues would exceed the default wait limit.
             .default_wait(None)
             .connect()
             .await?;
@@ -38,7 +38,7 @@ impl Locker for Zklock {
         Ok(self.lock(path).timeout(None).acquire().await?)
     }
 
-    /// As annotated functions do: nobody waits for the delete.
+    /// Drops the guard without waiting for the delete, as a `#[zk_lock]` function does.
     async fn release(&self, guard: Guard) -> anyhow::Result<()> {
         guard.check()?;
         drop(guard);
@@ -56,9 +56,9 @@ impl Locker for Zklock {
         Ok(())
     }
 
-    fn place(&self, guard: &Guard) -> Option<u128> {
+    fn position(&self, guard: &Guard) -> Option<u128> {
         let bytes = guard.fencing_token().to_bytes();
-        self.fair.then(|| bytes.iter().fold(0, |place, &byte| place << 8 | u128::from(byte)))
+        self.fair.then(|| bytes.iter().fold(0, |position, &byte| position << 8 | u128::from(byte)))
     }
 
     fn waiting(&self) -> Option<usize> {

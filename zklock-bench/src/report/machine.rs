@@ -9,12 +9,12 @@ use zklock_testkit::Folder;
 
 use crate::{launch::kazoo_python, stats::percentile};
 
-/// What the figures depend on: names and values.
+/// Returns the hardware and the software versions as pairs of name and value.
 pub(crate) fn describe() -> Vec<(&'static str, String)> {
     [hardware(), programs()].concat()
 }
 
-/// Processor, memory, system and disk.
+/// Returns the CPU, memory, operating system and fsync latency as pairs of name and value.
 pub(crate) fn hardware() -> Vec<(&'static str, String)> {
     let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
     let cpu = read("/proc/cpuinfo");
@@ -27,23 +27,23 @@ pub(crate) fn hardware() -> Vec<(&'static str, String)> {
     let system = read("/etc/os-release");
     let system = system.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     vec![
-        ("processor", format!("{}, {cores} cores", cpu.map_or("unknown", |(_, name)| name.trim()))),
+        ("CPU", format!("{}, {cores} cores", cpu.map_or("unknown", |(_, name)| name.trim()))),
         ("memory", gigabytes.map_or_else(|| "unknown".into(), |value| format!("{value:.0} GB"))),
         (
             "system",
             format!(
                 "{}, Linux {}",
                 system.unwrap_or("unknown").trim_matches('"'),
-                // What comes after it names a build.
+                // Omit the suffix that identifies the kernel build.
                 read("/proc/sys/kernel/osrelease").trim().split('-').next().unwrap_or_default()
             ),
         ),
-        ("an fsync of 4 KiB", fsync().unwrap_or_else(|error| error.to_string())),
+        ("fsync of 4 KiB", fsync().unwrap_or_else(|error| error.to_string())),
     ]
 }
 
 fn programs() -> Vec<(&'static str, String)> {
-    let java = said(Command::new("java").arg("-version"));
+    let java = first_output_line(Command::new("java").arg("-version"));
     vec![
         ("Java", java.unwrap_or_default()),
         ("ZooKeeper", jar_version("zookeeper")),
@@ -51,21 +51,23 @@ fn programs() -> Vec<(&'static str, String)> {
         ("kazoo", kazoo().unwrap_or_else(|| "not installed".into())),
         (
             "Redis",
-            said(Command::new("redis-server").arg("--version")).unwrap_or_else(|| "not installed".into()),
+            first_output_line(Command::new("redis-server").arg("--version"))
+                .unwrap_or_else(|| "not installed".into()),
         ),
-        ("etcd", said(Command::new("etcd").arg("--version")).unwrap_or_else(|| "not installed".into())),
+        (
+            "etcd",
+            first_output_line(Command::new("etcd").arg("--version"))
+                .unwrap_or_else(|| "not installed".into()),
+        ),
     ]
 }
 
-/// The part of the wanted processor time that the host gave to other machines meanwhile.
-pub(crate) fn taken(part: Option<f64>) -> String {
-    part.map_or_else(
-        || "unknown".into(),
-        |part| format!("{:.1} % of the processor time that was wanted", part * 100.0),
-    )
+/// Formats the fraction of CPU time that the host gave to other virtual machines during the run.
+pub(crate) fn steal(part: Option<f64>) -> String {
+    part.map_or_else(|| "unknown".into(), |part| format!("{:.1} % of the CPU time needed", part * 100.0))
 }
 
-/// Where the servers have their data, too.
+/// Measures the fsync latency on the file system that the servers store their data on.
 fn fsync() -> anyhow::Result<String> {
     const TIMES: usize = 200;
     let folder = Folder::create("fsync")?;
@@ -81,17 +83,20 @@ fn fsync() -> anyhow::Result<String> {
 }
 
 fn kazoo() -> Option<String> {
-    said(Command::new(kazoo_python().ok()?).args(["-c", "import kazoo; print(kazoo.__version__)"]))
+    first_output_line(
+        Command::new(kazoo_python().ok()?).args(["-c", "import kazoo; print(kazoo.__version__)"]),
+    )
 }
 
-/// The first line of what a program says about itself.
-fn said(command: &mut Command) -> Option<String> {
+/// Runs `command` and returns the first line of its output.
+fn first_output_line(command: &mut Command) -> Option<String> {
     let output = command.output().ok()?;
     let text = [output.stdout, output.stderr].concat();
     String::from_utf8_lossy(&text).lines().next().map(str::to_owned)
 }
 
-/// Debian's jars have a name with their version beside that without.
+/// Returns the version of an installed jar. Debian installs each jar both with and without the
+/// version in its file name.
 fn jar_version(name: &str) -> String {
     let folder = fs::read_dir("/usr/share/java").into_iter().flatten().flatten();
     let versions = folder.filter_map(|file| {
@@ -99,5 +104,5 @@ fn jar_version(name: &str) -> String {
         let version = file.strip_prefix(name)?.strip_prefix('-')?.strip_suffix(".jar")?;
         version.starts_with(|first: char| first.is_ascii_digit()).then(|| version.to_owned())
     });
-    versions.max().unwrap_or_else(|| "of an unknown version".into())
+    versions.max().unwrap_or_else(|| "unknown".into())
 }

@@ -5,20 +5,20 @@ use crate::{
     servers::Setup,
 };
 
-/// A picture, its file's name, and what it is about.
+/// A chart and the name of its file.
 pub(crate) struct Plot {
     pub(crate) file: &'static str,
     pub(crate) chart: Chart,
 }
 
-/// Those for which there are figures.
+/// Returns all plots for which `results` has data.
 pub(crate) fn plots(results: &Results) -> Vec<Plot> {
     let drawn = [
         (
             "throughput.svg",
             against(
                 results,
-                "Throughput, each task on a path of its own",
+                "Throughput, each task on its own path",
                 &[Topic::Tasks],
                 "tasks",
                 Metric::CyclesPerSecond,
@@ -28,7 +28,7 @@ pub(crate) fn plots(results: &Results) -> Vec<Plot> {
             "latency.svg",
             against(
                 results,
-                "Acquire, p50, each task on a path of its own",
+                "Acquire latency, p50, each task on its own path",
                 &[Topic::Tasks],
                 "tasks",
                 Metric::AcquireP50,
@@ -38,7 +38,7 @@ pub(crate) fn plots(results: &Results) -> Vec<Plot> {
             "latency-p99.svg",
             against(
                 results,
-                "Acquire, p99, each task on a path of its own",
+                "Acquire latency, p99, each task on its own path",
                 &[Topic::Tasks],
                 "tasks",
                 Metric::AcquireP99,
@@ -48,7 +48,7 @@ pub(crate) fn plots(results: &Results) -> Vec<Plot> {
             "queue.svg",
             against(
                 results,
-                "A queue that is drained, by its length",
+                "Time to drain a queue, by its length",
                 &[Topic::LocalQueue, Topic::ForeignQueue],
                 "waiters",
                 Metric::DrainTime,
@@ -58,7 +58,7 @@ pub(crate) fn plots(results: &Results) -> Vec<Plot> {
             "queueing.svg",
             against(
                 results,
-                "Getting into a queue, by its length",
+                "Time to join a queue, by its length",
                 &[Topic::LocalQueue, Topic::ForeignQueue],
                 "waiters",
                 Metric::QueueTime,
@@ -68,7 +68,7 @@ pub(crate) fn plots(results: &Results) -> Vec<Plot> {
             "held.svg",
             against(
                 results,
-                "Acquire, p50, with other locks held",
+                "Acquire latency, p50, with other locks held",
                 &[Topic::Held],
                 "held locks",
                 Metric::AcquireP50,
@@ -96,7 +96,7 @@ fn against(results: &Results, title: &str, topics: &[Topic], unit: &str, metric:
             }
         }
     }
-    // Nothing has no place among powers of ten.
+    // Zero cannot be shown on a logarithmic axis.
     marks.retain(|&mark| mark > 0.0);
     marks.sort_by(f64::total_cmp);
     marks.dedup();

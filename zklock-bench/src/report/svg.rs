@@ -1,7 +1,9 @@
 use std::{cmp::Ordering, fmt::Write as _};
 
-/// A chart of lines, written by hand: it must be readable on light and dark ground alike, so it has no ground of its
-/// own, and follows what the reader prefers where it is told.
+/// A line chart that is rendered as SVG.
+///
+/// It must be readable on both light and dark pages, so its background is transparent and its text
+/// color follows the reader's color scheme.
 #[derive(Debug)]
 pub(crate) struct Chart {
     pub(crate) title: String,
@@ -10,11 +12,12 @@ pub(crate) struct Chart {
     pub(crate) series: Vec<Series>,
 }
 
-/// Powers of ten, evenly spaced.
+/// A logarithmic axis.
 #[derive(Debug)]
 pub(crate) struct Axis {
     pub(crate) label: String,
-    /// Values that are marked; else the powers of ten in range.
+    /// The values that get a tick mark. If this is empty, the powers of ten in the range are
+    /// marked.
     pub(crate) marks: Vec<f64>,
 }
 
@@ -31,10 +34,11 @@ const RIGHT: f64 = 200.0;
 const TOP: f64 = 44.0;
 const BOTTOM: f64 = 56.0;
 
-/// Told apart by those who see no red or no green, too; readable on white and on black.
+/// These colors are distinguishable with red-green color blindness, and visible on white and on
+/// black.
 const COLOURS: [&str; 8] =
     ["#0f7fc0", "#d9700a", "#149a6c", "#c0568f", "#8a6fd1", "#b8860b", "#2fa8b5", "#808080"];
-/// Told apart without colours.
+/// The dash patterns make the lines distinguishable without color.
 const DASHES: [&str; 4] = ["none", "8 3", "2 3", "10 3 2 3"];
 
 const STYLE: &str = "\
@@ -45,7 +49,8 @@ text { font: 13px system-ui, sans-serif; fill: #3d444d }
 @media (prefers-color-scheme: dark) { text { fill: #c9d1d9 } }";
 
 impl Chart {
-    /// The picture; a value that is not above zero has no place on it.
+    /// Renders the chart. Points that are not positive are omitted, because the axes are
+    /// logarithmic.
     pub(crate) fn to_svg(&self) -> String {
         let points = || self.series.iter().flat_map(|series| series.points.iter().copied()).filter(is_shown);
         let x = Scale::over(points().map(|(x, _)| x), LEFT, WIDTH - RIGHT);
@@ -64,11 +69,12 @@ impl Chart {
         svg
     }
 
-    // Writing to a String does not fail, here and below.
+    // The results of `writeln!` are ignored in this file, because writing to a `String` cannot
+    // fail.
     fn draw_axes(&self, svg: &mut String, x: &Scale, y: &Scale) {
         let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
         for mark in self.y.marks_on(y) {
-            let at = y.place(mark);
+            let at = y.coordinate(mark);
             let _ = writeln!(
                 svg,
                 "<line class=\"grid\" x1=\"{LEFT}\" y1=\"{at:.1}\" x2=\"{right}\" y2=\"{at:.1}\"/>\
@@ -79,7 +85,7 @@ impl Chart {
             );
         }
         for mark in self.x.marks_on(x) {
-            let at = x.place(mark);
+            let at = x.coordinate(mark);
             let _ = writeln!(
                 svg,
                 "<line class=\"grid\" x1=\"{at:.1}\" y1=\"{TOP}\" x2=\"{at:.1}\" y2=\"{bottom}\"/>\
@@ -106,19 +112,19 @@ impl Series {
     fn draw(&self, svg: &mut String, number: usize, x: &Scale, y: &Scale) {
         let colour = COLOURS[number % COLOURS.len()];
         let dash = DASHES[number % DASHES.len()];
-        let places: Vec<_> = self
+        let points: Vec<_> = self
             .points
             .iter()
             .filter(|point| is_shown(point))
-            .map(|&(at, value)| (x.place(at), y.place(value)))
+            .map(|&(at, value)| (x.coordinate(at), y.coordinate(value)))
             .collect();
-        let line: Vec<_> = places.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
+        let line: Vec<_> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
         let _ = writeln!(
             svg,
             "<polyline fill=\"none\" stroke=\"{colour}\" stroke-width=\"2\" stroke-dasharray=\"{dash}\" points=\"{}\"/>",
             line.join(" ")
         );
-        for (x, y) in places {
+        for (x, y) in points {
             let _ = writeln!(svg, "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3\" fill=\"{colour}\"/>");
         }
         let (left, line) = (WIDTH - RIGHT + 14.0, TOP + 12.0 + 20.0 * number as f64);
@@ -139,7 +145,7 @@ impl Axis {
     }
 }
 
-/// From values to places, by their logarithms.
+/// A logarithmic mapping from values to coordinates.
 struct Scale {
     low: f64,
     high: f64,
@@ -152,7 +158,7 @@ impl Scale {
         let (low, high) = values
             .map(f64::log10)
             .fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), value| (low.min(value), high.max(value)));
-        // Nothing, or only one value.
+        // With one distinct value or none, widen the range so that it is not empty.
         let (low, high) = match low.total_cmp(&high) {
             Ordering::Less => (low, high),
             Ordering::Equal => (low - 0.5, high + 0.5),
@@ -165,7 +171,7 @@ impl Scale {
         Self { low: (self.low + 1e-9).floor(), high: (self.high - 1e-9).ceil(), ..self }
     }
 
-    fn place(&self, value: f64) -> f64 {
+    fn coordinate(&self, value: f64) -> f64 {
         self.from + (value.log10() - self.low) / (self.high - self.low) * (self.to - self.from)
     }
 
@@ -180,7 +186,7 @@ fn is_shown(&(x, y): &(f64, f64)) -> bool {
     x > 0.0 && y > 0.0
 }
 
-/// 4096 as 4,096, 100000 as 100k.
+/// Formats a tick label compactly: 4096 becomes `4,096` and 100000 becomes `100k`.
 fn short(value: f64) -> String {
     if value >= 1e6 {
         format!("{}M", super::number(value / 1e6).trim_end_matches(".00"))
@@ -208,7 +214,7 @@ mod tests {
     #[test]
     fn values_have_their_places() {
         let scale = Scale::over([10.0, 1_000.0].into_iter(), 0.0, 200.0);
-        assert!((scale.place(100.0) - 100.0).abs() < 1e-6);
+        assert!((scale.coordinate(100.0) - 100.0).abs() < 1e-6);
         assert_eq!(scale.powers(), [10.0, 100.0, 1_000.0]);
         let wider = Scale::over([20.0, 900.0].into_iter(), 0.0, 200.0).into_whole_powers();
         assert_eq!(wider.powers(), [10.0, 100.0, 1_000.0]);

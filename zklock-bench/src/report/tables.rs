@@ -5,13 +5,14 @@ use crate::{
     results::{Case, Metric, Results},
 };
 
-/// Everything, a table for each case, for a terminal.
+/// Formats the table of every case for the terminal.
 pub(crate) fn text(results: &Results) -> String {
     let tables = results.cases().map(|case| format!("{case}\n\n{}", table(results, case)));
     tables.collect::<Vec<_>>().join("\n")
 }
 
-/// A case: a row for each contestant, with ratios to raw nodes where there are such.
+/// Formats the table of one case, with one row per contestant. If the raw baseline took part, the
+/// table includes ratios to it.
 pub(crate) fn table(results: &Results, case: Case) -> String {
     let metrics = results.metrics(case);
     let has_raw = results.contestants(case).any(|contestant| contestant == Contestant::Raw);
@@ -19,7 +20,7 @@ pub(crate) fn table(results: &Results, case: Case) -> String {
     for metric in &metrics {
         rows[0].push(metric.name().to_owned());
         if has_raw && has_ratio(*metric) {
-            rows[0].push("of raw".to_owned());
+            rows[0].push("× raw".to_owned());
         }
     }
     for contestant in results.contestants(case) {
@@ -36,7 +37,8 @@ pub(crate) fn table(results: &Results, case: Case) -> String {
     markdown(&rows)
 }
 
-/// The first row is the head. Columns are as wide as they need to be, so that the text reads well, too.
+/// Formats a Markdown table whose header is the first row. Cells are padded so that the source is
+/// readable too.
 pub(crate) fn markdown(rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
@@ -46,7 +48,7 @@ pub(crate) fn markdown(rows: &[Vec<String>]) -> String {
     let mut text = String::new();
     for (number, row) in rows.iter().enumerate() {
         for (column, (cell, &width)) in row.iter().zip(&widths).enumerate() {
-            // Writing to a String does not fail.
+            // Writing to a `String` cannot fail.
             let _ = if column == 0 {
                 write!(text, "| {cell:width$} ")
             } else {
@@ -69,7 +71,7 @@ fn has_ratio(metric: Metric) -> bool {
     matches!(metric, Metric::CyclesPerSecond | Metric::IdleP50)
 }
 
-/// Three digits that count, and thousands set apart.
+/// Formats a number with about three significant digits and with thousands separators.
 pub(crate) fn number(value: f64) -> String {
     let digits = match value.abs() {
         0.0 => 0,

@@ -12,20 +12,20 @@ use crate::{
     workload::{DRAINED, HANDOVER_WAITERS, KEPT, ONE_PATH_TASKS, PATHS_TASKS, PROCESSES_TASKS},
 };
 
-/// What zklock is to reach, and what it reached, on one server with fsync.
+/// A performance goal and its measured result, on one server with fsync.
 pub(crate) struct Target {
     pub(crate) what: &'static str,
     pub(crate) bounds: Vec<Bound>,
 }
 
-/// One figure of a target; several of one target must all be within.
+/// One limit of a target. A target is met only if all its limits are.
 pub(crate) struct Bound {
-    /// What it is a multiple of, or its unit.
+    /// The unit of the limit, or the baseline that the limit is a multiple of.
     of: &'static str,
     limit: Limit,
-    /// `None` where it was not measured.
+    /// The measured value, or `None` if the workload did not run.
     measured: Option<f64>,
-    /// What the bare requests alone come to, where that says how much of it could be better.
+    /// The result of the bare baseline, where it shows how much zklock could improve.
     bare: Option<f64>,
 }
 
@@ -36,36 +36,38 @@ enum Limit {
     Under(f64),
 }
 
-/// All of them, in order.
+/// Returns all targets in the order of the report.
 pub(crate) fn targets(results: &Results) -> Vec<Target> {
     throughputs(results).into_iter().chain(costs(results)).collect()
 }
 
-/// With the same number of tasks as the other has.
+/// Returns the targets that compare zklock with another contestant running the same number of
+/// tasks.
 fn throughputs(results: &Results) -> Vec<Target> {
     let of_raw = |case, who, factor| {
-        Bound::new("of raw", Limit::AtLeast(factor), results.ratio(case, who, Raw, Metric::CyclesPerSecond))
+        Bound::new("× raw", Limit::AtLeast(factor), results.ratio(case, who, Raw, Metric::CyclesPerSecond))
     };
     let of_curator = |case, factor| {
         let measured = of_better(results, case, Zklock, Metric::CyclesPerSecond, f64::max);
-        Bound::new("of Curator", Limit::AtLeast(factor), measured)
+        Bound::new("× Curator", Limit::AtLeast(factor), measured)
     };
-    let of_better_use = |case, factor| Bound { of: "of the better Curator use", ..of_curator(case, factor) };
+    let of_better_use =
+        |case, factor| Bound { of: "× the faster use of Curator", ..of_curator(case, factor) };
     let bare = |case| results.ratio(case, Bare, Raw, Metric::CyclesPerSecond);
     let idle = |who| results.ratio(main(Topic::Serial, 1), who, Raw, Metric::IdleP50);
     let (serial, cold) = (main(Topic::Serial, 1), main(Topic::Cold, 1));
     let (paths, one_path) = (main(Topic::Paths, PATHS_TASKS), main(Topic::OnePath, ONE_PATH_TASKS));
     vec![
         Target {
-            what: "idle acquire, hot path, p50",
-            bounds: vec![Bound::new("of a raw create", Limit::AtMost(1.1), idle(Zklock)).beside(idle(Bare))],
+            what: "idle acquire of a reused path, p50",
+            bounds: vec![Bound::new("× a raw create", Limit::AtMost(1.1), idle(Zklock)).beside(idle(Bare))],
         },
         Target {
-            what: "serial, hot path, one task",
+            what: "throughput, one task, reused path",
             bounds: vec![of_raw(serial, Zklock, 1.3), of_curator(serial, 1.8)],
         },
         Target {
-            what: "serial, cold keys, nothing left behind",
+            what: "throughput, one task, new paths",
             bounds: vec![
                 of_raw(cold, Zklock, 1.2),
                 Bound::new(
@@ -76,17 +78,20 @@ fn throughputs(results: &Results) -> Vec<Target> {
             ],
         },
         Target {
-            what: "64 paths x 64 tasks, one session",
+            what: "throughput, 64 tasks on 64 paths",
             bounds: vec![of_raw(paths, Zklock, 3.0).beside(bare(paths)), of_curator(paths, 5.0)],
         },
-        // A run in which the order is broken ends the bench.
+        // FIFO order needs no bound here, because a violation aborts the benchmark.
         Target {
-            what: "one path x 64 tasks, fair, FIFO checked",
+            what: "throughput, 64 tasks on one path, fair (FIFO checked)",
             bounds: vec![of_raw(one_path, Zklock, 3.0).beside(bare(one_path)), of_better_use(one_path, 25.0)],
         },
-        Target { what: "one path x 64 tasks, unfair", bounds: vec![of_raw(one_path, ZklockUnfair, 8.0)] },
         Target {
-            what: "4 processes x 8 tasks, one path, fair",
+            what: "throughput, 64 tasks on one path, unfair",
+            bounds: vec![of_raw(one_path, ZklockUnfair, 8.0)],
+        },
+        Target {
+            what: "throughput, 4 processes of 8 tasks on one path, fair",
             bounds: vec![of_better_use(main(Topic::Processes, PROCESSES_TASKS), 2.5)],
         },
     ]
@@ -102,43 +107,43 @@ fn costs(results: &Results) -> Vec<Target> {
     };
     vec![
         Target {
-            what: "hand-over between processes, p50 and p99",
+            what: "hand-over latency between processes",
             bounds: vec![
-                of_curators(0.55, "of Curator's p50 (2 waiters)", few, Metric::HandoverP50),
-                of_curators(0.25, "of its p99", few, Metric::HandoverP99),
-                of_curators(0.55, "of its p50 (100 waiters)", many, Metric::HandoverP50),
-                of_curators(0.25, "of its p99", many, Metric::HandoverP99),
+                of_curators(0.55, "× Curator's p50 (2 waiters)", few, Metric::HandoverP50),
+                of_curators(0.25, "× its p99", few, Metric::HandoverP99),
+                of_curators(0.55, "× its p50 (100 waiters)", many, Metric::HandoverP50),
+                of_curators(0.25, "× its p99", many, Metric::HandoverP99),
             ],
         },
         Target {
-            what: "requests at the server per cycle, 64 paths x 64 tasks",
+            what: "server requests per cycle, 64 tasks on 64 paths",
             bounds: at_most(0.08, "", zklock(main(Topic::Paths, PATHS_TASKS), Metric::RequestsPerCycle)),
         },
         Target {
-            what: "500 waiters of 4 processes drained",
+            what: "draining 500 waiters in 4 processes",
             bounds: at_most(
                 3.0,
-                "requests a waiter",
+                "requests per waiter",
                 zklock(main(Topic::Drain, DRAINED), Metric::RequestsPerWaiter),
             ),
         },
         Target {
-            what: "RSS at 10,000 held locks over none",
+            what: "memory (RSS) for 10,000 held locks",
             bounds: at_most(10.0, "MB", zklock(main(Topic::Memory, KEPT), Metric::MemoryGrowth)),
         },
         Target {
-            what: "annotated function on the memory backend, uncontended",
+            what: "uncontended `#[zk_lock]` call with in-memory locks",
             bounds: vec![Bound::new("µs above the plain function", Limit::Under(1.0), {
                 let of = |who: Contestant| (main(Topic::Macro, 1), who, Metric::CallTime);
                 results.within_rounds(&[of(Annotated), of(Plain)], |ns| (ns[0] - ns[1]) / 1e3)
             })],
         },
         Target {
-            what: "transactional on PostgreSQL, fenced, all guards",
-            bounds: at_most(1.5, "of plain begin, body, commit, plus the lock", {
+            what: "`transactional` call on PostgreSQL, with fencing",
+            bounds: at_most(1.5, "× a plain transaction, excluding the lock", {
                 let of = |who: Contestant| (main(Topic::Transaction, 1), who, Metric::CallP50);
                 let calls = [of(Transactional), of(PlainTransactionUnderLock), of(PlainTransaction)];
-                // What the lock adds to the very same calls is taken off.
+                // Subtract the cost of the lock itself, which was measured on the same transaction.
                 results.within_rounds(&calls, |micros| {
                     let [transactional, under_lock, plain] = [micros[0], micros[1], micros[2]];
                     (transactional - (under_lock - plain)) / plain
@@ -204,7 +209,8 @@ fn listed(parts: impl Iterator<Item = String>) -> String {
     parts.map(|part| part.trim().to_owned()).collect::<Vec<_>>().join("; ")
 }
 
-/// Against the better of Curator's uses in each round, as `better` says which that is.
+/// Returns the median ratio of `who` to the better of the two uses of Curator in each round.
+/// `better` selects the better of two values.
 fn of_better(
     results: &Results,
     case: Case,
@@ -244,6 +250,6 @@ mod tests {
         let targets = targets(&results);
         let target = targets.iter().find(|target| target.what.contains("FIFO")).unwrap();
         assert_eq!((target.measured().as_str(), target.verdict()), ("10.0; 25.0", "met"));
-        assert_eq!(target.limits(), "at least 3 of raw; at least 25 of the better Curator use");
+        assert_eq!(target.limits(), "at least 3 × raw; at least 25 × the faster use of Curator");
     }
 }

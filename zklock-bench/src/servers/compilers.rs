@@ -5,10 +5,10 @@ use std::{
     time::Duration,
 };
 
-/// The processor time that each compiler of some Java machines has used so far.
+/// The CPU time that each JIT compiler thread of the servers' JVMs has used so far.
 ///
-/// Thread by thread, since on machines with many cores there are more of them while there is much to compile: the time of one
-/// that has ended is gone from a sum.
+/// The time is tracked per thread because a JVM on a machine with many cores starts and stops
+/// compiler threads on demand. A sum would lose the time of a thread that has exited.
 #[derive(Debug, Default)]
 pub(crate) struct Compilers(BTreeMap<PathBuf, Duration>);
 
@@ -19,7 +19,8 @@ impl Compilers {
         Self(threads.filter_map(|thread| Some((thread.clone(), time_of(&thread)?))).collect())
     }
 
-    /// What they have used since then; `None` where none can be seen, as on a server that was started elsewhere.
+    /// Returns the CPU time that the compilers have used since `earlier`. Returns `None` if no
+    /// compiler thread is visible, as with an external server.
     pub(crate) fn since(&self, earlier: &Self) -> Option<Duration> {
         let used = |(thread, time): (&PathBuf, &Duration)| {
             time.saturating_sub(earlier.0.get(thread).copied().unwrap_or_default())
@@ -28,10 +29,11 @@ impl Compilers {
     }
 }
 
-/// `None` of a thread that compiles nothing, or has just ended.
+/// Returns the CPU time of a thread, or `None` if the thread is not a compiler or has just exited.
 fn time_of(thread: &Path) -> Option<Duration> {
     let name = fs::read_to_string(thread.join("comm")).ok()?;
-    // Cut off: `C1 CompilerThread0` and `C2 CompilerThread0`.
+    // The kernel truncates the names `C1 CompilerThread0` and `C2 CompilerThread0`, so match a
+    // prefix.
     if !name.starts_with("C1 Compiler") && !name.starts_with("C2 Compiler") {
         return None;
     }

@@ -1,3 +1,9 @@
+//! The servers that the contestants connect to.
+//!
+//! `Servers` runs the ZooKeeper server or ensemble of one `Setup`, which most contestants share.
+//! `side` starts Redis, etcd or PostgreSQL for the contestants that need them. `compilers` measures
+//! the JIT activity of the ZooKeeper servers, which shows when they have warmed up.
+
 mod compilers;
 mod side;
 
@@ -10,11 +16,11 @@ use self::compilers::Compilers;
 pub(crate) use self::side::SideServer;
 use crate::contestant::Contestant;
 
-/// What all contestants of a run are connected to.
+/// A configuration of the ZooKeeper servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Setup {
     pub(crate) size: Size,
-    /// Whether each transaction is forced to the disk before it is answered.
+    /// Whether each transaction is flushed to disk before the server replies.
     pub(crate) fsync: bool,
 }
 
@@ -25,7 +31,7 @@ pub(crate) enum Size {
 }
 
 impl Setup {
-    /// That of the targets.
+    /// The setup on which the targets are measured.
     pub(crate) const MAIN: Self = Self { size: Size::One, fsync: true };
 }
 
@@ -39,7 +45,7 @@ impl fmt::Display for Setup {
     }
 }
 
-/// The servers of one setup.
+/// The running ZooKeeper servers of one setup.
 pub(crate) struct Servers {
     running: Running,
 }
@@ -59,19 +65,20 @@ impl Servers {
         Ok(Self { running })
     }
 
-    /// A node of its own for a contestant, with the way to it: `host:port,host:port/chroot`.
+    /// Creates a root node for a contestant and returns its address as
+    /// `host:port,host:port/chroot`.
     pub(crate) async fn chroot(&self, contestant: Contestant) -> anyhow::Result<String> {
         let chroot = self.first().chroot(&contestant.word()).await?;
         let addresses: Vec<_> = self.members().map(ZooKeeper::connect_string).collect();
         Ok(chroot.via(addresses.join(",")).to_string())
     }
 
-    /// What the servers have spent on compiling themselves.
+    /// Returns the CPU time that the servers' JIT compilers have used so far.
     pub(crate) fn compilers(&self) -> Compilers {
         Compilers::of(self.members().filter_map(ZooKeeper::process_id))
     }
 
-    /// How many requests the servers have received from clients.
+    /// Returns how many requests the servers have received from clients.
     pub(crate) async fn requests(&self) -> anyhow::Result<u64> {
         let mut sum = 0;
         for member in self.members() {
@@ -80,7 +87,7 @@ impl Servers {
         Ok(sum)
     }
 
-    /// The names of the children of a node below a contestant's chroot.
+    /// Returns the names of the children of `path`, under the chroot in `address`.
     pub(crate) async fn children(&self, address: &str, path: &str) -> anyhow::Result<Vec<String>> {
         let (_, chroot) = address.split_once('/').context("the address has no chroot")?;
         Ok(self.first().children(&format!("/{chroot}{path}")).await?)
@@ -105,13 +112,14 @@ impl Servers {
     }
 }
 
-/// The testkit's servers are made to start fast and stay small; these are as they are shipped, but for the session
-/// timeouts and the collector of garbage.
+/// Returns settings close to ZooKeeper's defaults, because the testkit's own settings favor a fast
+/// start and little memory. The session timeouts and the garbage collector remain those of the
+/// testkit.
 fn as_in_production() -> ZooKeeperBuilder {
     ZooKeeper::builder()
         .java_option("-Xmx1g")
         .java_option("-XX:TieredStopAtLevel=4")
         .java_option("-Dzookeeper.preAllocSize=65536")
-        // A queue of 10,000 is listed.
+        // The list of children of a queue with 10,000 waiters must fit into one reply.
         .jute_max_buffer(8 << 20)
 }

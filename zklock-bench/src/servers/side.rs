@@ -11,29 +11,29 @@ use zklock_testkit::{Folder, Postgres};
 
 use crate::contestant::Contestant;
 
-/// A server of a kind that the testkit does not start, or of the testkit's, for one contestant; killed when dropped.
+/// A Redis, etcd or PostgreSQL server for one contestant. It is killed when dropped.
 pub(crate) struct SideServer {
     address: String,
     _running: Running,
 }
 
 enum Running {
-    // In this order: what runs in the folder ends before the folder goes.
-    Child { _process: Ending, _folder: Folder },
+    // Fields are dropped in order, so the process is killed before its folder is removed.
+    Child { _process: KillOnDrop, _folder: Folder },
     Postgres { _server: Box<Postgres> },
 }
 
-struct Ending(Child);
+struct KillOnDrop(Child);
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
 impl SideServer {
-    /// What its contestant is told.
+    /// Returns the address that the contestant connects to.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
-    /// With what it writes forced to the disk, as in the setup of the targets.
+    /// Starts the contestant's server with fsync on, to match ZooKeeper in the main setup.
     pub(crate) async fn start(contestant: Contestant) -> anyhow::Result<Self> {
         match contestant {
             Contestant::PostgresAdvisory => {
@@ -80,12 +80,12 @@ impl SideServer {
         }
     }
 
-    /// Whether its program is on this machine.
+    /// Returns `true` if the server that `contestant` needs is installed.
     pub(crate) fn is_installed(contestant: Contestant) -> bool {
         match contestant {
             Contestant::Redis => in_path("redis-server"),
             Contestant::Etcd => in_path("etcd"),
-            // The tests need it too.
+            // The test suite needs ZooKeeper and PostgreSQL too, so assume that they are installed.
             _ => true,
         }
     }
@@ -96,22 +96,23 @@ impl SideServer {
             .args(args)
             .arg(folder_option)
             .arg(folder.path())
-            // By this, and by its input, the testkit knows whom to end when this program is killed.
+            // If the benchmark is killed, the testkit's watchdog finds this server by its working
+            // directory and its null input.
             .current_dir(folder.path())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .map(Ending)
+            .map(KillOnDrop)
             .with_context(|| format!("starting {program}"))?;
         let address = format!("127.0.0.1:{port}");
         let begun = Instant::now();
         while TcpStream::connect(&address).await.is_err() {
             if let Some(status) = child.0.try_wait()? {
-                bail!("{program} ended with {status}: run `{program} {}` to see why", args.join(" "));
+                bail!("{program} exited with {status}; run `{program} {}` to see why", args.join(" "));
             }
             if begun.elapsed() > DEADLINE {
-                bail!("{program} took no connection within {DEADLINE:?}");
+                bail!("{program} accepted no connection within {DEADLINE:?}");
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -119,7 +120,7 @@ impl SideServer {
     }
 }
 
-impl Drop for Ending {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

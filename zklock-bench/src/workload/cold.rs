@@ -9,7 +9,7 @@ use crate::{
 
 const CONTESTANTS: [Contestant; 6] = [Raw, Zklock, ZklockUnfair, ClientLock, CuratorEach, Kazoo];
 
-/// How long after the run nodes may still be on their way out.
+/// How long after the run a contestant may take to delete its remaining nodes.
 const SOON: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
@@ -17,7 +17,7 @@ pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
     bench
         .rounds(case, &CONTESTANTS, async |bench, contestant| {
             let mut sample = bench.cycles(contestant, 1, Shape::Cold, 1).await?;
-            // Raw nodes are made where others were.
+            // The raw baseline reuses one directory, so it has no new paths to clean up.
             if contestant != Raw {
                 sample.push((Metric::LeftBehind, left_behind(bench, contestant).await? as f64));
             }

@@ -26,7 +26,8 @@ pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
         .await
 }
 
-/// Has so many tasks queue behind a holder, and lets them through.
+/// Queues `waiters` tasks behind a holder, releases the lock, and measures both the queueing and
+/// the draining.
 pub(super) async fn drain(
     bench: &mut Bench<'_>,
     contestant: Contestant,
@@ -42,7 +43,7 @@ pub(super) async fn drain(
     let team = bench.team(contestant, processes).await?;
     let queue = |process| Order::Queue { tasks: (waiters + processes - 1 - process) / processes };
     let _: Vec<Done> = team.ask_each(queue).await?;
-    // Who waits for an unfair lock stands in no queue.
+    // Waiters for an unfair lock create no nodes, so there is no queue to wait for.
     while contestant != ZklockUnfair && bench.servers.children(&address, DRAINED_PATH).await?.len() <= waiters
     {
         ensure!(queueing.elapsed() < DEADLINE, "{waiters} waiters are not in the queue after {DEADLINE:?}");

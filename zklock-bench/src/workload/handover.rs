@@ -19,11 +19,13 @@ const CONTESTANTS: [Contestant; 7] =
 pub(crate) const WAITERS: [usize; 2] = [2, 100];
 
 const PROCESSES: usize = 4;
-/// How long each holds, so that the one before it is back in the queue in time.
+/// How long each task holds the lock. This gives the previous holder time to rejoin the queue.
 const HOLD_MICROS: u64 = 1_000;
-/// One in a hundred is what is asked for. Of the two or three hundred that a second has, that would be the third worst, and chance.
-const LEAST: Duration = Duration::from_secs(2);
-/// One task comes so long after the other, so that those of the processes take turns in the queue.
+/// The minimum duration of a run. One second has only 200 to 300 hand-overs, so its p99 would be
+/// the third worst value and mostly chance.
+const MIN_DURATION: Duration = Duration::from_secs(2);
+/// The interval between task starts, which makes the tasks of different processes alternate in the
+/// queue.
 const STEP: Duration = Duration::from_millis(4);
 
 pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
@@ -38,11 +40,11 @@ pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
 }
 
 async fn hand_over(bench: &mut Bench<'_>, contestant: Contestant, waiters: usize) -> anyhow::Result<Sample> {
-    let time = if bench.is_brief() { bench.time() } else { bench.time().max(LEAST) };
-    // One holds while the others wait.
+    let time = if bench.is_brief() { bench.time() } else { bench.time().max(MIN_DURATION) };
+    // One task holds the lock while the others wait.
     let tasks = waiters + 1;
     let processes = tasks.min(PROCESSES);
-    // Those that have no task look on.
+    // With fewer tasks than processes, the remaining processes stay idle.
     let team = bench.team(contestant, PROCESSES).await?;
     let step = u64::try_from(STEP.as_nanos())?;
     let start = shared_nanos() + u64::try_from(Duration::from_millis(50).as_nanos())?;
@@ -74,7 +76,7 @@ async fn hand_over(bench: &mut Bench<'_>, contestant: Contestant, waiters: usize
         }
     }
     let mut sample = vec![(Metric::Handovers, hand_overs.len() as f64)];
-    // None is not one that takes no time.
+    // Without any hand-over, report no latency instead of a latency of zero.
     if !hand_overs.is_empty() {
         sample.push((Metric::HandoverP50, percentile(&mut hand_overs, 50) as f64 / 1e3));
         sample.push((Metric::HandoverP99, percentile(&mut hand_overs, 99) as f64 / 1e3));

@@ -8,7 +8,7 @@ use crate::{
     results::{Metric, Topic},
 };
 
-#[expect(clippy::unused_async, reason = "the annotated one is async, and this is what it is compared with")]
+#[expect(clippy::unused_async, reason = "this is the baseline for the annotated function, which is async")]
 async fn plain(order: u64) -> Result<u64, Error> {
     Ok(black_box(order) + 1)
 }
@@ -23,7 +23,8 @@ async fn by_hand(locks: &Locks, order: u64) -> Result<u64, Error> {
     guard.run(plain(order)).await?
 }
 
-/// A run is made of so many parts, and the quickest of them counts: what else the machine does only adds.
+/// Each run is split into this many parts, and the fastest part counts, because background load can
+/// only add time.
 const PARTS: u32 = 20;
 
 pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {

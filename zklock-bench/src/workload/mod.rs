@@ -1,3 +1,10 @@
+//! The workloads, one per module.
+//!
+//! Most workloads list their contestants and pass a closure to `Bench::rounds`, which runs it for
+//! each contestant in each round and records the samples. `macros` and `transaction` measure calls
+//! inside the benchmark's own process. `payment` and `redis` also start their own servers and
+//! format their own tables.
+
 mod cold;
 mod drain;
 mod handover;
@@ -21,7 +28,7 @@ pub(crate) use self::{
 
 use crate::bench::Bench;
 
-/// What can be asked for.
+/// A workload that can be selected on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
     Serial,
@@ -56,7 +63,7 @@ impl Workload {
         Self::Scale,
     ];
 
-    /// On the command line.
+    /// Returns the workload's name on the command line.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Serial => "serial",
@@ -77,25 +84,26 @@ impl Workload {
 
     pub(crate) fn about(self) -> &'static str {
         match self {
-            Self::Serial => "one task on one path: with nothing between the cycles, and idle",
-            Self::Cold => "one task, never the same path twice",
-            Self::Paths => "64 tasks of one session, each on a path of its own",
-            Self::OnePath => "64 tasks of one session on one path; FIFO is checked",
+            Self::Serial => "one task on one path, both back to back and idle",
+            Self::Cold => "one task, with a new path for each cycle",
+            Self::Paths => "64 tasks in one session, each on its own path",
+            Self::OnePath => "64 tasks in one session on one path; FIFO is checked",
             Self::Processes => "4 processes with 8 tasks each on one path",
             Self::Handover => {
-                "from the release in one process to the grant in another, with 2 and 100 waiters"
+                "latency from the release in one process to the grant in another, with 2 and 100 waiters"
             }
-            Self::Drain => "500 waiters of 4 processes, with the requests that they make",
+            Self::Drain => "time and requests to drain 500 waiters in 4 processes",
             Self::Rss => "memory of 10,000 held locks",
-            Self::Macro => "the annotated function, the same by hand, and without a lock; in memory",
-            Self::Transaction => "transactional against sqlx's begin and commit, on PostgreSQL",
-            Self::Payment => "a row that is read and written anew: its lock by hand, and by zklock",
-            Self::Redis => "locks in Redis, beside the bare commands and the crate rslock",
+            Self::Macro => "the overhead of #[zk_lock], with in-memory locks",
+            Self::Transaction => "`transactional` compared with a plain sqlx transaction on PostgreSQL",
+            Self::Payment => "reading and updating a row, with hand-written locking and with zklock",
+            Self::Redis => "zklock on Redis, compared with SET NX and the rslock crate",
             Self::Scale => "1 to 4,096 tasks, queues of 1 to 10,000, 0 to 10,000 held locks",
         }
     }
 
-    /// How many processes of a contestant it uses, where they may be those that others used before.
+    /// Returns the size of the teams that this workload reuses from earlier workloads, or 0 if it
+    /// reuses none.
     pub(crate) fn processes(self) -> usize {
         match self {
             Self::Serial | Self::Cold | Self::Paths | Self::OnePath | Self::Scale => 1,
@@ -104,12 +112,13 @@ impl Workload {
         }
     }
 
-    /// Whether the servers are warmed up before it. Payments do that themselves, if they use them.
+    /// Returns `true` if the ZooKeeper servers must be warmed up before this workload. `Payment`
+    /// warms them up itself if it uses them.
     pub(crate) fn is_on_servers(self) -> bool {
         !matches!(self, Self::Macro | Self::Payment | Self::Redis)
     }
 
-    /// Whether it says something new of other servers than those of the targets.
+    /// Returns `true` if this workload is worth repeating on setups other than the main one.
     pub(crate) fn is_on_all_setups(self) -> bool {
         !matches!(
             self,

@@ -1,4 +1,5 @@
-//! Locks in one Redis: zklock, the crate rslock, and the two commands of the usual recipe. Each has one connection.
+//! Compares three locks on one Redis server: zklock, the `rslock` crate, and the usual `SET NX`
+//! with a release script. Each uses one connection.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use crate::{
 
 const LEASE: Duration = Duration::from_secs(30);
 
-/// How long a lock is held before it is handed over, so that the next one waits by then.
+/// How long a lock is held before a hand-over, so that the next holder is already waiting.
 const HOLD: Duration = Duration::from_millis(1);
 
 #[derive(Clone)]
@@ -64,7 +65,7 @@ pub(super) async fn run(rounds: usize, time: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each task on a path of its own; in a second.
+/// Runs `tasks` tasks, each on its own path, and returns the cycles per second.
 async fn cycles(locker: &Locker, tasks: usize, time: Duration) -> anyhow::Result<f64> {
     let start = Instant::now();
     let mut running = JoinSet::new();
@@ -103,7 +104,8 @@ impl Locker {
     }
 }
 
-/// Medians in microseconds: from a release in one session to the grant in another, and a PING after the same pause.
+/// Returns two medians in microseconds: the time from a release in one session to the grant in
+/// another, and the round trip of a PING after the same pause.
 async fn hand_over(
     sessions: [Locks; 2],
     mut connection: MultiplexedConnection,

@@ -5,7 +5,8 @@ use crate::{
     results::{Metric, Topic},
 };
 
-/// Those whose memory is not that of a Java machine or of Python.
+/// Only the Rust contestants are measured, because the memory of a JVM or of Python is not
+/// comparable.
 const CONTESTANTS: [Contestant; 4] = [Raw, Zklock, ZklockUnfair, ClientLock];
 
 pub(crate) const LOCKS: usize = 10_000;
@@ -14,7 +15,8 @@ pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
     let case = bench.case(Topic::Memory, LOCKS);
     bench
         .rounds(case, &CONTESTANTS, async |bench, contestant| {
-            // A process of its own each time: what was given back may stay with it.
+            // Use a new process for each run, because the allocator may keep memory that an earlier
+            // run freed.
             let mut team = bench.start(contestant, 1).await?;
             let kept: Kept = team.ask_first(Order::Keep { locks: LOCKS }).await?;
             Ok(vec![(Metric::MemoryGrowth, kept.after.saturating_sub(kept.before) as f64 / 1e6)])

@@ -10,11 +10,12 @@ const TASKS: [usize; 7] = [1, 4, 16, 64, 256, 1_024, 4_096];
 const QUEUES: [usize; 5] = [1, 10, 100, 1_000, 10_000];
 const HELD: [usize; 4] = [0, 100, 1_000, 10_000];
 
-/// Each task of Curator's is a thread.
-const MOST_THREADS: usize = 256;
+/// Curator needs a thread per task, so it is only measured up to this many tasks.
+const MAX_THREADS: usize = 256;
 
 const ROUNDS: usize = 3;
-/// Takes long, and each of its waiters is a measurement.
+/// A queue of this length runs only once. It takes long, and its many waiters already give a stable
+/// average.
 const LONG_QUEUE: usize = 10_000;
 
 pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
@@ -26,7 +27,7 @@ pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
 async fn tasks(bench: &mut Bench<'_>) -> anyhow::Result<()> {
     for tasks in TASKS {
         let case = bench.case(Topic::Tasks, tasks);
-        let contestants: &[_] = if tasks <= MOST_THREADS {
+        let contestants: &[_] = if tasks <= MAX_THREADS {
             &[Raw, Zklock, ZklockUnfair, CuratorEach]
         } else {
             &[Raw, Zklock, ZklockUnfair]

@@ -50,7 +50,8 @@ pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
         let locks = Locks::builder(address).pool(pool.clone()).connect().await?;
         let case = bench.case(topic, 1);
         for round in 1..=bench.round_count() {
-            // In a task, as a server runs what it is asked for: outside of one, each answer is handed on to another thread.
+            // Run the calls in a task, as a web server would. Outside a task, every reply would
+            // have to wake another thread.
             let calls = tokio::spawn(take_turns(locks.clone(), pool.clone(), bench.time())).await??;
             for (contestant, mut calls) in calls {
                 let mut percent = |percent| percentile(&mut calls, percent) as f64 / 1e3;
@@ -63,8 +64,9 @@ pub(super) async fn run(bench: &mut Bench<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Nanoseconds of each call. They take turns call by call: what is asked for is a difference between them, and the disk may be
-/// twice as slow a second later.
+/// Returns the duration of each call in nanoseconds, by contestant. The contestants alternate after
+/// every call, because the result is a difference between them and the disk can be twice as slow a
+/// second later.
 async fn take_turns(
     locks: Locks,
     pool: PgPool,
@@ -85,7 +87,7 @@ async fn take_turns(
             }
             calls.push(u64::try_from(called.elapsed().as_nanos())?);
         }
-        // Who comes after whom changes too.
+        // Rotate the order too, so that no contestant always runs first.
         all.rotate_left(1);
     }
     Ok(all)

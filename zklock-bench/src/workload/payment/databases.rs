@@ -1,4 +1,4 @@
-//! The ways to pay on each database.
+//! The payment variants for each database.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -20,19 +20,20 @@ use zklock_testkit::{Folder, MariaDb, Postgres};
 
 use super::{
     ACCOUNTS, Store, TASKS,
-    measure::{Goal, Way, compare},
+    measure::{Goal, Variant, compare},
 };
 use crate::{bench::Bench, contestant::Contestant, warm_up};
 
 const GUARDED: &str = "fence row and savepoint by hand";
 
-/// The ways of one database; the first is the one written by hand.
+/// The measured variants on one database. The first variant is the hand-written baseline.
 pub(super) struct Comparison {
     pub(super) database: String,
-    pub(super) ways: Vec<Way>,
+    pub(super) variants: Vec<Variant>,
 }
 
-/// What all databases share. A macro, since the attribute needs the type of the connection.
+/// Defines the payment functions for one database. This is a macro because `#[zk_lock]` needs the
+/// concrete connection type.
 macro_rules! shop {
     ($name:ident, $db:ty, $connection:ty, begin: $begin:literal, lock: $lock:literal, $first:literal, $second:literal) => {
         mod $name {
@@ -54,19 +55,20 @@ macro_rules! shop {
                 locks: &Locks,
                 pool: &Pool<$db>,
                 least: [f64; 3],
-            ) -> anyhow::Result<[Way; 4]> {
+            ) -> anyhow::Result<[Variant; 4]> {
                 static KEYS: AtomicU64 = AtomicU64::new(0);
                 let memory = Locks::builder("memory:").pool(pool.clone()).connect().await?;
                 Ok([
-                    Way::new("zklock in the database", Goal::Throughput(least), locks, under_lock),
-                    Way::new("with `once`", Goal::Cost(1.15), locks, |locks, account| {
+                    Variant::new("zklock in the database", Goal::Throughput(least), locks, under_lock),
+                    Variant::new("with `once`", Goal::Cost(1.15), locks, |locks, account| {
                         once(locks, account, KEYS.fetch_add(1, Ordering::Relaxed))
                     }),
-                    Way::new("with `fair = false`", Goal::None, locks, |locks, account| {
+                    Variant::new("with `fair = false`", Goal::None, locks, |locks, account| {
                         unfair(locks, "accounts", account)
                     }),
-                    // Another store needs fence rows of its own.
-                    Way::new("zklock in memory", Goal::None, &memory, |locks, account| {
+                    // A different lock store needs its own fence rows, so this variant uses
+                    // different paths.
+                    Variant::new("zklock in memory", Goal::None, &memory, |locks, account| {
                         unfair(locks, "memory", account)
                     }),
                 ])
@@ -82,16 +84,16 @@ macro_rules! shop {
                 pay(tx, READ, account).await
             }
 
-            /// Measures, and fails if an update was lost.
+            /// Measures all variants, and fails if an update was lost.
             pub(super) async fn run(
                 bench: &Bench<'_>,
                 pool: &Pool<$db>,
-                ways: &mut [Way],
+                variants: &mut [Variant],
             ) -> anyhow::Result<()> {
-                let paid = compare(bench, ways).await?;
+                let paid = compare(bench, variants).await?;
                 let cents: Vec<i64> = query_scalar("SELECT cents FROM accounts").fetch_all(pool).await?;
                 let sum: i64 = cents.iter().sum();
-                ensure!(sum == paid, "{paid} payments were made, and the accounts show {sum}");
+                ensure!(sum == paid, "{paid} payments were made, but the accounts add up to {sum}");
                 Ok(())
             }
 
@@ -102,11 +104,12 @@ macro_rules! shop {
                 Ok(tx.commit().await?)
             }
 
-            /// The least that the guards can cost: no limits, and no lock but that of the fence row.
+            /// A lower bound for the cost of zklock's safety checks: a fence row and a savepoint,
+            /// with no time limits and no other lock.
             pub(super) async fn guarded_by_hand(pool: Pool<$db>, account: i64) -> anyhow::Result<()> {
                 let mut tx = pool.begin_with(concat!($begin, "; SAVEPOINT guard")).await?;
-                let raise = query(concat!("UPDATE fence SET token = token + 1 WHERE id = ", $first));
-                raise.bind(account).execute(&mut *tx).await?;
+                let advance = query(concat!("UPDATE fence SET token = token + 1 WHERE id = ", $first));
+                advance.bind(account).execute(&mut *tx).await?;
                 pay(&mut tx, READ, account).await?;
                 raw_sql("RELEASE SAVEPOINT guard").execute(&mut *tx).await?;
                 Ok(tx.commit().await?)
@@ -156,15 +159,15 @@ pub(super) async fn postgres(bench: &mut Bench<'_>) -> anyhow::Result<Comparison
     let pool =
         PoolOptions::new().max_connections(TASKS).connect(&server.create_database("shop").await?).await?;
     on_postgres::create(&pool, "WITH (fillfactor = 50)").await?;
-    let mut ways = vec![
-        Way::new("`FOR UPDATE` by hand", Goal::None, &pool, on_postgres::by_hand),
-        Way::new("`pg_advisory_xact_lock` by hand", Goal::None, &pool, by_advisory_lock),
-        Way::new(GUARDED, Goal::None, &pool, on_postgres::guarded_by_hand),
+    let mut variants = vec![
+        Variant::new("`FOR UPDATE` by hand", Goal::None, &pool, on_postgres::by_hand),
+        Variant::new("`pg_advisory_xact_lock` by hand", Goal::None, &pool, by_advisory_lock),
+        Variant::new(GUARDED, Goal::None, &pool, on_postgres::guarded_by_hand),
     ];
     let mut opened = Vec::new();
     if bench.plan.stores.contains(&Store::Postgres) {
         let locks = Locks::database(pool.clone()).await?;
-        ways.extend(on_postgres::under_zklock(&locks, &pool, [0.8, 0.8, 1.1]).await?);
+        variants.extend(on_postgres::under_zklock(&locks, &pool, [0.8, 0.8, 1.1]).await?);
         opened.push(locks);
     }
     if bench.plan.stores.contains(&Store::Zookeeper) {
@@ -172,15 +175,15 @@ pub(super) async fn postgres(bench: &mut Bench<'_>) -> anyhow::Result<Comparison
         let address = format!("zk://{}", bench.servers.chroot(Contestant::Zklock).await?);
         let locks = Locks::builder(&address).pool(pool.clone()).connect().await?;
         let goal = Goal::Throughput([0.35, 0.45, 0.6]);
-        ways.push(Way::new("zklock on ZooKeeper", goal, &locks, on_postgres::under_lock));
+        variants.push(Variant::new("zklock on ZooKeeper", goal, &locks, on_postgres::under_lock));
         opened.push(locks);
     }
-    on_postgres::run(bench, &pool, &mut ways).await?;
+    on_postgres::run(bench, &pool, &mut variants).await?;
     for locks in opened {
         locks.close().await;
     }
     let name = query_scalar("SELECT 'PostgreSQL ' || split_part(version(), ' ', 2)");
-    Ok(Comparison { database: name.fetch_one(&pool).await?, ways })
+    Ok(Comparison { database: name.fetch_one(&pool).await?, variants })
 }
 
 async fn by_advisory_lock(pool: PgPool, account: i64) -> anyhow::Result<()> {
@@ -196,15 +199,15 @@ pub(super) async fn mariadb(bench: &Bench<'_>) -> anyhow::Result<Comparison> {
         PoolOptions::new().max_connections(TASKS).connect(&server.create_database("shop").await?).await?;
     on_mariadb::create(&pool, "ENGINE = InnoDB").await?;
     let locks = Locks::database(pool.clone()).await?;
-    let mut ways = vec![
-        Way::new("`FOR UPDATE` by hand", Goal::None, &pool, on_mariadb::by_hand),
-        Way::new(GUARDED, Goal::None, &pool, on_mariadb::guarded_by_hand),
+    let mut variants = vec![
+        Variant::new("`FOR UPDATE` by hand", Goal::None, &pool, on_mariadb::by_hand),
+        Variant::new(GUARDED, Goal::None, &pool, on_mariadb::guarded_by_hand),
     ];
-    ways.extend(on_mariadb::under_zklock(&locks, &pool, [0.8; 3]).await?);
-    on_mariadb::run(bench, &pool, &mut ways).await?;
+    variants.extend(on_mariadb::under_zklock(&locks, &pool, [0.8; 3]).await?);
+    on_mariadb::run(bench, &pool, &mut variants).await?;
     locks.close().await;
     let name = query_scalar("SELECT CONCAT('MariaDB ', SUBSTRING_INDEX(VERSION(), '-', 1))");
-    Ok(Comparison { database: name.fetch_one(&pool).await?, ways })
+    Ok(Comparison { database: name.fetch_one(&pool).await?, variants })
 }
 
 pub(super) async fn sqlite(bench: &Bench<'_>) -> anyhow::Result<Comparison> {
@@ -218,13 +221,13 @@ pub(super) async fn sqlite(bench: &Bench<'_>) -> anyhow::Result<Comparison> {
     let pool = PoolOptions::new().max_connections(TASKS).connect_with(options).await?;
     on_sqlite::create(&pool, "WITHOUT ROWID").await?;
     let locks = Locks::database(pool.clone()).await?;
-    let mut ways = vec![
-        Way::new("`BEGIN IMMEDIATE` by hand", Goal::None, &pool, on_sqlite::by_hand),
-        Way::new(GUARDED, Goal::None, &pool, on_sqlite::guarded_by_hand),
+    let mut variants = vec![
+        Variant::new("`BEGIN IMMEDIATE` by hand", Goal::None, &pool, on_sqlite::by_hand),
+        Variant::new(GUARDED, Goal::None, &pool, on_sqlite::guarded_by_hand),
     ];
-    ways.extend(on_sqlite::under_zklock(&locks, &pool, [0.8; 3]).await?);
-    on_sqlite::run(bench, &pool, &mut ways).await?;
+    variants.extend(on_sqlite::under_zklock(&locks, &pool, [0.8; 3]).await?);
+    on_sqlite::run(bench, &pool, &mut variants).await?;
     locks.close().await;
     let name = query_scalar("SELECT 'SQLite ' || sqlite_version()");
-    Ok(Comparison { database: name.fetch_one(&pool).await?, ways })
+    Ok(Comparison { database: name.fetch_one(&pool).await?, variants })
 }
