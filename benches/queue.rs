@@ -10,11 +10,11 @@ use uuid::Uuid;
 use self::order::{Before, Order, Waits};
 
 // No part of what the crate offers, and none of it speaks with a server.
-#[path = "../zklock-runtime/src/backend/zookeeper/names.rs"]
+#[path = "../zklock-runtime/src/store/zookeeper/names.rs"]
 mod names;
-#[path = "../zklock-runtime/src/backend/zookeeper/order.rs"]
+#[path = "../zklock-runtime/src/store/zookeeper/order.rs"]
 mod order;
-#[path = "../zklock-runtime/src/backend/zookeeper/queue.rs"]
+#[path = "../zklock-runtime/src/store/zookeeper/queue.rs"]
 mod queue;
 
 fn main() {

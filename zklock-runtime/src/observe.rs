@@ -9,7 +9,7 @@ use std::{
 use tracing::{Span, field};
 
 use crate::{
-    clock::{Clock, Tick},
+    background::clock::{Clock, Tick},
     error::{Error, LostReason},
     hold::{Hold, State},
     options::LockOptions,

@@ -54,7 +54,7 @@ impl Hold {
 
     /// The same of a hold that was given back; at once where it is kept for a transaction around it, which may wait for the
     /// caller. Cancel-safe.
-    pub(crate) async fn given_back(&self) {
+    pub(crate) async fn released(&self) {
         if !self.is_kept() {
             self.gone().await;
         }
@@ -69,6 +69,20 @@ impl Hold {
                 return reason;
             }
             change.await;
+        }
+    }
+
+    pub(crate) fn poll_ended(
+        &self,
+        change: &mut Option<Pin<Box<Change>>>,
+        context: &mut Context<'_>,
+    ) -> Poll<LostReason> {
+        loop {
+            let change = change.get_or_insert_with(|| Box::pin(self.change()));
+            if change.as_mut().poll(context).is_pending() {
+                return self.noted_end().map_or(Poll::Pending, Poll::Ready);
+            }
+            change.set(self.change());
         }
     }
 

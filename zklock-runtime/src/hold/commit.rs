@@ -23,7 +23,7 @@ impl Hold {
     }
 
     fn is_reachable(&self) -> Result<(), LostReason> {
-        if self.is_cut_off() { Err(LostReason::Unconfirmed) } else { Ok(()) }
+        if self.is_disconnected() { Err(LostReason::Unconfirmed) } else { Ok(()) }
     }
 
     /// `Held -> Committing`: from here on only the answer of the database decides, for this hold and for those that it
@@ -36,7 +36,7 @@ impl Hold {
     /// The same of a hold that has joined the transaction: one that it is nested in may have been released since, and
     /// is kept for that transaction.
     pub(crate) fn start_joined_commit(self: &Arc<Self>) -> Result<(), LostReason> {
-        self.lapsed().map_or(Ok(()), Err)?;
+        self.loss().map_or(Ok(()), Err)?;
         self.is_reachable()?;
         self.enter_commit(Outer::Kept)
     }

@@ -3,13 +3,14 @@
 mod change;
 mod commit;
 mod downgrade;
+mod lease;
 mod place;
+pub(crate) mod reaper;
 mod several;
 mod state;
 #[cfg(test)]
 #[cfg(feature = "sqlx")]
 mod tests;
-mod validity;
 mod work;
 
 use std::{
@@ -29,9 +30,9 @@ pub(crate) use self::work::Attached;
 pub(crate) use self::work::{Stop, Unstoppable};
 pub(crate) use self::{
     change::Change,
+    lease::Lease,
     place::{Contender, Done, Register},
     state::State,
-    validity::Validity,
 };
 use self::{
     place::Place,
@@ -40,7 +41,7 @@ use self::{
     work::{Open, Work},
 };
 use crate::{
-    clock::{Clock, Tick},
+    background::clock::{Clock, Tick},
     error::{Error, LostReason},
     kind::Kind,
     options::LockOptions,
@@ -81,13 +82,13 @@ pub(crate) struct Hold {
 }
 
 /// What a backend says of a grant; one without sessions has no validity.
-pub(crate) struct Grant<V = Arc<Validity>> {
+pub(crate) struct Grant<V = Arc<Lease>> {
     pub(crate) path: LockPath,
     pub(crate) options: LockOptions,
     pub(crate) token: FencingToken,
     /// Names this grant in the fence row and in logs.
     pub(crate) attempt: Uuid,
-    pub(crate) validity: V,
+    pub(crate) lease: V,
 }
 
 /// Sees to it that what ended is let go within the grace time.
@@ -119,25 +120,25 @@ impl Hold {
         expect(dead_code, reason = "memory has read the clock already")
     )]
     pub(crate) fn new(grant: Grant, contender: Box<dyn Contender>) -> Arc<Self> {
-        let Grant { path, options, token, attempt, validity } = grant;
-        let grant = Grant { path, options, token, attempt, validity: Some(validity) };
+        let Grant { path, options, token, attempt, lease } = grant;
+        let grant = Grant { path, options, token, attempt, lease: Some(lease) };
         Arc::new(Self::granted(Tick::now(), grant, Place::Contender(contender)))
     }
 
     /// A hold of a backend without sessions, which has just looked at the clock.
     pub(crate) fn registered(
         now: Tick,
-        grant: Grant<Option<Arc<Validity>>>,
+        grant: Grant<Option<Arc<Lease>>>,
         register: Arc<dyn Register>,
     ) -> Arc<Self> {
         Arc::new(Self::granted(now, grant, Place::Registered(register)))
     }
 
-    fn granted(now: Tick, grant: Grant<Option<Arc<Validity>>>, place: Place) -> Self {
+    fn granted(now: Tick, grant: Grant<Option<Arc<Lease>>>, place: Place) -> Self {
         let deadline = grant.options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
         let slot = Slot { place: Some(place), overseer: None, work: None };
-        let Grant { path, options, token, attempt, validity } = grant;
-        let grant = Grant { path, options, token, attempt, validity: Parents::None(validity) };
+        let Grant { path, options, token, attempt, lease } = grant;
+        let grant = Grant { path, options, token, attempt, lease: Parents::None(lease) };
         Self::build(grant, now, deadline, slot)
     }
 
@@ -155,7 +156,7 @@ impl Hold {
             options,
             token: outer.token,
             attempt: outer.attempt,
-            validity: Parents::Again(outer.clone()),
+            lease: Parents::Again(outer.clone()),
         };
         let slot = Slot { place: None, overseer: outer.overseer(), work: None };
         Arc::new(Self::build(grant, now, own.min(outer.deadline()), slot))
@@ -163,7 +164,7 @@ impl Hold {
 
     fn build(grant: Grant<Parents>, since: Tick, deadline: Tick, slot: Slot) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(1);
-        let Grant { path, options, token, attempt, validity: parents } = grant;
+        let Grant { path, options, token, attempt, lease: parents } = grant;
         Self {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             path,
@@ -244,7 +245,7 @@ impl Hold {
     /// have no transaction.
     #[cfg(any(feature = "sqlx", test))]
     pub(crate) fn fence_key(&self) -> String {
-        let chroot = self.validity().map_or("", Validity::chroot);
+        let chroot = self.lease().map_or("", Lease::chroot);
         format!("{chroot}{}", self.path)
     }
 
@@ -280,7 +281,7 @@ impl Hold {
 
     /// The clock of its `Locks`. It is kept in the validity, so that a hold is no larger for it.
     pub(crate) fn clock(&self) -> &Clock {
-        self.validity().map_or(&Clock::System, Validity::clock)
+        self.lease().map_or(&Clock::System, Lease::clock)
     }
 
     pub(crate) fn deadline(&self) -> Tick {
@@ -297,8 +298,8 @@ impl Hold {
         !self.parents().is_empty()
     }
 
-    fn validity(&self) -> Option<&Validity> {
-        if let Parents::None(validity) = &self.root().parents { validity.as_deref() } else { None }
+    fn lease(&self) -> Option<&Lease> {
+        if let Parents::None(lease) = &self.root().parents { lease.as_deref() } else { None }
     }
 
     fn parents(&self) -> &[Arc<Self>] {
@@ -328,26 +329,20 @@ impl Hold {
         self.state() == State::Committing || self.joint().iter().any(|part| part.is_committing())
     }
 
-    /// Whether the lock is ours by all that can be known here and now: the state, the session, the deadline.
-    pub(crate) fn is_held(&self) -> bool {
-        self.verdict().is_ok()
-    }
-
     /// `Ok` while held, else why not. A clock that has passed counts although nobody has acted on it yet, and is
     /// then acted on here.
     pub(crate) fn check(self: &Arc<Self>) -> Result<(), LostReason> {
-        self.verdict().inspect_err(|&reason| {
+        self.status().inspect_err(|&reason| {
             self.end(reason);
         })
     }
 
-    fn verdict(&self) -> Result<(), LostReason> {
+    pub(crate) fn status(&self) -> Result<(), LostReason> {
         if self.state() == State::Released {
             return Err(LostReason::Released);
         }
         self.over_by_itself().map_or(Ok(()), Err)?;
-        let over =
-            |parent: &Arc<Self>| if parent.is_kept() { parent.lapsed() } else { parent.verdict().err() };
+        let over = |parent: &Arc<Self>| if parent.is_kept() { parent.loss() } else { parent.status().err() };
         self.parents().iter().find_map(over).map_or(Ok(()), Err)
     }
 
@@ -362,15 +357,15 @@ impl Hold {
         // Not to be looked at, nor dropped, with the slot locked.
         let outside: Vec<_> =
             self.slot().transactions().iter().filter_map(|open| open.joined.as_ref()?.upgrade()).collect();
-        outside
-            .iter()
-            .any(|hold| matches!(hold.state(), State::Held | State::Committing) && !hold.root().is_let_go())
+        outside.iter().any(|hold| {
+            matches!(hold.state(), State::Held | State::Committing) && !hold.root().has_left_queue()
+        })
     }
 
     /// Why the lock is not ours any more, if so, for a COMMIT that was begun: that its caller is gone, and the guard with
     /// it, does not take the lock away while it is on its way.
-    pub(crate) fn lapsed(&self) -> Option<LostReason> {
-        self.over_by_itself().or_else(|| self.parents().iter().find_map(|parent| parent.lapsed()))
+    pub(crate) fn loss(&self) -> Option<LostReason> {
+        self.over_by_itself().or_else(|| self.parents().iter().find_map(|parent| parent.loss()))
     }
 
     fn over_by_itself(&self) -> Option<LostReason> {
@@ -382,13 +377,13 @@ impl Hold {
         }
         let now = self.clock().now();
         let late = || (now >= self.deadline()).then_some(LostReason::Overrun);
-        self.validity().and_then(|validity| validity.verdict(now)).or_else(late)
+        self.lease().and_then(|lease| lease.verdict(now)).or_else(late)
     }
 
     /// The connection to the server is known to be down.
-    pub(crate) fn is_cut_off(&self) -> bool {
-        self.validity().is_some_and(|validity| !validity.is_connected())
-            || self.parents().iter().any(|parent| parent.is_cut_off())
+    pub(crate) fn is_disconnected(&self) -> bool {
+        self.lease().is_some_and(|lease| !lease.is_connected())
+            || self.parents().iter().any(|parent| parent.is_disconnected())
     }
 
     /// The holds that this one is nested in, each before those that it is nested in itself.
@@ -468,7 +463,7 @@ impl Hold {
         {
             // With the slot locked, as `overrun` has it: a limit is either moved or has passed.
             let _slot = self.slot();
-            self.verdict()?;
+            self.status()?;
             self.deadline.store(to.as_nanos(), Ordering::Release);
         }
         if let Some(overseer) = self.overseer() {
@@ -515,7 +510,7 @@ impl Hold {
     }
 
     /// Whether the contender has been told to go, so that nothing is left to watch.
-    pub(crate) fn is_let_go(&self) -> bool {
+    pub(crate) fn has_left_queue(&self) -> bool {
         self.is_gone() || (!self.is_nested() && self.slot().place.is_none())
     }
 

@@ -105,7 +105,7 @@ impl Hold {
 
     /// Whether it turned out to be gone when it was detached.
     pub(crate) fn was_not_detached(&self) -> bool {
-        self.validity().is_some_and(super::Validity::has_ended)
+        self.lease().is_some_and(super::Lease::has_ended)
     }
 
     fn mark_gone(&self) {
@@ -122,8 +122,8 @@ pub(crate) struct Done(pub(super) Option<Arc<Hold>>);
 impl Done {
     /// A contender that was to stay is gone. Such a one has a validity of its own, which carries the news.
     pub(crate) fn not_detached(self) {
-        if let Some(validity) = self.0.as_deref().and_then(Hold::validity) {
-            validity.end();
+        if let Some(lease) = self.0.as_deref().and_then(Hold::lease) {
+            lease.end();
         }
     }
 }

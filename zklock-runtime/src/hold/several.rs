@@ -2,13 +2,13 @@
 
 use std::{slice, sync::Arc};
 
-use super::{Hold, Slot, Validity};
-use crate::{clock::Tick, error::LostReason, hold::Grant, options::LockOptions};
+use super::{Hold, Lease, Slot};
+use crate::{background::clock::Tick, error::LostReason, hold::Grant, options::LockOptions};
 
 /// What a hold is nested in.
 pub(super) enum Parents {
     /// The grant itself, with the validity of its session where the backend has sessions.
-    None(Option<Arc<Validity>>),
+    None(Option<Arc<Lease>>),
     /// The hold that was entered again.
     Again(Arc<Hold>),
     /// One for each path, in their order.
@@ -41,7 +41,7 @@ impl Hold {
             options,
             token: first.token,
             attempt: first.attempt,
-            validity: Parents::Several(Box::new(Parts(parts.to_vec()))),
+            lease: Parents::Several(Box::new(Parts(parts.to_vec()))),
         };
         let slot = Slot { place: None, overseer: None, work: None };
         Arc::new(Self::build(grant, first.clock().now(), Tick::NEVER, slot))
@@ -74,6 +74,6 @@ impl Hold {
 
     /// The one among its parts that is over, for what is told about it.
     pub(super) fn part_that_ended(&self) -> &Self {
-        self.joint().iter().find(|part| part.lapsed().is_some()).map_or(self, |part| part)
+        self.joint().iter().find(|part| part.loss().is_some()).map_or(self, |part| part)
     }
 }

@@ -28,17 +28,17 @@ fn options() -> LockOptions {
 }
 
 fn hold(path: &str) -> (Arc<Hold>, Arc<AtomicUsize>) {
-    hold_of(Validity::unlimited(), path, options())
+    hold_of(Lease::unlimited(), path, options())
 }
 
-fn hold_of(validity: Arc<Validity>, path: &str, options: LockOptions) -> (Arc<Hold>, Arc<AtomicUsize>) {
+fn hold_of(lease: Arc<Lease>, path: &str, options: LockOptions) -> (Arc<Hold>, Arc<AtomicUsize>) {
     let released = Arc::new(AtomicUsize::new(0));
     let grant = Grant {
         path: LockPath::new(path).unwrap(),
         options,
         token: FencingToken::new(Ensemble::MEMORY, 1, 0, 0),
         attempt: Uuid::new_v4(),
-        validity,
+        lease,
     };
     (Hold::new(grant, Box::new(Counted(released.clone()))), released)
 }
@@ -150,8 +150,8 @@ fn g07_no_commit_starts_when_what_has_joined_is_over() {
     outer.keep(&joined);
     joined.end(LostReason::NodeGone);
     assert_eq!(joined.start_joined_commit(), Err(LostReason::NodeGone));
-    let lapsed: Vec<_> = outer.under_commit().iter().filter_map(|hold| hold.lapsed()).collect();
-    assert_eq!(lapsed, [LostReason::NodeGone]);
+    let loss: Vec<_> = outer.under_commit().iter().filter_map(|hold| hold.loss()).collect();
+    assert_eq!(loss, [LostReason::NodeGone]);
 }
 
 #[cfg(feature = "zookeeper")]
@@ -159,35 +159,35 @@ mod cut_off {
     use std::time::Duration;
 
     use super::*;
-    use crate::{engine::Engine, transaction::reconnected};
+    use crate::{background::thread::Background, transaction::reconnected};
 
-    fn down() -> Arc<Validity> {
-        let validity = Validity::unlimited();
-        validity.connected(false);
-        validity
+    fn down() -> Arc<Lease> {
+        let lease = Lease::unlimited();
+        lease.connected(false);
+        lease
     }
 
     /// A transaction under a lock of one server, and what has joined it under a lock of another.
     struct Stage {
-        engine: Engine,
-        sessions: [Arc<Validity>; 2],
+        background: Background,
+        sessions: [Arc<Lease>; 2],
         holds: [Arc<Hold>; 2],
         _transaction: Attached,
     }
 
     impl Stage {
-        fn set(sessions: [Arc<Validity>; 2], limits: [Option<Duration>; 2]) -> Self {
+        fn set(sessions: [Arc<Lease>; 2], limits: [Option<Duration>; 2]) -> Self {
             let holds = [0, 1].map(|each| {
                 let options = LockOptions { timeout: limits[each], ..options() };
                 hold_of(sessions[each].clone(), &format!("/{each}"), options).0
             });
             let transaction = attach(&holds[0]);
             holds[0].keep(&holds[1]);
-            Self { engine: Engine::start().unwrap(), sessions, holds, _transaction: transaction }
+            Self { background: Background::start().unwrap(), sessions, holds, _transaction: transaction }
         }
 
         async fn waits(&self) -> Result<(), LostReason> {
-            match reconnected(&self.holds[0], &self.engine).await {
+            match reconnected(&self.holds[0], &self.background).await {
                 Ok(()) => Ok(()),
                 Err(Error::Lost { reason, .. }) => Err(reason),
                 Err(Error::Overrun { .. }) => Err(LostReason::Overrun),
@@ -217,7 +217,7 @@ mod cut_off {
     async fn g07_a_commit_waits_no_longer_than_each_lock_is_held() {
         for lost in [0, 1] {
             for away in [0, 1] {
-                let sessions = [0, 1].map(|each| if each == away { down() } else { Validity::unlimited() });
+                let sessions = [0, 1].map(|each| if each == away { down() } else { Lease::unlimited() });
                 let stage = Stage::set(sessions, [None, None]);
                 let mut waits = Box::pin(stage.waits());
                 assert!(is_pending(&mut waits).await);

@@ -6,9 +6,9 @@ use tracing::Span;
 
 use super::Call;
 use crate::{
-    context::Frame,
+    call::chain::Frame,
     error::Error,
-    guard::Guard,
+    handle::guard::Guard,
     hold::Hold,
     options::LockOptions,
     transaction::{self, Database},

@@ -32,23 +32,24 @@ pub use self::{
     },
 };
 
+pub use crate::{
+    api::outcome::{Commits, FromLockError},
+    call::run_body::{Interrupted, Run},
+    handle::locks::Locks,
+    kind::Kind,
+    path::{IntoLockPath, Part, list::Paths},
+};
 use crate::{
-    acquire::{self, Asked, By},
-    backend::BoxFuture,
-    context::{Frame, Own},
+    call::{
+        acquire::{self, Asked, By},
+        chain::{Frame, Own},
+    },
     error::Error,
-    guard::Guard,
+    handle::guard::Guard,
     observe,
     options::LockOptions,
     path::{self, LockPath},
-};
-pub use crate::{
-    kind::Kind,
-    locks::Locks,
-    outcome::{Commits, FromLockError},
-    path::{IntoLockPath, Part},
-    paths::Paths,
-    run::{Interrupted, Run},
+    store::BoxFuture,
 };
 
 /// What an annotation says: in a constant, unless a limit is an expression.

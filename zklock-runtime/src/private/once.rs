@@ -12,8 +12,7 @@ use super::{
 pub use crate::transaction::{Once, OnceSpec, Replay};
 use crate::{
     error::{Cause, Error},
-    path::LockPath,
-    paths::Paths,
+    path::{LockPath, list::Paths},
     transaction::{Database, NOTHING, Record, State, Tx, TxParam, TxSpec, Unkept, keep, replay},
 };
 

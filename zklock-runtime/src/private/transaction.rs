@@ -7,9 +7,9 @@ use sqlx::Pool;
 use super::{Boxed, Call, Interrupted, end};
 pub use crate::transaction::{Isolation, Source as Connections, Tx, TxParam, TxSpec};
 use crate::{
-    context::OpenTransaction,
+    call::chain::OpenTransaction,
     error::{Cause, Error},
-    guard::Guard,
+    handle::guard::Guard,
     observe,
     transaction::{self, Database, Lent, Once, Origin, Outer, Running, Whose},
 };
@@ -73,7 +73,7 @@ where
                 }
                 Tx::join(Outer::Given(outer), hold, spec, fence, whose, once)
             }
-            origin => Tx::begin_once(origin, hold, spec, locks.engine(), fence, locks.grace(), once),
+            origin => Tx::begin_once(origin, hold, spec, locks.background(), fence, locks.grace(), once),
         };
         let mut tx = begun.await.map_err(before_the_body)?;
         if let Some(nested) = nested(call, spec, &tx) {
@@ -85,7 +85,7 @@ where
         }
         if let (Some(running), Some(connection)) = (tx.running().cloned(), tx.connection_id()) {
             if running.row.is_some() {
-                drop(fence.sweep_if_due(running.pool(), locks.backend()));
+                drop(fence.sweep_if_due(running.pool(), locks.store()));
             }
             let (function, joined, inside) = (hold.function(), Vec::new(), call.frame.inside());
             call.frame.set_transaction(OpenTransaction { running, connection, function, joined, inside });
@@ -383,8 +383,8 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
         && let Some(error) = Box::pin(tx.misled()).await
     {
         Some(error)
-    } else if hold.is_cut_off() || joined.clone().any(|hold| hold.is_cut_off()) {
-        Box::pin(transaction::reconnected(hold, call.guard.locks().engine())).await.err()
+    } else if hold.is_disconnected() || joined.clone().any(|hold| hold.is_disconnected()) {
+        Box::pin(transaction::reconnected(hold, call.guard.locks().background())).await.err()
     } else {
         None
     };

@@ -15,7 +15,7 @@ use super::{
     unbroken::Unbroken,
 };
 use crate::{
-    engine::Engine,
+    background::thread::Background,
     error::{Cause, Error, LostReason},
     hold::Hold,
 };
@@ -31,7 +31,7 @@ pub(crate) async fn begin<'a, DB: Database>(
     pool: Pool<DB>,
     hold: &Arc<Hold>,
     spec: TxSpec,
-    engine: &Arc<Engine>,
+    background: &Arc<Background>,
     fence: &Arc<Fence>,
     grace: Duration,
     once: Option<Arc<Once>>,
@@ -39,8 +39,8 @@ pub(crate) async fn begin<'a, DB: Database>(
     let Ok(runtime) = Handle::try_current() else {
         return Err(failed(hold, "a transaction needs a Tokio runtime, and there is none here"));
     };
-    let (hold, engine, fence) = (hold.clone(), engine.clone(), fence.clone());
-    let work = Begin { pool, hold: hold.clone(), spec, engine, fence, grace, once };
+    let (hold, background, fence) = (hold.clone(), background.clone(), fence.clone());
+    let work = Begin { pool, hold: hold.clone(), spec, background, fence, grace, once };
     let begun = Unbroken::new(runtime, |reply| work.run(reply)).await;
     begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
 }
@@ -49,7 +49,7 @@ struct Begin<DB: Database> {
     pool: Pool<DB>,
     hold: Arc<Hold>,
     spec: TxSpec,
-    engine: Arc<Engine>,
+    background: Arc<Background>,
     fence: Arc<Fence>,
     grace: Duration,
     /// For a call that happens once.
@@ -124,7 +124,7 @@ impl<DB: Database> Begin<DB> {
             }
         };
         let table = (!self.spec.unfenced).then(|| names.fence.clone());
-        let running = Running::new(&self.pool, &self.hold, &self.engine, table, marked);
+        let running = Running::new(&self.pool, &self.hold, &self.background, table, marked);
         let mut session = Box::new(Session::new(connection, running, &self.hold, self.grace));
         let start = async {
             match is_claimed {

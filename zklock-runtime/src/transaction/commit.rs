@@ -12,29 +12,28 @@ use super::{
     unbroken::Unbroken,
 };
 use crate::{
-    clock::Tick,
-    engine::Engine,
+    background::{clock::Tick, thread::Background},
     error::{Cause, Error, LostReason},
     hold::Hold,
 };
 
 /// Waits until the connections to the lock servers are back: no COMMIT starts before. Like a body that has more to do, it
 /// outlasts a short disconnect, and is stopped when a lock that the COMMIT needs is lost. Cancel-safe.
-pub(crate) async fn reconnected(hold: &Arc<Hold>, engine: &Engine) -> Result<(), Error> {
+pub(crate) async fn reconnected(hold: &Arc<Hold>, background: &Background) -> Result<(), Error> {
     let needed = hold.under_commit();
-    if let Some(error) = lapsed(&needed) {
+    if let Some(error) = loss(&needed) {
         return Err(error);
     }
     tracing::warn!(
         target: "zklock", path = %hold.path(),
         "disconnected from the lock server: the COMMIT waits until it is back, for as long as the lock is held"
     );
-    while needed.iter().any(|hold| hold.is_cut_off()) {
+    while needed.iter().any(|hold| hold.is_disconnected()) {
         // Not past a limit: the database ends the transaction by itself soon after that.
         let limit = earliest(&needed);
-        engine.sleep_until(limit.min(engine.clock().now() + RECONNECTED)).await;
-        let lapsed = needed.iter().find_map(|hold| Some((hold, hold.lapsed()?)));
-        if let Some((hold, reason)) = lapsed {
+        background.sleep_until(limit.min(background.clock().now() + RECONNECTED)).await;
+        let loss = needed.iter().find_map(|hold| Some((hold, hold.loss()?)));
+        if let Some((hold, reason)) = loss {
             // The body has kept within the limit.
             let is_late = reason == LostReason::Overrun;
             return Err(hold.error(if is_late { LostReason::Disconnected } else { reason }));
@@ -177,7 +176,7 @@ async fn check<DB: Database>(
     }
     // Right before COMMIT, by the clock: the process may have been stopped for any time, and must then write no
     // further.
-    if let Some(error) = lapsed(needs) {
+    if let Some(error) = loss(needs) {
         return Err(Failed::Known(error));
     }
     checked?.map_err(|error| Failed::Known(not_committed(&hold, error)))
@@ -228,14 +227,14 @@ fn earliest(holds: &[Arc<Hold>]) -> Tick {
 }
 
 /// What to tell when one of the locks is not ours any more, by what the clocks say.
-fn lapsed(holds: &[Arc<Hold>]) -> Option<Error> {
-    holds.iter().find_map(|hold| hold.lapsed().map(|reason| hold.error(reason)))
+fn loss(holds: &[Arc<Hold>]) -> Option<Error> {
+    holds.iter().find_map(|hold| hold.loss().map(|reason| hold.error(reason)))
 }
 
 /// Resolves when one of the locks is not ours any more. Nobody tells, since nobody can take a hold that commits.
 async fn lapse(holds: &[Arc<Hold>]) {
     const LOOK: Duration = Duration::from_millis(500);
-    while lapsed(holds).is_none() {
+    while loss(holds).is_none() {
         let deadline = remaining(holds).unwrap_or(LOOK);
         tokio::time::sleep(deadline.clamp(Duration::from_millis(1), LOOK)).await;
     }

@@ -8,43 +8,38 @@ use std::{borrow::Cow, fmt, future::Future, pin::Pin, sync::Arc, time::Duration}
 
 use sqlx::Transaction;
 
-use crate::{engine::Engine, error::Error, hold::Hold};
+use crate::{background::thread::Background, error::Error, hold::Hold};
 
 mod adopt;
 mod begin;
 mod commit;
 mod database;
 mod databases;
+mod dialect;
 mod fence;
 mod joined;
 mod lent;
-#[cfg(feature = "mysql")]
-mod mysql;
 mod once;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod own_lock;
 mod param;
-#[cfg(feature = "postgres")]
-mod postgres;
 mod resolve;
 mod session;
 mod source;
-#[cfg(feature = "sqlite")]
-mod sqlite;
 mod standing;
 mod stop;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod unbroken;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-mod within;
 mod writers;
 
+#[cfg(feature = "sqlite")]
+pub(crate) use self::dialect::sqlite::last_fence;
 #[cfg(feature = "mysql")]
 pub(crate) use self::joined::watch_snapshot;
-#[cfg(feature = "sqlite")]
-pub(crate) use self::sqlite::last_fence;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) use self::within::take_first;
+pub(crate) use self::own_lock::take_first;
 pub(crate) use self::{
     adopt::adopt,
     commit::{after_rollback, reconnected},
@@ -127,7 +122,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         origin: Origin<'a, DB>,
         hold: &'f Arc<Hold>,
         spec: TxSpec,
-        engine: &'f Arc<Engine>,
+        background: &'f Arc<Background>,
         fence: &'f Arc<Fence>,
         grace: Duration,
         once: Option<Arc<Once>>,
@@ -136,7 +131,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         'a: 'f,
     {
         match origin {
-            Origin::Pool(pool) => Box::pin(begin::begin(pool, hold, spec, engine, fence, grace, once)),
+            Origin::Pool(pool) => Box::pin(begin::begin(pool, hold, spec, background, fence, grace, once)),
             Origin::Installed => {
                 Box::pin(std::future::ready(Err(begin::failed(hold, "no pool was looked up"))))
             }
@@ -152,14 +147,14 @@ impl<'a, DB: Database> Tx<'a, DB> {
         origin: Origin<'a, DB>,
         hold: &'f Arc<Hold>,
         spec: TxSpec,
-        engine: &'f Arc<Engine>,
+        background: &'f Arc<Background>,
         fence: &'f Arc<Fence>,
         grace: Duration,
     ) -> BoxFuture<'f, Result<Self, Error>>
     where
         'a: 'f,
     {
-        Self::begin_once(origin, hold, spec, engine, fence, grace, None)
+        Self::begin_once(origin, hold, spec, background, fence, grace, None)
     }
 
     /// Begins within a transaction of the caller.

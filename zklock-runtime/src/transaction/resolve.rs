@@ -26,7 +26,7 @@ pub(crate) async fn resolve<DB: Database>(running: &Arc<Running<DB>>) -> Option<
 async fn look<DB: Database>(running: &Arc<Running<DB>>) -> Option<Verdict> {
     running.row.as_ref()?;
     let look = running.clone();
-    let task = running.engine().handle().spawn(async move {
+    let task = running.background().handle().spawn(async move {
         let row = look.row.as_ref()?;
         let options = look.options();
         let verdict = DB::resolve(&options, &look.mark, row);

@@ -231,7 +231,7 @@ impl<DB: Database> Drop for Session<DB> {
             return;
         }
         let (running, hold) = (self.running.clone(), self.hold.clone());
-        self.running.engine().handle().spawn(async move {
+        self.running.background().handle().spawn(async move {
             let until = tokio::time::Instant::now() + PERSISTENCE;
             let mut pause = Duration::from_millis(10);
             while running.stop().await.is_err() {

@@ -14,7 +14,7 @@ use super::{
     fence::Row,
 };
 use crate::{
-    engine::Engine,
+    background::thread::Background,
     error::{Cause, Error},
     hold::{Hold, Stop},
     path::LockPath,
@@ -28,7 +28,7 @@ const CANCEL: Duration = Duration::from_millis(500);
 /// What is known of a transaction to those who do not own its connection.
 pub(crate) struct Running<DB: Database> {
     path: LockPath,
-    engine: Arc<Engine>,
+    background: Arc<Background>,
     pool: Pool<DB>,
     pub(crate) mark: DB::Mark,
     /// `None` without a fence.
@@ -55,20 +55,20 @@ impl<DB: Database> Running<DB> {
     pub(crate) fn new(
         pool: &Pool<DB>,
         hold: &Arc<Hold>,
-        engine: &Arc<Engine>,
+        background: &Arc<Background>,
         fence: Option<Arc<str>>,
         marked: Option<(Uuid, DB::Mark)>,
     ) -> Arc<Self> {
         let (writer, mark) = marked.unwrap_or_else(|| {
             let (writer, hold) = (Uuid::new_v4(), hold.clone());
-            (writer, DB::mark(writer, Arc::new(move || hold.lapsed().is_none())))
+            (writer, DB::mark(writer, Arc::new(move || hold.loss().is_none())))
         });
         let mut rows = fence
             .into_iter()
             .flat_map(|table| hold.parts().iter().map(move |part| Row::new(part, writer, table.clone())));
         Arc::new(Self {
             path: hold.path().clone(),
-            engine: engine.clone(),
+            background: background.clone(),
             pool: pool.clone(),
             mark,
             row: rows.next(),
@@ -94,8 +94,8 @@ impl<DB: Database> Running<DB> {
         self.pool.connect_options()
     }
 
-    pub(crate) fn engine(&self) -> &Arc<Engine> {
-        &self.engine
+    pub(crate) fn background(&self) -> &Arc<Background> {
+        &self.background
     }
 
     /// The transaction is over for certain. Whether its connection can be given to somebody else.
@@ -132,7 +132,7 @@ impl<DB: Database> Running<DB> {
             end.forced = true;
         }
         let running = self.clone();
-        let task = self.engine.handle().spawn(async move {
+        let task = self.background.handle().spawn(async move {
             let options = running.options();
             let cancel = DB::cancel(&options, &running.mark);
             // Whether it has had an effect is seen on the connection.
@@ -155,7 +155,7 @@ impl<DB: Database> Running<DB> {
             end.forced.then(|| {
                 DB::interrupt(&self.mark);
                 let running = self.clone();
-                self.engine.handle().spawn(async move {
+                self.background.handle().spawn(async move {
                     let options = running.options();
                     let stop = DB::stop(&options, &running.mark, running.row.as_ref());
                     match tokio::time::timeout(STOP, stop).await {

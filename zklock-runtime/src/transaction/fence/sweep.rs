@@ -13,8 +13,8 @@ use sqlx::Pool;
 
 use super::{BATCH, Borrowed, CLOSED, Fence, NotReady, Old, Row, Within, create, floor};
 use crate::{
-    backend::{Backend, InUse},
-    clock::Tick,
+    background::clock::Tick,
+    store::{InUse, Store},
     token::Ensemble,
     transaction::{
         database::Database,
@@ -37,7 +37,7 @@ impl Fence {
     pub(crate) fn sweep_if_due<DB: Database>(
         &self,
         pool: &Pool<DB>,
-        locks: &dyn Backend,
+        locks: &dyn Store,
     ) -> Option<tokio::task::JoinHandle<()>> {
         if !self.is_due(pool_id(pool), Tick::now()) {
             return None;

@@ -7,7 +7,7 @@ use std::{
 use sqlx::Pool;
 
 use crate::{
-    clock::Tick,
+    background::clock::Tick,
     transaction::{database::Database, fence::Borrowed},
 };
 

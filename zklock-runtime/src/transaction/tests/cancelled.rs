@@ -49,7 +49,7 @@ async fn a_begin_dropped_at_any_step_leaves_the_pool_clean<DB: Bench>() {
     for step in 0.. {
         let (hold, mut released) = lab.hold("/a");
         let origin = Origin::Pool(lab.pool.clone());
-        let mut begin = Tx::begin(origin, &hold, FENCED, &lab.engine, &lab.fence, GRACE);
+        let mut begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE);
         let mut done = false;
         for _ in 0..step {
             if poll_fn(|context| Poll::Ready(begin.as_mut().poll(context).is_ready())).await {
@@ -419,7 +419,7 @@ async fn a_database_in_memory_is_not_lost() {
         }
         let (hold, mut released) = lab.hold("/a");
         let mut begin =
-            Tx::begin(Origin::Pool(lab.pool.clone()), &hold, FENCED, &lab.engine, &lab.fence, GRACE);
+            Tx::begin(Origin::Pool(lab.pool.clone()), &hold, FENCED, &lab.background, &lab.fence, GRACE);
         let mut made = None;
         for _ in 0..step {
             if let Poll::Ready(done) = poll_fn(|context| Poll::Ready(begin.as_mut().poll(context))).await {

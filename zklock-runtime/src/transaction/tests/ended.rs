@@ -451,7 +451,7 @@ fn without_a_runtime_it_says_so() {
         crate::transaction::Origin::Pool(lab.pool.clone()),
         &hold,
         FENCED,
-        &lab.engine,
+        &lab.background,
         &lab.fence,
         super::lab::GRACE,
     );

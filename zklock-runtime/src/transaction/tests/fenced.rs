@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     error::Error,
-    hold::{Hold, Validity},
+    hold::{Hold, Lease},
     token::Ensemble,
     transaction::{Isolation, TxSpec, adopt, clean_up},
 };
@@ -108,8 +108,7 @@ fn ensemble(name: u8) -> Ensemble {
 async fn a_row_of_another_ensemble_is_foreign_until_adopted<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
-    let under =
-        |ensemble| lab.granted("/a", Some(Duration::from_secs(10)), ensemble, Validity::unlimited()).0;
+    let under = |ensemble| lab.granted("/a", Some(Duration::from_secs(10)), ensemble, Lease::unlimited()).0;
     let hold = under(ensemble(7));
     let error = lab.begin(&hold).await.unwrap_err();
     let Error::ForeignFence { theirs, ours, .. } = &error else { panic!("{error}") };
@@ -160,7 +159,7 @@ async fn adoption_of_one_path_leaves_the_others<DB: Bench>() {
     pass(&lab, "/b").await;
     assert_eq!(soon(adopt(&lab.pool, ensemble(7), Some("/a"))).await.unwrap(), 1);
     for (path, passes) in [("/a", true), ("/b", false)] {
-        let (hold, _) = lab.granted(path, None, ensemble(7), Validity::unlimited());
+        let (hold, _) = lab.granted(path, None, ensemble(7), Lease::unlimited());
         assert_eq!(lab.begin(&hold).await.is_ok(), passes, "{path}");
     }
 }
@@ -171,7 +170,7 @@ async fn adoption_does_not_wait_for_who_has_a_row_already<DB: Bench>() {
     }
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
-    let under = |path| lab.granted(path, None, ensemble(7), Validity::unlimited()).0;
+    let under = |path| lab.granted(path, None, ensemble(7), Lease::unlimited()).0;
     let mut tx = lab.begin(&under("/b")).await.unwrap();
     DB::insert(connection(&mut tx), 2000).await.unwrap();
     assert_eq!(soon(adopt(&lab.beside, ensemble(7), None)).await.unwrap(), 1);

@@ -46,7 +46,7 @@ async fn join<'a, DB: Bench>(
     outer: &'a mut DB::Connection,
     hold: &Arc<Hold>,
 ) -> Result<Tx<'a, DB>, Error> {
-    soon(Tx::begin(Origin::Outer(outer), hold, FENCED, &lab.engine, &lab.fence, GRACE)).await
+    soon(Tx::begin(Origin::Outer(outer), hold, FENCED, &lab.background, &lab.fence, GRACE)).await
 }
 
 /// The table and the row are there: neither can be created in somebody else's transaction everywhere.
@@ -121,7 +121,7 @@ async fn dropped_while_it_begins_it_leaves_the_outer_one<DB: Bench>() {
         let mut outer = lab.begin(&outer_hold).await.unwrap();
         DB::insert(connection(&mut outer), 2 * step + 1).await.unwrap();
         let origin: Origin<'_, DB> = Origin::Outer(connection(&mut outer));
-        let begin = Tx::begin(origin, &hold, FENCED, &lab.engine, &lab.fence, GRACE);
+        let begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE);
         finished += usize::from(dropped_after(usize::try_from(step).unwrap(), begin).await);
         DB::insert(connection(&mut outer), 2 * step + 2).await.unwrap();
         let committed = soon(outer.commit()).await;

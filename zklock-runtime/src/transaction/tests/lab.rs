@@ -14,10 +14,9 @@ use uuid::Uuid;
 
 use super::bench::Bench;
 use crate::{
-    clock::Tick,
-    engine::Engine,
+    background::{clock::Tick, thread::Background},
     error::Error,
-    hold::{Contender, Done, Grant, Hold, Validity},
+    hold::{Contender, Done, Grant, Hold, Lease},
     options::LockOptions,
     path::LockPath,
     token::{Ensemble, FencingToken},
@@ -37,7 +36,7 @@ pub(super) struct Lab<DB: Bench> {
     pub(super) pool: Pool<DB>,
     /// For looks from outside.
     pub(super) beside: Pool<DB>,
-    pub(super) engine: Arc<Engine>,
+    pub(super) background: Arc<Background>,
     pub(super) fence: Arc<Fence>,
     tokens: AtomicU64,
 }
@@ -52,7 +51,7 @@ impl<DB: Bench> Lab<DB> {
             pool: PoolOptions::new().max_connections(1).connect_lazy_with(options.clone()),
             beside: PoolOptions::new().max_connections(8).connect_lazy_with(options.clone()),
             options,
-            engine: Arc::new(Engine::start().unwrap()),
+            background: Arc::new(Background::start().unwrap()),
             fence: Arc::new(Fence::new(true)),
             tokens: AtomicU64::new(1),
         }
@@ -67,7 +66,7 @@ impl<DB: Bench> Lab<DB> {
         // What is too long for a path is below a chroot.
         let below = if path.len() > 400 { path.rfind('/').unwrap() } else { 0 };
         let (chroot, path) = path.split_at(below);
-        self.granted(path, timeout, Ensemble::MEMORY, Validity::until(Tick::NEVER, chroot))
+        self.granted(path, timeout, Ensemble::MEMORY, Lease::until(Tick::NEVER, chroot))
     }
 
     pub(super) fn granted(
@@ -75,7 +74,7 @@ impl<DB: Bench> Lab<DB> {
         path: &str,
         timeout: Option<Duration>,
         ensemble: Ensemble,
-        validity: Arc<Validity>,
+        validity: Arc<Lease>,
     ) -> (Arc<Hold>, Released) {
         let token = FencingToken::new(ensemble, self.tokens.fetch_add(1, Ordering::Relaxed), 0, 0);
         let options =
@@ -100,7 +99,7 @@ impl<DB: Bench> Lab<DB> {
         hold: &Arc<Hold>,
         spec: TxSpec,
     ) -> Result<Tx<'static, DB>, Error> {
-        let begin = Tx::begin(Origin::Pool(pool.clone()), hold, spec, &self.engine, &self.fence, GRACE);
+        let begin = Tx::begin(Origin::Pool(pool.clone()), hold, spec, &self.background, &self.fence, GRACE);
         soon(begin).await
     }
 

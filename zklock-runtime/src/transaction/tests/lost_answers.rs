@@ -186,7 +186,7 @@ async fn a_joined_transaction_does_not_hang_on_a_savepoint() {
         let mut outer = pooled.begin().await.unwrap();
         let (hold, _) = lab.hold_for("/a", Some(Duration::from_secs(2)));
         let origin: Origin<'_, Db> = Origin::Outer(&mut *outer);
-        let joined = Tx::begin(origin, &hold, FENCED, &lab.engine, &lab.fence, GRACE);
+        let joined = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE);
         let mut tx = soon(joined).await.unwrap();
         Db::insert(connection(&mut tx), 1).await.unwrap();
         let late = proxy.hold_reply("RELEASE SAVEPOINT", if commits { 2 } else { 1 });
@@ -414,7 +414,7 @@ async fn a_begin_dropped_at_any_time_over_a_slow_link<DB: Bench>() {
     for after in (0..160).step_by(8) {
         let (hold, mut released) = lab.hold("/a");
         let origin = Origin::Pool(lab.pool.clone());
-        let begin = Tx::begin(origin, &hold, FENCED, &lab.engine, &lab.fence, GRACE);
+        let begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE);
         drop(tokio::time::timeout(Duration::from_millis(after), begin).await);
         hold.release();
         released.released().await;
@@ -469,7 +469,7 @@ async fn a_link_that_falls_silent_under_a_joined_transaction<DB: Bench>() {
         let silence = proxy.hold_reply(statement, 1);
         let origin: Origin<'_, DB> = Origin::Outer(connection(&mut outer));
         let outcome = soon(async {
-            Tx::begin(origin, &hold, FENCED, &lab.engine, &lab.fence, GRACE).await?.commit().await
+            Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE).await?.commit().await
         })
         .await;
         let error = outcome.unwrap_err();
@@ -488,7 +488,7 @@ async fn no_commit_after_the_deadline_of_what_has_joined<DB: Bench>() {
         let mut outer = lab.begin_as(&outer_hold, spec).await.unwrap();
         let (hold, mut released) = lab.hold_for("/a", Some(Duration::from_secs(2)));
         let origin: Origin<'_, DB> = Origin::Outer(connection(&mut outer));
-        let joins = Tx::begin(origin, &hold, spec, &lab.engine, &lab.fence, GRACE);
+        let joins = Tx::begin(origin, &hold, spec, &lab.background, &lab.fence, GRACE);
         let mut tx = soon(joins).await.unwrap();
         DB::insert(connection(&mut tx), 1).await.unwrap();
         soon(tx.commit()).await.unwrap();

@@ -9,10 +9,10 @@ use super::{
 };
 use crate::{
     LockDatabase, Locks,
-    clock::Tick,
+    background::clock::Tick,
     error::Error,
-    guard::Guard,
-    hold::{Hold, Validity},
+    handle::guard::Guard,
+    hold::{Hold, Lease},
     options::LockOptions,
     private::{self, Call},
     transaction::{
@@ -60,7 +60,7 @@ async fn age_all_rows<DB: Bench>(lab: &Lab<DB>) {
 
 async fn sweep<DB: Bench>(lab: &Lab<DB>, locks: &Locks) {
     lab.fence.sweeps.lock().unwrap().insert(pool_id(&lab.pool), Tick::now());
-    soon(lab.fence.sweep_if_due(&lab.pool, locks.backend()).unwrap()).await.unwrap();
+    soon(lab.fence.sweep_if_due(&lab.pool, locks.store()).unwrap()).await.unwrap();
 }
 
 async fn has_row<DB: Bench>(lab: &Lab<DB>, key: &str) -> bool {
@@ -83,8 +83,7 @@ async fn refuses_only_stale_holders<DB: Bench>(lab: Lab<DB>, locks: Locks, other
     assert!(!has_row(&lab, "/it's-old").await && has_row(&lab, "/young").await);
     commit(&lab, written.hold()).await.unwrap();
     commit(&lab, unwritten.hold()).await.unwrap();
-    let (stale, _) =
-        lab.granted("/it's-old", None, written.fencing_token().ensemble(), Validity::unlimited());
+    let (stale, _) = lab.granted("/it's-old", None, written.fencing_token().ensemble(), Lease::unlimited());
     assert!(matches!(commit(&lab, &stale).await, Err(Error::Fenced { .. })));
     pass(&lab, &locks, "/it's-old").await;
     lab.assert_clean(1000).await;
@@ -184,7 +183,7 @@ async fn on_zookeeper_rows_stay_while_an_older_session_lives() {
 #[tokio::test]
 async fn zookeeper_cannot_tell_what_is_in_use_where_locks_may_outlive_sessions() {
     let locks = Locks::connect(&zklock_testkit::ZooKeeper::shared().await.unwrap().url()).await.unwrap();
-    assert!(soon(locks.backend().in_use()).await.is_none());
+    assert!(soon(locks.store().in_use()).await.is_none());
 }
 
 #[cfg(all(feature = "sqlite", feature = "redis"))]

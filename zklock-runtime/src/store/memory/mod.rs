@@ -1,0 +1,358 @@
+mod grants;
+mod queue;
+mod tree;
+
+use std::{
+    collections::{HashMap, hash_map::Entry},
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use tokio::sync::oneshot;
+
+use self::{
+    grants::Grants,
+    queue::{Holder, Queue, Waiter},
+    tree::Tree,
+};
+use super::{BoxFuture, Deletes, QueueEntry, Request, Store, Taken};
+#[cfg(feature = "sqlx")]
+use crate::token::Ensemble;
+use crate::{
+    background::{
+        clock::{Clock, Tick},
+        timers::Timers,
+    },
+    error::Error,
+    hold::{Hold, Overseer, Register},
+    kind::{Kind, other_permits},
+    options::LockOptions,
+    path::LockPath,
+};
+
+/// Locks of this process alone, with the semantics of the servers.
+pub(crate) struct Memory {
+    table: Arc<Table>,
+    timers: Arc<Timers>,
+}
+
+struct Table {
+    state: Mutex<State>,
+    identity: Arc<str>,
+    clock: Clock,
+    overseer: OnceLock<Arc<dyn Overseer>>,
+}
+
+struct State {
+    queues: HashMap<LockPath, Queue>,
+    /// What `set_permits` has stored.
+    permits: HashMap<LockPath, u32>,
+    tree: Tree,
+    grants: Grants,
+    last_waiter: u64,
+    closed: bool,
+}
+
+enum Tried {
+    Granted(Arc<Hold>),
+    Waiting(Waiting),
+    Busy(String),
+}
+
+impl Memory {
+    pub(crate) fn new(identity: Arc<str>, timers: Arc<Timers>) -> Self {
+        let state = State {
+            queues: HashMap::new(),
+            permits: HashMap::new(),
+            tree: Tree::default(),
+            grants: Grants::new(timers.clock()),
+            last_waiter: 0,
+            closed: false,
+        };
+        let table = Table {
+            state: Mutex::new(state),
+            identity,
+            clock: timers.clock().clone(),
+            overseer: OnceLock::new(),
+        };
+        Self { table: Arc::new(table), timers }
+    }
+}
+
+impl Store for Memory {
+    fn supports(&self, kind: Kind) -> bool {
+        !matches!(kind, Kind::Ttl(_))
+    }
+
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+        let mut state = self.table.lock();
+        match permits {
+            Some(permits) => state.permits.insert(path.clone(), permits),
+            None => state.permits.remove(path),
+        };
+        self.table.change(state, path, |_| {});
+        Box::pin(async { Ok(()) })
+    }
+
+    fn take(&self, path: LockPath, options: LockOptions, now: Tick) -> Result<Taken, Error> {
+        self.table.take(&mut self.table.lock(), path, options, now)
+    }
+
+    fn overseen_by(&self, overseer: Arc<dyn Overseer>) {
+        // There is one, and it is said once.
+        let _ = self.table.overseer.set(overseer);
+    }
+
+    fn knows_holders(&self) -> bool {
+        true
+    }
+
+    fn holder(&self, path: &LockPath) -> Option<u64> {
+        self.table.lock().queues.get(path)?.sole_holder()
+    }
+
+    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
+        let (table, timers) = (self.table.clone(), self.timers.clone());
+        let request = Arc::new(request);
+        Box::pin(async move {
+            let asked = table.clock.now();
+            let mut waiting = match table.try_acquire(&request)? {
+                Tried::Granted(hold) => return Ok(hold),
+                Tried::Waiting(waiting) => waiting,
+                Tried::Busy(holder) => return Err(busy(&request, table.clock.elapsed(asked), Some(holder))),
+            };
+            tokio::select! {
+                biased;
+                hold = waiting.turn() => hold,
+                () = timers.sleep_until(request.wait_until) => waiting
+                    .give_up()
+                    .ok_or_else(|| busy(&request, table.clock.elapsed(asked), table.describe_holder(&request.path))),
+            }
+        })
+    }
+
+    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+        let entries = self.table.inspect(path);
+        Box::pin(async { Ok(entries) })
+    }
+
+    #[cfg(feature = "sqlx")]
+    fn ensemble(&self, _: Tick) -> BoxFuture<Result<Ensemble, Error>> {
+        Box::pin(async { Ok(Ensemble::MEMORY) })
+    }
+
+    #[cfg(feature = "sqlx")]
+    fn fence_key(&self, path: &LockPath) -> String {
+        path.as_str().to_owned()
+    }
+
+    fn deletes(&self) -> Deletes {
+        Deletes::default()
+    }
+
+    fn close(&self) -> BoxFuture<()> {
+        let waiters: Vec<Waiter> = {
+            let mut state = self.table.lock();
+            state.closed = true;
+            state.queues.values_mut().flat_map(|queue| queue.waiters.drain(..)).collect()
+        };
+        drop(waiters);
+        Box::pin(async {})
+    }
+}
+
+impl Table {
+    fn try_acquire(self: &Arc<Self>, request: &Arc<Request>) -> Result<Tried, Error> {
+        let path = &request.path;
+        let mut state = self.lock();
+        let now = self.clock.now();
+        if let Taken::Granted(hold) = self.take(&mut state, path.clone(), request.options, now)? {
+            return Ok(Tried::Granted(hold));
+        }
+        let State { queues, last_waiter, .. } = &mut *state;
+        // It is there, since somebody else has it.
+        let queue = queues.get_mut(path).ok_or(Error::Closed)?;
+        if request.wait_until <= now {
+            return Ok(Tried::Busy(queue.describe_holder(&self.identity)));
+        }
+        *last_waiter += 1;
+        let id = *last_waiter;
+        let (sender, turn) = oneshot::channel();
+        queue.waiters.push_back(Waiter { id, request: request.clone(), since: now, turn: sender });
+        drop(state);
+        Ok(Tried::Waiting(Waiting { table: self.clone(), request: request.clone(), id, turn: Some(turn) }))
+    }
+
+    /// Grants the lock if it is free and nobody is before us.
+    fn take(
+        self: &Arc<Self>,
+        state: &mut State,
+        path: LockPath,
+        options: LockOptions,
+        now: Tick,
+    ) -> Result<Taken, Error> {
+        if state.closed {
+            return Err(Error::Closed);
+        }
+        let State { queues, permits, tree, grants, .. } = state;
+        if !options.kind.is_fair() {
+            tree.watch_over(|| queues.keys());
+        }
+        let queue = match queues.entry(path.clone()) {
+            Entry::Occupied(queue) => queue.into_mut(),
+            Entry::Vacant(place) => {
+                tree.add(&path, options.kind.is_fair())?;
+                place.insert(Queue::new(options.kind.is_fair()))
+            }
+        };
+        if queue.fair != options.kind.is_fair() {
+            return Err(Error::WrongKind { path, found: Kind::mutex(queue.fair).to_string() });
+        }
+        let stored = permits.get(&path).copied();
+        if let (Kind::Permit(own), None) = (options.kind, stored)
+            && let Some(theirs) = queue.declared_permits().filter(|theirs| *theirs != own)
+        {
+            return Err(other_permits(&path, theirs));
+        }
+        if !queue.waiters.is_empty() || !queue.admits(options.kind.with_permits(stored)) {
+            return Ok(Taken::NotYet(path));
+        }
+        Ok(Taken::Granted(self.grant(queue, grants, path, options, now)))
+    }
+
+    /// Makes the hold and notes it as the holder.
+    fn grant(
+        self: &Arc<Self>,
+        queue: &mut Queue,
+        grants: &mut Grants,
+        path: LockPath,
+        options: LockOptions,
+        now: Tick,
+    ) -> Arc<Hold> {
+        let (grant, number) = grants.next(now, path, options);
+        let hold = Hold::registered(now, grant, self.clone());
+        queue.add(options.kind, Holder { id: hold.id(), number, function: options.function, since: now });
+        hold
+    }
+
+    /// Changes the queue of a path, grants the lock to all whose turn it is then, and forgets the path when nobody is left.
+    fn change(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, State>,
+        path: &LockPath,
+        change: impl FnOnce(&mut Queue),
+    ) {
+        let State { queues, permits, tree, grants, .. } = &mut *state;
+        let Entry::Occupied(mut place) = queues.entry(path.clone()) else { return };
+        let queue = place.get_mut();
+        change(queue);
+        // A grant that its waiter no longer takes is given back by its drop, which comes here again: it must not
+        // happen with the table locked.
+        let mut untaken = Vec::new();
+        while let Some(waiter) = queue.pop_admitted(permits.get(path).copied()) {
+            let hold = self.grant(queue, grants, path.clone(), waiter.request.options, self.clock.now());
+            waiter.request.granted(&hold);
+            untaken.extend(waiter.turn.send(hold).err());
+        }
+        if queue.is_empty() {
+            place.remove();
+            tree.remove(path);
+        }
+        drop(state);
+        drop(untaken);
+    }
+
+    fn describe_holder(&self, path: &LockPath) -> Option<String> {
+        self.lock().queues.get(path).map(|queue| queue.describe_holder(&self.identity))
+    }
+
+    fn inspect(&self, path: &LockPath) -> Vec<QueueEntry> {
+        let state = self.lock();
+        let Some(queue) = state.queues.get(path) else { return Vec::new() };
+        let entry = |is_holder, function: &'static str, since, name: String| QueueEntry {
+            is_holder,
+            identity: Some(self.identity.as_ref().to_owned()),
+            function: Some(function.to_owned()),
+            since: Some(self.clock.on_the_wall(since)),
+            name,
+        };
+        let holder = queue
+            .holders()
+            .map(|h| entry(true, h.function, h.since, format!("token {}", grants::token(h.number))));
+        let waiters = queue
+            .waiters
+            .iter()
+            .filter(|waiter| !waiter.turn.is_closed())
+            .map(|w| entry(false, w.request.options.function, w.since, format!("waiter {}", w.id)));
+        holder.chain(waiters).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A place in the queue; dropped by a caller that goes away.
+struct Waiting {
+    table: Arc<Table>,
+    request: Arc<Request>,
+    id: u64,
+    /// Until it has come, and been taken.
+    turn: Option<oneshot::Receiver<Arc<Hold>>>,
+}
+
+impl Waiting {
+    /// Cancel-safe.
+    async fn turn(&mut self) -> Result<Arc<Hold>, Error> {
+        let Some(turn) = &mut self.turn else { return std::future::pending().await };
+        let came = turn.await;
+        self.turn = None;
+        came.map_err(|_| Error::Closed)
+    }
+
+    /// Leaves the queue, unless the turn has come at this very moment.
+    fn give_up(&mut self) -> Option<Arc<Hold>> {
+        let mut turn = self.turn.take()?;
+        let state = self.table.lock();
+        turn.close();
+        let came = turn.try_recv().ok();
+        if came.is_none() {
+            // Readers behind a writer that gives up may hold now.
+            self.table.change(state, &self.request.path, |queue| queue.leave(self.id));
+        }
+        came
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        // What has been granted meanwhile is given back by its own drop.
+        drop(self.give_up());
+    }
+}
+
+impl Register for Table {
+    fn overseer(&self) -> Option<&Arc<dyn Overseer>> {
+        self.overseer.get()
+    }
+
+    /// The holder is gone: the next one's turn.
+    fn take_out(self: Arc<Self>, hold: &Hold) {
+        self.change(self.lock(), hold.path(), |queue| queue.release(hold.id()));
+    }
+
+    fn downgrade(self: Arc<Self>, hold: &Hold) {
+        self.change(self.lock(), hold.path(), |queue| queue.downgrade(hold.id()));
+    }
+}
+
+fn busy(request: &Request, waited: Duration, holder: Option<String>) -> Error {
+    Error::Busy { path: request.path.clone(), waited, holder }
+}
+
+impl fmt::Debug for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Memory").field("paths", &self.table.lock().queues.len()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,139 @@
+//! The statements of an exchange. `$1` is the session, where it is needed.
+//!
+//! A plan is made once, often while the tables are empty, and must be good when they are full. So no join is left to the planner:
+//! each row is looked up by its whole key.
+
+use std::fmt::Write;
+
+use uuid::Uuid;
+
+use super::{
+    Keys,
+    prepared::Statement,
+    text::{ALIVE, BEAT, NOTHING, PLACE, Quoted, REMOVED, STANDING, run, wake_next},
+};
+use crate::{
+    path::LockPath,
+    store::sql::{
+        kinds::{self, Rule},
+        server::{Exchange, Join},
+        text::{list, numbers},
+    },
+};
+
+/// The rows of the places `$2`, except for those that somebody has locked.
+const OURS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line WHERE session = $1 AND place = v.place \
+     FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
+
+pub(super) fn statements(session: Uuid, exchange: &Exchange) -> Vec<Statement> {
+    let Exchange { beat, leaves, joins, looks, census } = exchange;
+    let session = format!("'{session}'");
+    let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
+    let mut all = Vec::new();
+    if let Some(beat) = beat {
+        let text =
+            format!("UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 RETURNING {ALIVE}");
+        all.push(with("beat", text, beat.to_string()));
+    }
+    if !leaves.is_empty() {
+        let gone =
+            format!("WITH gone AS (DELETE FROM zklock_line l WHERE {OURS} RETURNING path, ticket, kind)");
+        all.push(with("leave", wake_next(&gone, Some("$1")), array(leaves.iter().copied())));
+    }
+    if let Some(beat) = beat
+        && !joins.is_empty()
+    {
+        all.extend([take_turns(joins), join(&session, *beat, joins)]);
+    }
+    let standing = joins.iter().map(|join| (join.place, &join.path));
+    let standing: Vec<_> = standing.chain(looks.iter().map(|look| (look.place, &look.path))).collect();
+    let rule = Rule::of(exchange);
+    if !standing.is_empty() {
+        all.push(without_tries(look(&session, &standing, &rule), kinds::tries(joins)));
+    }
+    let permits = kinds::permits(joins);
+    if !permits.is_empty() {
+        let text = format!(
+            "DELETE FROM zklock_line l WHERE {OURS} AND {} IS NOT NULL RETURNING {REMOVED}, place",
+            rule.disagrees
+        );
+        all.push(with("refuse", text, array(permits)));
+    }
+    if let Some(oldest) = census {
+        let text = format!("SELECT {PLACE}, place FROM zklock_line WHERE session = $1 AND place >= $2");
+        all.push(with("places", text, oldest.to_string()));
+        let text = format!("SELECT {BEAT}, id::text, beat, lease FROM zklock_session");
+        all.push(Statement { label: "beats", text, values: Vec::new() });
+    }
+    all
+}
+
+/// Those who join a path wait for each other, since the order of tickets must be that of commits. The locks are taken in one
+/// order by all.
+fn take_turns(joins: &[Join]) -> Statement {
+    let mut keys: Vec<i64> = joins.iter().map(|join| Keys::of(&join.path).joining).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    let text = format!("SELECT {NOTHING}, pg_advisory_xact_lock(key) FROM unnest($1::int8[]) v(key)");
+    Statement { label: "turns", text, values: vec![array(keys)] }
+}
+
+/// A ticket is above those of its path even where the sequence has gone back, as after a move by logical replication, which does
+/// not copy it.
+fn join(session: &str, beat: i64, joins: &[Join]) -> Statement {
+    let text = "INSERT INTO zklock_line (path, ticket, session, place, kind, function) \
+         SELECT path, greatest(nextval('zklock_ticket'), nth + coalesce((SELECT ticket FROM zklock_line l \
+         WHERE l.path = v.path ORDER BY ticket DESC LIMIT 1), 0)), $1::uuid, place, kind, function \
+         FROM unnest($3::text[], $4::int8[], $5::int8[], $6::text[]) WITH ORDINALITY v(path, place, kind, function, nth) \
+         WHERE EXISTS (SELECT FROM zklock_session WHERE id = $1 AND beat = $2) ORDER BY nth";
+    let texts = |of: fn(&Join) -> &str| {
+        format!("ARRAY[{}]", list(joins, |text, join| write!(text, "{}", Quoted(of(join)))))
+    };
+    let values = vec![
+        session.to_owned(),
+        beat.to_string(),
+        texts(|join| join.path.as_str()),
+        array(joins.iter().map(|join| join.place)),
+        array(joins.iter().map(|join| join.kind.code())),
+        texts(|join| join.function),
+    ];
+    Statement { label: "join", text: text.to_owned(), values }
+}
+
+/// It is the turn of the first, if no transaction has the path. Its lock is tried, and kept until the end of this one: whoever
+/// takes it next finds the place in the line.
+fn look(session: &str, standing: &[(i64, &LockPath)], rule: &Rule) -> Statement {
+    let Rule { waits_for, disagrees } = rule;
+    let text = format!(
+        "SELECT {STANDING}, l.place, l.ticket, l.ahead, \
+         CASE WHEN l.ahead IS NOT NULL THEN (SELECT (SELECT identity FROM zklock_session WHERE id = f.session) \
+         || ' in ' || f.function FROM zklock_line f WHERE f.path = l.path ORDER BY f.ticket LIMIT 1) END, \
+         CASE WHEN l.ahead IS NULL THEN CASE WHEN pg_try_advisory_xact_lock_shared(v.key) \
+         THEN nextval('zklock_ticket') END END AS number, \
+         {run}, ({disagrees})::int8, l.row \
+         FROM unnest($2::int8[], $3::int8[]) v(place, key), LATERAL (SELECT ctid AS row, path, ticket, place, kind, {waits_for} AS ahead \
+         FROM zklock_line l WHERE session = $1 AND place = v.place OFFSET 0) l",
+        run = run()
+    );
+    let places = array(standing.iter().map(|(place, _)| *place));
+    let keys = array(standing.iter().map(|(_, path)| Keys::of(path).held));
+    Statement { label: "look", text, values: vec![session.to_owned(), places, keys] }
+}
+
+/// Removes the tries that `look` does not grant, before anybody sees them. A transaction that is in their way may be trying too, and
+/// would give way to them in turn.
+fn without_tries(mut look: Statement, tries: Vec<i64>) -> Statement {
+    if !tries.is_empty() {
+        look.text = format!(
+            "WITH standing AS ({}), gone AS (DELETE FROM zklock_line WHERE ctid = ANY (ARRAY(\
+             SELECT s.row FROM standing s WHERE number IS NULL AND place = ANY ($4::int8[])))) SELECT * FROM standing",
+            look.text
+        );
+        look.values.push(array(tries));
+    }
+    look
+}
+
+fn array(items: impl IntoIterator<Item = i64>) -> String {
+    format!("'{{{}}}'", numbers(&Vec::from_iter(items)))
+}

@@ -1,0 +1,19 @@
+use crate::{error::Error, store::queue::Connect};
+
+/// The locks at an address, if it is one of a database.
+pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
+    let (scheme, rest) = url.split_once(':')?;
+    let connect = match scheme {
+        #[cfg(feature = "sqlite")]
+        "sqlite" => url.parse().map(crate::store::sqlite::connect),
+        _ if !rest.starts_with("//") => return None,
+        #[cfg(feature = "postgres")]
+        "postgres" | "postgresql" => url.parse().map(crate::store::postgres::connect),
+        #[cfg(feature = "mysql")]
+        "mysql" | "mariadb" => url.parse().map(crate::store::mysql::connect),
+        _ => return None,
+    };
+    Some(connect.map_err(|error: sqlx::Error| Error::Config {
+        reason: format!("the address of the locks is not one of a database: {error}"),
+    }))
+}

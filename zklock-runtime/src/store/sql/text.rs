@@ -1,0 +1,20 @@
+//! Lists, as all databases write them.
+
+use std::fmt::{Result, Write};
+
+/// Items with commas between them.
+pub(in crate::store) fn list<T>(items: &[T], write: impl Fn(&mut String, &T) -> Result) -> String {
+    let mut text = String::new();
+    for (index, item) in items.iter().enumerate() {
+        if index > 0 {
+            text.push_str(", ");
+        }
+        // Writing to a string does not fail.
+        let _ = write(&mut text, item);
+    }
+    text
+}
+
+pub(crate) fn numbers(items: &[i64]) -> String {
+    list(items, |text, number| write!(text, "{number}"))
+}

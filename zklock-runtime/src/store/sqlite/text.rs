@@ -1,0 +1,174 @@
+//! What is said to the database.
+//!
+//! The texts are few and never contain values, so that each is compiled once for a connection. Lists come as JSON. Rows of all
+//! statements come back in one list: the first column tells which statement they are of.
+
+use std::borrow::Cow;
+
+use serde::Serialize;
+use sqlx::{AssertSqlSafe, Sqlite, query, query::Query, sqlite::SqliteArguments};
+use uuid::Uuid;
+
+use super::process;
+use crate::{
+    path::LockPath,
+    store::sql::{
+        kinds::{self, KIND, Rule},
+        server::{Amendment, Beat, Exchange, Session},
+    },
+};
+
+pub(super) const ALIVE: i64 = 1;
+pub(super) const STANDING: i64 = 2;
+pub(super) const PLACE: i64 = 3;
+pub(super) const BEAT: i64 = 4;
+pub(super) const VERSION: i64 = 5;
+
+pub(super) type Text = Query<'static, Sqlite, SqliteArguments>;
+
+/// The writer is alone from the first statement on. A transaction that becomes a writer later may be refused.
+const BEGIN: &str = "BEGIN IMMEDIATE; ";
+
+/// `$1` is always the session.
+const HEARTBEAT: &str = "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 RETURNING 1; ";
+
+const LEAVE: &str =
+    "DELETE FROM zklock_line WHERE session = $1 AND place IN (SELECT value FROM json_each($3)); ";
+
+const JOIN: &str = "INSERT INTO zklock_line (path, ticket, session, place, function, kind) \
+     SELECT json_extract(new.value, '$[0]'), ticket + 1 + new.key, $1, json_extract(new.value, '$[1]'), \
+     json_extract(new.value, '$[2]'), json_extract(new.value, '$[3]') FROM json_each($4) new, zklock_server \
+     WHERE EXISTS (SELECT 1 FROM zklock_session WHERE id = $1 AND beat = $2); \
+     UPDATE zklock_server SET ticket = ticket + json_array_length($4); ";
+
+/// The second is one statement, so that it sees one state of the file, also where no transaction is around it. The version was read before
+/// that, so that no later change is missed.
+fn look(Rule { waits_for, disagrees }: &Rule) -> String {
+    format!(
+        "SELECT 5, data_version FROM pragma_data_version; SELECT 2, l.place, l.ticket, \
+         {waits_for}, \
+         (SELECT s.identity || ' in ' || f.function FROM zklock_line f JOIN zklock_session s ON s.id = f.session \
+         WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1), \
+         (SELECT run FROM zklock_server), {disagrees} \
+         FROM json_each($5) looked CROSS JOIN zklock_line l ON l.session = $1 AND l.place = looked.value; "
+    )
+}
+
+/// Removes tries that would have to wait, and permits that disagree.
+fn refuse(Rule { waits_for, disagrees }: &Rule) -> String {
+    format!(
+        "DELETE FROM zklock_line AS l WHERE session = $1 AND place IN (SELECT value FROM json_each($6)) \
+         AND {waits_for} IS NOT NULL; \
+         DELETE FROM zklock_line AS l WHERE session = $1 AND place IN (SELECT value FROM json_each($8)) \
+         AND {disagrees} IS NOT NULL; "
+    )
+}
+
+const ALL: &str = "SELECT 3, place FROM zklock_line WHERE session = $1 AND place >= $7; \
+     SELECT 4, id, beat, lease, process FROM zklock_session; ";
+
+const COMMIT: &str = "COMMIT";
+
+pub(super) fn exchange(session: Uuid, exchange: &Exchange) -> Text {
+    let Exchange { beat, leaves, joins, looks, census } = exchange;
+    let standing: Vec<i64> =
+        joins.iter().map(|join| join.place).chain(looks.iter().map(|look| look.place)).collect();
+    let (once, permits, rule) = (kinds::tries(joins), kinds::permits(joins), Rule::of(exchange));
+    let joins: Vec<_> =
+        joins.iter().map(|join| (join.path.as_str(), join.place, join.function, join.kind.code())).collect();
+    let writes = beat.is_some() || !leaves.is_empty();
+    let parts = [
+        (writes, BEGIN),
+        (beat.is_some(), HEARTBEAT),
+        (!leaves.is_empty(), LEAVE),
+        (beat.is_some() && !joins.is_empty(), JOIN),
+        (!standing.is_empty(), &look(&rule)),
+        (!once.is_empty() || !permits.is_empty(), &refuse(&rule)),
+        (census.is_some(), ALL),
+        (writes, COMMIT),
+    ];
+    let text: String = parts.iter().filter(|(is_asked, _)| *is_asked).map(|(_, text)| *text).collect();
+    query(AssertSqlSafe(text))
+        .bind(session.to_string())
+        .bind(*beat)
+        .bind(json(leaves))
+        .bind(json(&joins))
+        .bind(json(&standing))
+        .bind(json(&once))
+        .bind(*census)
+        .bind(json(&permits))
+}
+
+fn json(items: &[impl Serialize]) -> Cow<'static, str> {
+    if items.is_empty() {
+        return "[]".into();
+    }
+    // Numbers and texts can always be written.
+    serde_json::to_string(items).unwrap_or_default().into()
+}
+
+/// Gives the ensemble's id, `new` if there is none yet. The tokens of each process that connects are above those that were given
+/// out before, whatever a crash of the machine has taken back: this alone is on the disk before it counts. So are those of a new file
+/// which takes the place of one that was lost, as far as the clock is right; `last` is the highest run that is known all the same.
+pub(super) fn begin_run(new: Uuid, last: i64) -> Text {
+    query(
+        "PRAGMA synchronous = FULL; BEGIN IMMEDIATE; \
+         INSERT INTO zklock_server (only_row, ensemble, run, ticket) VALUES (1, $1, $2, 0) ON CONFLICT DO NOTHING; \
+         UPDATE zklock_server SET run = max(run + 1, CAST(strftime('%s', 'now') AS integer)); \
+         SELECT ensemble FROM zklock_server; COMMIT; PRAGMA synchronous = NORMAL",
+    )
+    .bind(new.to_string())
+    .bind(last)
+}
+
+/// A number that changes when another process, or another connection of this one, has written to the file.
+pub(super) fn version() -> Text {
+    query("SELECT data_version FROM pragma_data_version")
+}
+
+pub(super) fn open(session: &Session) -> Text {
+    let lease = i64::try_from(session.lease.as_millis()).unwrap_or(i64::MAX);
+    query("INSERT INTO zklock_session (id, beat, lease, identity, process) VALUES ($1, 0, $2, $3, $4)")
+        .bind(session.id.to_string())
+        .bind(lease)
+        .bind(session.identity.clone())
+        .bind(process::own())
+}
+
+pub(super) fn bury(dead: &[Beat]) -> Text {
+    let dead: Vec<_> = dead.iter().map(|dead| (dead.session.to_string(), dead.number)).collect();
+    query(
+        "DELETE FROM zklock_session AS s WHERE EXISTS (SELECT 1 FROM json_each($1) dead \
+         WHERE json_extract(dead.value, '$[0]') = s.id AND json_extract(dead.value, '$[1]') = s.beat)",
+    )
+    .bind(json(&dead))
+}
+
+pub(super) fn close(session: Uuid) -> Text {
+    query("DELETE FROM zklock_session WHERE id = $1").bind(session.to_string())
+}
+
+pub(super) fn amend(session: Uuid, amendment: &Amendment) -> Text {
+    match amendment {
+        Amendment::Downgrade { place } => {
+            query("UPDATE zklock_line SET kind = -1 WHERE session = $1 AND place = $2")
+                .bind(session.to_string())
+                .bind(*place)
+        }
+        Amendment::Permits { path, permits: Some(permits) } => {
+            query("REPLACE INTO zklock_permits VALUES ($1, $2)").bind(path.as_str().to_owned()).bind(*permits)
+        }
+        Amendment::Permits { path, permits: None } => {
+            query("DELETE FROM zklock_permits WHERE path = $1").bind(path.as_str().to_owned())
+        }
+    }
+}
+
+pub(super) fn inspect(path: &LockPath) -> Text {
+    query(AssertSqlSafe(format!(
+        "SELECT s.identity, l.function, 'ticket ' || l.ticket, l.since, {KIND} \
+         FROM zklock_line l JOIN zklock_session s ON s.id = l.session WHERE l.path = $1 \
+         ORDER BY l.ticket LIMIT 1000",
+    )))
+    .bind(path.as_str().to_owned())
+}

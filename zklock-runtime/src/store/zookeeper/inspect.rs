@@ -1,0 +1,142 @@
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use zookeeper_client as zk;
+
+use super::{
+    answer::{Setback, refused},
+    exists::is_held,
+    looks::Holder,
+    queue,
+    recipe::{line, permits},
+    session::Session,
+    tag::Tag,
+};
+use crate::{kind::Kind, path::LockPath, store::QueueEntry};
+
+/// How many contenders are read: operators look at the front of a queue.
+const MOST: usize = 1000;
+
+/// The queue of `path`, the holder first.
+pub(super) async fn queue_of(session: &Arc<Session>, path: &LockPath) -> Result<Vec<QueueEntry>, Setback> {
+    read(session, path, MOST).await
+}
+
+/// Who holds `path`, as far as it says so. Where a holder hangs, those behind it give up together: they are told by one
+/// look. Cancel-safe.
+pub(super) async fn holder_of(session: &Arc<Session>, path: &LockPath) -> Holder {
+    let (mut answer, teller) = session.looks.holder(path.shared());
+    if let Some(teller) = teller {
+        let (asking, path) = (session.clone(), path.clone());
+        // The server answers even if nobody waits for it any more, and until then nobody else is to ask.
+        session.tasks.spawn(async move {
+            let holder = first_of(&asking, &path).await;
+            asking.looks.is_told_of(path.shared(), &teller, holder);
+        });
+    }
+    answer.changed().await.ok()?;
+    answer.borrow().clone()
+}
+
+async fn first_of(session: &Arc<Session>, path: &LockPath) -> Holder {
+    let holder = read(session, path, 1).await.ok()?.into_iter().next()?;
+    match (holder.identity, holder.function) {
+        (Some(identity), Some(function)) => Some(format!("{identity} in {function}")),
+        (identity, _) => identity,
+    }
+}
+
+async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Vec<QueueEntry>, Setback> {
+    let node = path.as_str();
+    let failed = |error| {
+        let node = format!("{}{node}", session.config.address.chroot());
+        Setback::from(refused(Some(path), "READ", &node, error))
+    };
+    let answer = session
+        .ask(|client| async move {
+            client.sync(node).await?;
+            client.get_data(node).await
+        })
+        .await?;
+    match answer {
+        Ok((data, stat)) if is_held(&stat) => return Ok(vec![entry(node, true, &data, &stat)]),
+        Err(zk::Error::NoNode) => return Ok(Vec::new()),
+        // Children are listed with the same right; the list says so, if need be.
+        Ok(_) | Err(_) => {}
+    }
+    let turn = session.looks.turn(node).await;
+    let listed = session.ask(|client| async move { client.list_children(node).await }).await?;
+    drop(turn);
+    let children = match listed {
+        Ok(children) => children,
+        Err(zk::Error::NoNode) => return Ok(Vec::new()),
+        Err(error) => return Err(failed(error)),
+    };
+    let line = line::read(&children);
+    let clear = queue::names_decide(&queue::in_order(&children));
+    let most = if clear { most } else { MOST };
+    // With the transactions that made them.
+    let mut entries: Vec<(i64, Kind, QueueEntry)> = Vec::new();
+    for contenders in line[..line.len().min(most)].chunks(100) {
+        let answers = session
+            .ask(|client| async move {
+                let asked: Vec<_> =
+                    contenders.iter().map(|one| client.get_data(&format!("{node}/{}", one.name))).collect();
+                let mut answers = Vec::with_capacity(asked.len());
+                for answer in asked {
+                    answers.push(match answer.await {
+                        Ok(answer) => Some(Some(answer)),
+                        Err(zk::Error::NoNode) => None,
+                        // Another program's contender, with rights of its own.
+                        Err(zk::Error::NoAuth) => Some(None),
+                        Err(error) => return Err(error),
+                    });
+                }
+                Ok(answers)
+            })
+            .await?
+            .map_err(failed)?;
+        for (contender, answer) in contenders.iter().zip(answers) {
+            let (name, kind) = (contender.telling_name(), contender.kind);
+            match answer {
+                Some(Some((data, stat))) => {
+                    entries.push((stat.czxid, kind, entry(name, false, &data, &stat)));
+                }
+                Some(None) => {
+                    // Where it stands is all that is known of it.
+                    let czxid = entries.last().map_or(0, |(czxid, ..)| *czxid);
+                    let name = name.to_owned();
+                    let unknown =
+                        QueueEntry { is_holder: false, identity: None, function: None, since: None, name };
+                    entries.push((czxid, kind, unknown));
+                }
+                None => {}
+            }
+        }
+    }
+    if !clear {
+        entries.sort_by_key(|(czxid, ..)| *czxid);
+    }
+    let stored = permits::stored(session, path, &children).await?;
+    let first = entries.first().map_or(Kind::Fair, |(_, kind, _)| *kind);
+    let sharing = entries.iter().take_while(|(_, kind, _)| kind.shares_with(first)).count();
+    let entries = entries.into_iter().enumerate().map(|(ahead, (_, kind, entry))| QueueEntry {
+        is_holder: kind.with_permits(stored).may_hold(ahead, ahead < sharing),
+        ..entry
+    });
+    Ok(entries.collect())
+}
+
+fn entry(name: &str, is_holder: bool, data: &[u8], stat: &zk::Stat) -> QueueEntry {
+    let tag = Tag::read(data);
+    let created = u64::try_from(stat.ctime).ok().map(Duration::from_millis);
+    QueueEntry {
+        is_holder,
+        identity: tag.identity,
+        function: tag.function,
+        since: created.and_then(|created| UNIX_EPOCH.checked_add(created)),
+        name: name.rsplit('/').next().unwrap_or_default().to_owned(),
+    }
+}

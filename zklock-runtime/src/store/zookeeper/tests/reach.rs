@@ -1,0 +1,190 @@
+//! Servers that are not one ensemble, not there, or busy: what is told, and how soon.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tokio::runtime::Handle;
+use zklock_testkit::{Direction, Ensemble, Proxy, ZooKeeper as Server};
+
+use super::{
+    super::{config::Config, io::Io, reach},
+    support::{Peer, SESSION, SOON, chroot, config, fair, release, until, within},
+};
+use crate::{error::Error, path::LockPath, store::Store};
+
+/// What is wrong with the address. Where a server is slow to answer, it is told after the connection.
+async fn refusal(url: &str) -> String {
+    match Peer::with(config(url, "a")).await {
+        Err(Error::Config { reason }) => reason,
+        Err(error) => panic!("{url}: {error:?}"),
+        Ok(peer) => {
+            let mut told = None;
+            until("a refusal", async || {
+                if let Err(Error::Config { reason }) = peer.acquire(fair("/refused", Duration::ZERO)).await {
+                    told = Some(reason);
+                }
+                told.is_some()
+            })
+            .await;
+            told.unwrap()
+        }
+    }
+}
+
+#[tokio::test]
+async fn g01_two_servers_with_locks_of_their_own_are_no_ensemble() {
+    let (one, other) = (Server::start().await.unwrap(), Server::start().await.unwrap());
+    let url = format!("zk://{},{}/shop", one.connect_string(), other.connect_string());
+    // Whichever answers first, and whether the other one has an id already.
+    for _ in 0..3 {
+        let reason = refusal(&url).await;
+        assert!(reason.contains("one ensemble only"), "{reason}");
+    }
+    // Each by itself is one, also where it is named twice.
+    let twice = format!("zk://{0},{0}/shop", one.connect_string());
+    let peer = Peer::connect(&twice, "a").await;
+    release(peer.lock("/a").await).await;
+}
+
+/// One of them is away when the address is connected to, and comes back while locks are held.
+#[tokio::test]
+async fn g01_a_server_that_comes_back_with_locks_of_its_own_ends_the_session() {
+    let (one, other) = (Server::start().await.unwrap(), Server::start().await.unwrap());
+    let proxy = Proxy::start(other.connect_string()).await.unwrap();
+    proxy.refuse();
+    let peer = Peer::connect(&format!("zk://{},{}", one.connect_string(), proxy.addr()), "a").await;
+    let hold = peer.lock("/a").await;
+    proxy.heal().unwrap();
+    within(3 * SOON, hold.ended()).await;
+    let Err(Error::Config { reason }) = peer.acquire(fair("/a", SOON)).await else { panic!("two holders") };
+    assert!(reason.contains(&proxy.addr().to_string()), "{reason}");
+    // Served again when the other one is gone.
+    proxy.refuse();
+    proxy.cut();
+    until("a session", async || peer.session().is_some()).await;
+    release(peer.lock("/a").await).await;
+}
+
+/// All have another id then, and are one ensemble as before.
+#[tokio::test]
+async fn servers_that_were_wiped_together_are_used_again() {
+    let server = Server::start().await.unwrap();
+    let proxies = [
+        Proxy::start(server.connect_string()).await.unwrap(),
+        Proxy::start(server.connect_string()).await.unwrap(),
+    ];
+    let peer = Peer::connect(&format!("zk://{},{}", proxies[0].addr(), proxies[1].addr()), "a").await;
+    let hold = peer.lock("/a").await;
+    let before = hold.token().ensemble();
+    server.wipe().await.unwrap();
+    within(3 * SOON, hold.ended()).await;
+    let hold = within(3 * SOON, peer.start(fair("/a", 3 * SOON))).await.unwrap().unwrap();
+    assert_ne!(hold.token().ensemble(), before);
+    release(hold).await;
+}
+
+#[tokio::test]
+async fn a_server_that_does_not_answer_delays_nobody_for_long() {
+    let (server, chroot) = chroot("silent").await;
+    let silent = Proxy::start(server.connect_string()).await.unwrap();
+    silent.black_hole(Direction::Both);
+    let url = format!("zk://{},{}{}", server.connect_string(), silent.addr(), chroot.path());
+    let peer = Peer::connect(&url, "a").await;
+    release(peer.lock("/a").await).await;
+}
+
+/// The client library resolves the name too, and finds only the dead address.
+#[tokio::test]
+async fn a_name_whose_first_address_is_dead_is_reached_by_the_next() {
+    let server = Server::shared().await.unwrap();
+    let live = Proxy::start(server.connect_string()).await.unwrap();
+    let io = Io::start(&Handle::current()).unwrap();
+    // The library shuffles the servers: again, until it has begun with the dead one and gone on from there.
+    within(12 * SOON, async {
+        loop {
+            let dead = Proxy::start(server.connect_string()).await.unwrap();
+            dead.black_hole(Direction::Both);
+            let config = config(&format!("zk://localhost:{}", dead.addr().port()), "a");
+            let addresses = [dead.addr(), live.addr()];
+            let servers = reach::servers_by(&config.address, move |_| addresses.to_vec()).await;
+            match reach::connect(&config, io.tasks(), &Arc::default(), &servers).await {
+                Ok(client) if dead.connections() > 0 => break client.sync("/").await.unwrap(),
+                // A slow machine may run out of time for one pass, which a session repeats too.
+                Ok(_) | Err(Error::Unavailable { .. }) => {}
+                Err(error) => panic!("{error:?}"),
+            }
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn g13_an_outage_is_told_soon_where_that_is_asked_for() {
+    let server = Server::start().await.unwrap();
+    let limit = Duration::from_millis(200);
+    let (url, long) = (server.url(), 30 * SOON);
+    let quick = Peer::with(Config { outage_wait: Some(limit), ..config(&url, "quick") }).await.unwrap();
+    let patient = Peer::connect(&url, "patient").await;
+    let hold = quick.lock("/a").await;
+    let queued = quick.start(fair("/a", long));
+    let waits = patient.start(fair("/b", long));
+    release(within(SOON, waits).await.unwrap().unwrap()).await;
+    server.kill().unwrap();
+    // As long as the session may still live, it is waited for.
+    let asked = quick.start(fair("/b", long));
+    within(SOON, hold.ended()).await;
+    let waits = patient.start(fair("/b", long));
+    for call in [asked, queued] {
+        let answer = within(3 * SOON, call).await.unwrap();
+        assert!(matches!(answer, Err(Error::Unavailable { .. })), "{answer:?}");
+    }
+    assert!(quick.session().is_none(), "told before the session can have ended");
+    let asked = Instant::now();
+    let answer = quick.acquire(fair("/b", long)).await;
+    assert!(matches!(answer, Err(Error::Unavailable { .. })), "{answer:?}");
+    assert!(asked.elapsed() >= limit && asked.elapsed() < SOON);
+    assert!(!waits.is_finished(), "whoever did not ask for it waits as before");
+    server.restart().await.unwrap();
+    release(within(3 * SOON, waits).await.unwrap().unwrap()).await;
+    until("a session", async || quick.session().is_some()).await;
+    release(quick.lock("/b").await).await;
+}
+
+/// As when thousands want one path: what was asked has no answer yet, and heartbeats have.
+#[tokio::test]
+async fn g13_a_busy_server_is_not_called_silent() {
+    let (_, chroot) = chroot("busy").await;
+    let peer = Peer::connect(&chroot.url(), "a").await;
+    let hold = peer.lock("/a").await;
+    let wait = Duration::from_millis(1500);
+    // Never sent, so that no answer comes.
+    let (call, answer) = peer.call(fair("/a", wait));
+    let session = peer.session().unwrap();
+    until("heartbeats", async || call.started.elapsed() > wait && session.last_confirmed() > call.started)
+        .await;
+    call.is_due();
+    match within(SOON, answer).await.unwrap() {
+        Err(Error::Busy { holder, .. }) => assert!(holder.is_some_and(|holder| holder.starts_with('a'))),
+        other => panic!("{other:?}"),
+    }
+    release(hold).await;
+}
+
+#[tokio::test]
+async fn sessions_that_cannot_hold_a_lock_are_named_by_their_setting() {
+    let settings = Server::builder().config_line("localSessionsEnabled=true");
+    let ensemble = Ensemble::start_with(3, &settings).await.unwrap();
+    let reason = refusal(&ensemble.url()).await;
+    assert!(reason.contains("localSessionsUpgradingEnabled=true"), "{reason}");
+}
+
+#[tokio::test]
+async fn what_is_inspected_during_an_outage_says_for_how_long() {
+    let server = Server::start().await.unwrap();
+    let peer = Peer::connect(&server.url(), "a").await;
+    server.kill().unwrap();
+    let error = peer.inspect(&LockPath::new("/a").unwrap()).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("within {SESSION:.1?}")) && !error.contains("0.0ns"), "{error}");
+}
