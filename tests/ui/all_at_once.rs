@@ -2,7 +2,7 @@ use zklock::*;
 
 struct PgConnection;
 
-// Every mistake of an annotation is reported, and nothing else: its callers and its body are fine.
+// The macro reports every error in the attribute, and causes no errors in the body or the callers.
 #[zk_lock(pth = "orders/{id}", timout = 5, fair = maybe, transactional(unfecned))]
 async fn f(id: u64, #[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Result<u64, Error> {
     let _: (&mut PgConnection, &Guard) = (tx, guard);

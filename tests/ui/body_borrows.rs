@@ -1,6 +1,6 @@
 use zklock::*;
 
-// As without the attribute.
+// Errors in the body look the same as they do without the attribute.
 
 #[zk_lock(path = "/a/{id}")]
 async fn moved(id: String) -> Result<String, Error> {

@@ -26,7 +26,7 @@ trait Trait {
     fn declared(&self) -> impl Future<Output = Result<(), Error>>;
 }
 
-/// The first statement would run without the lock.
+/// The macro rejects this function because its first statement would run without the lock.
 #[zk_lock(path = "/hand/{id}")]
 fn by_hand(id: u64) -> std::pin::Pin<Box<dyn Future<Output = Result<u64, Error>> + Send>> {
     println!("{id}");

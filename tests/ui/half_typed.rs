@@ -1,6 +1,6 @@
 use zklock::*;
 
-// What is in the middle of being typed reaches the compiler as it is.
+// The macro passes an incomplete body to the compiler unchanged.
 #[zk_lock(path = "/a/{id}")]
 async fn f(id: u64) -> Result<u64, Error> {
     let number = id.

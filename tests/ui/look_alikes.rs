@@ -1,4 +1,4 @@
-//! Warnings, since a path may be meant as it stands.
+//! These cases are only warnings, because the user may intend the literal text.
 #![deny(deprecated)]
 use zklock::*;
 

@@ -61,7 +61,7 @@ async fn injected(#[tx] tx: &mut PgConnection, #[guard] guard: &Guard) -> Result
     Ok(())
 }
 
-/// Two arguments to the compiler.
+/// Macro hygiene lets this function have two distinct arguments with the same name.
 macro_rules! twice {
     ($name:ident, $id:ident) => {
         #[zk_lock(path = "/orders/{id}")]

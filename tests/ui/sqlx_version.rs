@@ -1,6 +1,6 @@
 use zklock::{Error, zk_lock};
 
-/// As of another release of sqlx.
+/// Stands in for the connection type of a different sqlx version.
 mod sqlx {
     pub struct PgConnection;
 }

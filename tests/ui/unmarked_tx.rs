@@ -1,4 +1,4 @@
-//! Warnings, since the connection may have no open transaction.
+//! These cases are only warnings, because the connection may have no open transaction.
 #![deny(deprecated)]
 use zklock::{
     Error,

@@ -6,14 +6,14 @@ impl Service {
     ) -> Result<(), AppError> {
         {
             #[deprecated(
-                note = "`:seat` is plain text, so that all calls share one lock; did you mean `{seat}`? If not, write `#[allow(deprecated)]` above the function"
+                note = "`:seat` is not a placeholder, so all calls share one lock; did you mean `{seat}`? If the text is intended, add `#[allow(deprecated)]` to the function"
             )]
             const fn one_lock_for_all_values() {}
             one_lock_for_all_values();
         }
         {
             #[deprecated(
-                note = "a transaction on `outer` that `#[zk_lock]` did not begin may be committed after the lock is free: write `transactional(pool = outer)`, and give the body one more parameter of that type, `#[tx] tx`, to work with; if there is no such transaction, write `#[allow(deprecated)]` above the function"
+                note = "a transaction on `outer` that `#[zk_lock]` did not begin may commit after the lock is released; write `transactional(pool = outer)` to join the transaction, and use a separate `#[tx]` parameter of the same type in the body. If callers never pass a transaction, add `#[allow(deprecated)]` to the function"
             )]
             const fn lock_may_be_free_before_the_commit() {}
             lock_may_be_free_before_the_commit();

@@ -1,3 +1,5 @@
+//! Parses the options of the attribute, without looking at the function.
+
 use proc_macro2::{Ident, Span, TokenStream, TokenTree};
 use syn::{
     Expr, ExprPath, LitStr, Token,
@@ -34,11 +36,12 @@ const OPTIONS: [&str; 15] = [
 ];
 const TRANSACTIONAL: [&str; 5] = ["pool", "isolation", "unfenced", "requires_new", "commit_if"];
 
-/// What stands between the parentheses of `#[zk_lock(..)]`.
+/// The options in the parentheses of `#[zk_lock(..)]`, as the user wrote them.
 #[derive(Default)]
 pub(crate) struct Args {
     pub(crate) path: Option<PathArg>,
-    /// `path` was there, if only in a form that is already reported.
+    /// Whether the user wrote a path, even one that failed to parse. This prevents a second error
+    /// that reports the path as missing.
     pub(crate) path_seen: bool,
     pub(crate) fair: Option<bool>,
     pub(crate) kind: Option<KindArg>,
@@ -52,16 +55,16 @@ pub(crate) struct Args {
 }
 
 pub(crate) enum PathArg {
-    /// A template.
-    Text(LitStr),
-    /// Anything else: an expression that gives a path.
-    Ready(Expr),
-    /// A list of these.
-    Several(Vec<PathArg>),
+    /// A string literal with placeholders, such as `"/orders/{id}"`.
+    Template(LitStr),
+    /// An expression that evaluates to a `LockPath`.
+    Expression(Expr),
+    /// A list of templates and expressions, whose paths are locked together.
+    List(Vec<PathArg>),
 }
 
 pub(crate) struct Transactional {
-    /// The word itself.
+    /// The span of the word `transactional`.
     pub(crate) span: Span,
     pub(crate) pool: Option<Expr>,
     pub(crate) isolation: Option<Isolation>,
@@ -71,7 +74,7 @@ pub(crate) struct Transactional {
 }
 
 pub(crate) struct Isolation {
-    /// The variant of `__private::Isolation`.
+    /// The name of the matching variant of `__private::Isolation`.
     pub(crate) level: &'static str,
     pub(crate) span: Span,
 }
@@ -94,7 +97,7 @@ impl Args {
                 return Err(input.error(format!("expected one of `{}`", OPTIONS.join("`, `"))));
             }
             self.path_seen = true;
-            return Err(input.error("give the path its name: `path = \"/orders/{id}\"`"));
+            return Err(input.error("the path is missing its option name; write `path = \"/orders/{id}\"`"));
         };
         match key.to_string().as_str() {
             "path" => {
@@ -119,7 +122,7 @@ impl Args {
             }
             unknown @ ("pool" | "isolation" | "unfenced" | "requires_new" | "commit_if") => {
                 let message = format!(
-                    "`{unknown}` belongs inside: `transactional({unknown}{})`",
+                    "`{unknown}` is an option of `transactional`; write `transactional({unknown}{})`",
                     match unknown {
                         "unfenced" | "requires_new" => "",
                         _ => " = ..",
@@ -148,7 +151,7 @@ impl Transactional {
         }
     }
 
-    /// Whether `pool` is the parameter of that name.
+    /// Returns `true` if the `pool` option names the parameter `name`, directly or by reference.
     pub(crate) fn joins(&self, name: &str) -> bool {
         let pool = self.pool.as_ref().map(|pool| match ungrouped(pool) {
             Expr::Reference(reference) => &reference.expr,
@@ -163,7 +166,10 @@ impl Transactional {
             parenthesized!(content in input);
             entries(&content, errors, |key, input, _| self.option(key, input))?;
         } else if input.peek(Token![=]) {
-            return Err(input.error("write `transactional`, or `transactional(..)` with options"));
+            return Err(input.error(
+                "`transactional` takes no value; write `transactional`, or \
+                 `transactional(..)` with options",
+            ));
         }
         Ok(())
     }
@@ -173,7 +179,10 @@ impl Transactional {
             return Err(input.error(format!("expected one of `{}`", TRANSACTIONAL.join("`, `"))));
         };
         match key.to_string().as_str() {
-            "pool" => self.pool = Some(value(key, input, "the pool to begin on, such as `self.db`")?),
+            "pool" => {
+                self.pool =
+                    Some(value(key, input, "the pool that provides the connection, such as `self.db`")?);
+            }
             "isolation" => self.isolation = Some(Isolation::parse(key, input)?),
             "unfenced" => self.unfenced = flag(key, input)?,
             "requires_new" => self.requires_new = flag(key, input)?.then(|| key.clone()),
@@ -214,14 +223,17 @@ impl Isolation {
     }
 }
 
-/// What an entry begins with.
+/// The first token of an entry in a list of options.
 enum Key {
     Word(Ident),
-    /// Not a name; nothing of it is read.
+    /// The entry does not start with an identifier. The parser has not consumed its first token.
     Other,
 }
 
-/// Reads entries between commas. A bad one does not hide the others: reading goes on behind the next comma.
+/// Parses a comma-separated list of options, calling `entry` for each one.
+///
+/// When an entry fails to parse, this function records the error and continues after the next
+/// comma, so the user sees all errors in one build.
 fn entries(
     input: ParseStream<'_>,
     errors: &mut Errors,
@@ -233,13 +245,13 @@ fn entries(
             if input.peek(Ident::peek_any) { Key::Word(input.call(Ident::parse_any)?) } else { Key::Other };
         if let Key::Word(key) = &key {
             if seen.contains(key) {
-                errors.at(key, format!("`{key}` is given more than once"));
+                errors.at(key, format!("`{key}` is set more than once; remove the duplicate"));
             }
             seen.push(key.clone());
         }
         let mut result = entry(&key, input, errors);
         if result.is_ok() && !input.is_empty() && !input.peek(Token![,]) {
-            result = Err(input.error("expected a `,`"));
+            result = Err(input.error("expected `,` before the next option"));
         }
         if let Err(error) = result {
             errors.push(error);
@@ -256,21 +268,19 @@ fn entries(
 
 fn path(key: &Ident, input: ParseStream<'_>) -> syn::Result<PathArg> {
     const WHAT: &str =
-        "`path` takes a string such as `\"/orders/{id}\"`, or an expression that gives a `LockPath`";
+        "`path` takes a string such as `\"/orders/{id}\"`, or an expression of type `LockPath`";
     let span = equals(key, input, WHAT)?;
     let expr: Expr = input.parse().map_err(|_| syn::Error::new(span, WHAT))?;
     let one = |expr: Expr| match string(&expr) {
-        Some(text) => Ok(PathArg::Text(text.clone())),
+        Some(text) => Ok(PathArg::Template(text.clone())),
         None if matches!(expr, Expr::Lit(_)) => Err(syn::Error::new(expr.span(), WHAT)),
-        None => Ok(PathArg::Ready(expr)),
+        None => Ok(PathArg::Expression(expr)),
     };
     match expr {
         Expr::Array(list) if list.elems.is_empty() => {
-            Err(syn::Error::new_spanned(list, "there is no path in the list, so there is nothing to lock"))
+            Err(syn::Error::new_spanned(list, "the list of paths is empty; add at least one path to lock"))
         }
-        Expr::Array(list) => {
-            Ok(PathArg::Several(list.elems.into_iter().map(one).collect::<syn::Result<_>>()?))
-        }
+        Expr::Array(list) => Ok(PathArg::List(list.elems.into_iter().map(one).collect::<syn::Result<_>>()?)),
         expr => one(expr),
     }
 }

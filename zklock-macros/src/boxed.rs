@@ -1,28 +1,35 @@
+//! Recognizes methods that `#[async_trait]` has already rewritten.
+
 use proc_macro2::TokenStream;
 use syn::{
     Block, Expr, ExprAsync, GenericArgument, PathArguments, ReturnType, Stmt, Type, TypeParamBound,
     parse::Parser,
 };
 
-/// What `#[async_trait]` makes of an `async fn`:
-/// `fn f(..) -> Pin<Box<dyn Future<Output = R> + ..>> { Box::pin(async move { .. }) }`.
+/// The parts of an `async fn` that `#[async_trait]` has rewritten to `fn f(..) -> Pin<Box<dyn
+/// Future<Output = R> + ..>> { Box::pin(async move { .. }) }`.
 pub(crate) struct Boxed {
-    /// The `R`.
+    /// The output type of the future, which is the return type that the user wrote.
     pub(crate) output: Type,
     pub(crate) before: Vec<Stmt>,
-    /// The `Box::pin`.
+    /// The path of the `Box::pin` function, as it appears in the body.
     pub(crate) pin: Expr,
     pub(crate) inner: ExprAsync,
 }
 
 impl Boxed {
-    /// The one place where a body is read: all others leave it alone.
+    /// Splits the function into its parts, or returns `None` if it does not have the form that
+    /// `#[async_trait]` generates.
+    ///
+    /// This is the only code that parses a function body. The rest of the macro passes bodies
+    /// through as tokens.
     pub(crate) fn recognize(output: &ReturnType, body: &TokenStream) -> Option<Self> {
         let ReturnType::Type(_, output) = output else { return None };
         let output = future_output(output)?.clone();
         let mut before = Block::parse_within.parse2(body.clone()).ok()?;
         let Some(Stmt::Expr(Expr::Call(mut call), None)) = before.pop() else { return None };
-        // What is done there would be done without the lock. Who calls `Box::pin` by hand may do anything.
+        // A statement before `Box::pin` would run without the lock, so only item declarations are
+        // accepted there. A hand-written function can have such statements.
         if !before.iter().all(|stmt| matches!(stmt, Stmt::Item(_))) {
             return None;
         }
@@ -35,7 +42,7 @@ impl Boxed {
     }
 }
 
-/// The `R` of `Pin<Box<dyn Future<Output = R> + ..>>`.
+/// Returns the type `R` from a return type of the form `Pin<Box<dyn Future<Output = R> + ..>>`.
 fn future_output(output: &Type) -> Option<&Type> {
     let Type::TraitObject(object) = argument(argument(output, "Pin")?, "Box")? else { return None };
     object.bounds.iter().find_map(|bound| {
@@ -52,7 +59,7 @@ fn future_output(output: &Type) -> Option<&Type> {
     })
 }
 
-/// The first type argument of `name<..>`.
+/// Returns the first type argument of `of`, if `of` has the form `name<..>`.
 fn argument<'a>(of: &'a Type, name: &str) -> Option<&'a Type> {
     let Type::Path(path) = of else { return None };
     let last = path.path.segments.last()?;

@@ -1,3 +1,5 @@
+//! Parses the duration literals of the attribute at compile time.
+
 use std::time::Duration;
 
 const UNITS: [(&str, Duration); 5] = [
@@ -9,7 +11,8 @@ const UNITS: [(&str, Duration); 5] = [
 ];
 const NAMES: &str = "`ms`, `s`, `m`, `h` or `d`";
 
-/// Reads `5s`, `250ms`, `0.5s` or `1m 30s`.
+/// Parses a duration such as `5s`, `250ms`, `0.5s` or `1m 30s`. The error is a message for the
+/// user.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let mut total = Duration::ZERO;
     let mut rest = text.trim();
@@ -20,28 +23,32 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         let (number, after) = split(rest, |c| c.is_ascii_digit() || c == '.');
         let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
         if whole.is_empty() || fraction.is_empty() || fraction.contains('.') {
-            return Err(format!("`{text}` is not a duration such as `5s`, `250ms`, `0.5s` or `1m 30s`"));
+            return Err(format!(
+                "`{text}` is not a valid duration; write one such as `5s`, `250ms`, `0.5s` or \
+                 `1m 30s`"
+            ));
         }
         let (unit, after) = split(after, char::is_alphabetic);
         let Some((_, one)) = UNITS.iter().find(|(name, _)| *name == unit) else {
             return Err(match unit {
                 "" => format!("`{number}` has no unit; use {NAMES}"),
-                other => format!("there is no unit `{other}`; use {NAMES}"),
+                other => format!("unknown time unit `{other}`; use {NAMES}"),
             });
         };
         total = whole
             .parse()
             .ok()
             .and_then(|count| one.checked_mul(count))
-            .and_then(|part| total.checked_add(part)?.checked_add(share(*one, fraction)))
-            .ok_or_else(|| format!("`{text}` is too long; write `\"none\"` for no limit"))?;
+            .and_then(|part| total.checked_add(part)?.checked_add(fraction_of(*one, fraction)))
+            .ok_or_else(|| format!("`{text}` is too long for a duration; write `\"none\"` for no limit"))?;
         rest = after.trim_start();
     }
     Ok(total)
 }
 
-/// As many tenths, hundredths and so on of `one` as `digits` say; what is less than a nanosecond is left out.
-fn share(one: Duration, digits: &str) -> Duration {
+/// Multiplies `one` by the decimal fraction `0.<digits>`, using integer arithmetic. Digits that are
+/// worth less than a nanosecond are ignored.
+fn fraction_of(one: Duration, digits: &str) -> Duration {
     let mut unit = one;
     digits.bytes().fold(Duration::ZERO, |sum, digit| {
         unit /= 10;
@@ -92,7 +99,7 @@ mod tests {
             ..ProptestConfig::default()
         })]
 
-        /// In any order, with or without spaces between them.
+        /// The parts of a duration may come in any order, with or without spaces between them.
         #[test]
         fn parts_add_up(parts in prop::collection::vec((0..10_000_u32, 0..UNITS.len(), 0..3_usize), 1..6)) {
             let texts = parts.iter().map(|(count, unit, spaces)| {
@@ -109,7 +116,8 @@ mod tests {
             prop_assert_eq!(parse(&text), Ok(Duration::from_millis(millis)));
         }
 
-        /// Whatever is typed is read or refused, and a refusal says what is possible.
+        /// The parser never panics, and every error message contains an example or a hint in
+        /// backticks.
         #[test]
         fn anything_else_gets_a_message(text in "[0-9. a-zµ-]{0,12}") {
             if let Err(message) = parse(&text) {

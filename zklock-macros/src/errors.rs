@@ -1,9 +1,11 @@
+//! Collects compile errors and warnings, and suggests corrections for misspelled names.
+
 use std::fmt::Display;
 
 use proc_macro2::{Span, TokenStream};
 use quote::ToTokens;
 
-/// Every mistake of one annotation, reported together.
+/// Collects the errors of one annotated function, so that the compiler reports them together.
 #[derive(Default)]
 pub(crate) struct Errors(Option<syn::Error>);
 
@@ -15,8 +17,8 @@ impl Errors {
         }
     }
 
-    pub(crate) fn at(&mut self, place: impl ToTokens, message: impl Display) {
-        self.push(syn::Error::new_spanned(place, message));
+    pub(crate) fn at(&mut self, tokens: impl ToTokens, message: impl Display) {
+        self.push(syn::Error::new_spanned(tokens, message));
     }
 
     pub(crate) fn on(&mut self, span: Span, message: impl Display) {
@@ -27,30 +29,33 @@ impl Errors {
         self.0.is_none()
     }
 
-    /// The errors behind `item`, which goes first so that they do not hide it.
-    pub(crate) fn beside(self, mut item: TokenStream) -> TokenStream {
+    /// Appends a `compile_error!` for each error to `item`. The item comes first so that the errors
+    /// do not hide it from the compiler and the editor.
+    pub(crate) fn append_to(self, mut item: TokenStream) -> TokenStream {
         item.extend(self.0.map(syn::Error::into_compile_error));
         item
     }
 }
 
-/// Something that compiles, and is probably not what was meant.
+/// A warning about code that compiles but is probably a mistake.
 pub(crate) struct Warning {
-    /// What the compiler calls it.
+    /// The name of the deprecated function that triggers the warning. The compiler prints this name
+    /// before the message.
     pub(crate) name: &'static str,
     pub(crate) span: Span,
     pub(crate) message: String,
 }
 
-/// "; did you mean `near`?", or else the list of what there is.
+/// Returns the end of an error message about the unknown name `word`. The text suggests a similar
+/// name from `known`, or lists all of `known` if none is similar.
 pub(crate) fn suggestion(word: &str, known: &[&str]) -> String {
     match nearest(word, known) {
         Some(near) => format!("; did you mean `{near}`?"),
-        None => format!("; there are `{}`", known.join("`, `")),
+        None => format!("; expected one of `{}`", known.join("`, `")),
     }
 }
 
-/// The nearest of `known`, if it is near enough to be what was meant.
+/// Returns the name in `known` that is most similar to `word`, if `word` could be a typo of it.
 fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     known
         .iter()
@@ -60,7 +65,8 @@ fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
         .map(|(_, known)| known)
 }
 
-/// Edits between two words, where swapping two neighbours is one edit.
+/// Returns the edit distance between two words. Swapping two adjacent characters counts as one
+/// edit.
 fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     let mut before: Vec<usize> = Vec::new();

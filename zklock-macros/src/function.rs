@@ -1,3 +1,5 @@
+//! Parses the annotated function.
+
 use proc_macro2::TokenStream;
 use quote::{ToTokens, quote};
 use syn::{
@@ -6,26 +8,28 @@ use syn::{
     token::Brace,
 };
 
-/// A function whose body stays raw tokens: what is in the middle of being typed still gets here, and every token
-/// keeps its place for the compiler and the editor.
+/// A function with a parsed signature and an unparsed body.
+///
+/// The body stays as raw tokens so that the macro also works on code that the user is still typing.
+/// Every token keeps its span, which compiler errors and editor features rely on.
 pub(crate) struct Function {
     pub(crate) attrs: Vec<Attribute>,
     pub(crate) vis: Visibility,
     pub(crate) defaultness: Option<Token![default]>,
     pub(crate) sig: Signature,
-    /// `None` for a method that a trait only declares.
+    /// The body, or `None` for a method that a trait declares without one.
     pub(crate) body: Option<Body>,
 }
 
 pub(crate) struct Body {
     pub(crate) brace: Brace,
-    /// `#![..]` at its start, which belongs to the whole function.
+    /// The inner attributes (`#![..]`) at the start of the body. They apply to the whole function.
     pub(crate) attrs: Vec<Attribute>,
     pub(crate) tokens: TokenStream,
 }
 
 impl Function {
-    /// The function with `body` in place of its own.
+    /// Returns the tokens of the function, with its body replaced by `body`.
     pub(crate) fn with_body(&self, body: &TokenStream) -> TokenStream {
         let Self { attrs, vis, defaultness, sig, body: old } = self;
         let mut item = quote!(#(#attrs)* #vis #defaultness #sig);

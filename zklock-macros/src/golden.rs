@@ -1,5 +1,7 @@
-//! What an annotation expands to, to be read. After a change on purpose, run the tests with `UPDATE_GOLDEN=1`, and
-//! look at the difference.
+//! Compares the expansions of sample functions with the formatted copies in `golden/`.
+//!
+//! After an intended change to the generated code, run the tests with `UPDATE_GOLDEN=1` and review
+//! the diff.
 use std::{env, fs, path::Path};
 
 use proc_macro2::TokenStream;
@@ -104,7 +106,7 @@ fn on_error() {
     );
 }
 
-/// As `#[async_trait]` gives it.
+/// The input is a method that `#[async_trait]` has already rewritten.
 #[test]
 fn boxed() {
     golden(
@@ -134,7 +136,7 @@ fn boxed() {
     );
 }
 
-/// What compiles, but is probably not meant; and limits that are known at run time.
+/// The input triggers both warnings and has a `timeout` that is evaluated at run time.
 #[test]
 fn warned() {
     golden(
@@ -163,7 +165,7 @@ fn mistaken() {
 
 fn golden(name: &str, args: &TokenStream, item: &TokenStream) {
     let expanded = expand(args.clone(), item.clone());
-    // In an impl, since some have a receiver.
+    // Some of the functions take `self`, so the expansion is wrapped in an `impl` block.
     let file = syn::parse2(quote!(impl Service { #expanded })).or_else(|_| syn::parse2(expanded)).unwrap();
     let expanded = prettyplease::unparse(&file);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name).with_extension("rs");

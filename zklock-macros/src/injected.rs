@@ -1,3 +1,5 @@
+//! Removes the `#[tx]` and `#[guard]` parameters from the signature that callers see.
+
 use std::collections::HashSet;
 
 use proc_macro2::{Ident, TokenStream, TokenTree};
@@ -9,54 +11,62 @@ use syn::{
 
 use crate::errors::Errors;
 
-/// The parameters that callers do not see: the wrapper supplies them.
+/// The parameters marked `#[tx]` or `#[guard]`. The generated code supplies their values, so
+/// callers do not pass them.
 #[derive(Default)]
 pub(crate) struct Injected {
     pub(crate) tx: Option<Param>,
     pub(crate) guard: Option<Param>,
-    /// One too many, which is reported.
-    others: Vec<Param>,
+    /// Duplicate `#[tx]` or `#[guard]` parameters. They are reported as errors, but are still bound
+    /// so that the body compiles.
+    duplicates: Vec<Param>,
 }
 
 pub(crate) struct Param {
-    /// Its attributes without ours.
+    /// The attributes of the parameter, except for `#[tx]` and `#[guard]`.
     pub(crate) attrs: Vec<Attribute>,
     pub(crate) pat: Pat,
-    /// Its type, with every named lifetime elided: there is no caller to name it.
+    /// The type of the parameter with its named lifetimes elided, because no caller chooses those
+    /// lifetimes.
     pub(crate) ty: Type,
-    /// Where the `#[tx]` or `#[guard]` is.
-    pub(crate) mark: Attribute,
+    /// The `#[tx]` or `#[guard]` attribute, which errors about the parameter point at.
+    pub(crate) marker: Attribute,
 }
 
 impl Injected {
-    /// Takes them out of the signature, with the lifetimes that only they used.
+    /// Removes the injected parameters from `sig`, along with the lifetime parameters that only
+    /// they used.
     pub(crate) fn take(sig: &mut Signature, body: &TokenStream, errors: &mut Errors) -> Self {
         let mut this = Self::default();
         let mut lifetimes = Vec::new();
         let inputs = std::mem::take(&mut sig.inputs);
         for mut input in inputs.into_pairs() {
-            let Some(mark) = take_mark(input.value_mut(), errors) else {
+            let Some(marker) = take_marker(input.value_mut(), errors) else {
                 sig.inputs.extend([input]);
                 continue;
             };
             match input.into_value() {
-                FnArg::Typed(param) => this.keep(mark, param, &mut lifetimes, errors),
+                FnArg::Typed(param) => this.add(marker, param, &mut lifetimes, errors),
                 receiver @ FnArg::Receiver(_) => {
-                    errors.at(&mark, "`self` comes from the caller: mark another parameter");
+                    errors.at(
+                        &marker,
+                        "`self` cannot be marked `#[tx]` or `#[guard]`; move the attribute to \
+                         a separate parameter",
+                    );
                     sig.inputs.push(receiver);
                 }
             }
         }
-        forget(&lifetimes, sig, body);
+        remove_unused_lifetimes(&lifetimes, sig, body);
         this
     }
 
-    /// All of them.
+    /// Returns all injected parameters, including duplicates.
     pub(crate) fn params(&self) -> impl Iterator<Item = &Param> {
-        self.tx.iter().chain(&self.guard).chain(&self.others)
+        self.tx.iter().chain(&self.guard).chain(&self.duplicates)
     }
 
-    fn keep(&mut self, mark: Attribute, param: PatType, lifetimes: &mut Vec<Ident>, errors: &mut Errors) {
+    fn add(&mut self, marker: Attribute, param: PatType, lifetimes: &mut Vec<Ident>, errors: &mut Errors) {
         let PatType { attrs, pat, mut ty, .. } = param;
         while let Type::Group(group) = *ty {
             ty = group.elem;
@@ -65,56 +75,63 @@ impl Injected {
         if let Some(cfg) = attrs.iter().find(|attr| attr.path().is_ident("cfg")) {
             errors.at(
                 cfg,
-                "an injected parameter cannot be there only sometimes: put the `#[cfg]` on the function",
+                "`#[cfg]` is not supported on a `#[tx]` or `#[guard]` parameter; put it on \
+                 the function instead",
             );
         }
-        let is_tx = mark.path().is_ident("tx");
+        let is_tx = marker.path().is_ident("tx");
         let slot = if is_tx { &mut self.tx } else { &mut self.guard };
         if slot.is_some() {
-            let kind =
-                if is_tx { "`#[tx]`: there is one transaction" } else { "`#[guard]`: there is one lock" };
-            errors.at(&mark, format!("more than one parameter is marked {kind}"));
+            let kind = if is_tx {
+                "`#[tx]`, but a call has only one transaction; remove the extra \
+                     parameter"
+            } else {
+                "`#[guard]`, but a call has only one guard; remove the extra parameter"
+            };
+            errors.at(&marker, format!("more than one parameter is marked {kind}"));
         }
         match (&mut *ty, is_tx) {
             (Type::Reference(reference), true) if is_mutable(reference) => {
                 if let Type::ImplTrait(_) | Type::Infer(_) = &*reference.elem {
                     errors.at(
                         &reference.elem,
-                        "name the type of the connection, such as `PgConnection`: the database is chosen by it",
+                        "the type of a `#[tx]` parameter selects the database, so it must be \
+                         concrete; write a connection type such as `PgConnection`",
                     );
-                    // Nothing more is to be said about it.
+                    // Replacing the type with `()` prevents further errors about it.
                     *reference.elem = syn::parse_quote!(());
                 }
             }
             (ty, true) => errors.at(
                 ty,
-                "the transaction is lent: write `&mut PgConnection`, or `&mut` and another connection type",
+                "a `#[tx]` parameter must be a mutable reference to a connection; write a \
+                 type such as `&mut PgConnection`",
             ),
             (Type::Reference(reference), false) if !is_mutable(reference) => {}
-            (ty, false) => errors.at(ty, "the guard is lent: write `&Guard`"),
+            (ty, false) => errors.at(ty, "a `#[guard]` parameter must be a shared reference; write `&Guard`"),
         }
-        let param = Param { attrs, pat: *pat, ty: *ty, mark };
+        let param = Param { attrs, pat: *pat, ty: *ty, marker };
         if slot.is_none() {
             *slot = Some(param);
         } else {
-            self.others.push(param);
+            self.duplicates.push(param);
         }
     }
 }
 
 impl Param {
-    /// The names that it binds.
+    /// Returns `true` if the pattern of the parameter is the identifier `name`.
     pub(crate) fn binds(&self, name: &Ident) -> bool {
         matches!(&self.pat, Pat::Ident(pat) if pat.ident == *name)
     }
 }
 
-/// Whether it is `&mut`.
+/// Returns `true` if `reference` is a `&mut` reference.
 pub(crate) fn is_mutable(reference: &TypeReference) -> bool {
     reference.mutability.is_some()
 }
 
-/// Without the group that a macro's `$t:ty` is in.
+/// Strips the invisible group that `macro_rules!` puts around a `$t:ty` fragment.
 pub(crate) fn ungrouped(ty: &Type) -> &Type {
     match ty {
         Type::Group(group) => ungrouped(&group.elem),
@@ -122,27 +139,31 @@ pub(crate) fn ungrouped(ty: &Type) -> &Type {
     }
 }
 
-/// Removes `#[tx]` or `#[guard]` from a parameter.
-fn take_mark(input: &mut FnArg, errors: &mut Errors) -> Option<Attribute> {
+/// Removes the `#[tx]` or `#[guard]` attribute from a parameter and returns the attribute.
+fn take_marker(input: &mut FnArg, errors: &mut Errors) -> Option<Attribute> {
     let attrs = match input {
         FnArg::Receiver(receiver) => &mut receiver.attrs,
         FnArg::Typed(param) => &mut param.attrs,
     };
-    let marks: Vec<Attribute> =
+    let markers: Vec<Attribute> =
         attrs.extract_if(.., |attr| attr.path().is_ident("tx") || attr.path().is_ident("guard")).collect();
-    for mark in &marks {
-        if mark.meta.require_path_only().is_err() {
-            let name = mark.path().get_ident().map(ToString::to_string).unwrap_or_default();
-            errors.at(mark, format!("`#[{name}]` takes no arguments; options go into `#[zk_lock(..)]`"));
+    for marker in &markers {
+        if marker.meta.require_path_only().is_err() {
+            let name = marker.path().get_ident().map(ToString::to_string).unwrap_or_default();
+            errors.at(marker, format!("`#[{name}]` takes no arguments; put the options in `#[zk_lock(..)]`"));
         }
     }
-    if let [_, second, ..] = &*marks {
-        errors.at(second, "a parameter is marked once, `#[tx]` or `#[guard]`");
+    if let [_, second, ..] = &*markers {
+        errors.at(
+            second,
+            "this parameter is already marked `#[tx]` or `#[guard]`; keep only one of the \
+             attributes",
+        );
     }
-    marks.into_iter().next()
+    markers.into_iter().next()
 }
 
-/// Replaces named lifetimes by `'_` and notes their names.
+/// A visitor that replaces named lifetimes with `'_` and records their names.
 struct Elide<'a>(&'a mut Vec<Ident>);
 
 impl VisitMut for Elide<'_> {
@@ -154,7 +175,7 @@ impl VisitMut for Elide<'_> {
         }
     }
 
-    // `&'a mut T` needs no `'_`.
+    // The lifetime of a reference is removed entirely: `&'a mut T` becomes `&mut T`.
     fn visit_type_reference_mut(&mut self, reference: &mut TypeReference) {
         if let Some(lifetime) = reference.lifetime.take() {
             self.0.push(lifetime.ident);
@@ -163,10 +184,13 @@ impl VisitMut for Elide<'_> {
     }
 }
 
-/// Takes out of the generics those of `lifetimes` that nothing else uses, and their bounds: `#[async_trait]` gives each
-/// reference one, and a caller could not say what they are.
-fn forget(lifetimes: &[Ident], sig: &mut Signature, body: &TokenStream) {
-    let mut used = Used::default();
+/// Removes each of `lifetimes` from the generics and bounds of `sig`, unless the rest of the
+/// function still uses it.
+///
+/// `#[async_trait]` adds a lifetime parameter for every reference parameter. Once an injected
+/// parameter is removed, the compiler could not infer its lifetime at the call site.
+fn remove_unused_lifetimes(lifetimes: &[Ident], sig: &mut Signature, body: &TokenStream) {
+    let mut used = UsedLifetimes::default();
     used.in_tokens(body.clone());
     let Signature { inputs, output, generics, .. } = sig;
     inputs.iter_mut().for_each(|input| used.visit_fn_arg_mut(input));
@@ -182,21 +206,21 @@ fn forget(lifetimes: &[Ident], sig: &mut Signature, body: &TokenStream) {
         }
     }
 
-    let gone = |lifetime: &Lifetime| {
+    let is_unused = |lifetime: &Lifetime| {
         lifetimes.contains(&lifetime.ident) && !used.0.contains(&lifetime.ident.to_string())
     };
     retain(&mut generics.params, |param| match param {
         GenericParam::Lifetime(param) => {
-            retain(&mut param.bounds, |bound| !gone(bound));
-            !gone(&param.lifetime)
+            retain(&mut param.bounds, |bound| !is_unused(bound));
+            !is_unused(&param.lifetime)
         }
         _ => true,
     });
     if let Some(clause) = &mut generics.where_clause {
         retain(&mut clause.predicates, |predicate| match predicate {
             WherePredicate::Lifetime(predicate) => {
-                retain(&mut predicate.bounds, |bound| !gone(bound));
-                !gone(&predicate.lifetime)
+                retain(&mut predicate.bounds, |bound| !is_unused(bound));
+                !is_unused(&predicate.lifetime)
             }
             _ => true,
         });
@@ -210,11 +234,14 @@ fn retain<T, P: Default>(list: &mut Punctuated<T, P>, mut keep: impl FnMut(&mut 
         .collect();
 }
 
-/// The lifetimes that occur somewhere. A visitor that changes nothing, since the other kind is one more feature of syn.
+/// A visitor that collects the names of all lifetimes that it sees.
+///
+/// It changes nothing, but implements `VisitMut` because `Visit` would require another feature of
+/// syn.
 #[derive(Default)]
-struct Used(HashSet<String>);
+struct UsedLifetimes(HashSet<String>);
 
-impl Used {
+impl UsedLifetimes {
     fn in_tokens(&mut self, tokens: TokenStream) {
         let mut quoted = false;
         for token in tokens {
@@ -231,7 +258,7 @@ impl Used {
     }
 }
 
-impl VisitMut for Used {
+impl VisitMut for UsedLifetimes {
     fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
         self.0.insert(lifetime.ident.to_string());
     }

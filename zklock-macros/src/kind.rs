@@ -1,4 +1,5 @@
-//! `read`, `write`, `permits` and `ttl`: the kinds of lock beside the mutex.
+//! Parses the options that select a lock kind other than the mutex: `read`, `write`, `permits` and
+//! `ttl`.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
@@ -23,27 +24,34 @@ enum Kind {
 }
 
 impl KindArg {
-    /// `earlier`: the kind that the annotation has named already.
+    /// Parses the option `key`. If the attribute has already selected a lock kind, `earlier` holds
+    /// that kind and a different one is an error.
     pub(crate) fn parse(key: &Ident, input: ParseStream<'_>, earlier: Option<&Self>) -> syn::Result<Self> {
         if let Some(Self { key: earlier, .. }) = earlier.filter(|earlier| earlier.key != *key) {
-            let message = format!("`{earlier}` and `{key}` are two kinds of lock: choose one");
+            let message = format!(
+                "`{earlier}` and `{key}` select different kinds of lock; keep only one of \
+                 them"
+            );
             return Err(syn::Error::new(key.span(), message));
         }
         let kind = match key.to_string().as_str() {
             "permits" => permits(key, input)?,
             "ttl" => ttl(key, input)?,
-            _ if input.peek(Token![=]) => return Err(input.error(format!("`{key}` takes no value"))),
+            _ if input.peek(Token![=]) => {
+                return Err(input.error(format!("`{key}` takes no value; write `{key}` alone")));
+            }
             "read" => Kind::Read,
             _ => Kind::Write,
         };
         Ok(Self { key: key.clone(), kind })
     }
 
-    /// Reports the other arguments that do not go with it.
+    /// Reports options that conflict with this lock kind. `fenced` is the span of `transactional`
+    /// if the function has a fenced transaction.
     pub(crate) fn check(&self, fair: Option<bool>, fenced: Option<Span>, errors: &mut Errors) {
         let key = &self.key;
         if fair == Some(false) {
-            errors.at(key, format!("a lock with `{key}` is always fair: leave out `fair = false`"));
+            errors.at(key, format!("a lock with `{key}` is always fair; remove `fair = false`"));
         }
         if matches!(self.kind, Kind::Read | Kind::Permits(_))
             && let Some(transactional) = fenced
@@ -51,14 +59,14 @@ impl KindArg {
             errors.on(
                 transactional,
                 format!(
-                    "with `{key}` several hold the lock at once, and the fence lets one transaction in at a time: write \
-                     `transactional(unfenced)`"
+                    "`{key}` lets several calls hold the lock at once, but fencing allows \
+                     only one transaction at a time; write `transactional(unfenced)`"
                 ),
             );
         }
     }
 
-    /// The runtime's `Kind`.
+    /// Generates the matching value of the runtime's `Kind` enum.
     pub(crate) fn expand(&self, rt: &TokenStream) -> TokenStream {
         match &self.kind {
             Kind::Read => quote!(#rt::Kind::Read),
@@ -73,13 +81,13 @@ impl KindArg {
 fn permits(key: &Ident, input: ParseStream<'_>) -> syn::Result<Kind> {
     const WHAT: &str = "a number from 1 to 10000, or an expression of type `u32`";
     let expr = value(key, input, WHAT)?;
-    let is_right = match &expr {
+    let is_valid = match &expr {
         Expr::Lit(ExprLit { lit: Lit::Int(number), .. }) => {
             matches!(number.base10_parse::<u32>(), Ok(1..=10_000))
         }
         expr => !matches!(expr, Expr::Lit(_)),
     };
-    if !is_right {
+    if !is_valid {
         return Err(syn::Error::new_spanned(expr, format!("`permits` takes {WHAT}")));
     }
     Ok(Kind::Permits(Box::new(expr)))

@@ -1,13 +1,28 @@
-//! The attribute of zklock. Use the crate `zklock`, which re-exports it.
+//! The `#[zk_lock]` attribute. Depend on the `zklock` crate, which re-exports it.
+//!
+//! The macro works in three steps:
+//!
+//! 1. **Parse.** `args` parses the options, with help from `values`, `duration`, `kind` and `once`.
+//!    `function` parses the signature and leaves the body as tokens. `injected` removes the `#[tx]`
+//!    and `#[guard]` parameters from the signature.
+//! 2. **Plan.** `plan` checks the options against each other and against the function. It uses
+//!    `template` for paths and keys, `boxed` for `#[async_trait]` methods, and `unmarked` for
+//!    connections that lack `#[tx]`.
+//! 3. **Expand.** `expand` generates a new body, which calls into `zklock::__private`. All locking
+//!    and transaction logic lives in the runtime.
+//!
+//! The first two steps collect errors instead of stopping at the first one. If there are any, the
+//! macro emits them next to a version of the function without locking, so that they cause no
+//! follow-up errors in the body or its callers.
 mod args;
 mod boxed;
+mod connections;
 mod duration;
 mod errors;
 mod expand;
 mod function;
 #[cfg(test)]
 mod golden;
-mod handed;
 mod injected;
 mod kind;
 mod once;
@@ -20,50 +35,63 @@ use proc_macro2::TokenStream;
 
 use crate::{args::Args, errors::Errors, function::Function, injected::Injected, plan::Plan};
 
-/// Runs an async function under a lock, and in a transaction if asked to.
+/// Runs an async function under a distributed lock and, optionally, in a database transaction.
 ///
 /// ```
 /// use zklock::{Error, Locks, zk_lock};
 ///
 /// #[zk_lock(path = "/reports/{day}", timeout = "30s", wait = "2s")]
 /// async fn build_report(day: u32) -> Result<u32, Error> {
-///     // One process at a time gets here for one `day`.
+///     // For each `day`, only one call at a time runs this body.
 ///     Ok(day)
 /// }
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Error> {
+/// // A service connects to a shared store instead, so that all its instances share the locks.
 /// Locks::memory().install();
 /// assert_eq!(build_report(365).await?, 365);
 /// # Ok(()) }
 /// ```
 ///
-/// A call takes the lock, begins the transaction, runs the body, commits, gives the lock back, and returns what the
-/// body returned. Never in another order, and the last two steps on every way out: also when the body fails,
-/// panics, or is dropped half-way. If the lock is not granted, the body does not run.
+/// Each call goes through these steps, always in this order:
 ///
-/// # Arguments
+/// 1. It acquires the lock. If the lock is not granted, the body does not run.
+/// 2. It begins the transaction, if the function is `transactional`.
+/// 3. It runs the body.
+/// 4. It commits if the body returned `Ok`, and rolls back otherwise.
+/// 5. It releases the lock and returns the body's result.
 ///
-/// All but `path` may be left out.
+/// The transaction is also rolled back, and the lock released, if the body panics or the caller
+/// drops the future.
 ///
-/// | argument | meaning | default |
+/// # Options
+///
+/// Only `path` is required.
+///
+/// | Option | Meaning | Default |
 /// |---|---|---|
-/// | `path = "/orders/{id}"` | what is locked, see below; `path = ["/a/{x}", "/b/{y}"]` for several paths | |
-/// | `fair`, `fair = false` | first come, first served among all processes, or whoever is quickest. On ZooKeeper and in memory the same for a path everywhere, and nothing can be locked below an unfair one | `true` |
-/// | `read`, `write` | readers hold the path together, a writer alone, in the order of asking. A reader's transaction must be `unfenced` | one holder |
-/// | `permits = 3` | so many hold the path at a time: 1 to 10,000, or an expression of type `u32`. Their transactions must be `unfenced` | one holder |
-/// | `ttl = "30s"` | on ZooKeeper: the lock outlives its process by this long, 1 s to 30 days | it ends with the session |
-/// | `timeout = "5s"` | how long the lock may be held before the body is stopped; `"none"` for no limit | that of the `Locks`: 5 s |
-/// | `wait = "2s"` | how long it may take to get the lock, connecting included; `"0s"` to try once, `"none"` for no limit | that of the `Locks`: 30 s |
-/// | `transactional`, `transactional(..)` | run in a database transaction, see below | none |
-/// | `once`, `once = "{key}"` | let the call have its effect once for each path or key, see below | each time |
-/// | `locks = self.locks` | the `Locks` to use: an expression that is one, or a reference or an `Arc` of one | the one installed, or that of `Locks::scope` |
-/// | `on_error = path` | a function that makes the return value of a lock error, see below | `FromLockError` |
-/// | `crate = path` | where this crate is, for macros that re-export it | `::zklock` |
+/// | `path = "/orders/{id}"` | The [path](#paths) to lock. `path = ["/a/{x}", "/b/{y}"]` locks several paths together. | |
+/// | `wait = "2s"` | How long the call may wait for the lock, including the time to connect. `"0s"` tries once, and `"none"` waits without a limit. | The setting of the `Locks` (30 s) |
+/// | `timeout = "5s"` | How long the call may hold the lock before zklock cancels the body. `"none"` removes the limit. | The setting of the `Locks` (5 s) |
+/// | `transactional`, `transactional(..)` | Runs the body in a database [transaction](#transactions). | No transaction |
+/// | `once`, `once = "{key}"` | Commits the body at most once per path or per [idempotency key](#idempotency-keys). | Every call runs |
+/// | `read`, `write` | Takes a read-write lock. Readers share the path and a writer holds it alone, in order of arrival. A reader's transaction must be `unfenced`. | Mutex |
+/// | `permits = 3` | Takes a semaphore: at most this many calls hold the path at a time. The value is a number from 1 to 10,000 or a `u32` expression. A transaction must be `unfenced`. | Mutex |
+/// | `ttl = "30s"` | ZooKeeper only. If the process dies, the lock stays held for this long, from 1 s to 30 days. | The lock ends with the session |
+/// | `fair`, `fair = false` | A fair lock is granted in order of arrival across all processes. An unfair lock may go to any waiter. On ZooKeeper and in memory, all users of a path must choose the same setting, and paths below an unfair lock cannot be locked. | `true` |
+/// | `locks = self.locks` | The `Locks` to use, as a `Locks`, a `&Locks` or an `Arc<Locks>`. | The `Locks` of the enclosing `Locks::scope`, or else the installed one |
+/// | `on_error = function` | Converts a lock error to the [return type](#return-types). | `FromLockError` |
+/// | `crate = path` | The path of the `zklock` crate, for macros that re-export it. | `::zklock` |
 ///
-/// Durations are made of `ms`, `s`, `m`, `h` and `d`: `"250ms"`, `"0.5s"`, `"1m 30s"`. The quotes may be left out where there
-/// is one unit: `timeout = 5s`. Or `timeout` and `wait` are expressions of type `Duration` or `Option<Duration>`, where `None` is
-/// no limit. They are evaluated at each call, after the path, and may use the arguments:
+/// ## Durations
+///
+/// A duration uses the units `ms`, `s`, `m`, `h` and `d`, as in `"250ms"`, `"0.5s"` or `"1m 30s"`.
+/// The quotes are optional if there is only one unit: `timeout = 5s`.
+///
+/// `timeout` and `wait` also accept an expression of type `Duration` or `Option<Duration>`, where
+/// `None` means no limit. Each call evaluates the expression after the path, and the expression may
+/// use the function's arguments:
 ///
 /// ```
 /// use std::time::Duration;
@@ -79,14 +107,19 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// }
 /// ```
 ///
-/// Inside of another locked call, a `wait` that would outlast the outer lock, or a default one, ends earlier: the caller gets
-/// `Busy` in time to roll back and to release what it holds. That is also how calls that take locks in opposite orders come
-/// apart.
+/// When one locked function calls another, zklock shortens the inner `wait` if it is the default or
+/// would outlast the outer lock. The inner call then returns `Error::Busy` while the outer call
+/// still has time to roll back and release its lock. This also breaks the deadlock between calls
+/// that take locks in opposite orders.
 ///
-/// # The path
+/// # Paths
 ///
-/// In a string, `{..}` holds an argument of the function, a field of one, or a method of one that takes nothing; it is
-/// checked at compile time and shown by its `Display`. A path has no braces of its own.
+/// Calls that lock the same path exclude each other. Each call evaluates its path once, before it
+/// does anything else.
+///
+/// A string is a template. Each `{..}` placeholder names an argument, a field of an argument, or a
+/// method that takes no arguments. The macro checks the placeholders at compile time, and the call
+/// formats their values with `Display`. A path cannot contain literal braces.
 ///
 /// ```
 /// use zklock::{Error, zk_lock};
@@ -108,10 +141,12 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// }
 /// ```
 ///
-/// Each value is encoded so that it stays in its segment and that different values give different paths, whatever is in
-/// them; `LockPath` says how. A value that is empty or blank makes the call fail with `Error::InvalidPath`.
+/// zklock escapes each value, so a value cannot add a segment and different values always give
+/// different paths. `LockPath` describes the encoding. If a value is empty or only whitespace, the
+/// call fails with `Error::InvalidPath`.
 ///
-/// Any other expression is a path that is made already: a `LockPath`, a reference to one, or a `Result` with one.
+/// To build the path yourself, pass an expression that evaluates to a `LockPath`, a `&LockPath` or
+/// a `Result` that contains a `LockPath`:
 ///
 /// ```
 /// use zklock::{Error, LockPath, zk_lock};
@@ -122,9 +157,10 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// }
 /// ```
 ///
-/// A list of these locks several paths at once, as `Locks::all` does: in an order that all processes share, so that transfers in both
-/// directions never wait for each other in a circle, and all of them or none. `wait` is for all together, `timeout` counts from the last
-/// grant, and a transaction is fenced on every path.
+/// A list locks several paths together, like `Locks::all`. The call gets either all of the locks or
+/// none. All processes acquire them in the same order, so transfers in opposite directions cannot
+/// deadlock. `wait` covers the whole list, `timeout` starts when the last lock is granted, and a
+/// transaction is fenced on every path.
 ///
 /// ```
 /// use zklock::{sqlx::PgConnection, zk_lock};
@@ -137,12 +173,12 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// }
 /// ```
 ///
-/// The path is evaluated once, before anything else is done.
+/// # Transactions
 ///
-/// # The transaction
-///
-/// With `transactional`, one parameter is marked `#[tx]`. It is a `&mut` of the connection of your database, or of
-/// sqlx's `Transaction<'_, ..>`: its type says which database is meant. Callers do not see it, and do not pass it.
+/// A `transactional` function marks one parameter with `#[tx]` to receive the transaction. The type
+/// of that parameter selects the database. It is a `&mut` reference to an sqlx connection, such as
+/// `PgConnection`, or to an sqlx `Transaction<'_, ..>`. The macro removes the parameter from the
+/// signature, so callers do not pass it.
 ///
 /// ```
 /// use zklock::{sqlx::{self, PgConnection}, zk_lock};
@@ -160,31 +196,58 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// # Ok(()) }
 /// ```
 ///
-/// `Ok` commits, `Err` rolls back. Once a newer holder's fenced transaction has begun, no older one can commit, and `Ok`
-/// is returned only if the commit is known to have happened.
+/// The transaction commits if the body returns `Ok` and rolls back if it returns `Err`. The caller
+/// gets `Ok` only if zklock knows that the commit succeeded.
 ///
-/// Some errors end the whole transaction on the spot, on MySQL a deadlock does; statements that the body runs after that take
-/// effect one by one, and `Err` cannot undo them. So pass the errors of statements on, and begin anew with another call.
+/// Transactions are *fenced* by default: once a newer holder of the lock has begun its transaction,
+/// an older holder can no longer commit. This protects the data from a process that stalls and
+/// loses its lock without noticing.
 ///
-/// | option of `transactional(..)` | meaning |
+/// Always propagate the error of a failed statement, and retry by calling the function again. Some
+/// errors, such as a deadlock on MySQL, end the whole transaction immediately. If the body ignores
+/// such an error, each later statement commits on its own, and returning `Err` cannot undo those
+/// writes.
+///
+/// | Option of `transactional(..)` | Meaning |
 /// |---|---|
-/// | `pool = self.db` | the pool to take the connection from; else the one that the `Locks` has for the database. A parameter that is a `&mut` of a connection or a transaction, or any `&mut ..`, is a transaction to join, in a savepoint. The lock is then kept until that one is committed, if this attribute began it; else it is free on return, and only the fence row holds back the next fenced transaction. On MySQL, the first calls that join on neighbouring new paths may wait for each other's outer transactions |
-/// | `isolation = "serializable"` | the level: also `"repeatable read"`, `"read committed"`, `"read uncommitted"`. Default: that of the database. Where that is `serializable` on PostgreSQL, say it here too: only then are calls on different paths kept from being taken for a conflict |
-/// | `unfenced` | without the row of the fence table that keeps superseded holders from committing |
-/// | `requires_new` | a transaction of its own where the caller has one open in the same database, which is an error else |
-/// | `commit_if = path` | a function from `&R` to `bool`, for a return type `R` that is no `Result`, or to overrule it |
+/// | `pool = self.db` | The pool that provides the connection, or a transaction to [join](#joining-a-transaction). The default is the pool that the `Locks` has for the database. |
+/// | `isolation = "serializable"` | The isolation level. The other levels are `"repeatable read"`, `"read committed"` and `"read uncommitted"`. The default is the database's own. If a PostgreSQL database defaults to `serializable`, set the option anyway, or calls on different paths may fail with false serialization conflicts. |
+/// | `unfenced` | Turns fencing off. The transaction does not write the fence row that stops an older holder from committing. |
+/// | `requires_new` | Begins an independent transaction although the caller has one open in the same database. Without this option, such a call fails. |
+/// | `commit_if = function` | A `fn(&R) -> bool` that decides from the return value whether to commit. Use it if the return type `R` is not a `Result`, or to override the rule for `Ok` and `Err`. |
 ///
-/// The same database means: one pool, or pools with the same address, database and user (on SQLite: the same file). That is
-/// checked before BEGIN. One database behind two addresses, or with two users, is noticed after BEGIN. If both calls
-/// also lock the same path, it is not: the inner one waits for the fence row of the outer one, and fails at its `timeout`.
+/// ## Joining a transaction
 ///
-/// Never noticed are tables that another database shows through views or links, and transactions begun by hand.
+/// If `pool` names a parameter that is a `&mut` connection or transaction, or is any `&mut ..`
+/// expression, the body runs in a savepoint of the caller's transaction.
 ///
-/// # Once
+/// - If `#[zk_lock]` began the outer transaction, the lock stays held until that transaction ends.
+/// - If other code began it, the lock is released when the call returns. From then on, only the
+///   fence row makes the next fenced transaction wait for the outer one.
 ///
-/// With `once = "{key}"` and `transactional`, the effect of a call on the database happens exactly once for each key, also across
-/// instances, crashes and retries. A repeat does not run the body and returns what the first call did; one that comes while
-/// the first runs waits for it. An `Err` leaves no record. After any error the call may be repeated, `Error::CommitUnknown` included.
+/// On MySQL, the first calls that join on new, adjacent paths may wait for each other's outer
+/// transactions.
+///
+/// ## Nested transactions
+///
+/// A `transactional` call fails if it runs inside another one on the same database, unless it joins
+/// the outer transaction or sets `requires_new`. Before BEGIN, zklock treats two pools as the same
+/// database if they have the same address, database name and user (on SQLite, the same file).
+///
+/// If two pools reach one database through different addresses or users, zklock detects the nesting
+/// after BEGIN. That detection fails if both calls also lock the same path: the inner call then
+/// waits for the outer call's fence row until its `timeout` expires. zklock never detects
+/// transactions that you begin by hand, or tables that another database exposes through views or
+/// links.
+///
+/// # Idempotency keys
+///
+/// With `once = "{key}"` and `transactional`, the body commits at most once per key, across
+/// instances, crashes and retries. A repeated call skips the body and returns the stored result of
+/// the first call. If the first call is still running, the repeated call waits for it.
+///
+/// A body that returns `Err` stores nothing. It is safe to retry after any error, including
+/// `Error::CommitUnknown`, so retrying until the call succeeds applies its writes exactly once.
 ///
 /// ```
 /// use zklock::{Error, sqlx::{self, PgConnection}, zk_lock};
@@ -198,20 +261,26 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// }
 /// ```
 ///
-/// | argument | meaning | default |
+/// | Option | Meaning | Default |
 /// |---|---|---|
-/// | `once = "{key}"` | what tells one effect from the next, as in a path. It counts within the template of the path, here `/accounts/{}`: the same key from another account is the same payment | |
-/// | `once` | once for each path | |
-/// | `same = "{from} {cents}"` | what a repeat must agree in with the first call, else it gets `Error::KeyReused` | nothing |
-/// | `keep = "24h"` | how long a key is remembered | for ever |
+/// | `once = "{key}"` | The idempotency key, with placeholders as in a path. | |
+/// | `once` | Uses the path as the key, so the body commits once per path. | |
+/// | `same = "{from} {cents}"` | The values that a repeated call must share with the first call. If they differ, the repeated call fails with `Error::KeyReused`. | Nothing is compared |
+/// | `keep = "24h"` | How long zklock remembers a key. | Forever |
 ///
-/// What is in `Ok` is kept by serde, as `Replay` says; `()` needs nothing. The page
-/// [once](https://github.com/zklock/zklock/blob/main/docs/once.md) has an `Idempotency-Key`, a scheduled job and a migration.
+/// Keys are scoped by the path's template (`/accounts/{}` above), not by its values. The same key
+/// from another account therefore counts as the same payment. If clients choose the keys, include
+/// the user in the key: `once = "{user} {key}"`.
 ///
-/// # The guard
+/// zklock stores the `Ok` value with serde, as described on `Replay`. The unit type `()` works as
+/// it is. The [guide to `once`](https://github.com/zklock/zklock/blob/main/docs/once.md) shows an
+/// `Idempotency-Key` header, a scheduled job and a migration.
 ///
-/// A parameter `#[guard] guard: &Guard` gets the lock itself: to read its fencing token, to see what time is left, and to
-/// extend it, which is refused where the function has a transaction of its own. Callers do not see it either.
+/// # Accessing the guard
+///
+/// A parameter declared as `#[guard] guard: &Guard` gives the body access to the lock. The body can
+/// read the fencing token, check the remaining time and extend the timeout. Extending fails if the
+/// function has a transaction of its own. As with `#[tx]`, callers do not pass this parameter.
 ///
 /// ```
 /// use zklock::{Error, Guard, zk_lock};
@@ -222,17 +291,18 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// }
 /// ```
 ///
-/// # The return type
+/// # Return types
 ///
-/// The lock may fail, so the function returns something that can say so: a `Result<T, E>` where `E: From<zklock::Error>`,
-/// under whatever name, or a type of yours with `FromLockError`. For any other, `on_error` names a function from
-/// `zklock::Error` to it:
+/// Locking can fail, so the return type must be able to carry a `zklock::Error`. Use a `Result<T,
+/// E>` where `E: From<zklock::Error>`, an alias of such a `Result`, or your own type that
+/// implements `FromLockError`. For any other return type, set `on_error` to a function that
+/// converts the error to that type:
 ///
 /// ```
 /// use zklock::{Error, zk_lock};
 ///
 /// fn log(error: Error) {
-///     eprintln!("not today: {error}");
+///     eprintln!("skipped the nightly job: {error}");
 /// }
 ///
 /// #[zk_lock(path = "/nightly", wait = "0s", on_error = log)]
@@ -243,43 +313,64 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 ///
 /// # Errors
 ///
-/// Beside those of the body, all variants of `zklock::Error`, as its documentation says: `Busy` where `wait` was over,
-/// `Overrun` where `timeout` was, `Lost`, `InvalidPath`, `NotInstalled`, and with a transaction `Fenced`, `NotCommitted`,
-/// `CommitUnknown` and `TransactionEnded` among others.
+/// Besides the body's own errors, a call can return any variant of `zklock::Error`. The
+/// documentation of that type describes them all. The most common ones are:
+///
+/// | Variant | Cause |
+/// |---|---|
+/// | `Busy` | The lock was not granted within `wait`. |
+/// | `Overrun` | The call held the lock for longer than `timeout`. |
+/// | `Lost` | The lock was lost while the call held it. |
+/// | `InvalidPath` | The path is invalid, for example because a value is empty. |
+/// | `NotInstalled` | The call found no `Locks` to use. |
+/// | `Fenced` | A newer holder has already begun its transaction. |
+/// | `NotCommitted` | The transaction did not commit. |
+/// | `CommitUnknown` | zklock could not find out whether the transaction committed. |
+/// | `TransactionEnded` | The transaction ended before the body returned. |
 ///
 /// # Cancel safety
 ///
-/// A call may be dropped at any await: a place in the queue is given up, a transaction is rolled back, the lock is
-/// released in the background. A COMMIT that is on its way when the call is dropped may still happen; so may the joining
-/// of an outer transaction, and the lock is then kept until that one has ended.
+/// You may drop the future at any await point. The call then leaves the queue, rolls back its
+/// transaction and releases the lock in the background. A COMMIT that was already sent may still
+/// succeed. Likewise, a call that was joining an outer transaction may still join it, and the lock
+/// then stays held until that transaction ends.
 ///
-/// A program that the body started runs on when the body is stopped, unless it is started with
+/// Cancelling the body does not stop a child process that the body started, unless the body set
 /// `tokio::process::Command::kill_on_drop(true)`.
 ///
-/// # What it goes on
+/// # Supported functions
 ///
-/// Functions, methods with every receiver, methods in an `impl` of a trait, methods with a body in a trait; generic, with
-/// lifetimes, patterns, and `impl Trait` in and out; also made by `macro_rules!`. `?` and `return` are as without the
-/// attribute, the body's variables are dropped before the arguments that it uses, these before the transaction, and that
-/// before the lock. Arguments, and fields of them, that the body does not use are dropped when the lock is free. No bound is
-/// added: the future is `Send` if what is kept over an await is; with a transaction, that includes what the body returns. It
-/// is at most 512 bytes larger than without the attribute, besides arguments that are `Copy`, or that the path is made of, by
-/// value: they are kept twice.
+/// The attribute works on async functions, methods with any receiver, methods in trait
+/// implementations and default methods of traits. The function may have generics, lifetimes,
+/// patterns as parameters and `impl Trait` in argument or return position, and `macro_rules!` may
+/// generate it. `?` and `return` work as usual.
 ///
-/// Together with other attributes:
+/// - **Drop order.** The body's variables are dropped first, then the arguments that the body uses,
+///   then the transaction, then the lock. Arguments and fields that the body does not use are
+///   dropped after the lock is released.
+/// - **`Send`.** The attribute adds no bounds. The future is `Send` if everything that it holds
+///   across an await is `Send`. With a transaction, this includes the body's return value.
+/// - **Size.** The attribute adds at most 512 bytes to the future. In addition, the future holds a
+///   second copy of each by-value argument that is `Copy` or appears in the path.
 ///
-/// - `#[async_trait]` stands on the `impl` or the `trait` as always. It renames arguments that are taken apart by a
-///   pattern, so their parts cannot be in the path; the fields of an argument can.
-/// - `#[instrument]` may be above or below. Below, its span begins with the call and contains the wait for the lock. Above, it
-///   begins once the lock is held, and it sees the injected parameters, so skip `tx`.
-/// - `#[axum::debug_handler]` goes below: above, it sees the injected parameters and asks why `tx` is no extractor.
-/// - `#[tokio::test]` and `#[tokio::main]` go below, since they turn the function into one that is not `async`.
+/// # Combining with other attributes
+///
+/// - `#[async_trait]` goes on the `impl` or the `trait` as usual. It renames arguments that are
+///   destructured by a pattern, so the path cannot use the bindings of the pattern. Use a field of
+///   the argument instead.
+/// - `#[instrument]` can go above or below `#[zk_lock]`. Below, its span starts with the call and
+///   includes the wait for the lock. Above, its span starts once the lock is held, and it sees the
+///   injected parameters, so add `skip(tx)`.
+/// - `#[axum::debug_handler]` goes below `#[zk_lock]`. Above, it sees the injected parameters and
+///   reports that `tx` is not an extractor.
+/// - `#[tokio::test]` and `#[tokio::main]` go below `#[zk_lock]`, because they turn the function
+///   into one that is not `async`.
 #[proc_macro_attribute]
 pub fn zk_lock(args: proc_macro::TokenStream, item: proc_macro::TokenStream) -> proc_macro::TokenStream {
     expand(args.into(), item.into()).into()
 }
 
-/// The attribute as tests can call it.
+/// Implements the attribute on `proc_macro2` tokens, so that unit tests can call it.
 fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     let mut errors = Errors::default();
     let args = Args::parse(args, &mut errors);
@@ -287,22 +378,24 @@ fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
         Ok(function) => function,
         Err(error) => {
             errors.push(not_a_function(&item).unwrap_or(error));
-            return errors.beside(item);
+            return errors.append_to(item);
         }
     };
-    unmarked::mark_forgotten(&mut function.sig, &args, &mut errors);
+    unmarked::report_missing_tx(&mut function.sig, &args, &mut errors);
     let tokens = function.body.as_ref().map(|body| body.tokens.clone()).unwrap_or_default();
     let injected = Injected::take(&mut function.sig, &tokens, &mut errors);
     let krate = args.krate.clone();
     match (Plan::new(args, &function, &injected, &mut errors), &function.body) {
         (Some(plan), Some(body)) => expand::expand(&plan, &function, body),
-        _ => errors.beside(expand::untouched(krate.as_ref(), &function, &injected)),
+        _ => errors.append_to(expand::without_lock(krate.as_ref(), &function, &injected)),
     }
 }
 
-/// What to say about an item that is no function at all.
+/// Returns an error if `item` is not a function at all. For a function with a syntax error, returns
+/// `None` so that the parser's own message is used.
 fn not_a_function(item: &TokenStream) -> Option<syn::Error> {
     let is_function = item.clone().into_iter().any(|token| token.to_string() == "fn");
-    let message = "`#[zk_lock]` goes on an `async fn`: in an `impl` or a `trait`, on the method itself";
+    let message = "`#[zk_lock]` can only be applied to an `async fn`; in an `impl` or a `trait`, put it \
+         on the method";
     (!is_function).then(|| syn::Error::new_spanned(item, message))
 }

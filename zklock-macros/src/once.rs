@@ -1,3 +1,5 @@
+//! Parses and checks the options for idempotent calls: `once`, `same` and `keep`.
+
 use std::time::Duration;
 
 use proc_macro2::{Ident, Span};
@@ -10,7 +12,7 @@ use crate::{
     values::{self, Limit},
 };
 
-/// `once`, `same` and `keep` as they are written.
+/// The options `once`, `same` and `keep`, as the user wrote them.
 #[derive(Default)]
 pub(crate) struct OnceArgs {
     once: Option<(Span, Option<LitStr>)>,
@@ -18,15 +20,16 @@ pub(crate) struct OnceArgs {
     keep: Option<(Span, Limit)>,
 }
 
-/// What makes a call happen once.
+/// The checked settings of a function that commits at most once per key.
 pub(crate) struct Once {
-    /// That of the path with `{}` for each value.
+    /// The path template with `{}` for each placeholder, which scopes the keys. It is `None` if an
+    /// expression builds the path.
     pub(crate) template: Option<String>,
-    /// Empty: once for each path.
+    /// The parts of the idempotency key. If there are none, the path serves as the key.
     pub(crate) key: Vec<Part>,
-    /// What a repeat must agree in; empty for nothing.
+    /// The values that a repeated call must share with the first call. Empty if `same` is not set.
     pub(crate) same: Vec<Part>,
-    /// Where the values are.
+    /// The span that type errors about the placeholder values point at.
     pub(crate) span: Span,
     pub(crate) keep: Option<Duration>,
 }
@@ -35,27 +38,32 @@ impl OnceArgs {
     pub(crate) fn option(&mut self, key: &Ident, input: ParseStream<'_>) -> syn::Result<()> {
         match key.to_string().as_str() {
             "once" if input.peek(Token![=]) => {
-                let what = "`once` takes what tells one effect from the next, such as `once = \"{key}\"`; alone it means once for \
-                            each path";
+                let what = "`once` takes an idempotency key as a string, such as `once = \"{key}\"`; \
+                     write `once` without a value to run once per path";
                 self.once = Some((key.span(), Some(values::text(key, input, what)?)));
             }
-            "once" if input.peek(Paren) => return Err(input.error("write `once`, or `once = \"{key}\"`")),
+            "once" if input.peek(Paren) => {
+                return Err(input.error("`once` takes no parentheses; write `once` or `once = \"{key}\"`"));
+            }
             "once" => self.once = Some((key.span(), None)),
             "same" => {
-                let what = "`same` takes what a repeat must agree in with the first call, such as `same = \"{amount} {account}\"`";
+                let what = "`same` takes a string with the values that a repeated call must share \
+                     with the first call, such as `same = \"{amount} {account}\"`";
                 self.same = Some(values::text(key, input, what)?);
             }
             _ => {
                 let keep = values::limit(key, input)?;
                 if let Limit::Some(Duration::ZERO) = keep {
-                    let message = "what is kept for no time happens again: write `\"none\"`, or leave `keep` out, to remember it for \
-                                   ever";
+                    let message = "a `keep` of zero would forget each key immediately, so repeated \
+                         calls would run again; write a longer duration, or omit `keep` to \
+                         remember keys forever";
                     return Err(syn::Error::new(key.span(), message));
                 }
                 if let Limit::Expression(expr) = &keep {
                     return Err(syn::Error::new_spanned(
                         expr,
-                        "`keep` takes a text, such as `\"30d\"`, or `\"none\"`",
+                        "`keep` does not accept an expression; write a duration such as \
+                         `\"30d\"`, or `\"none\"` to remember keys forever",
                     ));
                 }
                 self.keep = Some((key.span(), keep));
@@ -74,25 +82,22 @@ impl OnceArgs {
     ) -> Option<Once> {
         let Some((span, key)) = self.once else {
             if let Some(same) = &self.same {
-                errors.at(same, "`same` is for calls that happen once: add `once = \"{key}\"`");
+                errors.at(same, "`same` has no effect without an idempotency key; add `once = \"{key}\"`");
             }
             if let Some((keep, _)) = self.keep {
-                errors.on(
-                    keep,
-                    "`keep` says how long a call is remembered that happens once: add `once = \"{key}\"`",
-                );
+                errors.on(keep, "`keep` has no effect without an idempotency key; add `once = \"{key}\"`");
             }
             return None;
         };
         if !is_transactional {
             errors.on(
                 span,
-                "what happens once is what the transaction writes, since the record of it is committed with it: add \
-                 `transactional`",
+                "`once` needs a transaction, because it commits the key together with the \
+                 body's writes; add `transactional`",
             );
         }
         let mut parts = |text: &LitStr, constant: &str| {
-            let parts = template::text(text, sig, injected, errors);
+            let parts = template::parse_key(text, sig, injected, errors);
             if !parts.iter().any(|part| matches!(part, Part::Value { .. })) && !text.value().contains('{') {
                 errors.at(text, constant);
             }
@@ -102,12 +107,17 @@ impl OnceArgs {
         let key = key.map(|key| {
             parts(
                 &key,
-                "this is the same for every call, so that all but the first would do nothing: name the argument that tells them \
-                 apart, `once = \"{key}\"`; or write `once` alone, if once for each path is meant",
+                "this key has no placeholder, so only the first call would ever run; use an \
+                 argument, as in `once = \"{key}\"`, or write `once` without a value to run \
+                 once per path",
             )
         });
         let same = self.same.map(|same| {
-            parts(&same, "this is the same for every call: name the arguments that must not change, `same = \"{amount}\"`")
+            parts(
+                &same,
+                "`same` has no placeholder, so it would match every call; name the arguments \
+                 that must not change, as in `same = \"{amount}\"`",
+            )
         });
         Some(Once {
             template,

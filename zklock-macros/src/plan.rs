@@ -1,3 +1,5 @@
+//! Checks the options against each other and against the annotated function.
+
 use proc_macro2::{Ident, Span, TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::{Expr, ExprPath, FnArg, Pat, ReturnType, Signature, Type, parse_quote_spanned, spanned::Spanned};
@@ -15,12 +17,13 @@ use crate::{
     values::Limit,
 };
 
-/// All that the expansion needs. Nothing in it can be wrong any more, as far as a macro can see.
+/// The validated input of the code generator. Only errors that need type information remain, and
+/// the compiler reports those.
 pub(crate) struct Plan<'a> {
     pub(crate) krate: Option<syn::Path>,
     pub(crate) path: Path,
     pub(crate) fair: bool,
-    /// `None` for a mutex.
+    /// The lock kind, or `None` for a mutex.
     pub(crate) kind: Option<KindArg>,
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
@@ -35,13 +38,13 @@ pub(crate) struct Plan<'a> {
 
 pub(crate) enum Path {
     Template(Template),
-    Ready(Expr),
-    Several(Vec<Path>),
+    Expression(Expr),
+    List(Vec<Path>),
 }
 
 pub(crate) struct Transaction<'a> {
     pub(crate) param: &'a Param,
-    /// What `param` is a `&mut` of.
+    /// The connection type: `T` if `param` has the type `&mut T`.
     pub(crate) connection: Type,
     pub(crate) source: Source,
     pub(crate) isolation: Option<Isolation>,
@@ -50,20 +53,20 @@ pub(crate) struct Transaction<'a> {
     pub(crate) commit_if: Option<ExprPath>,
 }
 
-/// Where the connection comes from.
+/// The source of the transaction's connection, as selected by the `pool` option.
 pub(crate) enum Source {
-    /// The pool of the `Locks`.
+    /// The option is not set, so the transaction uses the pool of the `Locks`.
     Installed,
-    /// A reference as it stands.
+    /// An explicit `&..` or `&mut ..` expression, which is passed on unchanged.
     Reference(Expr),
-    /// A parameter that is a `&mut`: a transaction to join.
+    /// The name of a `&mut` parameter, which holds a transaction to join.
     Join(Expr),
-    /// Anything else, to be borrowed.
+    /// Any other expression. The generated code borrows it as a pool.
     Pool(Expr),
 }
 
 impl Source {
-    /// Whether it is a transaction of the caller's.
+    /// Returns `true` if the call joins the caller's transaction instead of beginning one.
     fn joins(&self) -> bool {
         match self {
             Self::Join(_) => true,
@@ -72,8 +75,8 @@ impl Source {
         }
     }
 
-    /// Whether the transaction that is joined comes from this parameter.
-    pub(crate) fn lends(&self, parameter: &str) -> bool {
+    /// Returns `true` if the call joins a transaction that the caller passes in `parameter`.
+    pub(crate) fn joins_parameter(&self, parameter: &str) -> bool {
         fn names(tokens: TokenStream, parameter: &str) -> bool {
             tokens.into_iter().any(|token| match token {
                 TokenTree::Ident(name) => name == parameter,
@@ -92,7 +95,7 @@ pub(crate) enum Shape {
 }
 
 impl<'a> Plan<'a> {
-    /// `None` if anything is wrong, all of which is then in `errors`.
+    /// Builds the plan, or adds every problem to `errors` and returns `None`.
     pub(crate) fn new(
         args: Args,
         function: &Function,
@@ -102,7 +105,11 @@ impl<'a> Plan<'a> {
         let Args { path, path_seen, fair, kind, timeout, wait, transactional, once, locks, on_error, krate } =
             args;
         if path.is_none() && !path_seen {
-            errors.on(Span::call_site(), "`path` is missing: `#[zk_lock(path = \"/orders/{id}\")]`");
+            errors.on(
+                Span::call_site(),
+                "the `path` option is missing; name the path to lock, as in `#[zk_lock(path = \
+                 \"/orders/{id}\")]`",
+            );
         }
         let mut path = path.map(|path| Path::new(path, &function.sig, injected, errors));
         let template = path.as_ref().and_then(Path::without_values);
@@ -117,7 +124,8 @@ impl<'a> Plan<'a> {
         {
             errors.on(
                 transactional.span,
-                "`transactional` needs a database: turn on the feature `postgres`, `mysql` or `sqlite` of zklock",
+                "`transactional` needs a database driver; enable the `postgres`, `mysql` or \
+                 `sqlite` feature of zklock",
             );
         }
         let transaction = match (transactional, &injected.tx) {
@@ -125,13 +133,18 @@ impl<'a> Plan<'a> {
             (Some(transactional), None) => {
                 errors.on(
                     transactional.span,
-                    "the transaction needs a parameter to go to: add `#[tx] tx: &mut PgConnection`, or the connection \
-                     type of your database; callers do not pass it",
+                    "`transactional` needs a parameter that receives the transaction; add \
+                     `#[tx] tx: &mut PgConnection` with your database's connection type \
+                     (callers do not pass it)",
                 );
                 None
             }
             (None, Some(param)) => {
-                errors.at(&param.mark, "`#[tx]` needs a transaction: write `#[zk_lock(.., transactional)]`");
+                errors.at(
+                    &param.marker,
+                    "`#[tx]` needs the `transactional` option; write `#[zk_lock(.., \
+                     transactional)]`",
+                );
                 None
             }
             (None, None) => None,
@@ -140,8 +153,9 @@ impl<'a> Plan<'a> {
         if let Some(path) = &mut path {
             path.take_warnings(&mut warnings);
         }
-        let is_joined =
-            |name: &str| transaction.as_ref().is_some_and(|transaction| transaction.source.lends(name));
+        let is_joined = |name: &str| {
+            transaction.as_ref().is_some_and(|transaction| transaction.source.joins_parameter(name))
+        };
         warnings.extend(unmarked::warnings(&function.sig, is_joined));
         let plan = Self {
             krate,
@@ -165,32 +179,40 @@ impl<'a> Plan<'a> {
 impl Path {
     fn new(path: PathArg, sig: &Signature, injected: &Injected, errors: &mut Errors) -> Self {
         match path {
-            PathArg::Text(text) => Self::Template(Template::parse(&text, sig, injected, errors)),
-            PathArg::Ready(path) => Self::Ready(path),
-            PathArg::Several(paths) => {
+            PathArg::Template(text) => Self::Template(Template::parse(&text, sig, injected, errors)),
+            PathArg::Expression(path) => Self::Expression(path),
+            PathArg::List(paths) => {
                 let mut seen = Vec::new();
                 for path in &paths {
-                    let PathArg::Text(text) = path else { continue };
+                    let PathArg::Template(text) = path else { continue };
                     if seen.contains(&text.value()) {
-                        errors.at(text, "this path is in the list already: should it hold another argument?");
+                        errors.at(
+                            text,
+                            "this path appears twice in the list; remove it or use a \
+                             different argument in it",
+                        );
                     }
                     seen.push(text.value());
                 }
-                Self::Several(paths.into_iter().map(|path| Self::new(path, sig, injected, errors)).collect())
+                Self::List(paths.into_iter().map(|path| Self::new(path, sig, injected, errors)).collect())
             }
         }
     }
 
-    /// With `{}` in the place of each value; `None` where an expression makes the path. Several are in one order, whatever that in
-    /// the annotation is.
+    /// Returns the template with `{}` for each placeholder, or `None` if an expression builds the
+    /// path.
+    ///
+    /// The templates of a list are sorted, so reordering the list in the attribute does not change
+    /// the result.
     fn without_values(&self) -> Option<String> {
         match self {
             Self::Template(template) => Some(template.without_values()),
-            Self::Ready(_) => None,
-            Self::Several(paths) => {
+            Self::Expression(_) => None,
+            Self::List(paths) => {
                 let mut all = paths.iter().map(Self::without_values).collect::<Option<Vec<_>>>()?;
                 all.sort_unstable();
-                // No path has an empty segment.
+                // Each template starts with `/`, so the separator becomes `//`. The result is
+                // unambiguous because no valid path contains `//`.
                 Some(all.join("/"))
             }
         }
@@ -199,8 +221,8 @@ impl Path {
     fn take_warnings(&mut self, warnings: &mut Vec<Warning>) {
         match self {
             Self::Template(template) => warnings.extend(template.warning.take()),
-            Self::Ready(_) => {}
-            Self::Several(paths) => paths.iter_mut().for_each(|path| path.take_warnings(warnings)),
+            Self::Expression(_) => {}
+            Self::List(paths) => paths.iter_mut().for_each(|path| path.take_warnings(warnings)),
         }
     }
 }
@@ -208,15 +230,20 @@ impl Path {
 fn shape(function: &Function, has_on_error: bool, errors: &mut Errors) -> Option<Shape> {
     let sig = &function.sig;
     if let Some(constness) = &sig.constness {
-        errors.at(constness, "a `const fn` cannot wait for a lock: remove the `const`");
+        errors.at(constness, "a `const fn` cannot wait for a lock; remove `const`");
         return None;
     }
     if let Some(abi) = &sig.abi {
-        errors.at(abi, "an `extern` function cannot be `async`, so it cannot wait for a lock");
+        errors.at(
+            abi,
+            "an `extern` function cannot wait for a lock; move the body into an `async fn` \
+             without `extern`",
+        );
         return None;
     }
     let Some(body) = &function.body else {
-        errors.at(&sig.ident, "there is no body to lock: put `#[zk_lock]` on the method in the `impl`");
+        errors
+            .at(&sig.ident, "this method has no body to lock; put `#[zk_lock]` on the method in the `impl`");
         return None;
     };
     if sig.asyncness.is_none() {
@@ -224,8 +251,9 @@ fn shape(function: &Function, has_on_error: bool, errors: &mut Errors) -> Option
         if boxed.is_none() {
             errors.at(
                 sig.fn_token,
-                "waiting for a lock takes an `async fn`; if it is one, then another attribute above `#[zk_lock]`, such as \
-                 `#[tokio::test]` or `#[tokio::main]`, has made it a plain `fn`: put `#[zk_lock]` above that one",
+                "`#[zk_lock]` needs an `async fn`; add `async`, or move `#[zk_lock]` above \
+                 any attribute that removes `async`, such as `#[tokio::test]` or \
+                 `#[tokio::main]`",
             );
         }
         return boxed;
@@ -239,8 +267,8 @@ fn shape(function: &Function, has_on_error: bool, errors: &mut Errors) -> Option
         ReturnType::Default => {
             errors.at(
                 &sig.ident,
-                "the lock may not be granted, and a function that returns nothing cannot say so: return a `Result`, or \
-                 name a function that takes the error, `on_error = path`",
+                "this function has no return type, so it cannot report a lock error; return a \
+                 `Result`, or handle the error with `on_error = function`",
             );
             None
         }
@@ -261,8 +289,9 @@ fn transaction<'a>(
             Some(name) if param.binds(name) => {
                 errors.at(
                     &pool,
-                    "this is the parameter that the transaction goes to; to join a transaction, take it as one more \
-                     parameter and name that",
+                    "`pool` cannot name the `#[tx]` parameter; to join the caller's \
+                     transaction, add a separate parameter for it and name that parameter in \
+                     `pool`",
                 );
                 Source::Pool(pool)
             }
@@ -274,15 +303,20 @@ fn transaction<'a>(
     if joins && let Some(requires_new) = &requires_new {
         errors.at(
             requires_new,
-            "`pool = ..` joins the transaction that it is given, and `requires_new` asks for another: give a pool",
+            "`requires_new` begins a new transaction, but `pool` names a transaction to join; \
+             pass a pool or remove `requires_new`",
         );
     }
     if joins && let Some(isolation) = &isolation {
-        errors.on(isolation.span, "a transaction that is joined has its isolation level already");
+        errors.on(
+            isolation.span,
+            "the isolation level of a joined transaction cannot be changed; set `isolation` \
+             on the outer transaction instead",
+        );
     }
     let connection = match &param.ty {
         Type::Reference(reference) => (*reference.elem).clone(),
-        // Reported where it was taken out.
+        // `Injected::take` has already reported that the type is not a reference.
         _ => return None,
     };
     Some(Transaction {
@@ -296,7 +330,7 @@ fn transaction<'a>(
     })
 }
 
-/// The identifier that an expression is.
+/// Returns the identifier if `expr` consists of a single identifier.
 fn name(expr: &Expr) -> Option<&Ident> {
     match expr {
         Expr::Path(path) if path.qself.is_none() => path.path.get_ident(),
@@ -305,7 +339,7 @@ fn name(expr: &Expr) -> Option<&Ident> {
     }
 }
 
-/// Whether a parameter of that name is declared as `&mut`.
+/// Returns `true` if `sig` has a parameter called `name` whose type is a `&mut` reference.
 fn is_mutable_parameter(sig: &Signature, name: &Ident) -> bool {
     sig.inputs.iter().any(|input| {
         let FnArg::Typed(param) = input else { return false };
@@ -316,7 +350,7 @@ fn is_mutable_parameter(sig: &Signature, name: &Ident) -> bool {
 }
 
 impl Shape {
-    /// Where errors about the return type belong.
+    /// Returns the return type that the user wrote, and the span that errors about it point at.
     pub(crate) fn output(&self) -> (&Type, Span) {
         let output = match self {
             Self::Async { output } => output,

@@ -1,4 +1,4 @@
-//! Connections and transactions among the parameters that carry no `#[tx]`.
+//! Diagnoses parameters that look like connections or transactions but have no `#[tx]`.
 
 use syn::{
     FnArg, GenericArgument, Pat, PatType, PathArguments, Signature, Type, TypeParamBound, WherePredicate,
@@ -11,7 +11,7 @@ use crate::{
     injected::{is_mutable, ungrouped},
 };
 
-/// What sqlx calls them.
+/// The names of sqlx's connection and transaction types.
 const CONNECTIONS: [&str; 7] = [
     "PgConnection",
     "MySqlConnection",
@@ -22,11 +22,14 @@ const CONNECTIONS: [&str; 7] = [
     "SqliteTransaction",
 ];
 
-/// The traits of sqlx that stand for a connection or a pool.
+/// The sqlx traits that accept either a connection or a pool.
 const EXECUTORS: [&str; 5] = ["Acquire", "Executor", "PgExecutor", "MySqlExecutor", "SqliteExecutor"];
 
-/// Reports a forgotten `#[tx]`, and puts it there, so that no more is said about the function and its callers.
-pub(crate) fn mark_forgotten(sig: &mut Signature, args: &Args, errors: &mut Errors) {
+/// Reports a `transactional` function whose connection parameter lacks `#[tx]`.
+///
+/// The missing attribute is then added to `sig`, which prevents follow-up errors in the function
+/// and its callers.
+pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut Errors) {
     let is_marked = |input: &FnArg| match input {
         FnArg::Typed(param) => param.attrs.iter().any(|attr| attr.path().is_ident("tx")),
         FnArg::Receiver(_) => false,
@@ -39,42 +42,59 @@ pub(crate) fn mark_forgotten(sig: &mut Signature, args: &Args, errors: &mut Erro
         FnArg::Typed(param) => {
             let name = name(param)?;
             let is_joined = transactional.joins(&name);
-            let is_one = is_connection(&param.ty) || (name == "tx" && lent(&param.ty).is_some());
-            (!is_joined && is_one).then_some((name, param))
+            let is_candidate =
+                is_connection(&param.ty) || (name == "tx" && mutable_referent(&param.ty).is_some());
+            (!is_joined && is_candidate).then_some((name, param))
         }
         FnArg::Receiver(_) => None,
     });
     if let Some((name, param)) = forgotten {
         let message = format!(
-            "mark the parameter that the transaction goes to: `#[tx] {name}: ..`; callers do not pass it"
+            "no parameter is marked to receive the transaction; write `#[tx] {name}: ..` \
+             (callers do not pass it)"
         );
         errors.at(&param, message);
         param.attrs.push(parse_quote!(#[tx]));
     }
 }
 
-/// What to say of a function that is handed a connection, and does not join its transaction. For one that we began the
-/// lock is kept; nothing is known of others, which are committed later.
+/// Returns a warning for each connection parameter whose transaction the function does not join.
+///
+/// If `#[zk_lock]` began that transaction, the runtime keeps the lock until the transaction ends.
+/// The runtime cannot track any other transaction, so the caller may commit it after the lock is
+/// released.
 pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> impl Iterator<Item = Warning> {
     sig.inputs.iter().filter_map(move |input| {
         let FnArg::Typed(param) = input else { return None };
         let name = name(param).filter(|name| !is_joined(name))?;
-        let (span, advice) = if let Some(connection) = lent(&param.ty).filter(|ty| is_connection(ty)) {
-            (connection.span(), "that `#[zk_lock]` did not begin may be committed after the lock is free: write")
-        } else if hides_connection(&param.ty, sig) {
-            (param.ty.span(), "may be committed after the lock is free: make its type a `&mut` of the connection, write")
-        } else {
-            return None;
-        };
+        let (span, advice) =
+            if let Some(connection) = mutable_referent(&param.ty).filter(|ty| is_connection(ty)) {
+                (
+                    connection.span(),
+                    "that `#[zk_lock]` did not begin may commit after the lock is released; \
+                 write",
+                )
+            } else if hides_connection(&param.ty, sig) {
+                (
+                    param.ty.span(),
+                    "may commit after the lock is released; change the parameter to a `&mut` \
+                 connection, write",
+                )
+            } else {
+                return None;
+            };
         let message = format!(
-            "a transaction on `{name}` {advice} `transactional(pool = {name})`, and give the body one more parameter of that \
-             type, `#[tx] tx`, to work with; if there is no such transaction, write `#[allow(deprecated)]` above the function"
+            "a transaction on `{name}` {advice} `transactional(pool = {name})` to join the \
+             transaction, and use a separate `#[tx]` parameter of the same type in the body. \
+             If callers never pass a transaction, add `#[allow(deprecated)]` to the function"
         );
         Some(Warning { name: "lock_may_be_free_before_the_commit", span, message })
     })
 }
 
-/// `Option<&mut PgConnection>`, `impl Acquire`, and a type parameter with such a bound. No lock is kept for these.
+/// Returns `true` if `ty` can carry a connection indirectly: `Option<&mut PgConnection>`, `impl
+/// Acquire`, or a type parameter with such a bound. The runtime cannot keep the lock for a
+/// transaction that is passed in these forms.
 fn hides_connection(ty: &Type, sig: &Signature) -> bool {
     let path = match ungrouped(ty) {
         Type::ImplTrait(opaque) => return opaque.bounds.iter().any(is_executor),
@@ -85,7 +105,7 @@ fn hides_connection(ty: &Type, sig: &Signature) -> bool {
         && let PathArguments::AngleBracketed(of) = &last.arguments
         && let Some(GenericArgument::Type(inner)) = of.args.first()
     {
-        return lent(inner).is_some_and(is_connection) || hides_connection(inner, sig);
+        return mutable_referent(inner).is_some_and(is_connection) || hides_connection(inner, sig);
     }
     let declared = sig.generics.type_params().filter(|param| path.is_ident(&param.ident));
     let clauses = sig.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
@@ -108,8 +128,8 @@ fn name(param: &PatType) -> Option<String> {
     }
 }
 
-/// What a `&mut` refers to.
-fn lent(ty: &Type) -> Option<&Type> {
+/// Returns `T` if `ty` is `&mut T`.
+fn mutable_referent(ty: &Type) -> Option<&Type> {
     match ungrouped(ty) {
         Type::Reference(reference) if is_mutable(reference) => Some(&reference.elem),
         _ => None,

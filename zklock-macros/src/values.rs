@@ -1,4 +1,4 @@
-//! Reads what stands behind an option's `=`.
+//! Parses the values of options, which follow the `=`.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ pub(crate) enum Limit {
     Default,
     None,
     Some(Duration),
-    /// Evaluated at each call.
+    /// An expression that each call evaluates at run time.
     Expression(Box<Expr>),
 }
 
-/// The string literal that `expr` is.
+/// Returns the literal if `expr` is a string literal.
 pub(crate) fn string(expr: &Expr) -> Option<&LitStr> {
     match ungrouped(expr) {
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => Some(text),
@@ -26,14 +26,14 @@ pub(crate) fn string(expr: &Expr) -> Option<&LitStr> {
     }
 }
 
-/// The string behind `key`.
+/// Parses `= "text"` after `key`. `what` is the error message for any other input.
 pub(crate) fn text(key: &Ident, input: ParseStream<'_>, what: &str) -> syn::Result<LitStr> {
     let span = equals(key, input, what)?;
     let expr: Expr = input.parse().map_err(|_| syn::Error::new(span, what))?;
     string(&expr).cloned().ok_or_else(|| syn::Error::new(span, what))
 }
 
-/// Without the group around what came through a macro's `$path:literal` or `:expr`.
+/// Strips the invisible group that `macro_rules!` puts around a `:literal` or `:expr` fragment.
 pub(crate) fn ungrouped(expr: &Expr) -> &Expr {
     match expr {
         Expr::Group(group) => ungrouped(&group.expr),
@@ -41,14 +41,17 @@ pub(crate) fn ungrouped(expr: &Expr) -> &Expr {
     }
 }
 
-/// `key` or `key = true`.
+/// Parses a boolean option, written as `key`, `key = true` or `key = false`.
 pub(crate) fn flag(key: &Ident, input: ParseStream<'_>) -> syn::Result<bool> {
     if !input.peek(Token![=]) {
         return Ok(true);
     }
     input.parse::<Token![=]>()?;
     input.parse().map(|value: LitBool| value.value).map_err(|error| {
-        syn::Error::new(error.span(), format!("write `{key}`, `{key} = true` or `{key} = false`"))
+        syn::Error::new(
+            error.span(),
+            format!("`{key}` takes a boolean; write `{key}`, `{key} = true` or `{key} = false`"),
+        )
     })
 }
 
@@ -59,21 +62,24 @@ pub(crate) fn timeout(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit>
         let value = whole.token_tree().and_then(|(_equals, value)| value.token_tree());
         return Err(syn::Error::new(
             value.map_or(key.span(), |(value, _)| value.span()),
-            "a `timeout` of zero would stop every body before it begins; write `\"none\"` for no limit",
+            "a `timeout` of zero would cancel every call before its body starts; write \
+             `\"none\"` for no limit",
         ));
     }
     Ok(limit)
 }
 
 pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
-    let what =
-        format!("`{key}` takes a duration such as `\"5s\"`, `\"none\"`, or an expression of type `Duration`");
+    let what = format!(
+        "`{key}` takes a duration such as `\"5s\"`, `\"none\"`, or an expression of type \
+             `Duration`"
+    );
     let span = equals(key, input, &what)?;
     let expr: Expr = input.parse().map_err(|_| syn::Error::new(span, &what))?;
     let text = match ungrouped(&expr) {
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) if text.value() == "none" => return Ok(Limit::None),
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => text.value(),
-        // `5s` is one token to the compiler: a number with a suffix.
+        // The compiler reads an unquoted `5s` as one number literal with the suffix `s`.
         Expr::Lit(ExprLit { lit: Lit::Int(number), .. }) if !number.suffix().is_empty() => {
             format!("{}{}", number.base10_digits(), number.suffix())
         }
@@ -88,7 +94,7 @@ pub(crate) fn limit(key: &Ident, input: ParseStream<'_>) -> syn::Result<Limit> {
         Expr::Path(path) if path.path.is_ident("none") => {
             return Err(syn::Error::new(
                 span,
-                format!("write `{key} = \"none\"`, with quotes, for no limit"),
+                format!("`none` needs quotes; write `{key} = \"none\"` for no limit"),
             ));
         }
         Expr::Lit(_) | Expr::Unary(ExprUnary { op: UnOp::Neg(_), .. }) => {
@@ -116,11 +122,12 @@ pub(crate) fn value(key: &Ident, input: ParseStream<'_>, what: &str) -> syn::Res
     input.parse().map_err(|_| syn::Error::new(span, what))
 }
 
-/// Reads the `=` behind `key`, and gives the place where an error about its value belongs.
+/// Parses the `=` after `key`, and returns the span that an error about the value should point at.
+/// `what` is the error message if the `=` is missing.
 pub(crate) fn equals(key: &Ident, input: ParseStream<'_>, what: &str) -> syn::Result<Span> {
-    let place = |input: ParseStream<'_>| {
+    let error_span = |input: ParseStream<'_>| {
         if input.is_empty() || input.peek(Token![,]) { key.span() } else { input.span() }
     };
-    input.parse::<Token![=]>().map_err(|_| syn::Error::new(place(input), what))?;
-    Ok(place(input))
+    input.parse::<Token![=]>().map_err(|_| syn::Error::new(error_span(input), what))?;
+    Ok(error_span(input))
 }

@@ -1,4 +1,11 @@
-mod look_alike;
+//! Parses the templates of paths and idempotency keys, such as `"/orders/{order.id}"`.
+//!
+//! `Parser` splits a template into text and placeholders, and resolves each placeholder to a
+//! parameter of the function. `Template` then checks the rules for lock paths that do not depend on
+//! the values, so that an accepted template gives a valid path for every non-blank value (G11).
+//! `foreign_placeholder` finds text such as `:id`, where the user probably meant `{id}`.
+
+mod foreign_placeholder;
 
 use proc_macro2::{Ident, Span};
 use syn::{Expr, FnArg, LitStr, Pat, Signature, parse::Parse};
@@ -10,17 +17,17 @@ use crate::{
 
 /// A path with placeholders, such as `/orders/{order.id}`.
 pub(crate) struct Template {
-    /// The literal's place.
+    /// The span of the string literal.
     pub(crate) span: Span,
     pub(crate) segments: Vec<Vec<Part>>,
-    /// It holds text that looks like a placeholder.
+    /// A warning if the template contains text that looks like a placeholder, such as `:id`.
     pub(crate) warning: Option<Warning>,
 }
 
 pub(crate) enum Part {
     Text(String),
     Value {
-        /// What stands between the braces.
+        /// The source text between the braces, such as `order.id`.
         name: String,
         value: Expr,
     },
@@ -30,14 +37,15 @@ impl Template {
     pub(crate) fn parse(source: &LitStr, sig: &Signature, injected: &Injected, errors: &mut Errors) -> Self {
         let (text, span) = (source.value(), source.span());
         let names = names(sig);
-        let mut reader = Reader { what: "path", span, names: &names, injected, errors };
-        let segments = reader.segments(&text);
-        let warning = look_alike::find(&segments, &names).map(|(written, meant)| Warning {
+        let mut parser = Parser { what: "path", span, names: &names, injected, errors };
+        let segments = parser.segments(&text);
+        let warning = foreign_placeholder::find(&segments, &names).map(|(written, meant)| Warning {
             name: "one_lock_for_all_values",
             span,
             message: format!(
-                "`{written}` is plain text, so that all calls share one lock; did you mean `{{{meant}}}`? If not, write \
-                 `#[allow(deprecated)]` above the function"
+                "`{written}` is not a placeholder, so all calls share one lock; did you mean \
+                 `{{{meant}}}`? If the text is intended, add `#[allow(deprecated)]` to the \
+                 function"
             ),
         });
         let this = Self { span, segments, warning };
@@ -45,7 +53,8 @@ impl Template {
         this
     }
 
-    /// With `{}` in the place of each value: what it is, whatever the arguments are called.
+    /// Returns the template with `{}` for each placeholder, so that renaming an argument does not
+    /// change the result.
     pub(crate) fn without_values(&self) -> String {
         let mut text = String::new();
         for segment in &self.segments {
@@ -57,43 +66,51 @@ impl Template {
         text
     }
 
-    /// The rules for paths, as far as they can be broken without knowing the values. `LockPath` knows the rest.
+    /// Checks the rules for lock paths that do not depend on the placeholder values. `LockPath`
+    /// checks the remaining rules at run time.
     fn check(&self, text: &str, argument: Option<&Ident>, errors: &mut Errors) {
-        let mut wrong = |message: &str| errors.on(self.span, message);
+        let mut report = |message: &str| errors.on(self.span, message);
         if !text.starts_with('/') {
-            wrong(&format!("a lock path is absolute: \"/{text}\""));
+            report(&format!("a lock path must start with `/`; write \"/{text}\""));
         }
         if let [.., last] = &*self.segments
             && last.is_empty()
         {
             if self.segments.len() == 1 {
-                wrong("a lock path has a name behind its `/`: the root cannot be locked");
+                report("the root path cannot be locked; add a name after the `/`");
             } else {
-                wrong("a lock path does not end with `/`");
+                report("a lock path cannot end with `/`; remove the trailing slash");
             }
         }
         let inner = self.segments.split_last().map_or(&[][..], |(_, inner)| inner);
         if inner.iter().any(Vec::is_empty) {
-            wrong("a lock path has no empty segment: one `/` is missing its name");
+            report("a lock path cannot have an empty segment; remove the extra `/`");
         }
         for segment in &self.segments {
-            check_segment(segment, argument, &mut wrong);
+            check_segment(segment, argument, &mut report);
         }
         if let Some([Part::Text(first)]) = self.segments.first().map(Vec::as_slice)
             && first == "zookeeper"
         {
-            wrong("`/zookeeper` belongs to the server itself; choose another first segment");
+            report("`/zookeeper` is reserved by the ZooKeeper server; choose another first segment");
         }
     }
 }
 
-/// A text with placeholders that is no path: the key of a call that happens once.
-pub(crate) fn text(source: &LitStr, sig: &Signature, injected: &Injected, errors: &mut Errors) -> Vec<Part> {
+/// Parses the template of `once` or `same`. It has placeholders like a path, but `/` is ordinary
+/// text in it.
+pub(crate) fn parse_key(
+    source: &LitStr,
+    sig: &Signature,
+    injected: &Injected,
+    errors: &mut Errors,
+) -> Vec<Part> {
     let span = source.span();
     let names = names(sig);
-    let mut reader = Reader { what: "key", span, names: &names, injected, errors };
-    // Behind a slash that is taken away.
-    let segments = reader.segments(&format!("/{}", source.value()));
+    let mut parser = Parser { what: "key", span, names: &names, injected, errors };
+    // `segments` strips one leading slash. Adding one here preserves a slash at the start of the
+    // key.
+    let segments = parser.segments(&format!("/{}", source.value()));
     let mut parts: Vec<Part> = Vec::new();
     for (index, segment) in segments.into_iter().enumerate() {
         let slash = (index > 0).then(|| Part::Text("/".to_owned()));
@@ -110,63 +127,71 @@ pub(crate) fn text(source: &LitStr, sig: &Signature, injected: &Injected, errors
         }
     }
     if parts.iter().any(|part| matches!(part, Part::Text(text) if text.contains('\\'))) {
-        errors.on(span, "`\\` is reserved: it marks what was escaped in a value");
+        errors.on(span, "`\\` is reserved for escaping values; remove it from the template");
     }
     parts
 }
 
 fn adjacent(what: &str, left: &str, right: &str) -> String {
     format!(
-        "nothing stands between `{{{left}}}` and `{{{right}}}`, so different values would give one {what}; write \
-         `{{{left}}}-{{{right}}}`"
+        "`{{{left}}}` and `{{{right}}}` have no separator, so different values could give the \
+         same {what}; write `{{{left}}}-{{{right}}}`"
     )
 }
 
-fn check_segment(segment: &[Part], argument: Option<&Ident>, wrong: &mut impl FnMut(&str)) {
+fn check_segment(segment: &[Part], argument: Option<&Ident>, report: &mut impl FnMut(&str)) {
     if let [Part::Text(text)] = segment
         && (text == "." || text == "..")
     {
-        wrong(&format!("a lock path is not relative: it has no segment `{text}`"));
+        report(&format!("a lock path cannot have the relative segment `{text}`; write the full path"));
     }
     if let [Part::Text(text), ..] = segment
         && text.starts_with("_c_")
     {
-        wrong("a segment that begins with `_c_` looks like a contender for a lock; choose another name");
+        report("the prefix `_c_` is reserved for the entries of a lock's queue; choose another name");
     }
     for pair in segment.windows(2) {
         if let [Part::Value { name: left, .. }, Part::Value { name: right, .. }] = pair {
-            wrong(&adjacent("path", left, right));
+            report(&adjacent("path", left, right));
         }
     }
     for part in segment {
         let Part::Text(text) = part else { continue };
         if let Some(reserved) = text.chars().find(|c| matches!(c, '%' | '~')) {
             let hint = argument.filter(|_| reserved == '%');
-            let hint = hint.map(|name| format!("; the value of an argument is written `{{{name}}}`"));
-            wrong(&format!(
-                "`{reserved}` is reserved: it marks what was escaped or shortened in a value{}",
+            let hint = hint.map(|name| format!(", or insert an argument with `{{{name}}}`"));
+            report(&format!(
+                "`{reserved}` is reserved for escaped and shortened values; remove it from the path{}",
                 hint.unwrap_or_default()
             ));
         }
-        if let Some(control) = text.chars().find(|&c| is_refused(c)) {
-            wrong(&format!("ZooKeeper does not take the character {control:?} in a path"));
+        if let Some(control) = text.chars().find(|&c| is_forbidden(c)) {
+            report(&format!(
+                "a lock path cannot contain {control:?}, because ZooKeeper rejects that \
+                 character; remove it"
+            ));
         }
-        for look in ["-lock-", "__READ__", "__WRIT__"] {
-            if text.contains(look) {
-                wrong(&format!("`{look}` looks like a contender for a lock; choose another name"));
+        for reserved in ["-lock-", "__READ__", "__WRIT__"] {
+            if text.contains(reserved) {
+                report(&format!(
+                    "`{reserved}` is reserved for the entries of a lock's queue; choose \
+                     another name"
+                ));
             }
         }
     }
 }
 
-/// ZooKeeper's rule, which looks at UTF-16 units: so everything past U+FFFF is out too. The same stands in the
-/// runtime's `path.rs`.
-fn is_refused(c: char) -> bool {
+/// Returns `true` if ZooKeeper rejects the character `c` in a path.
+///
+/// ZooKeeper checks UTF-16 code units and rejects surrogates, which excludes every character above
+/// U+FFFF. The runtime's `LockPath` applies the same rule.
+fn is_forbidden(c: char) -> bool {
     matches!(c, '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }
 
-struct Reader<'a> {
-    /// What is made of it.
+struct Parser<'a> {
+    /// The noun that error messages use for the template: "path" or "key".
     what: &'static str,
     span: Span,
     names: &'a [Ident],
@@ -174,11 +199,12 @@ struct Reader<'a> {
     errors: &'a mut Errors,
 }
 
-impl Reader<'_> {
+impl Parser<'_> {
     fn segments(&mut self, text: &str) -> Vec<Vec<Part>> {
         let mut segments = vec![Vec::new()];
         let mut literal = String::new();
-        // A `take` of the literal in front of whatever is no more of it.
+        // Moves the pending literal text into the current segment. This runs before each slash and
+        // placeholder, and at the end.
         let flush = |literal: &mut String, segments: &mut Vec<Vec<Part>>| {
             if let (false, Some(segment)) = (literal.is_empty(), segments.last_mut()) {
                 segment.push(Part::Text(std::mem::take(literal)));
@@ -193,18 +219,20 @@ impl Reader<'_> {
                     flush(&mut literal, &mut segments);
                     segments.push(Vec::new());
                 }
-                // As text it would be refused where the path is used again: `LockPath::new` takes it for a mistake.
+                // `{{` and `}}` are not escapes here. `LockPath::new` rejects braces, so a path
+                // that contained them could not be parsed again.
                 '{' | '}' if doubled => {
                     let what = if self.what == "path" { "a lock path" } else { "a key" };
-                    self.wrong(&format!(
-                        "{what} has no braces of its own; `{{id}}` is the value of an argument"
+                    self.report(&format!(
+                        "{what} cannot contain literal braces; use single braces, as in \
+                         `{{id}}`, to insert an argument"
                     ));
                     literal.push('?');
                 }
-                '}' => self.wrong("unmatched `}`"),
+                '}' => self.report("unmatched `}`; remove it or add the opening `{`"),
                 '{' => {
                     let Some((name, after)) = rest.split_once('}') else {
-                        self.wrong("unmatched `{`");
+                        self.report("unmatched `{`; close the placeholder with `}`");
                         literal.push('{');
                         break;
                     };
@@ -214,7 +242,8 @@ impl Reader<'_> {
                         (Some(value), Some(segment)) => {
                             segment.push(Part::Value { name: name.to_owned(), value });
                         }
-                        // Reported; something must stand in its place, so that no more is said about the segment.
+                        // The placeholder was reported as invalid. A stand-in character prevents a
+                        // second error about an empty segment.
                         _ => literal.push('?'),
                     }
                 }
@@ -226,35 +255,43 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, name: &str) -> Option<Expr> {
-        // The literal's place and our hygiene: with that of the user's literal, the compiler would propose to replace
-        // the whole literal by the field that it thinks was meant.
+        // The tokens get the location of the literal but the hygiene of the macro. With the
+        // literal's own hygiene, the compiler would suggest replacing the whole literal when a
+        // field name is misspelled.
         let here = LitStr::new(name, Span::call_site().located_at(self.span));
         let Ok(mut value) = here.parse_with(Expr::parse) else {
-            self.wrong(&format!("`{{{name}}}` is not the name of an argument"));
+            self.report(&format!(
+                "`{{{name}}}` is not a valid placeholder; put the name of an argument in the \
+                 braces, without a format specifier"
+            ));
             return None;
         };
         let Some(root) = root(&mut value) else {
-            self.wrong(&format!(
-                "`{{{name}}}` may only be an argument, a field of one or a method without arguments"
+            self.report(&format!(
+                "`{{{name}}}` is not a supported placeholder; use an argument, one of its \
+                 fields, or a method call without arguments"
             ));
             return None;
         };
         if self.injected.params().any(|param| param.binds(root)) {
-            self.wrong(&format!(
-                "`{root}` is there only once the lock is held, so the {} cannot be made of it",
+            self.report(&format!(
+                "`{root}` is only available once the lock is held, so the {} cannot use it; \
+                 use an argument that the caller passes",
                 self.what
             ));
             return None;
         }
-        // Two that a macro and its user have called alike are two to the compiler, and one to whoever reads the path.
+        // A `macro_rules!` macro and its caller can each declare a parameter with this name.
+        // Hygiene keeps the two apart, but the placeholder would be ambiguous.
         if self.names.iter().filter(|known| *known == root).count() > 1 {
-            self.wrong(&format!(
-                "more than one argument is called `{root}`: rename the one that the macro adds"
+            self.report(&format!(
+                "more than one argument is called `{root}`; rename the argument that your macro adds"
             ));
             return None;
         }
         if let Some(known) = self.names.iter().find(|known| *known == root) {
-            // The hygiene of the parameter: the two may come from different macros.
+            // The identifier takes the hygiene of the parameter, because the template and the
+            // parameter may come from different macros.
             root.set_span(self.span.resolved_at(known.span()));
             return Some(value);
         }
@@ -264,16 +301,17 @@ impl Reader<'_> {
             [] => "; the function has no arguments".to_owned(),
             known => suggestion(&root.to_string(), known),
         };
-        self.wrong(&format!("no argument `{root}` for `{{{name}}}`{suggestion}"));
+        self.report(&format!("unknown argument `{root}` in the placeholder `{{{name}}}`{suggestion}"));
         None
     }
 
-    fn wrong(&mut self, message: &str) {
+    fn report(&mut self, message: &str) {
         self.errors.on(self.span, message);
     }
 }
 
-/// The `order` of `order.id` or `order.id()`.
+/// Returns the variable that a placeholder starts with: `order` for `order.id` or `order.id()`.
+/// Returns `None` for an expression that placeholders do not allow.
 fn root(value: &mut Expr) -> Option<&mut Ident> {
     match value {
         Expr::Path(path) if path.qself.is_none() && path.path.get_ident().is_some() => {
@@ -285,7 +323,7 @@ fn root(value: &mut Expr) -> Option<&mut Ident> {
     }
 }
 
-/// What the parameters bind.
+/// Returns the names of all variables that the parameters of `sig` bind, including `self`.
 fn names(sig: &Signature) -> Vec<Ident> {
     let mut names = Vec::new();
     for input in &sig.inputs {
@@ -294,7 +332,8 @@ fn names(sig: &Signature) -> Vec<Ident> {
             FnArg::Typed(param) => {
                 let before = names.len();
                 bindings(&param.pat, &mut names);
-                // There are alternatives then, of which one is left.
+                // Parameters with `#[cfg]` may be alternatives that share a name. Only one of them
+                // is compiled, so the name is listed once.
                 if param.attrs.iter().any(|attr| attr.path().is_ident("cfg")) {
                     let others = names.split_off(before);
                     names.extend(others.into_iter().filter(|name| !names.contains(name)).collect::<Vec<_>>());
@@ -334,7 +373,7 @@ mod tests {
 
     use super::*;
 
-    /// `None` if it is refused.
+    /// Parses `text` as a path template, or returns `None` if the macro would report an error.
     fn template(text: &str) -> Option<Template> {
         let mut errors = Errors::default();
         let sig = parse_quote!(fn f(id: u64, order: Order));
@@ -347,7 +386,7 @@ mod tests {
         Box::leak(values.into_boxed_slice())
     }
 
-    /// As the expansion does it, with `value` for each placeholder.
+    /// Builds the path as the generated code does, with `value` for every placeholder.
     fn fill(template: &Template, value: &str) -> Result<LockPath, zklock::Error> {
         let mut values: Vec<&dyn Display> = Vec::new();
         let segments = template.segments.iter().map(|segment| {
@@ -371,7 +410,8 @@ mod tests {
             ..ProptestConfig::default()
         })]
 
-        /// The runtime counts on it: it looks at the length alone.
+        /// The runtime relies on this property: it checks only the length of a path that it builds
+        /// from a template.
         #[test]
         fn g11_an_accepted_template_gives_a_path_for_every_value(
             text in "/(a|[.~%:-]|\\{id\\}|\\{order.id\\}|_c_|_|c_|-lock-|__READ__|zookeeper|/|/|\\PC){0,6}",
@@ -384,7 +424,8 @@ mod tests {
             }
         }
 
-        /// `%` and `~` are for values that were encoded.
+        /// The generated text omits `%` and `~`. `LockPath::new` accepts them in encoded values,
+        /// but templates reserve them.
         #[test]
         fn text_alone_is_accepted_where_it_is_a_path(
             text in "/?(a|[.:-]|_c_|-lock-|__WRIT__|zookeeper|/|\u{0}|\u{e000}|\u{fff0}|😀|[^%~{}]){0,6}",

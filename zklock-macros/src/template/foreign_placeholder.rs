@@ -1,11 +1,11 @@
-//! Text in a template that is a placeholder elsewhere: `:id`, `$id`, `<id>`, `[id]`.
+//! Detects the placeholder syntax of other tools in a template: `:id`, `$id`, `<id>` and `[id]`.
 
 use proc_macro2::Ident;
 
 use super::Part;
 
-/// The first one that names an argument which the template does not use, as it is written, and what is between the
-/// braces that were meant.
+/// Finds the first such placeholder that names an argument which the template does not otherwise
+/// use. Returns the text as written (`:id`) and the name inside it (`id`).
 pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, String)> {
     let is_used = |name: &str| {
         segments
@@ -22,7 +22,8 @@ pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, S
                 let length = rest.find(|c: char| !(c.is_alphanumeric() || matches!(c, '_' | '.')));
                 let (value, after) = rest.split_at(length.unwrap_or(rest.len()));
                 let end = match mark {
-                    // Inside of a segment it separates: `/stock:items`.
+                    // A colon counts only at the start of a segment. Elsewhere it is an ordinary
+                    // separator, as in `/stock:items`.
                     ':' if at == 0 && index == 0 => "",
                     '$' => "",
                     '<' => ">",
@@ -36,7 +37,7 @@ pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, S
     })
 }
 
-/// The `order` of `order.id`.
+/// Returns the variable that a placeholder starts with: `order` for `order.id`.
 fn root(value: &str) -> &str {
     value.split('.').next().unwrap_or(value)
 }

@@ -1,0 +1,293 @@
+//! Generates the new body of the annotated function from a validated [`Plan`].
+//!
+//! This module generates the outline of a call: acquire the lock, run the user's body, release the
+//! lock and convert errors. `options` generates the path, the idempotency key and the time limits.
+//! `transaction` generates the steps from BEGIN to COMMIT. The files in `golden/` show the output.
+//!
+//! The generated code uses hygienic names, so it cannot collide with the user's code. Calls that
+//! can cause a type error get the span of the user's tokens, so the error points at its cause.
+
+mod options;
+mod transaction;
+
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::{quote, quote_spanned};
+use syn::{
+    Token, Type, TypeInfer,
+    ext::IdentExt,
+    spanned::Spanned,
+    token::Brace,
+    visit_mut::{self, VisitMut},
+};
+
+use crate::{
+    boxed::Boxed,
+    connections::possible_connections,
+    errors::Warning,
+    function::{Body, Function},
+    injected::{Injected, Param},
+    plan::{Path, Plan, Shape, Source, Transaction},
+};
+
+/// Generates the annotated function, with its body wrapped in the locking code.
+pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> TokenStream {
+    // Without a database feature, no parameter can be a connection.
+    let mut connections =
+        if cfg!(feature = "transactional") { possible_connections(&function.sig) } else { Vec::new() };
+    if let Some(transaction) = &plan.transaction {
+        connections.retain(|name| !transaction.source.joins_parameter(&name.to_string()));
+    }
+    let name = function.sig.ident.unraw().to_string();
+    let expansion = Expansion { plan, name, connections, rt: runtime(plan.krate.as_ref()) };
+    let body = match &plan.shape {
+        Shape::Async { .. } => expansion.locked(body.brace, &body.tokens),
+        Shape::Boxed(boxed) => {
+            let Boxed { before, pin, inner, .. } = &**boxed;
+            let (attrs, stmts) = (&inner.attrs, &inner.block.stmts);
+            let locked = expansion.locked(inner.block.brace_token, &quote!(#(#stmts)*));
+            quote!(#(#before)* #pin(#(#attrs)* async move { #locked }))
+        }
+    };
+    function.with_body(&body)
+}
+
+/// Generates the function without any locking, for use next to compile errors.
+///
+/// The injected parameters become local variables with placeholder values. The body and the callers
+/// therefore still type-check, and the user sees no follow-up errors.
+pub(crate) fn without_lock(
+    krate: Option<&syn::Path>,
+    function: &Function,
+    injected: &Injected,
+) -> TokenStream {
+    let rt = runtime(krate);
+    let binds = injected.params().map(|param| bind(param, &quote!(#rt::missing())));
+    let tokens = function.body.as_ref().map(|body| &body.tokens);
+    function.with_body(&quote!(#(#binds)* #tokens))
+}
+
+struct Expansion<'a> {
+    plan: &'a Plan<'a>,
+    /// The name of the annotated function, without an `r#` prefix.
+    name: String,
+    /// The `&mut` parameters, any of which may be a database connection with an open transaction.
+    connections: Vec<Ident>,
+    /// The path of the `zklock::__private` module, which the generated code calls.
+    rt: TokenStream,
+}
+
+impl Expansion<'_> {
+    /// Generates the code that builds the path, acquires the lock, runs `body` and releases the
+    /// lock.
+    ///
+    /// The generated code awaits the body in place, because each async function that the body
+    /// passed through would store another copy of its future. The lock and the transaction are
+    /// declared outside of the body. On every exit, Rust therefore drops the body's variables
+    /// first, then the arguments that the body used, then the transaction, and the lock last.
+    fn locked(&self, brace: Brace, body: &TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        let [path, locks, call, guard, error, out] =
+            ["path", "locks", "call", "guard", "error", "out"].map(local);
+        let core = quote!(#rt::core);
+        let (ok, err) = (quote!(#core::result::Result::Ok), quote!(#core::result::Result::Err));
+        let key = self.path(&plan.path);
+        let is_list = matches!(plan.path, Path::List(_));
+        let warnings = self.warnings();
+        let (bind_locks, given_locks) = match &plan.locks {
+            // The type annotation triggers deref coercion, so the user may pass a `Locks`, a
+            // `&Locks` or an `Arc<Locks>`.
+            Some(given) => {
+                (quote!(let #locks: &#rt::Locks = &(#given);), quote!(#core::option::Option::Some(#locks)))
+            }
+            None => (TokenStream::new(), quote!(#core::option::Option::None)),
+        };
+        let lend_guard = plan.guard.map(|_| quote!(let #guard = &#call;));
+        let bind_guard =
+            plan.guard.map(|param| bind(param, &respan(&quote!(#rt::guard(#guard)), param.ty.span())));
+        let held = match &plan.transaction {
+            None => {
+                let body = self.body(brace, &quote!(#bind_guard), body);
+                let (keep, kept) = self.keep_lock(&call);
+                self.check_snapshots(
+                    &call,
+                    quote! {
+                        #keep
+                        let #out = #rt::run(&#call, #body).await;
+                        #kept
+                        // Only the error branch awaits. The body's result is never held across an
+                        // await, so it does not have to be `Send`.
+                        let #error = match #rt::leave(#call, #out) {
+                            #ok(#out) => return #out,
+                            #err(#error) => #error,
+                        };
+                        #err(#error.await)
+                    },
+                )
+            }
+            Some(transaction) => self.transaction(transaction, brace, &quote!(#bind_guard), body),
+        };
+        let fail = self.convert_error(&error);
+        let (once, path_of) = match &plan.once {
+            Some(once) => {
+                let name = local("once");
+                let path_of =
+                    if is_list { quote!(#rt::paths_of(&#name, #path)) } else { quote!(#rt::path_of(&#name)) };
+                (self.once(once, &path), path_of)
+            }
+            None => (TokenStream::new(), quote!(#path)),
+        };
+        let (bind_spec, spec) = self.spec();
+        let arguments = quote!(#spec, #given_locks, #path_of);
+        let enter = match plan.kind.as_ref().map(|kind| kind.expand(rt)) {
+            Some(kind) => quote!(#rt::enter_as(#kind, #arguments)),
+            None if is_list => quote!(#rt::enter_all(#arguments)),
+            None => quote!(#rt::enter(#arguments)),
+        };
+        let enter = match &plan.transaction {
+            _ if is_list || plan.kind.is_some() => enter,
+            // With these default options, the transaction can take the lock itself if the locks are
+            // stored in the same database. The runtime checks that condition.
+            Some(Transaction {
+                source: Source::Installed,
+                isolation: None,
+                unfenced: false,
+                requires_new: false,
+                ..
+            }) => {
+                let once = local("once");
+                let within = if plan.once.is_some() { quote!(within_once(&#once)) } else { quote!(within()) };
+                quote!({
+                    #[allow(unused_imports)]
+                    use #rt::Entrance as _;
+                    #enter.#within
+                })
+            }
+            _ => enter,
+        };
+        quote! {
+            #warnings
+            let #path = #key;
+            #once
+            #bind_locks
+            #bind_spec
+            let #out = match #enter.await {
+                #ok(#call) => {
+                    #lend_guard
+                    #held
+                }
+                #err(#error) => #err(#error),
+            };
+            match #out {
+                #ok(#out) => #out,
+                #err(#error) => return #fail,
+            }
+        }
+    }
+
+    /// Wraps the user's body in an async block that first binds the injected parameters.
+    ///
+    /// The body gets a nested block of its own. Otherwise, an item declared in the body could
+    /// shadow a type that the generated code copies from the signature.
+    fn body(&self, brace: Brace, binds: &TokenStream, body: &TokenStream) -> TokenStream {
+        let return_type_hint = self.return_type_hint();
+        let mut block = TokenStream::new();
+        brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
+        quote!(async move { #return_type_hint #binds #[allow(unused_braces)] #block })
+    }
+
+    /// Generates an unreachable `return` that fixes the output type of the async block.
+    ///
+    /// The compiler then knows the return type before it checks the body, so `?`, `into()` and type
+    /// errors behave as they do without the attribute.
+    fn return_type_hint(&self) -> TokenStream {
+        let (output, span) = self.plan.shape.output();
+        if let Type::Never(_) = output {
+            return TokenStream::new();
+        }
+        let mut output = output.clone();
+        InferImplTrait.visit_type_mut(&mut output);
+        let ret = Ident::new("ret", Span::mixed_site().located_at(span));
+        let rt = &self.rt;
+        let core = self.at_output(&quote!(#rt::core));
+        quote_spanned! {span=>
+            #[allow(unreachable_code, clippy::diverging_sub_expression)]
+            if let #core::option::Option::Some(#ret) = #core::option::Option::None::<#output> {
+                return #ret;
+            }
+        }
+    }
+
+    /// Generates the code that makes the compiler print the warnings of the plan.
+    ///
+    /// A procedural macro cannot emit warnings on stable Rust, so each warning is a call of a
+    /// deprecated function. Each function has its own block, which keeps its name out of the user's
+    /// scope.
+    fn warnings(&self) -> TokenStream {
+        let warn = |Warning { name, span, message }: &Warning| {
+            let name = Ident::new(name, Span::mixed_site().located_at(*span));
+            quote!({ #[deprecated(note = #message)] const fn #name() {} #name(); })
+        };
+        self.plan.warnings.iter().map(warn).collect()
+    }
+
+    /// Generates the expression that converts a lock error to the function's return type.
+    ///
+    /// No other generated code requires `FromLockError`, so a missing implementation causes exactly
+    /// one compile error.
+    fn convert_error(&self, error: &Ident) -> TokenStream {
+        let rt = &self.rt;
+        if let Some(on_error) = &self.plan.on_error {
+            return quote_spanned!(on_error.span()=> #on_error(#error));
+        }
+        let convert = self.at_output(&quote!(#rt::FromLockError::from_lock_error));
+        quote_spanned!(self.plan.shape.output().1=> #convert(#error))
+    }
+
+    /// Gives every token the location of the return type, so that type errors point there. If one
+    /// token kept its location, the compiler would underline the whole attribute instead.
+    fn at_output(&self, tokens: &TokenStream) -> TokenStream {
+        respan(tokens, self.plan.shape.output().1)
+    }
+}
+
+fn runtime(krate: Option<&syn::Path>) -> TokenStream {
+    krate.map_or_else(|| quote!(::zklock::__private), |krate| quote!(#krate::__private))
+}
+
+/// Returns a hygienic identifier, which the user's code can neither see nor shadow.
+fn local(name: &str) -> Ident {
+    Ident::new(name, Span::mixed_site())
+}
+
+/// Generates the `let` statement that binds an injected parameter to `value`, with the type that
+/// the user declared.
+fn bind(param: &Param, value: &TokenStream) -> TokenStream {
+    let Param { attrs, pat, ty, .. } = param;
+    quote!(#(#attrs)* let #pat: #ty = #value;)
+}
+
+fn respan(tokens: &TokenStream, span: Span) -> TokenStream {
+    tokens
+        .clone()
+        .into_iter()
+        .map(|mut token| {
+            token.set_span(token.span().located_at(span));
+            token
+        })
+        .collect()
+}
+
+/// Replaces each `impl Trait` in a type with `_`, because `impl Trait` is not allowed in the types
+/// of variables and expressions.
+struct InferImplTrait;
+
+impl VisitMut for InferImplTrait {
+    fn visit_type_mut(&mut self, ty: &mut Type) {
+        if let Type::ImplTrait(opaque) = ty {
+            let underscore_token = Token![_](opaque.impl_token.span);
+            *ty = Type::Infer(TypeInfer { attrs: Vec::new(), underscore_token });
+        } else {
+            visit_mut::visit_type_mut(self, ty);
+        }
+    }
+}

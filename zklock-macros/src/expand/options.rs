@@ -1,0 +1,144 @@
+//! Generates the values that describe the attribute's options to the runtime.
+
+use std::time::Duration;
+
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::{quote, quote_spanned};
+use syn::spanned::Spanned;
+
+use super::{Expansion, local, respan};
+use crate::{
+    once::Once,
+    plan::Path,
+    template::{Part, Template},
+    values::Limit,
+};
+
+impl Expansion<'_> {
+    pub(super) fn path(&self, path: &Path) -> TokenStream {
+        let rt = &self.rt;
+        let Template { span, segments, .. } = match path {
+            Path::Template(template) => template,
+            Path::Expression(path) => return quote!(#rt::ready_path(#path)),
+            Path::List(paths) => {
+                let paths = paths.iter().map(|path| self.path(path));
+                return quote!(#rt::paths([#(#paths),*]));
+            }
+        };
+        let parts = segments.iter().map(|segment| self.parts(segment));
+        let values = values(segments.iter().flatten(), *span);
+        quote!(#rt::path(const { &[#(#parts),*] }, #values))
+    }
+
+    /// Generates the statement that builds the idempotency key for `once`. The statement runs
+    /// before the lock is acquired.
+    pub(super) fn once(&self, once: &Once, path: &Ident) -> TokenStream {
+        let rt = &self.rt;
+        let core = quote!(#rt::core);
+        let Once { template, key, same, span, keep } = once;
+        let option = |value: Option<TokenStream>| {
+            value.map_or_else(
+                || quote!(#core::option::Option::None),
+                |value| quote!(#core::option::Option::Some(#value)),
+            )
+        };
+        let template = option(template.as_ref().map(|template| quote!(#template)));
+        let keep = option(keep.map(|keep| self.duration(keep)));
+        let (key_values, same_values) = (values(key, *span), values(same, *span));
+        let (key, same) = (self.parts(key), self.parts(same));
+        let binding = local("once");
+        let (once, path) = match self.plan.path {
+            Path::List(_) => (quote!(#rt::once_all), quote!(&#path)),
+            Path::Template(_) | Path::Expression(_) => (quote!(#rt::once), quote!(#path)),
+        };
+        quote! {
+            let #binding = #once(
+                const { &#rt::OnceSpec {
+                    function: {
+                        fn here() -> &'static #core::primitive::str {
+                            #core::any::type_name_of_val(&here)
+                        }
+                        here
+                    },
+                    template: #template,
+                    key: #key,
+                    same: #same,
+                    keep: #keep,
+                } },
+                #path,
+                #key_values,
+                #same_values,
+            );
+        }
+    }
+
+    /// Generates the runtime's `Spec`, which holds the function name, `fair`, `timeout` and `wait`.
+    ///
+    /// Returns a statement that declares the value and an expression that borrows it. The statement
+    /// is empty if the value is constant. An inline `const` block is used instead of an item, so
+    /// that no name leaks into the user's scope.
+    pub(super) fn spec(&self) -> (TokenStream, TokenStream) {
+        let Self { plan, name, rt, .. } = self;
+        let (fair, timeout, wait) = (plan.fair, self.limit(&plan.timeout), self.limit(&plan.wait));
+        let value = quote! {
+            #rt::Spec {
+                function: #rt::core::concat!(#rt::core::module_path!(), "::", #name),
+                fair: #fair,
+                timeout: #timeout,
+                wait: #wait,
+            }
+        };
+        if let (Limit::Expression(_), _) | (_, Limit::Expression(_)) = (&plan.timeout, &plan.wait) {
+            // A separate `let` statement ends the temporary borrows of the user's expressions
+            // before the first await.
+            let spec = local("spec");
+            return (quote!(let #spec = #value;), quote!(&#spec));
+        }
+        (TokenStream::new(), quote!(const { &#value }))
+    }
+
+    /// Generates a constant slice that describes the text and the placeholders of `parts` to the
+    /// runtime.
+    fn parts(&self, parts: &[Part]) -> TokenStream {
+        let rt = &self.rt;
+        let parts = parts.iter().map(|part| match part {
+            Part::Text(text) => quote!(#rt::Part::Text(#text)),
+            Part::Value { name, .. } => quote!(#rt::Part::Value(#name)),
+        });
+        quote!(&[#(#parts),*])
+    }
+
+    fn limit(&self, limit: &Limit) -> TokenStream {
+        let rt = &self.rt;
+        match limit {
+            Limit::Expression(limit) => {
+                let convert = respan(&quote!(#rt::limit), limit.span());
+                quote_spanned!(limit.span()=> #convert(#limit))
+            }
+            Limit::Default => quote!(#rt::Limit::Default),
+            Limit::None => quote!(#rt::Limit::None),
+            Limit::Some(duration) => {
+                let duration = self.duration(*duration);
+                quote!(#rt::Limit::Some(#duration))
+            }
+        }
+    }
+
+    fn duration(&self, duration: Duration) -> TokenStream {
+        let rt = &self.rt;
+        let (secs, nanos) = (duration.as_secs(), duration.subsec_nanos());
+        quote!(#rt::core::time::Duration::new(#secs, #nanos))
+    }
+}
+
+/// Generates a slice of references to the values of the placeholders in `parts`.
+///
+/// The references get the `span` of the string literal, so that an error about a missing `Display`
+/// implementation points at the literal.
+fn values<'a>(parts: impl IntoIterator<Item = &'a Part>, span: Span) -> TokenStream {
+    let values = parts.into_iter().filter_map(|part| match part {
+        Part::Text(_) => None,
+        Part::Value { value, .. } => Some(quote_spanned!(span=> &#value)),
+    });
+    quote!(&[#(#values),*])
+}

@@ -1,0 +1,155 @@
+//! Generates the code for the function's own transaction and for transactions that callers pass in.
+
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::quote;
+use syn::{spanned::Spanned, token::Brace};
+
+use super::{Expansion, bind, local, respan};
+use crate::plan::{Source, Transaction};
+
+impl Expansion<'_> {
+    /// Generates the code that begins the transaction, runs `body`, commits or rolls back, and
+    /// releases the lock.
+    pub(super) fn transaction(
+        &self,
+        transaction: &Transaction<'_>,
+        brace: Brace,
+        binds: &TokenStream,
+        body: &TokenStream,
+    ) -> TokenStream {
+        let rt = &self.rt;
+        let [call, tx, slot, lent, error, out, once] =
+            ["call", "tx", "slot", "lent", "error", "out", "once"].map(local);
+        let core = quote!(#rt::core);
+        let (ok, err) = (quote!(#core::result::Result::Ok), quote!(#core::result::Result::Err));
+        let Transaction { param, connection, source, isolation, unfenced, requires_new, commit_if } =
+            transaction;
+        let isolation = if let Some(isolation) = isolation {
+            let level = Ident::new(isolation.level, Span::call_site());
+            quote!(#core::option::Option::Some(#rt::Isolation::#level))
+        } else {
+            quote!(#core::option::Option::None)
+        };
+        let spec = quote! {
+            const { &#rt::TxSpec { isolation: #isolation, unfenced: #unfenced, requires_new: #requires_new } }
+        };
+        let (keep, kept) = self.keep_lock(&call);
+        // The span of the `pool` expression is kept, so that a type error about the pool points at
+        // that expression.
+        let (source, pool) = match source {
+            Source::Installed => (quote!(#rt::Installed), None),
+            Source::Reference(source) => (quote!(#source), Some(source.span())),
+            Source::Join(source) => (respan(&quote!(&mut *#source), source.span()), Some(source.span())),
+            Source::Pool(source) => (respan(&quote!(&(#source)), source.span()), Some(source.span())),
+        };
+        // Wrapping the function in a closure makes the compiler report a mismatched signature only
+        // once.
+        let commits = {
+            let span = commit_if.as_ref().map_or_else(|| self.plan.shape.output().1, Spanned::span);
+            let out = Ident::new("out", Span::mixed_site().located_at(span));
+            let commits =
+                commit_if.as_ref().map_or_else(|| quote!(#rt::Commits::commits), |path| quote!(#path));
+            respan(&quote!(|#out| #commits(#out)), span)
+        };
+        // Every call that depends on the connection type gets the span of that type. If the type is
+        // not a connection, the compiler then merges the errors into one that points at the type.
+        let on_type = |tokens: TokenStream| respan(&tokens, connection.span());
+        let begin = if self.plan.once.is_some() {
+            quote!(#rt::begin_once::<#connection, _>(&#call, #spec, #source, #once).await)
+        } else {
+            quote!(#rt::begin::<#connection, _>(&#call, #spec, #source).await)
+        };
+        let begin = match pool {
+            Some(span) => respan(&begin, span),
+            None => on_type(begin),
+        };
+        let open = on_type(quote!(#rt::open::<#connection>(&mut #tx).await));
+        let close = on_type(quote!(#rt::close::<#connection, _>(&#call, #slot, #out, #commits).await));
+        let bind_tx = bind(param, &on_type(quote!(#rt::param::<#connection>(#lent))));
+        let body = self.body(brace, &quote!(#bind_tx #binds), body);
+        let run = quote! {
+            match #open {
+                #ok(mut #slot) => {
+                    let #lent = &mut #slot;
+                    let #out = #rt::run(&#call, #body).await;
+                    #close
+                }
+                #err(#error) => #err(#error),
+            }
+        };
+        let run = if self.plan.once.is_some() {
+            // `once` stores the return value, so an error about a missing `Replay` implementation
+            // must point at the return type.
+            let answers = self.at_output(&quote!(#rt::answers()));
+            let kept = local("answers");
+            quote! {{
+                let #kept = #answers;
+                match #rt::earlier(&#call, &mut #tx, &#kept) {
+                    #core::option::Option::Some(#out) => #out,
+                    #core::option::Option::None => {
+                        let #out = #run;
+                        #rt::note(&#call, &mut #tx, &#kept, #out).await
+                    }
+                }
+            }}
+        } else {
+            run
+        };
+        quote! {
+            match #begin {
+                #ok(mut #tx) => {
+                    #keep
+                    let #out = #run;
+                    #kept
+                    #rt::finish(#call, #tx, #out).await
+                }
+                #err(#error) => #rt::abandon(#call, #error).await,
+            }
+        }
+    }
+
+    /// Generates a check of each connection parameter, followed by `rest`.
+    ///
+    /// A transaction that the caller passed in may read from a snapshot that is older than the
+    /// lock. If the check returns an error, the generated code returns that error instead of
+    /// running `rest`.
+    pub(super) fn check_snapshots(&self, call: &Ident, rest: TokenStream) -> TokenStream {
+        let Self { connections, rt, .. } = self;
+        if connections.is_empty() {
+            return rest;
+        }
+        let (error, err) = (local("error"), quote!(#rt::core::result::Result::Err));
+        quote! {
+            #(if let #err(#error) = {
+                #[allow(unused_imports)]
+                use #rt::Unwatched as _;
+                #rt::Snapshot(&mut *#connections).watch(&#call).await
+            } {
+                #err(#error)
+            } else)* {
+                #rest
+            }
+        }
+    }
+
+    /// Generates the statements that keep the lock until the caller's transaction ends, if the
+    /// caller passed one in.
+    ///
+    /// The first statement goes before the body and creates a value for each `&mut` parameter. The
+    /// second goes after the body and drops those values, which hands the lock to the transaction.
+    pub(super) fn keep_lock(&self, call: &Ident) -> (TokenStream, TokenStream) {
+        let Self { connections, rt, .. } = self;
+        if connections.is_empty() {
+            return (TokenStream::new(), TokenStream::new());
+        }
+        let kept = local("kept");
+        let keep = quote! {
+            let #kept = {
+                #[allow(unused_imports)]
+                use #rt::{AnythingElse as _, Connection as _};
+                (#((&#rt::Argument(&*#connections)).keep(&#call),)*)
+            };
+        };
+        (keep, quote!(#[allow(clippy::drop_non_drop)] #rt::core::mem::drop(#kept);))
+    }
+}
