@@ -1,4 +1,5 @@
-//! What the attribute costs: the same function plain and annotated, on locks in memory that nobody else wants.
+//! Measures the overhead of `#[zk_lock]` by comparing a plain function with annotated ones on
+//! uncontended in-memory locks.
 #![allow(missing_docs)]
 
 mod common;
@@ -10,21 +11,21 @@ use divan::{Bencher, Divan};
 use zklock::{Error, Guard, Locks, zk_lock};
 
 fn main() {
-    // Many calls a sample: a clock that is read for each would be a good part of the figure. `fastest` says most where
-    // others are at work on the machine.
+    // Each sample runs 100 calls, because reading the clock for every call would distort the
+    // result. On a busy machine, the `fastest` column is the most reliable.
     Divan::from_args().sample_size(100).sample_count(500).main();
 }
 
 #[divan::bench]
 fn plain(bencher: Bencher<'_, '_>) {
-    #[expect(clippy::unused_async, reason = "as the annotated ones are")]
+    #[expect(clippy::unused_async, reason = "the annotated functions are async too")]
     async fn add(id: u64) -> Result<u64, Error> {
         Ok(black_box(id) + 1)
     }
     bencher.bench_local(|| at_once(add(black_box(41))));
 }
 
-/// Plus what a path costs that is a constant.
+/// Locks a path without placeholders.
 #[divan::bench]
 fn fixed_path(bencher: Bencher<'_, '_>) {
     #[zk_lock(path = "/jobs/nightly", locks = locks)]
@@ -42,7 +43,7 @@ fn path_of_arguments(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| at_once(order(&locks, black_box(41))));
 }
 
-/// As services use it: the `Locks` that is installed.
+/// Uses the globally installed `Locks`, as most services do.
 #[divan::bench]
 fn installed(bencher: Bencher<'_, '_>) {
     #[zk_lock(path = "/orders/{id}")]
@@ -65,7 +66,7 @@ fn with_guard(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| at_once(add(&locks, black_box(41))));
 }
 
-/// Inside a call that has the lock already; the figure is that of both.
+/// Locks a path inside a call that already holds it. The time covers both calls.
 #[divan::bench]
 fn entered_again(bencher: Bencher<'_, '_>) {
     #[zk_lock(path = "/orders/{id}", locks = locks)]
@@ -76,7 +77,7 @@ fn entered_again(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| at_once(outer(&locks, black_box(41))));
 }
 
-/// Among many others that are held.
+/// Locks a path while `held` other paths are locked.
 #[divan::bench(args = [100, 10_000])]
 fn beside(bencher: Bencher<'_, '_>, held: u64) {
     let locks = Locks::memory();

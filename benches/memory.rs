@@ -1,4 +1,5 @@
-//! Locks in memory, without the attribute: free ones, busy ones, and what is handed over.
+//! Measures in-memory locks without the attribute: acquiring a free lock, trying a busy one, and
+//! handing a lock to a waiter.
 #![allow(missing_docs)]
 
 mod common;
@@ -10,8 +11,8 @@ use divan::{Bencher, Divan, black_box};
 use zklock::{Error, Guard, LockPath, Locks};
 
 fn main() {
-    // Many calls a sample: a clock that is read for each would be a good part of the figure. `fastest` says most where
-    // others are at work on the machine.
+    // Each sample runs 100 calls, because reading the clock for every call would distort the
+    // result. On a busy machine, the `fastest` column is the most reliable.
     Divan::from_args().sample_size(100).sample_count(500).main();
 }
 
@@ -22,11 +23,12 @@ fn order(id: u64) -> LockPath {
 #[divan::bench(args = [true, false])]
 fn acquire_and_drop(bencher: Bencher<'_, '_>, fair: bool) {
     let (locks, path) = (Locks::memory(), order(42));
-    // Dropped here: what a benchmark returns is kept for a while.
+    // The closure drops the guard itself. Divan keeps returned values alive for a while, so a
+    // returned guard would block the next iteration.
     bencher.bench_local(|| drop(at_once(locks.mutex(&path).fair(fair).acquire()).expect("it is free")));
 }
 
-/// Each a path that was never used before.
+/// Locks a new path in every iteration.
 #[divan::bench]
 fn acquire_and_drop_new_path(bencher: Bencher<'_, '_>) {
     let locks = Locks::memory();
@@ -56,7 +58,8 @@ fn try_acquire_of_a_busy_one(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// To the first of so many that wait; the next one queues behind them.
+/// Hands the lock to the first of `waiters` waiters. Each iteration adds a new waiter, so the
+/// length of the queue stays the same.
 #[divan::bench(args = [1, 100, 10_000])]
 fn hand_over(bencher: Bencher<'_, '_>, waiters: usize) {
     let (locks, path) = (Locks::memory(), order(42));

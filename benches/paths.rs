@@ -1,4 +1,5 @@
-//! How long it takes to make a path: as the annotation does of its template, and by hand.
+//! Measures how long it takes to build a `LockPath`, from a template as the attribute does, and by
+//! hand.
 #![allow(missing_docs)]
 
 use divan::{Bencher, Divan, black_box};
@@ -8,14 +9,14 @@ use zklock::{
 };
 
 fn main() {
-    // Many calls a sample: a clock that is read for each would be a good part of the figure. `fastest` says most where
-    // others are at work on the machine.
+    // Each sample runs 100 calls, because reading the clock for every call would distort the
+    // result. On a busy machine, the `fastest` column is the most reliable.
     Divan::from_args().sample_size(100).sample_count(500).main();
 }
 
-/// `/orders/{id}`
+/// The parsed form of the template `/orders/{id}`.
 const ORDER: &[&[Part]] = &[&[Part::Text("orders")], &[Part::Value("id")]];
-/// `/tenants/{tenant}/accounts/{from}-{to}`
+/// The parsed form of the template `/tenants/{tenant}/accounts/{from}-{to}`.
 const TRANSFER: &[&[Part]] = &[
     &[Part::Text("tenants")],
     &[Part::Value("tenant")],
@@ -38,7 +39,7 @@ fn template_with_text_to_escape() -> LockPath {
     path(ORDER, &[&black_box("Müller & Söhne/Köln")]).expect("it is a path")
 }
 
-/// As long as a value may be, and longer: it is cut, and hashed.
+/// A value of 128 bytes is the longest that is kept whole. A longer value is truncated and hashed.
 #[divan::bench(args = [128, 129])]
 fn template_with_text_of_length(bencher: Bencher<'_, '_>, length: usize) {
     let value = "x".repeat(length);

@@ -1,7 +1,12 @@
-//! A payment with an `Idempotency-Key`, as a web service takes it: however often a client sends it, it is paid once.
+//! A payment endpoint that accepts an `Idempotency-Key` header. However often a client sends the
+//! request, the service makes the payment once.
 //!
-//! `cargo run --example idempotency_key --features sqlite` listens on port 8080:
-//! `curl -i -H 'Idempotency-Key: 1' 'http://127.0.0.1:8080/payments?account=7&cents=100' -X POST`
+//! Start the service on port 8080 and send a payment:
+//!
+//! ```sh
+//! cargo run --example idempotency_key --features sqlite
+//! curl -i -H 'Idempotency-Key: 1' 'http://127.0.0.1:8080/payments?account=7&cents=100' -X POST
+//! ```
 
 use axum::{
     Router,
@@ -22,7 +27,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     Ok(axum::serve(listener, service(pool).await?).await?)
 }
 
-/// One lock for each key: who asks again while the first one runs is told so at once, and does not wait.
+/// Records a payment once per key. Each key has its own lock, and `wait = "0s"` makes a retry fail
+/// immediately with `Error::Busy` while the first request is still running.
 #[zk_lock(
     path = "/payments/{key}",
     once,
@@ -50,7 +56,7 @@ pub(crate) async fn service(pool: SqlitePool) -> Result<Router, Problem> {
     )
     .execute(&pool)
     .await?;
-    // In production the address of the servers that all instances share.
+    // In production, use the address of a lock store that all instances share.
     let locks = Locks::builder("memory:").pool(pool).connect().await?;
     Ok(Router::new().route("/payments", post(handle)).with_state(locks))
 }
@@ -70,7 +76,7 @@ async fn handle(
         return (StatusCode::BAD_REQUEST, "the header Idempotency-Key is missing".to_owned());
     };
     match pay(&locks, key, payment.account, payment.cents).await {
-        // The same number for every request with this key.
+        // Every request with this key gets the same payment id.
         Ok(id) => (StatusCode::OK, format!("payment {id}")),
         Err(Problem::Lock(error)) => (status(&error), error.to_string()),
         Err(Problem::Database(error)) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
@@ -79,13 +85,14 @@ async fn handle(
 
 fn status(error: &Error) -> StatusCode {
     match error {
-        // An empty key.
+        // The client sent an empty key.
         Error::InvalidKey { .. } | Error::InvalidPath { .. } => StatusCode::BAD_REQUEST,
-        // The first request with this key is being worked on.
+        // The first request with this key is still running.
         Error::Busy { .. } => StatusCode::CONFLICT,
-        // The key of another payment.
+        // The client has already used this key for a different payment.
         Error::KeyReused { .. } => StatusCode::UNPROCESSABLE_ENTITY,
-        // The client sends it again: also after a COMMIT whose answer was lost.
+        // The client should retry. With `once`, a retry is safe even if the reply to COMMIT was
+        // lost.
         error if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }

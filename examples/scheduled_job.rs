@@ -1,7 +1,8 @@
-//! A job that every instance schedules, and that takes effect once for each due time.
+//! A job that every instance schedules, but that commits only once per due time.
 //!
-//! Start several of `cargo run --example scheduled_job --features sqlite -- interval` (or `cron`, or `apalis`) in one folder.
-//! Every five seconds one of them writes the report.
+//! Run `cargo run --example scheduled_job --features sqlite -- interval` several times in one
+//! directory. Every five seconds, one of the processes writes the report. Pass `cron` or `apalis`
+//! instead of `interval` to use those schedulers.
 
 use std::time::{Duration, SystemTime};
 
@@ -33,7 +34,8 @@ pub(crate) async fn start(pool: SqlitePool) -> anyhow::Result<Locks> {
     Ok(Locks::database(pool).await?)
 }
 
-/// The key is the time at which the job is due, in seconds since 1970. Returns the instance that has written the report.
+/// Writes the report for `due` and returns the instance that wrote it. The due time, in seconds
+/// since the Unix epoch, is the idempotency key.
 #[zk_lock(path = "/jobs/report", once = "{due}", keep = "7d", timeout = "1m", wait = "2m", transactional)]
 pub(crate) async fn report(due: u64, instance: u32, #[tx] tx: &mut SqliteConnection) -> anyhow::Result<u32> {
     let insert = sqlx::query("INSERT INTO reports (due, author) VALUES ($1, $2)");
@@ -41,7 +43,7 @@ pub(crate) async fn report(due: u64, instance: u32, #[tx] tx: &mut SqliteConnect
     Ok(instance)
 }
 
-/// Calls `job` with the due time, every `period` seconds. The period divides a minute.
+/// Calls `job` with the due time every `period` seconds. `period` must be a divisor of 60.
 pub(crate) async fn schedule<J, F>(scheduler: &str, period: u64, job: J) -> anyhow::Result<()>
 where
     J: Fn(u64) -> F + Clone + Send + Sync + 'static,
@@ -49,8 +51,9 @@ where
 {
     let expression = format!("*/{period} * * * * *");
     match scheduler {
-        // An interval counts from the start of the process. It ticks more often than the job is due, so that it skips no
-        // period; the further calls are repeats, or retries after a failure.
+        // A tokio interval is aligned to the start of the process, not to the clock. It ticks twice
+        // per period so that it never skips one. The extra call returns the stored result, or
+        // retries the job if the first call failed.
         "interval" => {
             let mut ticks = tokio::time::interval(Duration::from_secs(period) / 2);
             loop {
@@ -58,14 +61,16 @@ where
                 job(last_due(period)).await;
             }
         }
-        // tokio-cron-scheduler does not pass the due time.
+        // tokio-cron-scheduler does not pass the due time to the job, so the job derives it from
+        // the clock.
         "cron" => {
             let scheduler = JobScheduler::new().await?;
             scheduler.add(Job::new_async(expression, move |_, _| Box::pin(job(last_due(period))))?).await?;
             scheduler.start().await?;
             std::future::pending().await
         }
-        // apalis does. Its worker ends when it finds a tick in the past, as after a pause of the process.
+        // apalis passes the due time with each tick. Its worker exits when a tick is in the past,
+        // for example after the process was paused, so this loop restarts the worker.
         "apalis" => loop {
             let (job, ticks) = (job.clone(), CronScheduler::new(expression.parse::<cron::Schedule>()?));
             let worker = WorkerBuilder::new("report")
@@ -79,7 +84,7 @@ where
     }
 }
 
-/// The current time, rounded down to the period.
+/// Returns the current Unix time, rounded down to a multiple of `period` seconds.
 fn last_due(period: u64) -> u64 {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     now - now % period

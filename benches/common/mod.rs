@@ -1,4 +1,5 @@
-//! What all benchmarks need.
+//! Helpers that let the benchmarks poll futures without an async runtime, whose overhead would
+//! distort the results.
 #![allow(dead_code)]
 
 use std::{
@@ -7,7 +8,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// The value of a future that has nothing to wait for: the runtime is not what is measured.
+/// Polls `future` once and returns its output. Panics if the future is not ready.
 pub(crate) fn at_once<F: Future>(future: F) -> F::Output {
     match poll(pin!(future)) {
         Poll::Ready(output) => output,

@@ -323,10 +323,10 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// | `Lost` | The lock was lost while the call held it. |
 /// | `InvalidPath` | The path is invalid, for example because a value is empty. |
 /// | `NotInstalled` | The call found no `Locks` to use. |
-/// | `Fenced` | A newer holder has already begun its transaction. |
+/// | `Fenced` | A newer holder has already begun its transaction, so this one was rolled back. |
 /// | `NotCommitted` | The transaction did not commit. |
 /// | `CommitUnknown` | zklock could not find out whether the transaction committed. |
-/// | `TransactionEnded` | The transaction ended before the body returned. |
+/// | `TransactionEnded` | The transaction ended before zklock could commit it. Some writes may have been committed. |
 ///
 /// # Cancel safety
 ///

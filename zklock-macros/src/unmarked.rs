@@ -72,13 +72,13 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
                 (
                     connection.span(),
                     "that `#[zk_lock]` did not begin may commit after the lock is released; \
-                 write",
+                     write",
                 )
             } else if hides_connection(&param.ty, sig) {
                 (
                     param.ty.span(),
                     "may commit after the lock is released; change the parameter to a `&mut` \
-                 connection, write",
+                     connection, write",
                 )
             } else {
                 return None;

@@ -1,3 +1,5 @@
+//! Maps the errors of the handlers to HTTP responses.
+
 use std::fmt;
 
 use axum::{
@@ -8,7 +10,8 @@ use axum::{
 use serde_json::json;
 use zklock::sqlx;
 
-/// Why there is no receipt. `From<zklock::Error>` is all that the annotation asks of it.
+/// The error type of the handlers. `#[zk_lock]` only requires that it implements
+/// `From<zklock::Error>`.
 #[derive(Debug)]
 pub(crate) enum Failure {
     Lock(zklock::Error),
@@ -30,13 +33,15 @@ impl From<sqlx::Error> for Failure {
 }
 
 impl Failure {
-    /// Whether the same request may be sent again. One that may have had an effect is not to be repeated unseen.
+    /// Returns `true` if the client may safely send the same request again. A request whose writes
+    /// may have been committed is not retryable.
     fn is_retryable(&self) -> bool {
-        // A process that ends says `Closed` to those who still waited; the other one will serve them.
+        // A process that is shutting down fails its waiting calls with `Closed`. Their bodies never
+        // ran, so another process can serve the retry.
         matches!(self, Self::Lock(error) if error.is_retryable() || matches!(error, zklock::Error::Closed))
     }
 
-    /// What HTTP says, and one word for programs.
+    /// Returns the HTTP status and a machine-readable error code.
     fn kind(&self) -> (StatusCode, &'static str) {
         use zklock::Error;
         match self {
@@ -73,7 +78,7 @@ impl fmt::Display for Failure {
             Self::Lock(error) => error.fmt(f),
             Self::Database(error) => error.fmt(f),
             Self::Declined => f.write_str("the card was declined"),
-            Self::NoSuchOrder(id) => write!(f, "there is no order {id}; there are 7 and 42"),
+            Self::NoSuchOrder(id) => write!(f, "order {id} does not exist; use order 7 or 42"),
         }
     }
 }

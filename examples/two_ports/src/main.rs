@@ -1,7 +1,12 @@
-//! Two web servers that share one lock: what zklock does, on one page.
+//! A demo of zklock: two web servers share one lock, and a web page shows their calls on a
+//! timeline.
 //!
-//! `cargo run -p two_ports`, then open <http://localhost:8080>; or `cargo run -p two_ports -- --drive` to have the story
-//! told in the terminal. What is locked, and how, is in `orders.rs`: read that first.
+//! Run `cargo run -p two_ports` and open <http://localhost:8080>, or run `cargo run -p two_ports --
+//! --drive` for a scripted run in the terminal.
+//!
+//! Start reading at `orders.rs`, which contains the locked handlers. `database` connects them to a
+//! database, and `failure` maps their errors to HTTP responses. `timeline` turns zklock's tracing
+//! spans into events, which `server` streams to the page and `drive` checks.
 // `orders.rs` is compiled once for each type of database.
 #![allow(clippy::duplicate_mod)]
 
@@ -27,42 +32,46 @@ use crate::{
 #[derive(Parser)]
 #[command(
     version,
-    after_help = "Without --url and --database, the orders and their locks are in files beside this program, which all processes on this \
-                  machine share. One more of them:\n  two_ports --port 8082"
+    after_help = "Without --url and --database, the orders and their locks are stored in files next to this program, \
+                  which all demo processes on this machine share. To start another process:\n  two_ports --port 8082"
 )]
 struct Args {
-    /// The ports; one alone gives one server, so that two processes can be run. 0 is any that is free
+    /// The ports to listen on. Pass a single port to run one server per process, or 0 to pick a
+    /// free port
     #[arg(long = "port", value_name = "PORT", value_delimiter = ',', num_args = 1.., default_values_t = [8080, 8081])]
     ports: Vec<u16>,
-    /// Where to listen; 0.0.0.0 lets others in
+    /// The address to listen on. Use 0.0.0.0 to accept connections from other machines
     #[arg(long, default_value = "127.0.0.1")]
     host: String,
-    /// Where the locks live: `zk://host:2181/chroot`, `redis://host`, or `memory:` for those of this process alone [default: with the orders]
+    /// The lock store: `zk://host:2181/chroot`, `redis://host`, or `memory:` for locks within this
+    /// process [default: the database of the orders]
     #[arg(long, value_name = "URL")]
     url: Option<String>,
-    /// Where the orders are: `postgres://..`, `mysql://..` or `sqlite:file` [default: a file beside this program; a temporary one with
-    /// --url or --drive]
+    /// The database of the orders: `postgres://..`, `mysql://..` or `sqlite:file` [default: a file
+    /// next to this program, or a temporary file with --url or --drive]
     #[arg(long, value_name = "URL")]
     database: Option<String>,
-    /// The server of another process, for the page to show [default: 8080 and 8081]
+    /// The URL of another process's server, which the page also shows [default: ports 8080 and
+    /// 8081]
     #[arg(long = "peer", value_name = "URL")]
     peers: Vec<String>,
-    /// Plays the story by itself, prints it, checks it, and ends
+    /// Runs the scripted scenarios, prints and checks the results, and exits
     #[arg(long)]
     drive: bool,
 }
 
-/// How long calls may go on when the process is asked to end: a little longer than the longest `timeout` in `orders.rs`.
-const PATIENCE: Duration = Duration::from_secs(6);
+/// How long running calls may continue after a shutdown signal. This is slightly more than the
+/// longest `timeout` in `orders.rs`.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    // One thread may be blocked by a body on purpose.
+    // The `blocks` handler blocks a worker thread on purpose, so the runtime needs spare workers.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build();
     let ended = match runtime {
         Ok(runtime) => {
             let ended = runtime.block_on(run(args));
-            // That blocked thread must not keep the process.
+            // A normal shutdown would wait for a blocked worker thread and keep the process alive.
             runtime.shutdown_background();
             ended
         }
@@ -74,7 +83,8 @@ fn main() -> ExitCode {
     })
 }
 
-/// All or nothing: ports, database and locks are there before the first request is answered.
+/// Runs the demo. It binds all ports and connects to the database and the lock store before it
+/// serves a request, so a startup error never leaves it half running.
 async fn run(args: Args) -> Result<ExitCode, String> {
     let mut servers = Vec::new();
     for &port in &args.ports {
@@ -83,10 +93,10 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let ports: Vec<u16> = servers.iter().map(|server| server.port).collect();
     let both = <[u16; 2]>::try_from(&*ports);
     if args.drive && both.is_err() {
-        return Err("--drive plays on two ports: give none, or two".to_owned());
+        return Err("--drive needs two ports; omit --port or pass exactly two".to_owned());
     }
 
-    // Gone with the process, unless it is killed.
+    // The temporary directory is deleted when the process exits, unless the process is killed.
     let folder = match &args.database {
         None if args.drive || args.url.is_some() => {
             let folder = tempfile::Builder::new().prefix("two_ports-").tempdir();
@@ -97,7 +107,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let database = match (&args.database, &folder) {
         (Some(database), _) => database.clone(),
         (None, Some(folder)) => format!("sqlite:{}", folder.path().join("orders.db").display()),
-        (None, None) => beside_program()?,
+        (None, None) => default_database()?,
     };
     let timeline = Timeline::start();
     let (locks, orders) = database::open(&database, args.url.as_deref()).await?;
@@ -119,31 +129,35 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let ended = match both {
         Ok(ports) if args.drive => drive(&args.host, ports, &timeline).await,
         _ => {
-            let asked_to_end = asked_to_end().map_err(|error| format!("cannot wait for signals: {error}"))?;
+            let shutdown_signal =
+                shutdown_signal().map_err(|error| format!("cannot wait for signals: {error}"))?;
             announce(&args, &ports);
-            asked_to_end.await;
+            shutdown_signal.await;
             Ok(ExitCode::SUCCESS)
         }
     };
 
-    // No new requests, and those under way may end. What is left is stopped by `close`, which gives the locks back, so that
-    // the other process takes over at once. Then the last answers.
+    // Stop accepting requests and let the running ones finish. `close` then cancels the remaining
+    // calls and releases their locks, so that another process can take over immediately. The last
+    // second lets the cancelled calls send their error responses.
     let _ = stop.send(true);
-    let _ = timeout(PATIENCE, async { while serving.join_next().await.is_some() {} }).await;
+    let _ = timeout(SHUTDOWN_TIMEOUT, async { while serving.join_next().await.is_some() {} }).await;
     locks.close().await;
     let _ = timeout(Duration::from_secs(1), serving.join_all()).await;
     ended
 }
 
-/// The file that all processes on this machine share.
-fn beside_program() -> Result<String, String> {
+/// Returns the URL of the SQLite file next to the executable, which all demo processes on this
+/// machine share.
+fn default_database() -> Result<String, String> {
     let program = env::current_exe();
-    let program = program.map_err(|error| format!("where is this program? Give --database ({error})"))?;
+    let program = program
+        .map_err(|error| format!("cannot find the path of this program ({error}); pass --database"))?;
     Ok(format!("sqlite:{}", program.with_file_name("two_ports.db").display()))
 }
 
 fn peers(args: &Args, ports: &[u16], own: u16) -> Vec<String> {
-    // One port alone stands beside another process.
+    // A process with a single port assumes that another process serves the default ports.
     let all = if let [_] = ports { &[8080, 8081] } else { ports };
     if args.peers.is_empty() {
         all.iter().filter(|port| **port != own).map(|port| format!(":{port}")).collect()
@@ -159,15 +173,16 @@ fn announce(args: &Args, ports: &[u16]) {
     let is_alone = args.url.as_deref() == Some("memory:") || args.url.is_some() && args.database.is_none();
     if let ([_], true) = (ports, is_alone) {
         eprintln!(
-            "two_ports: locks in memory and a temporary database are this process's own; for two processes on this machine give \
-             neither --url nor --database, for others give both the same"
+            "two_ports: other processes cannot see in-memory locks or a temporary database; to share them \
+             on this machine, omit --url and --database, or pass the same values to every process"
         );
     }
 }
 
-/// Resolves on Ctrl-C and on SIGTERM, from the moment of the call on.
+/// Returns a future that resolves on Ctrl-C or SIGTERM. The signal handlers are installed
+/// immediately, before the future is first polled.
 #[cfg(unix)]
-fn asked_to_end() -> io::Result<impl Future<Output = ()>> {
+fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     Ok(async move {
@@ -179,7 +194,7 @@ fn asked_to_end() -> io::Result<impl Future<Output = ()>> {
 }
 
 #[cfg(not(unix))]
-#[expect(clippy::unnecessary_wraps, reason = "as on Unix")]
-fn asked_to_end() -> io::Result<impl Future<Output = ()>> {
+#[expect(clippy::unnecessary_wraps, reason = "the signature matches the Unix version")]
+fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     Ok(async { drop(tokio::signal::ctrl_c().await) })
 }

@@ -1,11 +1,12 @@
-//! Read this first: the locked functions, which are axum handlers as they stand.
+//! The locked functions, which are also ordinary axum handlers. Start reading here.
 //!
-//! A payment is made in two halves with some work in between, so that one sees what a transaction is for: with one, an
-//! order never shows half a payment, whatever happens in the middle. Both ports run the same functions, and for
-//! one order only one of them runs at a time.
+//! Each payment is written in two halves with some work in between, to show what the transaction is
+//! for. With a transaction, an order never shows half a payment, even if the call fails in the
+//! middle. Both ports run the same functions, and only one call at a time runs for each order.
 //!
-//! The parameter marked `#[tx]` comes from the annotation; the callers, here axum, do not see it. `Connection` is sqlx's
-//! (`database.rs` compiles this file once for each type of database, which your service will not need).
+//! `#[zk_lock]` supplies the parameter marked `#[tx]`, so axum does not see it. `Connection` is an
+//! alias for an sqlx connection type. The `database` module compiles this file once for each type
+//! of database, which a real service does not need to do.
 
 use std::{thread, time::Duration};
 
@@ -23,7 +24,8 @@ use zklock::{
 use super::{Connection, Db, Pool};
 use crate::failure::Failure;
 
-/// First come, first served, all or nothing: `curl -X POST localhost:8080/orders/42/pay?ms=2000`, and the same on 8081.
+/// Pays in a transaction, in order of arrival. Try `curl -X POST
+/// localhost:8080/orders/42/pay?ms=2000` and the same command on port 8081.
 #[zk_lock(path = "/orders/{id}", fair = true, timeout = "5s", transactional)]
 async fn pay(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Connection) -> Answer {
     add(tx, id, HALF).await?;
@@ -32,7 +34,8 @@ async fn pay(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Conne
     receipt(tx, id).await
 }
 
-/// Whoever is quickest: fewer steps on the lock server, no order among those who wait.
+/// Pays under an unfair lock. It needs fewer requests to the lock store, but waiters get the lock
+/// in no particular order.
 #[zk_lock(path = "/orders/{id}", fair = false, timeout = "5s", transactional)]
 async fn pay_unfair(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Connection) -> Answer {
     add(tx, id, HALF).await?;
@@ -41,7 +44,8 @@ async fn pay_unfair(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mu
     receipt(tx, id).await
 }
 
-/// Does not wait: who comes second is told at once that somebody is at it (423).
+/// Pays only if the lock is free. If another call holds the lock, the client immediately gets a
+/// 423.
 #[zk_lock(path = "/orders/{id}", wait = "0s", timeout = "5s", transactional)]
 async fn pay_or_leave(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Connection) -> Answer {
     add(tx, id, HALF).await?;
@@ -50,7 +54,8 @@ async fn pay_or_leave(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &
     receipt(tx, id).await
 }
 
-/// Fails in the middle: `Err` takes the first half back (402).
+/// Fails after the first half of the payment. Returning `Err` rolls that half back, and the client
+/// gets a 402.
 #[zk_lock(path = "/orders/{id}", timeout = "5s", transactional)]
 async fn declined(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Connection) -> Answer {
     add(tx, id, HALF).await?;
@@ -58,8 +63,8 @@ async fn declined(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut 
     Err(Failure::Declined)
 }
 
-/// Waits for somebody who never answers. After two seconds it is stopped and rolled back, its caller gets a 504, and the
-/// next in line goes on.
+/// Awaits a future that never completes. After two seconds, zklock cancels the body and rolls it
+/// back. The client gets a 504, and the next waiter gets the lock.
 #[zk_lock(path = "/orders/{id}", timeout = "2s", transactional)]
 async fn hangs(Path(id): Path<i64>, #[tx] tx: &mut Connection) -> Answer {
     add(tx, id, HALF).await?;
@@ -67,9 +72,10 @@ async fn hangs(Path(id): Path<i64>, #[tx] tx: &mut Connection) -> Answer {
     receipt(tx, id).await
 }
 
-/// Blocks its thread, so that nobody can stop it. After two seconds, and the grace time, its transaction is ended from
-/// outside and the lock is taken from it; when it wakes, its commit is refused (504). (On SQLite no hand
-/// can be laid on the connection that it has: there the next one's transaction waits for it to wake.)
+/// Blocks its thread, so the body cannot be cancelled. After two seconds plus the grace period,
+/// zklock ends the transaction by force and releases the lock. When the body wakes up, it cannot
+/// commit, and the client gets a 504. On SQLite, zklock cannot end the transaction from outside, so
+/// the next transaction waits until the body wakes up.
 #[zk_lock(path = "/orders/{id}", timeout = "2s", transactional)]
 async fn blocks(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Connection) -> Answer {
     add(tx, id, HALF).await?;
@@ -78,7 +84,8 @@ async fn blocks(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Co
     receipt(tx, id).await
 }
 
-/// A lock alone: one at a time, but the first half can be seen before the second is there.
+/// Pays under the lock but without a transaction. Calls still run one at a time, but readers can
+/// see half a payment.
 #[zk_lock(path = "/orders/{id}", timeout = "5s")]
 async fn pay_bare(State(pool): State<Pool>, Path(id): Path<i64>, Query(work): Query<Work>) -> Answer {
     let db = &mut *pool.acquire().await?;
@@ -88,7 +95,7 @@ async fn pay_bare(State(pool): State<Pool>, Path(id): Path<i64>, Query(work): Qu
     receipt(db, id).await
 }
 
-/// The same, and whoever is quickest.
+/// Pays under an unfair lock and without a transaction.
 #[zk_lock(path = "/orders/{id}", fair = false, timeout = "5s")]
 async fn pay_bare_unfair(State(pool): State<Pool>, Path(id): Path<i64>, Query(work): Query<Work>) -> Answer {
     let db = &mut *pool.acquire().await?;
@@ -98,7 +105,8 @@ async fn pay_bare_unfair(State(pool): State<Pool>, Path(id): Path<i64>, Query(wo
     receipt(db, id).await
 }
 
-/// Fails in the middle without a transaction: the first half stays.
+/// Fails after the first half of the payment. There is no transaction, so that half stays in the
+/// database.
 #[zk_lock(path = "/orders/{id}", timeout = "5s")]
 async fn declined_bare(State(pool): State<Pool>, Path(id): Path<i64>, Query(work): Query<Work>) -> Answer {
     let db = &mut *pool.acquire().await?;
@@ -111,7 +119,7 @@ type Answer = Result<Json<Order>, Failure>;
 
 const HALF: i64 = 50;
 
-/// How long the work between the two halves takes: `?ms=1000`.
+/// The duration of the simulated work between the two halves, from a query such as `?ms=1000`.
 #[derive(Deserialize)]
 struct Work {
     #[serde(default)]
@@ -145,7 +153,7 @@ async fn receipt(db: &mut Connection, id: i64) -> Answer {
     Ok(Json(Order { id, paid: paid.ok_or(Failure::NoSuchOrder(id))? }))
 }
 
-/// Reading takes no lock: it sees what is committed.
+/// Reads an order without taking the lock. The query sees only committed payments.
 async fn read(State(pool): State<Pool>, Path(id): Path<i64>) -> Answer {
     receipt(&mut *pool.acquire().await?, id).await
 }
@@ -155,7 +163,7 @@ async fn list(State(pool): State<Pool>) -> Result<Json<Vec<Order>>, Failure> {
     Ok(Json(orders.into_iter().map(|(id, paid)| Order { id, paid }).collect()))
 }
 
-/// Where the functions are reached.
+/// Returns the router for the order endpoints.
 pub(crate) fn routes(pool: Pool) -> Router {
     Router::new()
         .route("/orders", get(list))
@@ -172,7 +180,8 @@ pub(crate) fn routes(pool: Pool) -> Router {
         .with_state(pool)
 }
 
-/// Two orders to pay. Run under a lock: two processes may start at once.
+/// Creates the table with two orders. The caller holds a lock, because two processes may start at
+/// the same time.
 pub(crate) async fn create_table(pool: &Pool) -> Result<(), sqlx::Error> {
     sqlx::query("CREATE TABLE IF NOT EXISTS orders (id BIGINT PRIMARY KEY, paid BIGINT NOT NULL)")
         .execute(pool)

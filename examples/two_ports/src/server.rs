@@ -1,3 +1,5 @@
+//! The HTTP server of one port. It serves the page, the order endpoints and the timeline events.
+
 use std::{collections::VecDeque, convert::Infallible, io};
 
 use axum::{
@@ -18,22 +20,23 @@ use tracing::Instrument;
 
 use crate::timeline::{Event, Timeline, now};
 
-/// One of the two ports, bound but not serving yet.
+/// A server that has bound its port but does not serve requests yet.
 pub(crate) struct Server {
     pub(crate) port: u16,
     listener: TcpListener,
 }
 
-/// What the page is told first.
+/// The description of a server, which the page receives as the first event of the stream.
 #[derive(Clone, Serialize)]
 pub(crate) struct About {
     pub(crate) port: u16,
-    /// The other servers: a URL, or `:8081` for a port of the host that the page came from.
+    /// The other servers. Each entry is a URL, or a port such as `:8081` on the host that served
+    /// the page.
     pub(crate) peers: Vec<String>,
-    /// Where the locks are, if not with the orders.
+    /// The address of the lock store, or `None` if the database of the orders stores the locks.
     pub(crate) locks: Option<String>,
     pub(crate) database: String,
-    /// What time it is here, in milliseconds since 1970.
+    /// The server's current time, in milliseconds since the Unix epoch.
     pub(crate) now: f64,
 }
 
@@ -50,7 +53,7 @@ impl Server {
         Ok(Self { port, listener })
     }
 
-    /// Serves until `stop` is set and what is under way has been answered.
+    /// Serves requests until `stop` is set and all running requests have finished.
     pub(crate) async fn serve(
         self,
         orders: Router,
@@ -69,7 +72,7 @@ impl Server {
                 next.run(request).instrument(Timeline::request(port))
             }))
             .layer(middleware::map_response(async |mut response: Response| {
-                // The page of one port shows the other, too.
+                // The page also sends requests to the other port, which is a different origin.
                 response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
                 response
             }));
@@ -79,13 +82,13 @@ impl Server {
 
 /// Resolves when `stop` is set.
 pub(crate) async fn stopped(mut stop: watch::Receiver<bool>) {
-    // An error says that nobody can set it any more.
+    // An error means that the sender was dropped, which also counts as a stop.
     let _ = stop.wait_for(|&stop| stop).await;
 }
 
 type State = (About, Timeline, watch::Receiver<bool>);
 
-/// The timeline of one port, as server-sent events.
+/// Streams the timeline of one port as server-sent events.
 async fn events(
     Extension((about, timeline, stop)): Extension<State>,
 ) -> Sse<impl Stream<Item = Result<sse::Event, Infallible>>> {
@@ -98,7 +101,7 @@ async fn events(
         Some((sse::Event::default().event("step").json_data(&event), feed))
     });
     let all = stream::StreamExt::chain(stream::iter([hello]), steps);
-    // What cannot be written as JSON is left out; of these types, all can.
+    // This drops events that fail to serialize, which cannot happen with these types.
     let all = stream::StreamExt::filter_map(all, async |event| event.ok().map(Ok));
     Sse::new(all).keep_alive(sse::KeepAlive::default())
 }

@@ -1,3 +1,5 @@
+//! Turns zklock's tracing spans into the events that the page draws.
+
 use std::{
     collections::{HashMap, VecDeque},
     fmt,
@@ -19,26 +21,26 @@ use tracing::{
 };
 use tracing_subscriber::{Layer, filter, layer::Context, prelude::*, registry::LookupSpan};
 
-/// What happens under the locks, read off the span `zk_lock` that zklock opens for every call: no handler reports
-/// anything.
+/// A tracing layer that records the steps of every locked call. It reads the `zk_lock` span that
+/// zklock opens for each call, so the handlers need no instrumentation.
 ///
-/// The steps of a call become known by the fields of its span, `token` with the grant and `outcome` before the lock is
-/// given back, so what is seen here is in the order in which it happened. Only a transaction that has taken its lock by itself
-/// frees it a moment before that.
+/// zklock records the span's `token` field when it grants the lock, and the `outcome` field before
+/// it releases the lock. The events therefore appear in the order in which they happened. The
+/// exception is a transaction lock, which the COMMIT releases just before `outcome` is recorded.
 #[derive(Clone)]
 pub(crate) struct Timeline(Arc<Shared>);
 
 struct Shared {
     next_call: AtomicU64,
-    told: mpsc::Sender<Event>,
+    sender: mpsc::Sender<Event>,
     past: Mutex<VecDeque<Event>>,
     live: broadcast::Sender<Event>,
 }
 
-/// One step of one call.
+/// An event that reports that a call has reached a new step.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Event {
-    /// In milliseconds since 1970.
+    /// The time of the event, in milliseconds since the Unix epoch.
     pub(crate) at: f64,
     pub(crate) port: u16,
     pub(crate) call: u64,
@@ -46,44 +48,46 @@ pub(crate) struct Event {
     pub(crate) path: String,
     pub(crate) fair: bool,
     pub(crate) step: Step,
-    /// With the grant, its fencing token; with the end, how the call ended.
+    /// The fencing token for `Step::Holds`, or the outcome of the call for `Step::Ended`.
     pub(crate) detail: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Step {
-    /// It stands in the queue.
+    /// The call is waiting for the lock.
     Waits,
-    /// It has the lock, and its body runs.
+    /// The call holds the lock, and its body is running.
     Holds,
-    /// Past its limit: the reaper is stopping it.
+    /// The call has exceeded its `timeout`, and zklock is cancelling its body.
     Stopping,
-    /// It does not yield: its transaction is ended from outside, and the lock is taken from it.
+    /// The body did not yield in time, so zklock has ended its transaction and released its lock by
+    /// force.
     Forced,
-    /// Committed, rolled back, or never granted.
+    /// The call has committed, has rolled back, or never got the lock.
     Ended,
 }
 
-/// What is known of a call while its span is open.
+/// A span extension that holds the current state of a call.
 struct Call(Event);
 
-/// The port that a request came to.
+/// A span extension that holds the port on which a request arrived.
 struct Port(u16);
 
-const REMEMBERED: usize = 500;
+const HISTORY_LEN: usize = 500;
 
 impl Timeline {
-    /// Begins to listen to the spans of the whole process.
+    /// Creates the timeline and installs it as the global tracing subscriber.
     pub(crate) fn start() -> Self {
         let (live, _) = broadcast::channel(1024);
-        let (told, telling) = mpsc::channel();
-        let shared = Shared { next_call: AtomicU64::new(1), told, past: Mutex::default(), live };
+        let (sender, receiver) = mpsc::channel();
+        let shared = Shared { next_call: AtomicU64::new(1), sender, past: Mutex::default(), live };
         let timeline = Self(Arc::new(shared));
-        // From a thread of its own: a body that blocks its thread would also block the watchers that it has just woken.
+        // A dedicated thread publishes the events. Tokio runs a woken task on the worker that woke
+        // it, so a body that blocks its worker would otherwise also block the subscribers.
         thread::spawn({
             let timeline = timeline.clone();
-            move || telling.into_iter().for_each(|event| timeline.pass_on(event))
+            move || receiver.into_iter().for_each(|event| timeline.publish(event))
         });
         let wanted = filter::filter_fn(|metadata: &Metadata<'_>| {
             metadata.target() == "zklock" || metadata.target() == module_path!()
@@ -92,30 +96,30 @@ impl Timeline {
         timeline
     }
 
-    /// The span that a request to `port` runs in.
+    /// Returns the span in which a request to `port` runs.
     pub(crate) fn request(port: u16) -> Span {
         tracing::info_span!("request", port)
     }
 
-    /// What has happened, and what will.
+    /// Returns the recent events and a receiver for all later ones.
     pub(crate) fn watch(&self) -> (VecDeque<Event>, broadcast::Receiver<Event>) {
         let past = self.past();
         (past.clone(), self.0.live.subscribe())
     }
 
-    fn tell(&self, call: &Event, step: Step, detail: &str) {
+    fn emit(&self, call: &Event, step: Step, detail: &str) {
         let event = Event { at: now(), step, detail: detail.to_owned(), ..call.clone() };
-        // The thread ends with the process.
-        let _ = self.0.told.send(event);
+        // Sending cannot fail, because the publishing thread runs until the process exits.
+        let _ = self.0.sender.send(event);
     }
 
-    fn pass_on(&self, event: Event) {
+    fn publish(&self, event: Event) {
         let mut past = self.past();
-        if past.len() == REMEMBERED {
+        if past.len() == HISTORY_LEN {
             past.pop_front();
         }
         past.push_back(event.clone());
-        // Nobody may be watching.
+        // Sending fails if there are no subscribers, which is fine.
         let _ = self.0.live.send(event);
     }
 
@@ -123,17 +127,18 @@ impl Timeline {
         self.0.past.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The reaper works outside of the span: the token says whom it means.
-    fn reaped(&self, token: &str, step: Step) {
+    /// Records `step` for the call that holds `token`. zklock logs an exceeded `timeout` outside of
+    /// the call's span, so the fencing token is the only link to the call.
+    fn emit_for_token(&self, token: &str, step: Step) {
         let call =
             self.past().iter().find(|event| event.step == Step::Holds && event.detail == token).cloned();
         if let Some(call) = call {
-            self.tell(&call, step, "");
+            self.emit(&call, step, "");
         }
     }
 }
 
-/// In milliseconds since 1970.
+/// Returns the current time, in milliseconds since the Unix epoch.
 pub(crate) fn now() -> f64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1e3
 }
@@ -158,7 +163,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Timeline {
                 step: Step::Waits,
                 detail: String::new(),
             };
-            self.tell(&call, Step::Waits, "");
+            self.emit(&call, Step::Waits, "");
             span.extensions_mut().insert(Call(call));
         }
     }
@@ -172,7 +177,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Timeline {
             let value = fields.get(field);
             if !value.is_empty() && call.step != Step::Ended {
                 call.step = step;
-                self.tell(call, step, value);
+                self.emit(call, step, value);
             }
         }
     }
@@ -180,8 +185,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Timeline {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
         let fields = Fields::of(|visit| event.record(visit));
         match *event.metadata().level() {
-            Level::WARN => self.reaped(fields.get("token"), Step::Stopping),
-            Level::ERROR => self.reaped(fields.get("token"), Step::Forced),
+            Level::WARN => self.emit_for_token(fields.get("token"), Step::Stopping),
+            Level::ERROR => self.emit_for_token(fields.get("token"), Step::Forced),
             _ => {}
         }
     }
@@ -191,12 +196,12 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Timeline {
         if let Some(Call(call)) = span.extensions().get::<Call>()
             && call.step != Step::Ended
         {
-            self.tell(call, Step::Ended, "cancelled");
+            self.emit(call, Step::Ended, "cancelled");
         }
     }
 }
 
-/// The fields of a span or an event, as text.
+/// The fields of a span or an event, formatted as strings.
 #[derive(Default)]
 struct Fields(HashMap<&'static str, String>);
 

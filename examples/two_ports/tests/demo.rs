@@ -1,4 +1,4 @@
-//! The demo as its users start it, with nothing installed.
+//! Tests the demo as a new user runs it, without any database or lock server installed.
 #![allow(missing_docs)]
 
 mod process;
@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 async fn the_story_plays_itself() {
     let (code, told, complaints) = ends(demo(["--port", "0,0", "--drive"])).await;
     assert_eq!((code, &*complaints), (Some(0), ""), "{told}");
-    assert!(told.ends_with("All as promised.\n"), "{told}");
+    assert!(told.ends_with("All checks passed.\n"), "{told}");
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn an_order_can_be_paid_and_read_on_either_port() {
     assert_eq!(both.end(Signal::INT).await, Some(0));
 }
 
-/// What is under way may end, for who waits too.
+/// On shutdown, both the holder and the waiter finish their requests before the process exits.
 #[tokio::test]
 async fn it_ends_when_asked_to() {
     for signal in [Signal::INT, Signal::TERM] {

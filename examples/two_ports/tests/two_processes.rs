@@ -1,4 +1,4 @@
-//! Two processes that share a file, or ZooKeeper and a database.
+//! Tests several demo processes that share an SQLite file, or ZooKeeper and a database server.
 #![allow(missing_docs)]
 
 mod process;
@@ -9,11 +9,12 @@ use process::{Demo, SOON, demo, ends, get, post, program, send, until};
 use rustix::process::Signal;
 use zklock_testkit::{Folder, MariaDb, Postgres, ZooKeeper};
 
-/// As it is started with no arguments at all, but for the ports: nothing is installed, and nothing is said of where things are.
+/// Processes that are started with no options except `--port` find the same default database.
 #[tokio::test]
 async fn processes_beside_each_other_share_orders_and_locks() {
     let folder = Folder::create("beside").unwrap();
-    // What they share is beside the program.
+    // The default database is stored next to the executable, so the test runs a private copy of the
+    // executable.
     let copy = folder.path().join("two_ports");
     std::fs::copy(env!("CARGO_BIN_EXE_two_ports"), &copy).unwrap();
     let start = || Demo::run(1, program(&copy, ["--port", "0"]));
@@ -61,14 +62,16 @@ async fn plays_itself(locks: &str, database: &str) {
     assert_eq!((code, &*complaints), (Some(0), ""), "{told}");
 }
 
-/// The session would outlive the test: that the other one gets the lock is the work of `close`.
+/// The ZooKeeper session timeout is longer than the test, so the waiter can only get the lock if
+/// `close` releases it.
 #[tokio::test]
 async fn the_other_takes_over_when_the_holder_is_asked_to_end() {
     let locks = ZooKeeper::builder().min_session_timeout(4 * SOON).max_session_timeout(4 * SOON);
     let (locks, database) = (locks.start().await.unwrap(), Postgres::start().await.unwrap());
     let (mut holder, mut waiter) = two(&locks.url(), &database.url()).await;
 
-    // Its turn comes while its process ends, and would last for longer than that has.
+    // The `holder` process gets the lock during its shutdown, and its body would outlast the
+    // shutdown.
     let first = tokio::spawn(post(waiter.ports[0], "/orders/42/pay?ms=2000"));
     until(waiter.ports[0], "holds").await;
     let held = tokio::spawn(post(holder.ports[0], "/orders/42/pay?ms=60000"));
@@ -77,7 +80,7 @@ async fn the_other_takes_over_when_the_holder_is_asked_to_end() {
 
     assert_eq!(first.await.unwrap(), (200, r#"{"id":42,"paid":100}"#.into()));
     assert_eq!(post(waiter.ports[0], "/orders/42/pay").await, (200, r#"{"id":42,"paid":200}"#.into()));
-    // Stopped by the end of its process, or by its own limit where that took long.
+    // The shutdown cancels the call (503), unless the call's own `timeout` expires first (504).
     let (status, answer) = held.await.unwrap();
     assert!([503, 504].contains(&status), "{status}: {answer}");
     assert_eq!(waiter.end(Signal::TERM).await, Some(0));
@@ -98,7 +101,7 @@ async fn the_other_takes_over_when_the_holder_is_killed() {
     assert_eq!(holder.end(Signal::KILL).await, None);
 
     assert_eq!(paid.await.unwrap(), (200, r#"{"id":42,"paid":100}"#.into()));
-    // A tick is two seconds; the rest is for a machine that is busy.
+    // ZooKeeper expires sessions on a tick of 2 s. The other 10 s allow for a busy machine.
     assert!(killed.elapsed() < SESSION + Duration::from_secs(2 + 10), "{:?}", killed.elapsed());
     assert_eq!(held.await.unwrap(), None);
     assert_eq!(get(waiter.ports[0], "/orders/42").await.1, r#"{"id":42,"paid":100}"#);

@@ -110,9 +110,10 @@ impl Expansion<'_> {
 
     /// Generates a check of each connection parameter, followed by `rest`.
     ///
-    /// A transaction that the caller passed in may read from a snapshot that is older than the
-    /// lock. If the check returns an error, the generated code returns that error instead of
-    /// running `rest`.
+    /// On MySQL, a transaction that the caller passed in may read from a snapshot that is older
+    /// than the lock, and the runtime must stop it from committing writes that are based on stale
+    /// reads. If the check itself fails, the generated code returns the error instead of running
+    /// `rest`.
     pub(super) fn check_snapshots(&self, call: &Ident, rest: TokenStream) -> TokenStream {
         let Self { connections, rt, .. } = self;
         if connections.is_empty() {
@@ -132,8 +133,8 @@ impl Expansion<'_> {
         }
     }
 
-    /// Generates the statements that keep the lock until the caller's transaction ends, if the
-    /// caller passed one in.
+    /// Generates the statements that keep the lock until the caller's transaction ends. They take
+    /// effect only if the caller passes in a transaction that `#[zk_lock]` began.
     ///
     /// The first statement goes before the body and creates a value for each `&mut` parameter. The
     /// second goes after the body and drops those values, which hands the lock to the transaction.

@@ -12,7 +12,7 @@ pub(crate) type Pool = sqlx::SqlitePool;
 #[path = "../orders.rs"]
 pub(crate) mod orders;
 
-/// With a write-ahead log one can read while another writes.
+/// Enables the write-ahead log, which lets readers proceed while a transaction is writing.
 pub(crate) fn options(url: &str) -> Result<SqliteConnectOptions, sqlx::Error> {
     Ok(SqliteConnectOptions::from_str(url)?.create_if_missing(true).journal_mode(SqliteJournalMode::Wal))
 }

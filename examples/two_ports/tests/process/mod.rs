@@ -1,5 +1,5 @@
-//! The demo as a child process, and what a browser would ask of it.
-// Each file of tests uses a part of it.
+//! Helpers that run the demo as a child process and send it HTTP requests.
+// Each test file uses only some of these helpers.
 #![allow(dead_code)]
 
 use std::{path::Path, process::Stdio, time::Duration};
@@ -15,13 +15,14 @@ use tokio::{
 };
 use zklock_testkit::Folder;
 
-/// Nothing takes as long, however slow the machine is.
+/// The time limit for each step, chosen to be generous even on a slow machine.
 pub(crate) const SOON: Duration = Duration::from_mins(1);
 
 pub(crate) struct Demo {
     child: Child,
     pub(crate) ports: Vec<u16>,
-    /// Where its files are, if nobody else uses them.
+    /// The directory of the demo's database, unless the demo shares its database with other
+    /// processes.
     _folder: Option<Folder>,
 }
 
@@ -35,7 +36,7 @@ pub(crate) fn program<'a>(program: &Path, args: impl IntoIterator<Item = &'a str
     command
 }
 
-/// Runs it to its end: exit code, standard output and standard error.
+/// Runs `command` until it exits, and returns its exit code, standard output and standard error.
 pub(crate) async fn ends(mut command: Command) -> (Option<i32>, String, String) {
     let output = command.stderr(Stdio::piped()).output();
     let output = timeout(2 * SOON, output).await.expect("it ends").expect("it starts");
@@ -44,7 +45,7 @@ pub(crate) async fn ends(mut command: Command) -> (Option<i32>, String, String) 
 }
 
 impl Demo {
-    /// Starts it with orders of its own, and waits until it serves on as many ports.
+    /// Starts the demo with a database of its own, and waits until it listens on `ports` ports.
     pub(crate) async fn alone<'a>(ports: usize, args: impl IntoIterator<Item = &'a str>) -> Self {
         let folder = Folder::create("two_ports").expect("a folder");
         let database = format!("sqlite:{}", folder.path().join("orders.db").display());
@@ -53,7 +54,7 @@ impl Demo {
         Self { _folder: Some(folder), ..Self::run(ports, command).await }
     }
 
-    /// Starts it as it is told to, and waits until it serves on as many ports.
+    /// Starts the demo with exactly `args`, and waits until it listens on `ports` ports.
     pub(crate) async fn start<'a>(ports: usize, args: impl IntoIterator<Item = &'a str>) -> Self {
         Self::run(ports, demo(args)).await
     }
@@ -75,14 +76,15 @@ impl Demo {
         kill_process(pid.expect("it runs"), signal).expect("it is ours");
     }
 
-    /// The exit code after a signal.
+    /// Sends `signal` to the demo, waits for it to exit, and returns the exit code.
     pub(crate) async fn end(&mut self, signal: Signal) -> Option<i32> {
         self.signal(signal);
         timeout(SOON, self.child.wait()).await.expect("it ends").expect("it is ours").code()
     }
 }
 
-/// Waits until a call on this port has come to `step`: the timeline tells the past, too.
+/// Waits until a call on `port` has reached `step`. The event stream replays recent events, so the
+/// step may already have happened.
 pub(crate) async fn until(port: u16, step: &str) {
     let wanted = format!(r#""step":"{step}""#);
     let response = Client::builder(TokioExecutor::new()).build_http::<Body>();
@@ -104,7 +106,7 @@ pub(crate) async fn post(port: u16, path: &str) -> (u16, String) {
     send("POST", port, path).await.expect("it answers")
 }
 
-/// `None` when the server went away instead.
+/// Sends a request and returns the status and the body, or `None` if the connection fails.
 pub(crate) async fn send(method: &str, port: u16, path: &str) -> Option<(u16, String)> {
     let url = format!("http://127.0.0.1:{port}{path}");
     let request = Request::builder().method(method).uri(url).body(Body::empty()).expect("a request");
@@ -115,7 +117,7 @@ pub(crate) async fn send(method: &str, port: u16, path: &str) -> Option<(u16, St
     Some((status, String::from_utf8_lossy(&body).into_owned()))
 }
 
-/// Free a moment ago.
+/// Returns a port that was free a moment ago.
 pub(crate) fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.local_addr().expect("it has an address").port()

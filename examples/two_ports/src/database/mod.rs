@@ -1,3 +1,8 @@
+//! Connects to the database that the user chose on the command line.
+//!
+//! Each submodule defines the sqlx types for one database and compiles its own copy of `orders.rs`
+//! with those types. [`open`] picks the submodule by the scheme of the URL.
+
 mod mysql;
 mod postgres;
 mod sqlite;
@@ -11,25 +16,29 @@ use zklock::{
     sqlx::{ConnectOptions, Connection, pool::PoolOptions},
 };
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a body that was stopped has to yield, before it is ended from outside.
+/// How long a cancelled body has to yield before zklock ends its transaction by force.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Connects to the database at `url` and then to the locks, which are there too if they have no address of their own. Gives the
-/// routes of `orders.rs` for that type of database.
+/// Connects to the database at `url` and to the lock store at `locks`. If `locks` is `None`, the
+/// database also stores the locks.
+///
+/// Returns the `Locks` and the routes of `orders.rs` for that type of database.
 pub(crate) async fn open(url: &str, locks: Option<&str>) -> Result<(Locks, Router), String> {
-    // The three do the same, each with types of its own.
+    // The steps are the same for all three databases, but the types differ, so this is a macro.
     macro_rules! open {
         ($database:ident) => {{
             let options = $database::options(url).map_err(|error| unusable(url, &error))?;
-            // A pool goes on trying; whoever mistyped the address wants to hear of it.
-            let tried = timeout(PATIENCE, options.connect()).await;
-            let tried =
-                tried.map_err(|_| unusable(url, &"no answer"))?.map_err(|error| unusable(url, &error))?;
-            tried.close().await.map_err(|error| unusable(url, &error))?;
-            let pool =
-                PoolOptions::<$database::Db>::new().acquire_timeout(PATIENCE).connect_lazy_with(options);
+            // A pool would keep retrying a wrong address. One direct connection reports the mistake
+            // immediately.
+            let probe = timeout(CONNECT_TIMEOUT, options.connect()).await;
+            let probe =
+                probe.map_err(|_| unusable(url, &"no answer"))?.map_err(|error| unusable(url, &error))?;
+            probe.close().await.map_err(|error| unusable(url, &error))?;
+            let pool = PoolOptions::<$database::Db>::new()
+                .acquire_timeout(CONNECT_TIMEOUT)
+                .connect_lazy_with(options);
             let locks = match locks {
                 Some(address) => Locks::builder(address).pool(pool.clone()),
                 None => Locks::database(pool.clone()),
@@ -58,13 +67,13 @@ fn unusable(url: &str, error: &dyn Display) -> String {
     format!("no database at {}: {error}", without_password(url))
 }
 
-/// A URL as it may be shown.
+/// Removes the password from `url`, so that the URL is safe to display.
 pub(crate) fn without_password(url: &str) -> String {
     let parts = url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
     match parts {
-        Some((scheme, (user, place))) => {
+        Some((scheme, (user, location))) => {
             let user = user.split(':').next().unwrap_or_default();
-            format!("{scheme}://{user}@{place}")
+            format!("{scheme}://{user}@{location}")
         }
         None => url.to_owned(),
     }
