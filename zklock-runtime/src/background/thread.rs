@@ -1,3 +1,5 @@
+//! The thread that runs heartbeats, the reaper and timers.
+
 use std::{
     future::Future,
     io,
@@ -16,28 +18,30 @@ use crate::background::{
     timers::Timers,
 };
 
-/// How long blocking calls of the thread may take to end with it.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+/// How long the thread waits for its blocking calls, such as DNS lookups, when it shuts down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The thread that a `Locks` owns, with a small runtime of its own.
+/// The background thread of a `Locks`, which runs a single-threaded Tokio runtime.
 ///
-/// Heartbeats, the reaper and the connections that stop transactions live here: a user's runtime may be
-/// blocked by a body or gone with its test, and neither may cost a lock.
+/// Heartbeats, the reaper and the connections that abort transactions run here. The user's runtime
+/// is not safe for them: a body may block it, or a test may drop it.
 #[derive(Debug)]
 pub(crate) struct Background {
     handle: Handle,
     timers: Arc<Timers>,
-    /// Dropped to end the thread.
+    /// Dropping this sender stops the thread.
     stop: Mutex<Option<oneshot::Sender<()>>>,
-    /// Its other end is dropped when the thread is about to end.
+    /// The thread drops the matching sender just before it exits.
     running: watch::Receiver<()>,
 }
 
-/// A runtime on its way to its thread. Where there is no thread to be had, it is dropped on that of a task, where a runtime must
-/// not wait for its own end.
-struct Unused(Option<Runtime>);
+/// Owns the runtime until its thread has started.
+///
+/// If the thread cannot be spawned, the runtime is dropped inside the caller's async task. A plain
+/// drop would panic there, so this wrapper shuts the runtime down without waiting.
+struct UnstartedRuntime(Option<Runtime>);
 
-impl Drop for Unused {
+impl Drop for UnstartedRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
@@ -53,20 +57,22 @@ impl Background {
         let handle = runtime.handle().clone();
         let (timers, task) = Timers::new(Clock::System);
         handle.spawn(task);
-        let mut runtime = Unused(Some(runtime));
+        let mut runtime = UnstartedRuntime(Some(runtime));
         thread::Builder::new().name("zklock".into()).spawn(move || {
             if let Some(runtime) = runtime.0.take() {
-                // Resolves with an error when the sender is dropped, which is the signal.
+                // The receiver resolves with an error when the sender is dropped, which is the stop
+                // signal.
                 let _ = runtime.block_on(stopped);
-                // A name that is being looked up must not keep the thread for ever.
-                runtime.shutdown_timeout(LAST_WORDS);
+                // A DNS lookup that hangs must not keep the thread alive forever.
+                runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             }
             drop(alive);
         })?;
         Ok(Self { handle, timers, stop: Mutex::new(Some(stop)), running })
     }
 
-    /// An engine without a thread, on the runtime of a test: Tokio moves paused time on only for the timers of that runtime.
+    /// Runs the background tasks on the test's own runtime instead of a new thread. Tokio advances
+    /// paused time only for the timers of the runtime that is paused.
     pub(crate) fn of_test(clock: &TestClock) -> Self {
         let (stop, stopped) = oneshot::channel::<()>();
         let (alive, running) = watch::channel(());
@@ -82,7 +88,7 @@ impl Background {
         Self { handle, timers, stop: Mutex::new(Some(stop)), running }
     }
 
-    /// Runs `task` until the engine ends.
+    /// Spawns `task`, and cancels it when the background thread stops.
     pub(crate) fn serve(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut running = self.running.clone();
         self.handle.spawn(async move {
@@ -105,12 +111,12 @@ impl Background {
         &self.timers
     }
 
-    /// A timer of this thread, which any runtime can await.
+    /// Sleeps until `tick`. The background thread drives the timer, so any runtime can await it.
     pub(crate) async fn sleep_until(&self, tick: Tick) {
         self.timers.sleep_until(tick).await;
     }
 
-    /// Ends the thread once `last` is done.
+    /// Runs the future `last`, and then stops the thread.
     pub(crate) fn stop_after(&self, last: impl Future<Output = ()> + Send + 'static) {
         if let Some(stop) = self.stop.lock().unwrap_or_else(PoisonError::into_inner).take() {
             self.handle.spawn(async move {
@@ -120,16 +126,18 @@ impl Background {
         }
     }
 
-    /// Resolves when the thread has let go of everything.
+    /// Waits until the thread has dropped its runtime and all of its tasks.
     pub(crate) async fn ended(&self) {
         let mut running = self.running.clone();
-        // Nothing is ever sent.
+        // No value is ever sent, so this loop ends when the sender is dropped.
         while running.changed().await.is_ok() {}
     }
 }
 
-/// A timer of the runtime behind `handle`, which any runtime can await. It resolves at `tick`, or when that runtime ends:
-/// a bare timer panics when it is polled after the end of its runtime, and that would be in a user's task.
+/// Sleeps until `tick` on the runtime behind `handle`, or until that runtime shuts down.
+///
+/// The timer runs in a task of its own, because a plain Tokio timer would panic in the user's task
+/// if it were polled after its runtime had shut down.
 #[cfg(feature = "zookeeper")]
 pub(crate) async fn sleep_until(handle: &Handle, tick: Tick) {
     if tick == Tick::NEVER {

@@ -1,3 +1,5 @@
+//! Timers that do not depend on the caller's runtime.
+
 use std::{
     collections::BTreeMap,
     fmt,
@@ -11,14 +13,14 @@ use tokio::sync::Notify;
 
 use crate::background::clock::{Clock, Tick};
 
-/// The timers of an engine, which any runtime can await.
+/// Timers that the background thread drives and that any runtime can await.
 ///
-/// One task serves all of them, from a queue ordered by time: a timer costs one entry, no task of its own and, as long
-/// as it is not the earliest, no wake-up.
+/// A single task serves all timers from a queue that is ordered by deadline. Adding a timer wakes
+/// that task only if the new deadline is the earliest.
 #[derive(Debug)]
 pub(crate) struct Timers {
     table: Mutex<Table>,
-    /// The earliest entry came forward.
+    /// Wakes the timer task when a new timer is due before `wake_at`.
     earlier: Notify,
     clock: Clock,
 }
@@ -27,13 +29,13 @@ pub(crate) struct Timers {
 struct Table {
     queue: BTreeMap<(Tick, u64), Waker>,
     last: u64,
-    /// When the task will look again by itself.
+    /// The time at which the timer task next wakes up without being notified.
     wake_at: Option<Tick>,
     is_over: bool,
 }
 
 impl Timers {
-    /// The timers, and the task that serves them until it is dropped.
+    /// Returns the timers and the future that drives them. The caller must spawn that future.
     pub(crate) fn new(clock: Clock) -> (Arc<Self>, impl Future<Output = ()>) {
         let timers = Arc::new(Self { table: Mutex::default(), earlier: Notify::new(), clock });
         (timers.clone(), run(Running(timers)))
@@ -43,12 +45,13 @@ impl Timers {
         &self.clock
     }
 
-    /// Resolves at `at`, or when the engine ends: in a user's task it must not panic as a bare timer would. Cancel-safe.
+    /// Sleeps until `at`, or until the background thread stops. Unlike a Tokio timer, the future
+    /// does not panic after its runtime has shut down. It is cancel-safe.
     pub(crate) fn sleep_until(self: &Arc<Self>, at: Tick) -> Sleep {
         Sleep { timers: self.clone(), at, id: None }
     }
 
-    /// Wakes what is due, and says when to look again.
+    /// Wakes the timers that are due, and returns the deadline of the next one.
     fn wake_due(&self) -> Tick {
         let mut due = Vec::new();
         let next = {
@@ -63,7 +66,7 @@ impl Timers {
             table.wake_at = Some(next);
             next
         };
-        // Not with the table locked: a waker may drop the timers of others.
+        // The mutex is released first, because a waker may drop a `Sleep`, which locks it again.
         wake(due);
         next
     }
@@ -75,14 +78,14 @@ impl Timers {
 
 fn wake(all: impl IntoIterator<Item = Waker>) {
     for waker in all {
-        // It is the code of others: one that panics must not keep the rest from being woken.
+        // A waker is foreign code. If one panics, the remaining wakers must still run.
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| waker.wake())).is_err() {
             tracing::error!(target: "zklock", "a waker panicked");
         }
     }
 }
 
-/// The task; when it is dropped with its runtime, nobody is kept waiting.
+/// Wakes all timers when the timer task is dropped, so that no caller sleeps forever.
 struct Running(Arc<Timers>);
 
 impl Drop for Running {
@@ -106,12 +109,12 @@ async fn run(running: Running) {
     }
 }
 
-/// See [`Timers::sleep_until`].
+/// The future that [`Timers::sleep_until`] returns.
 #[must_use = "futures do nothing unless polled"]
 pub(crate) struct Sleep {
     timers: Arc<Timers>,
     at: Tick,
-    /// Its entry in the queue, once it was polled.
+    /// The id of this timer in the queue. It is assigned at the first poll.
     id: Option<u64>,
 }
 
@@ -173,7 +176,7 @@ mod tests {
 
     const LONG: Duration = Duration::from_mins(10);
 
-    /// Counts how often it is woken.
+    /// A waker that counts how often it is woken.
     #[derive(Default)]
     struct Woken(AtomicUsize);
 

@@ -1,91 +1,76 @@
-//! A COMMIT, which only the database can stop once it was sent.
+//! Keeps a hold from being ended while a COMMIT is in flight, because a COMMIT cannot be recalled.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use super::{
     Hold,
-    state::{Outer, State},
+    life::{Life, Requires},
 };
 use crate::error::LostReason;
 
 impl Hold {
-    /// The holds that a COMMIT of this one's own transaction needs: it, and those that have joined it.
+    /// Returns the holds that must be valid for this hold's transaction to commit: this hold, and
+    /// the holds of all calls that joined the transaction.
     pub(crate) fn under_commit(self: &Arc<Self>) -> Vec<Arc<Self>> {
         let slot = self.slot();
         let joined = slot.work.iter().flat_map(|work| &work.joined).map(|(_, hold)| hold);
         std::iter::once(self).chain(joined).cloned().collect()
     }
 
-    /// Held, and the server reachable: a COMMIT may start.
+    /// Returns `Ok` if a COMMIT may start, which requires a valid hold and a connected lock store.
     pub(crate) fn may_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.check()?;
-        self.is_reachable()
+        self.require_connection()
     }
 
-    fn is_reachable(&self) -> Result<(), LostReason> {
+    fn require_connection(&self) -> Result<(), LostReason> {
         if self.is_disconnected() { Err(LostReason::Unconfirmed) } else { Ok(()) }
     }
 
-    /// `Held -> Committing`: from here on only the answer of the database decides, for this hold and for those that it
-    /// is nested in.
+    /// `Held -> Committing`. From now on, neither this hold nor the holds that enclose it can end
+    /// before the database has replied.
     pub(crate) fn start_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.may_commit()?;
-        self.enter_commit(Outer::Held)
+        self.enter_commit(Requires::Held)
     }
 
-    /// The same of a hold that has joined the transaction: one that it is nested in may have been released since, and
-    /// is kept for that transaction.
+    /// Like `start_commit`, for the hold of a call that joined the transaction. An enclosing hold
+    /// may already have been released, as long as the transaction keeps its lock.
     pub(crate) fn start_joined_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.loss().map_or(Ok(()), Err)?;
-        self.is_reachable()?;
-        self.enter_commit(Outer::Kept)
+        self.require_connection()?;
+        self.enter_commit(Requires::HeldOrKept)
     }
 
-    fn enter_commit(self: &Arc<Self>, of_outer: Outer) -> Result<(), LostReason> {
-        let taken = |state| match state {
-            State::Ended(reason) => reason,
-            State::Held | State::Committing | State::Released => LostReason::Released,
+    /// Counts the COMMIT in every enclosing hold, and then marks this hold as committing. If any
+    /// hold refuses, the counts are taken back.
+    fn enter_commit(self: &Arc<Self>, requires: Requires) -> Result<(), LostReason> {
+        let mut counted = Vec::new();
+        let count = |outer| {
+            let requires = if Self::is_kept(Arc::as_ref(outer)) { Requires::HeldOrKept } else { requires };
+            outer.life.update(|life| life.start_nested_commit(requires)).map(|()| counted.push(outer))
         };
-        let mut entered: Vec<&Arc<Self>> = Vec::new();
-        for outer in self.outer() {
-            let of_outer = if outer.is_kept() { Outer::Kept } else { of_outer };
-            if let Err(state) = outer.state.enter_commit(of_outer) {
-                entered.into_iter().for_each(Self::leave_commit);
-                return Err(taken(state));
-            }
-            entered.push(outer);
+        let started =
+            self.outer().into_iter().try_for_each(count).and_then(|()| self.life.update(Life::start_commit));
+        if started.is_err() {
+            counted.into_iter().for_each(Self::finish_nested_commit);
         }
-        if let Err(state) = self.state.step(State::Held, State::Committing) {
-            entered.into_iter().for_each(Self::leave_commit);
-            return Err(taken(state));
-        }
-        self.has_commit.store(true, Ordering::SeqCst);
-        Ok(())
+        started
     }
 
-    /// The COMMIT that was started has its answer, or nobody waits for one any longer.
+    /// Records that this hold's COMMIT got its reply, or that no task waits for the reply any more.
     pub(super) fn commit_is_over(&self) {
-        if self.has_commit.swap(false, Ordering::SeqCst) {
-            self.outer().into_iter().for_each(Self::leave_commit);
+        if self.life.update(Life::finish_commit) {
+            self.outer().into_iter().for_each(Self::finish_nested_commit);
         }
     }
 
-    /// A nested COMMIT is over: what was to happen meanwhile happens now.
-    fn leave_commit(self: &Arc<Self>) {
-        self.state.leave_commit();
-        if let Some(reason) = self.late() {
-            self.end(reason);
-        } else {
-            // The deadline, by the clock. The verdict is acted on, and not needed here.
-            let _ = self.check();
-        }
-    }
-
-    /// Why it is to end as soon as no nested COMMIT is on its way any more.
-    pub(super) fn late(&self) -> Option<LostReason> {
-        match State::from_code(self.late.load(Ordering::SeqCst)) {
-            State::Ended(reason) => Some(reason),
-            State::Held | State::Committing | State::Released => None,
+    /// Ends this hold if it was lost, or its deadline passed, during the nested COMMIT.
+    fn finish_nested_commit(self: &Arc<Self>) {
+        match self.life.update(Life::finish_nested_commit) {
+            Some(true) => self.announce_end(),
+            Some(false) => {}
+            None => _ = self.check(),
         }
     }
 }

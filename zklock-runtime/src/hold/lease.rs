@@ -1,3 +1,5 @@
+//! The lease that a session's heartbeats extend.
+
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU64, Ordering},
@@ -8,25 +10,26 @@ use crate::{
     error::LostReason,
 };
 
-/// Until when the server surely keeps our nodes, and below which node; shared by all holds of one session.
+/// The time until which the server is certain to keep a session's locks. All holds of one session
+/// share one lease.
 #[derive(Debug)]
 pub(crate) struct Lease {
     until: AtomicU64,
     connected: AtomicBool,
     ended: AtomicBool,
-    /// All paths of the session are below this one; empty where the paths are whole.
+    /// The ZooKeeper chroot of the session's paths. It is empty on other stores.
     chroot: Box<str>,
     clock: Clock,
 }
 
 impl Lease {
-    /// As if there were no session.
+    /// Creates a lease that never expires, for locks that do not depend on a session.
     #[cfg(any(test, feature = "postgres", feature = "mysql"))]
     pub(crate) fn unlimited() -> Arc<Self> {
         Self::unlimited_on(Clock::System)
     }
 
-    /// No session, and holds that are judged by `clock`.
+    /// Creates a lease that never expires, whose holds measure their timeouts with `clock`.
     pub(crate) fn unlimited_on(clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             until: AtomicU64::new(Tick::NEVER.as_nanos()),
@@ -51,7 +54,8 @@ impl Lease {
         })
     }
 
-    /// The server confirmed the session: it stands until then, if not longer already.
+    /// Extends the lease to `until` after the server confirmed the session. A lease never gets
+    /// shorter.
     #[cfg_attr(
         not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has no sessions")
@@ -68,7 +72,7 @@ impl Lease {
         self.connected.store(connected, Ordering::Release);
     }
 
-    /// The session is over for good.
+    /// Records that the session has ended. No later heartbeat can revive it.
     #[cfg_attr(
         not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has no sessions")
@@ -101,7 +105,8 @@ impl Lease {
         self.connected.load(Ordering::Acquire)
     }
 
-    /// Why nothing of this session is held any more, if so.
+    /// Returns the reason why the session's locks are lost at `now`, or `None` if the lease is
+    /// valid.
     pub(crate) fn verdict(&self, now: Tick) -> Option<LostReason> {
         if self.has_ended() {
             Some(LostReason::SessionExpired)

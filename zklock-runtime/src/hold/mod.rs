@@ -1,23 +1,36 @@
-//! One grant, and what may become of it.
+//! One grant of a lock, from the moment the store gives it until its queue entry is removed.
+//!
+//! The store, the guard, the reaper and the transaction share one [`Hold`]:
+//!
+//! - [`life`] is its state machine, and [`status`] says whether it is still valid. A hold is valid
+//!   while the [`lease`] of its session and its [`deadline`] last (G1).
+//! - [`entry`] removes its queue entry from the store exactly once (G5). [`transactions`] delays
+//!   that until all transactions under the lock have ended (G4).
+//! - [`commit`] prevents it from ending while a COMMIT is in flight (G7, G12).
+//! - [`nesting`] covers reentrant calls (G10) and calls that lock a list of paths.
+//! - [`change`] wakes the tasks that wait for it to end, and the [`reaper`] ends it when it
+//!   overruns (G6).
 
 mod change;
 mod commit;
+mod deadline;
 mod downgrade;
+mod entry;
 mod lease;
-mod place;
+mod life;
+mod nesting;
 pub(crate) mod reaper;
-mod several;
-mod state;
+mod status;
 #[cfg(test)]
 #[cfg(feature = "sqlx")]
 mod tests;
-mod work;
+mod transactions;
 
 use std::{
     fmt,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -26,95 +39,93 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 #[cfg(feature = "sqlx")]
-pub(crate) use self::work::Attached;
-pub(crate) use self::work::{Stop, Unstoppable};
+pub(crate) use self::transactions::Attached;
 pub(crate) use self::{
     change::Change,
+    entry::{Contender, Done, Register},
     lease::Lease,
-    place::{Contender, Done, Register},
-    state::State,
+    life::State,
+    transactions::{Stop, Unstoppable},
 };
 use self::{
-    place::Place,
-    several::Parents,
-    state::{Refusal, Word},
-    work::{Open, Work},
+    entry::StoreEntry,
+    life::AtomicLife,
+    nesting::Parents,
+    transactions::{OpenTransaction, Work},
 };
 use crate::{
     background::clock::{Clock, Tick},
-    error::{Error, LostReason},
+    error::LostReason,
     kind::Kind,
     options::LockOptions,
     path::LockPath,
     token::FencingToken,
 };
 
-/// One grant of one path, from the moment the backend gives it until its contender is gone.
+/// One grant of one path.
 ///
-/// The backend, the guard, the reaper and the transaction all look at this one object; whoever comes first takes
-/// the step, and each step can be taken once.
+/// The store, the guard, the reaper and the transaction share this object. When they race to change
+/// its state, exactly one of them wins.
 pub(crate) struct Hold {
     id: u64,
     path: LockPath,
-    /// Packed. A downgrade changes it.
+    /// The packed [`Kind`]. It is atomic because a downgrade changes it from `Write` to `Read`.
     kind: AtomicU32,
     function: &'static str,
     token: FencingToken,
     attempt: Uuid,
     since: Tick,
     deadline: AtomicU64,
-    /// Where its overseer finds it: for that one alone to read and write.
+    /// The key of this hold in the reaper's table. Only the reaper uses it, with its mutex locked.
     due: AtomicU64,
-    state: Word,
-    /// The code of the reason for which it is to end as soon as no nested COMMIT is on its way any more; else zero.
-    late: AtomicU8,
-    /// This hold's own COMMIT was started, and those that it is nested in know of it.
-    has_commit: AtomicBool,
-    /// How many bodies run under it that can be stopped: without one, somebody just keeps the guard.
+    life: AtomicLife,
+    /// The number of cancellable bodies that run under this hold. It is zero for a plain guard.
     bodies: AtomicU32,
-    /// Wakes whoever must stop when the hold ends, and whoever waits for the contender to be gone. Made by the first who
-    /// waits, and that of the grant itself, whichever entry into it this is: see [`notify`](Self::notify).
+    /// Wakes the tasks that wait for this hold to change. The first waiting task creates it. Nested
+    /// holds use the notifier of their root; see [`notify`](Self::notify).
     changed: OnceLock<Arc<Notify>>,
-    is_waited_for: AtomicBool,
-    gone: AtomicBool,
     slot: Mutex<Slot>,
     parents: Parents,
 }
 
-/// What a backend says of a grant; one without sessions has no validity.
+/// The facts that a store supplies when it grants a lock. A store without sessions has no lease.
 pub(crate) struct Grant<V = Arc<Lease>> {
     pub(crate) path: LockPath,
     pub(crate) options: LockOptions,
     pub(crate) token: FencingToken,
-    /// Names this grant in the fence row and in logs.
+    /// A random id that identifies this grant in the fence row and in logs.
     pub(crate) attempt: Uuid,
     pub(crate) lease: V,
 }
 
-/// Sees to it that what ended is let go within the grace time.
+/// Receives the events of a hold. The reaper implements this trait to enforce timeouts.
 pub(crate) trait Overseer: Send + Sync + fmt::Debug {
-    /// The hold was granted, and is on its way to a caller that may be long in taking it, or be gone. It is not kept
-    /// from being dropped, which gives it back.
+    /// The store granted the hold, but the caller has not received it yet and may have been
+    /// cancelled. The overseer must keep only a weak reference, because dropping an unclaimed hold
+    /// releases it.
     fn granted(&self, hold: &Arc<Hold>);
-    /// The hold ended, or was released with its transaction still open: it must be let go within the grace time.
+    /// The hold ended, or was released while its transaction is still open. It must leave the queue
+    /// within the grace period.
     fn ending(&self, hold: &Arc<Hold>);
-    /// The deadline was moved.
+    /// The hold's deadline has changed.
     fn moved(&self, hold: &Arc<Hold>);
-    /// The contender is being taken away, nothing is left to watch.
-    fn let_go(&self, hold: &Hold);
+    /// The hold's queue entry is being removed, so the overseer can stop watching it.
+    fn leave_queue(&self, hold: &Hold);
 }
 
 struct Slot {
-    /// None of a nested hold, and of one that has been told to go.
-    place: Option<Place>,
-    /// None before it is known, where the place knows it, and when nothing is left to watch.
+    /// The hold's queue entry. It is `None` for a nested hold, and after removal has started.
+    entry: Option<StoreEntry>,
+    /// This is `None` until an overseer is set, and again after removal has started. A [`Register`]
+    /// supplies its own overseer instead.
     overseer: Option<Arc<dyn Overseer>>,
-    /// Made when there is some: most holds have none.
+    /// The transactions under this hold. The box is allocated on demand, because most holds have
+    /// none.
     work: Option<Box<Work>>,
 }
 
 impl Hold {
-    /// A hold whose contender is `contender`.
+    /// Creates the hold for a grant from a server. Releasing the hold releases `contender`.
     #[cfg_attr(
         not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has read the clock already")
@@ -122,44 +133,25 @@ impl Hold {
     pub(crate) fn new(grant: Grant, contender: Box<dyn Contender>) -> Arc<Self> {
         let Grant { path, options, token, attempt, lease } = grant;
         let grant = Grant { path, options, token, attempt, lease: Some(lease) };
-        Arc::new(Self::granted(Tick::now(), grant, Place::Contender(contender)))
+        Arc::new(Self::granted(Tick::now(), grant, StoreEntry::Contender(contender)))
     }
 
-    /// A hold of a backend without sessions, which has just looked at the clock.
+    /// Creates the hold for a grant from the memory store, which has already read the clock
+    /// (`now`).
     pub(crate) fn registered(
         now: Tick,
         grant: Grant<Option<Arc<Lease>>>,
         register: Arc<dyn Register>,
     ) -> Arc<Self> {
-        Arc::new(Self::granted(now, grant, Place::Registered(register)))
+        Arc::new(Self::granted(now, grant, StoreEntry::Registered(register)))
     }
 
-    fn granted(now: Tick, grant: Grant<Option<Arc<Lease>>>, place: Place) -> Self {
+    fn granted(now: Tick, grant: Grant<Option<Arc<Lease>>>, entry: StoreEntry) -> Self {
         let deadline = grant.options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
-        let slot = Slot { place: Some(place), overseer: None, work: None };
+        let slot = Slot { entry: Some(entry), overseer: None, work: None };
         let Grant { path, options, token, attempt, lease } = grant;
         let grant = Grant { path, options, token, attempt, lease: Parents::None(lease) };
         Self::build(grant, now, deadline, slot)
-    }
-
-    /// The same grant entered again by the task that has it: no contender of its own, and never longer than the
-    /// outer one.
-    pub(crate) fn nested(outer: &Arc<Self>, options: LockOptions) -> Arc<Self> {
-        if let parts @ [_, ..] = outer.joint() {
-            let parts: Vec<_> = parts.iter().map(|part| Self::nested(part, options)).collect();
-            return Self::several(&parts);
-        }
-        let now = outer.clock().now();
-        let own = options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
-        let grant = Grant {
-            path: outer.path.clone(),
-            options,
-            token: outer.token,
-            attempt: outer.attempt,
-            lease: Parents::Again(outer.clone()),
-        };
-        let slot = Slot { place: None, overseer: outer.overseer(), work: None };
-        Arc::new(Self::build(grant, now, own.min(outer.deadline()), slot))
     }
 
     fn build(grant: Grant<Parents>, since: Tick, deadline: Tick, slot: Slot) -> Self {
@@ -174,30 +166,27 @@ impl Hold {
             attempt,
             since,
             deadline: AtomicU64::new(deadline.as_nanos()),
-            due: AtomicU64::new(NOWHERE.as_nanos()),
-            state: Word::held(),
-            late: AtomicU8::new(0),
-            has_commit: AtomicBool::new(false),
+            due: AtomicU64::new(NOT_WATCHED.as_nanos()),
+            life: AtomicLife::new(),
             bodies: AtomicU32::new(0),
             changed: OnceLock::new(),
-            is_waited_for: AtomicBool::new(false),
-            gone: AtomicBool::new(false),
             slot: Mutex::new(slot),
             parents,
         }
     }
 
     pub(crate) fn oversee(&self, overseer: Arc<dyn Overseer>) {
-        // A hold has one overseer: a second one would be told of what the first already sees to.
+        // Keep the first overseer. A second one would handle the same events again.
         self.slot().overseer.get_or_insert(overseer);
     }
 
-    /// Whether somebody is told of its end.
+    /// Returns `true` if an overseer will be notified when this hold ends.
     pub(crate) fn is_overseen(&self) -> bool {
         self.slot().overseer().is_some()
     }
 
-    /// Not to be told anything with the slot locked: it may look into it.
+    /// Returns a clone of the overseer. Callers must notify it with `slot` unlocked, because the
+    /// overseer may lock `slot` itself.
     fn overseer(&self) -> Option<Arc<dyn Overseer>> {
         self.slot().overseer().cloned()
     }
@@ -206,43 +195,22 @@ impl Hold {
         self.id
     }
 
-    /// The id of the grant itself, whichever entry into it this is.
-    pub(crate) fn root_id(&self) -> u64 {
-        self.root().id
-    }
-
-    /// That of the first path, where there are several.
-    fn root(&self) -> &Self {
-        let mut root = self;
-        while let Some(parent) = root.parents().first() {
-            root = parent;
-        }
-        root
-    }
-
-    /// Whether the path stays locked when this is given back: by the hold that it is nested in, or for a transaction around
-    /// that, which a nested one then outlasts.
-    pub(crate) fn leaves_path_locked(&self) -> bool {
-        let root = self.root();
-        (self.is_nested() && root.state() != State::Released) || root.is_needed_outside()
-    }
-
-    /// Where its overseer has it in its queue.
+    /// Returns the time at which the reaper next checks this hold, or `None` if it is not watched.
     pub(crate) fn due(&self) -> Option<Tick> {
         let due = Tick::from_nanos(self.due.load(Ordering::Relaxed));
-        (due != NOWHERE).then_some(due)
+        (due != NOT_WATCHED).then_some(due)
     }
 
     pub(crate) fn set_due(&self, due: Option<Tick>) {
-        self.due.store(due.unwrap_or(NOWHERE).as_nanos(), Ordering::Relaxed);
+        self.due.store(due.unwrap_or(NOT_WATCHED).as_nanos(), Ordering::Relaxed);
     }
 
     pub(crate) fn path(&self) -> &LockPath {
         &self.path
     }
 
-    /// What its fence row is keyed by: the path as all processes on all chroots would write it. Not kept, since most holds
-    /// have no transaction.
+    /// Returns the key of this hold's fence row: the path with the ZooKeeper chroot in front, so
+    /// that processes with different chroots agree on it.
     #[cfg(any(feature = "sqlx", test))]
     pub(crate) fn fence_key(&self) -> String {
         let chroot = self.lease().map_or("", Lease::chroot);
@@ -273,37 +241,14 @@ impl Hold {
         self.clock().elapsed(self.since)
     }
 
-    /// How long it may still be held; `None` without a limit.
-    pub(crate) fn remaining(&self) -> Option<Duration> {
-        let deadline = self.deadline();
-        (deadline != Tick::NEVER).then(|| deadline.since(self.clock().now()))
-    }
-
-    /// The clock of its `Locks`. It is kept in the validity, so that a hold is no larger for it.
+    /// Returns the clock of the `Locks` that granted this hold. The lease stores the clock, which
+    /// keeps `Hold` small.
     pub(crate) fn clock(&self) -> &Clock {
         self.lease().map_or(&Clock::System, Lease::clock)
     }
 
-    pub(crate) fn deadline(&self) -> Tick {
-        let own = Tick::from_nanos(self.deadline.load(Ordering::Acquire));
-        self.joint().iter().map(|part| part.deadline()).fold(own, Tick::min)
-    }
-
-    /// When what it is nested in ends, and it with that.
-    fn outer_deadline(&self) -> Tick {
-        self.parents().iter().map(|parent| parent.deadline()).min().unwrap_or(Tick::NEVER)
-    }
-
-    pub(crate) fn is_nested(&self) -> bool {
-        !self.parents().is_empty()
-    }
-
     fn lease(&self) -> Option<&Lease> {
         if let Parents::None(lease) = &self.root().parents { lease.as_deref() } else { None }
-    }
-
-    fn parents(&self) -> &[Arc<Self>] {
-        self.parents.as_slice()
     }
 
     pub(crate) fn has_body(&self) -> bool {
@@ -312,239 +257,12 @@ impl Hold {
 
     pub(crate) fn body_begins(&self) {
         self.bodies.fetch_add(1, Ordering::Relaxed);
-        self.joint().iter().for_each(|part| part.body_begins());
+        self.list_parts().iter().for_each(|part| part.body_begins());
     }
 
     pub(crate) fn body_ends(&self) {
         self.bodies.fetch_sub(1, Ordering::Relaxed);
-        self.joint().iter().for_each(|part| part.body_ends());
-    }
-
-    pub(crate) fn state(&self) -> State {
-        self.state.state()
-    }
-
-    /// Whether a COMMIT is on its way, of this hold or of one that is nested in it or in a part of it.
-    pub(crate) fn is_committing(&self) -> bool {
-        self.state() == State::Committing || self.joint().iter().any(|part| part.is_committing())
-    }
-
-    /// `Ok` while held, else why not. A clock that has passed counts although nobody has acted on it yet, and is
-    /// then acted on here.
-    pub(crate) fn check(self: &Arc<Self>) -> Result<(), LostReason> {
-        self.status().inspect_err(|&reason| {
-            self.end(reason);
-        })
-    }
-
-    pub(crate) fn status(&self) -> Result<(), LostReason> {
-        if self.state() == State::Released {
-            return Err(LostReason::Released);
-        }
-        self.over_by_itself().map_or(Ok(()), Err)?;
-        let over = |parent: &Arc<Self>| if parent.is_kept() { parent.loss() } else { parent.status().err() };
-        self.parents().iter().find_map(over).map_or(Ok(()), Err)
-    }
-
-    /// Given back within a transaction that goes on, and kept for it: what was done under it is a part of that. It can be
-    /// entered again from there.
-    pub(crate) fn is_kept(&self) -> bool {
-        self.state() == State::Released && self.is_needed_outside()
-    }
-
-    /// What was done under it is a part of a transaction around it, and that goes on.
-    fn is_needed_outside(&self) -> bool {
-        // Not to be looked at, nor dropped, with the slot locked.
-        let outside: Vec<_> =
-            self.slot().transactions().iter().filter_map(|open| open.joined.as_ref()?.upgrade()).collect();
-        outside.iter().any(|hold| {
-            matches!(hold.state(), State::Held | State::Committing) && !hold.root().has_left_queue()
-        })
-    }
-
-    /// Why the lock is not ours any more, if so, for a COMMIT that was begun: that its caller is gone, and the guard with
-    /// it, does not take the lock away while it is on its way.
-    pub(crate) fn loss(&self) -> Option<LostReason> {
-        self.over_by_itself().or_else(|| self.parents().iter().find_map(|parent| parent.loss()))
-    }
-
-    fn over_by_itself(&self) -> Option<LostReason> {
-        if let State::Ended(reason) = self.state() {
-            return Some(reason);
-        }
-        if self.is_writer_in_reader() {
-            return Some(LostReason::Released);
-        }
-        let now = self.clock().now();
-        let late = || (now >= self.deadline()).then_some(LostReason::Overrun);
-        self.lease().and_then(|lease| lease.verdict(now)).or_else(late)
-    }
-
-    /// The connection to the server is known to be down.
-    pub(crate) fn is_disconnected(&self) -> bool {
-        self.lease().is_some_and(|lease| !lease.is_connected())
-            || self.parents().iter().any(|parent| parent.is_disconnected())
-    }
-
-    /// The holds that this one is nested in, each before those that it is nested in itself.
-    fn outer(&self) -> Vec<&Arc<Self>> {
-        self.parents().iter().flat_map(|parent| std::iter::once(parent).chain(parent.outer())).collect()
-    }
-
-    /// `Held -> Ended`, by whoever comes first. False when it was not there to be taken: already ended, released,
-    /// or committing. One in which a nested COMMIT is on its way ends right after that.
-    pub(crate) fn end(self: &Arc<Self>, reason: LostReason) -> bool {
-        while let Err(refusal) = self.state.end(reason) {
-            if refusal != Refusal::Committing {
-                return false;
-            }
-            self.late.store(State::Ended(reason).code(), Ordering::SeqCst);
-            // Looked at after it is noted: else the last COMMIT could be over in between, and nobody would act.
-            if self.state.is_committing_inside() {
-                return false;
-            }
-        }
-        self.has_ended();
-        true
-    }
-
-    /// `Held -> Ended(Overrun)`, unless the deadline was moved or the hold taken meanwhile.
-    pub(crate) fn overrun(self: &Arc<Self>) -> bool {
-        let slot = self.slot();
-        if self.clock().now() < self.deadline() || self.state.end(LostReason::Overrun).is_err() {
-            return false;
-        }
-        drop(slot);
-        self.has_ended();
-        true
-    }
-
-    fn has_ended(self: &Arc<Self>) {
-        self.notify();
-        if let Some(overseer) = self.overseer() {
-            overseer.ending(self);
-        }
-    }
-
-    /// Moves the deadline to `after` from now. Refused when the hold is over, when a transaction runs (its own limits are
-    /// set in the database already), and past the outer deadline of a nested hold.
-    pub(crate) fn extend(self: &Arc<Self>, after: Duration) -> Result<(), Error> {
-        self.check().map_err(|reason| self.error(reason))?;
-        if self.slot().has_transactions() {
-            return Err(Error::Config {
-                reason: format!(
-                    "the hold limit of lock \"{}\" cannot be moved inside a transaction, whose own limits are set \
-                     already; give the annotation a longer `timeout`",
-                    self.path()
-                ),
-            });
-        }
-        let deadline = self.clock().now() + after;
-        for part in self.parts() {
-            if let Some(outer) = part.parents().iter().find(|outer| outer.deadline() < deadline) {
-                return Err(Error::Config {
-                    reason: format!(
-                        "lock \"{}\" was entered again inside of `{}`, which holds it for {:.1?} more, and no longer than that; \
-                         extend it there first, or allow a longer `timeout` there",
-                        part.path(),
-                        outer.function(),
-                        outer.remaining().unwrap_or(Duration::MAX)
-                    ),
-                });
-            }
-        }
-        self.parts()
-            .iter()
-            .try_for_each(|part| part.move_deadline(deadline))
-            .map_err(|reason| self.error(reason))
-    }
-
-    fn move_deadline(self: &Arc<Self>, to: Tick) -> Result<(), LostReason> {
-        {
-            // With the slot locked, as `overrun` has it: a limit is either moved or has passed.
-            let _slot = self.slot();
-            self.status()?;
-            self.deadline.store(to.as_nanos(), Ordering::Release);
-        }
-        if let Some(overseer) = self.overseer() {
-            overseer.moved(self);
-        }
-        Ok(())
-    }
-
-    /// Gives the lock back, once its transaction (if any) has ended. Safe to call more than once.
-    pub(crate) fn release(self: &Arc<Self>) {
-        for from in [State::Held, State::Committing] {
-            if self.state.step(from, State::Released).is_ok() {
-                self.notify();
-            }
-        }
-        let (going, waits) = {
-            let mut slot = self.slot();
-            match &mut slot.work {
-                Some(work) if !work.transactions.is_empty() => {
-                    work.release_wanted = true;
-                    (None, slot.overseer().cloned())
-                }
-                _ => (Some(slot.go()), None),
-            }
-        };
-        if let Some(overseer) = waits {
-            overseer.ending(self);
-        }
-        if let Some(going) = going {
-            self.let_go(going);
-        }
-        self.joint().iter().for_each(Self::release);
-    }
-
-    /// Gives the lock back whatever its transaction does: it is fenced off.
-    pub(crate) fn force_release(self: &Arc<Self>) {
-        // Nobody goes on under it for a nested COMMIT that has no answer yet.
-        let reason = self.late().or_else(|| self.over_by_itself()).unwrap_or(LostReason::Released);
-        if self.state.step(State::Held, State::Ended(reason)).is_ok() {
-            self.notify();
-        }
-        let going = self.slot().go();
-        self.let_go(going);
-    }
-
-    /// Whether the contender has been told to go, so that nothing is left to watch.
-    pub(crate) fn has_left_queue(&self) -> bool {
-        self.is_gone() || (!self.is_nested() && self.slot().place.is_none())
-    }
-
-    /// Whether the contender is gone.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.gone.load(Ordering::SeqCst) && self.joint().iter().all(|part| part.is_gone())
-    }
-
-    /// Why the hold, or one that it is nested in, is over, if somebody has acted on it: the clocks are not looked at.
-    pub(crate) fn noted_end(&self) -> Option<LostReason> {
-        self.over().or_else(|| self.outer_end())
-    }
-
-    fn outer_end(&self) -> Option<LostReason> {
-        let end = |parent: &Arc<Self>| if parent.is_kept() { parent.outer_end() } else { parent.noted_end() };
-        self.parents().iter().find_map(end)
-    }
-
-    fn over(&self) -> Option<LostReason> {
-        match self.state() {
-            State::Held if self.is_writer_in_reader() => Some(LostReason::Released),
-            State::Held | State::Committing => None,
-            State::Released => Some(LostReason::Released),
-            State::Ended(reason) => Some(reason),
-        }
-    }
-
-    /// What a caller is told when the hold ended for `reason`.
-    pub(crate) fn error(&self, reason: LostReason) -> Error {
-        let path = self.part_that_ended().path().clone();
-        match reason {
-            LostReason::Overrun => Error::Overrun { path, held: self.held_for(), rolled_back: false },
-            reason => Error::Lost { path, reason, rolled_back: false },
-        }
+        self.list_parts().iter().for_each(|part| part.body_ends());
     }
 
     fn slot(&self) -> MutexGuard<'_, Slot> {
@@ -552,42 +270,43 @@ impl Hold {
     }
 }
 
-/// In no queue.
-const NOWHERE: Tick = Tick::from_nanos(0);
+/// The value of `due` for a hold that is not in the reaper's table.
+const NOT_WATCHED: Tick = Tick::from_nanos(0);
 
-/// A grant that nobody took, because its caller was gone when it came, is given back.
+/// Releases a grant that was never claimed, because its caller was cancelled before it arrived.
 impl Drop for Hold {
     fn drop(&mut self) {
         let slot = self.slot.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let going = slot.go();
-        if going.place.is_some()
-            && let Some(overseer) = going.overseer()
+        let taken = slot.take();
+        if taken.entry.is_some()
+            && let Some(overseer) = taken.overseer()
         {
-            overseer.let_go(self);
+            overseer.leave_queue(self);
         }
-        match going.place {
-            Some(Place::Contender(contender)) => contender.release(Done(None)),
-            Some(Place::Registered(register)) => register.take_out(self),
+        match taken.entry {
+            Some(StoreEntry::Contender(contender)) => contender.release(Done(None)),
+            Some(StoreEntry::Registered(register)) => register.take_out(self),
             None => {}
         }
     }
 }
 
 impl Slot {
-    /// What is left to be told of the end.
-    fn go(&mut self) -> Self {
-        Self { place: self.place.take(), overseer: self.overseer.take(), work: None }
+    /// Takes the queue entry and the overseer, so that the caller can notify them with the mutex
+    /// unlocked.
+    fn take(&mut self) -> Self {
+        Self { entry: self.entry.take(), overseer: self.overseer.take(), work: None }
     }
 
     fn overseer(&self) -> Option<&Arc<dyn Overseer>> {
-        self.overseer.as_ref().or_else(|| self.place.as_ref()?.overseer())
+        self.overseer.as_ref().or_else(|| self.entry.as_ref()?.overseer())
     }
 
     fn work(&mut self) -> &mut Work {
         self.work.get_or_insert_default()
     }
 
-    fn transactions(&self) -> &[Open] {
+    fn transactions(&self) -> &[OpenTransaction] {
         self.work.as_ref().map_or(&[], |work| &work.transactions)
     }
 

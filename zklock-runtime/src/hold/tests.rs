@@ -1,9 +1,9 @@
 use std::{pin::Pin, sync::atomic::AtomicUsize};
 
 use super::*;
-use crate::token::Ensemble;
+use crate::{error::Error, token::Ensemble};
 
-/// Counts how often it was told to go.
+/// A contender that counts how often it is released.
 #[derive(Debug)]
 struct Counted(Arc<AtomicUsize>);
 
@@ -14,7 +14,7 @@ impl Contender for Counted {
     }
 }
 
-/// A transaction that nobody has to stop.
+/// A transaction whose abort does nothing.
 struct Quiet;
 
 impl Stop for Quiet {
@@ -59,11 +59,11 @@ fn g07_no_hold_is_taken_while_a_commit_nested_in_it_is_on_its_way() {
         assert_eq!(each.state(), State::Committing);
         assert!(!each.end(LostReason::NodeGone), "taken with a COMMIT on its way");
     }
-    // The guard goes with its caller; the COMMIT is still on its way.
+    // The caller drops its guard while the COMMIT is still in flight.
     inner.release();
     assert!(!outer.end(LostReason::NodeGone), "taken with a COMMIT on its way");
     drop(transaction);
-    // What was to happen meanwhile happens now.
+    // The ends that were deferred during the COMMIT have now taken effect.
     assert_eq!(outer.state(), State::Ended(LostReason::NodeGone));
     assert_eq!(middle.state(), State::Ended(LostReason::NodeGone));
     outer.release();
@@ -123,7 +123,8 @@ fn g07_what_has_joined_twice_or_was_released_meanwhile_may_commit() {
     }
 }
 
-/// The transaction may still be open, and its end is seen to. The lock is kept for that, and nothing else is.
+/// After a COMMIT without a reply, the transaction may still be open. The lock is kept until the
+/// transaction has been aborted, but the enclosing bodies can be stopped at once.
 #[test]
 fn g07_what_a_commit_without_an_answer_is_nested_in_can_be_stopped() {
     let (around, released) = hold("/around");
@@ -167,7 +168,8 @@ mod cut_off {
         lease
     }
 
-    /// A transaction under a lock of one server, and what has joined it under a lock of another.
+    /// A transaction under a lock of one server, joined by a call that holds a lock of another
+    /// server.
     struct Stage {
         background: Background,
         sessions: [Arc<Lease>; 2],
@@ -240,14 +242,14 @@ mod cut_off {
                     assert_eq!(stage.waits().await, Err(LostReason::Overrun), "it was late before the wait");
                     break;
                 }
-                // On this machine it has passed before the wait has started.
+                // The limit passed before the wait started, so try again with a longer one.
                 limit *= 2;
                 assert!(limit < Duration::from_mins(1), "it does not wait");
             }
         }
     }
 
-    /// Its own transaction is a part of another one, which keeps the lock.
+    /// The inner call joined the outer transaction, which keeps the inner lock after its release.
     #[tokio::test]
     async fn g07_a_lock_that_was_given_back_meanwhile_does_not_end_the_wait() {
         let stage = Stage::set([down(), down()], [None, None]);

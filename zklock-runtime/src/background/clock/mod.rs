@@ -1,3 +1,5 @@
+//! The monotonic clock that measures lock timeouts and leases, and its replacement for tests.
+
 mod test_clock;
 
 use std::{
@@ -7,8 +9,8 @@ use std::{
 
 pub use self::test_clock::TestClock;
 
-/// The clock of one `Locks`: the system's, unless a test has given its own to locks in memory. Code that only runs with a
-/// server reads the system's directly, by [`Tick::now`].
+/// The clock of one `Locks`. It is the system clock, unless a test gave a [`TestClock`] to the
+/// memory store. Code that only runs against a server calls [`Tick::now`] directly.
 #[derive(Clone, Debug)]
 pub(crate) enum Clock {
     System,
@@ -23,49 +25,52 @@ impl Clock {
         }
     }
 
-    /// How long ago `tick` was; zero when it is still to come.
+    /// Returns the time that has passed since `tick`, or zero if `tick` is in the future.
     pub(crate) fn elapsed(&self, tick: Tick) -> Duration {
         self.now().since(tick)
     }
 
-    /// What the clock on the wall showed at `tick`, if it has not been set since.
+    /// Converts `tick` to wall-clock time, assuming that the system time was not changed since
+    /// then.
     pub(crate) fn on_the_wall(&self, tick: Tick) -> SystemTime {
         let now = SystemTime::now();
         now.checked_sub(self.elapsed(tick)).unwrap_or(now)
     }
 
-    /// Resolves at `tick` or earlier: the caller reads the clock again.
+    /// Sleeps until `tick` at the latest. It may return early, so the caller must read the clock
+    /// again.
     pub(crate) async fn nap(&self, tick: Tick) {
         match self {
             _ if tick == Tick::NEVER => std::future::pending().await,
-            // Tokio's timers stop while the machine is suspended, and ticks do not.
+            // Tokio's timers stop while the machine is suspended, but `Tick` does not. Sleeping for
+            // at most a second bounds the delay after a resume.
             Self::System => tokio::time::sleep(tick.remaining().min(Duration::from_secs(1))).await,
             Self::Test(clock) => clock.nap(tick).await,
         }
     }
 }
 
-/// A point on the clock that holds and sessions are judged by.
+/// An instant on the monotonic clock that measures lock timeouts and leases, in nanoseconds.
 ///
-/// It counts the time that the machine was suspended: a laptop that slept through its session's timeout must
-/// not believe for one more second that it holds a lock.
+/// Unlike `std::time::Instant`, this clock keeps running while the machine is suspended. A machine
+/// that slept through its session timeout must know at once that it has lost its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Tick(u64);
 
 impl Tick {
-    /// Later than every other.
+    /// A deadline that never passes.
     pub(crate) const NEVER: Self = Self(u64::MAX);
 
     pub(crate) fn now() -> Self {
         Self(nanoseconds())
     }
 
-    /// How long it is until then; zero when it has passed.
+    /// Returns the time left until this instant, or zero if it has passed.
     pub(crate) fn remaining(self) -> Duration {
         self.since(Self::now())
     }
 
-    /// How long ago it was; zero when it is still to come.
+    /// Returns the time since this instant, or zero if it is in the future.
     #[allow(dead_code, reason = "for stores with a server, and there may be none")]
     pub(crate) fn elapsed(self) -> Duration {
         Self::now().since(self)
@@ -96,7 +101,7 @@ impl Add<Duration> for Tick {
 fn nanoseconds() -> u64 {
     #[cfg(target_os = "linux")]
     let clock = rustix::time::ClockId::Boottime;
-    // There it goes on while the machine sleeps, unlike that of the standard library.
+    // On macOS this clock keeps running during sleep, unlike the clock behind `std::time::Instant`.
     #[cfg(target_vendor = "apple")]
     let clock = rustix::time::ClockId::Monotonic;
     let time = rustix::time::clock_gettime(clock);
@@ -106,7 +111,7 @@ fn nanoseconds() -> u64 {
         .saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Elsewhere the monotonic clock of the standard library, which on some systems stops while suspended.
+/// Falls back to `std::time::Instant`, which stops during suspend on some operating systems.
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
 fn nanoseconds() -> u64 {
     use std::{sync::OnceLock, time::Instant};

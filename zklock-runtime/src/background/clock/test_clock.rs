@@ -1,13 +1,16 @@
+//! A clock that tests can advance.
+
 use std::{sync::Arc, time::Duration};
 
 use tokio::{runtime::Handle, sync::watch, time::Instant};
 
 use super::Tick;
 
-/// A clock for locks in memory that a test moves on, to see overruns and the end of waits without waiting.
+/// A clock that a test can advance, to trigger timeouts of in-memory locks without sleeping.
 ///
-/// It shows the time of the Tokio runtime in which it was made, plus what was skipped by [`advance`](Self::advance). So it
-/// also follows Tokio's paused time. Clones are the same clock.
+/// It shows the time of the Tokio runtime in which it was created, plus the time skipped with
+/// [`advance`](Self::advance). It therefore also follows Tokio's paused time. Clones share one
+/// clock.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -29,29 +32,33 @@ pub struct TestClock(Arc<Inner>);
 struct Inner {
     runtime: Handle,
     began: Instant,
-    /// What it showed at `began`, plus all that was skipped since.
+    /// The clock's reading at `began`, plus all the time that `advance` has skipped.
     base: watch::Sender<Tick>,
 }
 
-/// `advance` stops here, after centuries, so that the clock never reaches the deadline of a lock without a limit.
+/// The furthest that `advance` can move the clock. The clock must never reach `Tick::NEVER`, which
+/// is the deadline of locks without a timeout.
 const LATEST: Tick = Tick::from_nanos(u64::MAX / 2);
 
 impl TestClock {
-    /// A clock that follows the current Tokio runtime.
+    /// Creates a clock that follows the current Tokio runtime.
     ///
     /// # Panics
     ///
-    /// Outside of a Tokio runtime, or in one without timers.
+    /// Panics outside a Tokio runtime, or if the runtime has no timers.
     #[expect(clippy::new_without_default, reason = "it needs a runtime")]
     #[track_caller]
     pub fn new() -> Self {
-        // By way of a timer, so that a runtime without timers panics here and not in a background task.
+        // Creating a timer makes a runtime without timers panic here, instead of later in a
+        // background task.
         let began = tokio::time::sleep(Duration::ZERO).deadline();
         Self(Arc::new(Inner { runtime: Handle::current(), began, base: watch::Sender::new(Tick::now()) }))
     }
 
-    /// Skips `time`. Guards see it at once; bodies and waiters whose limit has passed are woken when the runtime next runs.
-    /// Tokio's own timers, and those of a database, do not move.
+    /// Moves the clock forward by `time`.
+    ///
+    /// Guards see the new time immediately. Bodies and waiters whose limit has passed are woken
+    /// when the runtime next runs. Tokio's own timers and a database's timers are not affected.
     pub fn advance(&self, time: Duration) {
         self.0.base.send_modify(|base| *base = (*base + time).min(LATEST));
     }
@@ -62,12 +69,13 @@ impl TestClock {
 
     #[cold]
     pub(super) fn now(&self) -> Tick {
-        // Tokio tells the time of the current runtime, and a guard may be on any thread.
+        // Tokio's `Instant` reads the clock of the current runtime, and the caller may be on any
+        // thread.
         let _context = self.0.runtime.enter();
         *self.0.base.borrow() + self.0.began.elapsed()
     }
 
-    /// Resolves at `tick`, or when the clock is advanced.
+    /// Sleeps until `tick`, or until the clock is advanced.
     pub(super) async fn nap(&self, tick: Tick) {
         let mut base = self.0.base.subscribe();
         drop(tokio::time::timeout(tick.since(self.now()), base.changed()).await);

@@ -1,12 +1,25 @@
+//! Ends holds that overrun their timeout, and releases them if their owner does not (G6).
+//!
+//! A hold passes through up to three phases, each with an entry in the [`table`]:
+//!
+//! 1. At the deadline the reaper ends the hold, which wakes the body so that it stops and rolls
+//!    back.
+//! 2. If the lock is still not released after the grace period, the reaper aborts the transaction
+//!    from another connection and then releases the lock.
+//! 3. If that abort takes another grace period, the reaper releases the lock anyway. The fence row
+//!    then protects the next holder (G2).
+
+mod table;
+
 use std::{
-    collections::BTreeMap,
     panic::{self, AssertUnwindSafe},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use tokio::{runtime::Handle, sync::Notify};
 
+use self::table::{Entry, Phase, Table};
 use crate::{
     background::{
         clock::{Clock, Tick},
@@ -17,88 +30,26 @@ use crate::{
     observe::tell,
 };
 
-/// Ends holds at their deadlines, and sees to it that what ended is let go.
+/// Enforces the timeouts of all holds of one `Locks`.
 ///
-/// One task serves all holds of a `Locks`, from a queue ordered by time: a hold costs one entry, no timer and, as
-/// long as deadlines come later than the earliest one, no wake-up.
+/// A single task serves a queue that is ordered by time. Adding a hold wakes that task only if the
+/// new deadline is the earliest.
 #[derive(Debug)]
 pub(crate) struct Reaper {
     table: Mutex<Table>,
-    /// The earliest entry came forward.
+    /// Wakes the reaper's task when a new entry is due before `wake_at`.
     earlier: Notify,
-    /// The table became empty after it was closed.
+    /// Notified when the last hold leaves the table after `close`.
     empty: Notify,
     grace: Duration,
     background: Handle,
     clock: Clock,
 }
 
-#[derive(Debug, Default)]
-struct Table {
-    /// By when they are due, which each hold keeps for us, and its id.
-    queue: BTreeMap<(Tick, u64), Entry>,
-    /// When the task will look again by itself.
-    wake_at: Option<Tick>,
-    is_closed: bool,
-}
-
-/// A hold, and what the entry is due for.
-#[derive(Clone, Debug)]
-enum Entry {
-    /// Nobody has it yet; dropped, it is given back. Due at the deadline.
-    OnItsWay(Weak<Hold>),
-    /// Held: due at the deadline.
-    Deadline(Arc<Hold>),
-    /// Given back, and kept for a transaction around it: due for a look whether it still is.
-    Kept(Arc<Hold>),
-    /// Ended, or committing past its deadline: due when the grace time is over.
-    Grace(Arc<Hold>),
-    /// Its transaction is being stopped from outside.
-    Stopping(Arc<Hold>),
-}
-
-/// What has come to the end of a phase.
+/// A hold whose current phase has run out.
 struct Due {
     hold: Arc<Hold>,
     phase: Phase,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    Deadline,
-    Kept,
-    Grace,
-    Stopping,
-}
-
-impl Entry {
-    fn of(phase: Phase, hold: &Arc<Hold>) -> Self {
-        let hold = hold.clone();
-        match phase {
-            Phase::Deadline => Self::Deadline(hold),
-            Phase::Kept => Self::Kept(hold),
-            Phase::Grace => Self::Grace(hold),
-            Phase::Stopping => Self::Stopping(hold),
-        }
-    }
-
-    fn hold(&self) -> Option<Arc<Hold>> {
-        match self {
-            Self::OnItsWay(hold) => hold.upgrade(),
-            Self::Deadline(hold) | Self::Kept(hold) | Self::Grace(hold) | Self::Stopping(hold) => {
-                Some(hold.clone())
-            }
-        }
-    }
-
-    fn phase(&self) -> Phase {
-        match self {
-            Self::OnItsWay(_) | Self::Deadline(_) => Phase::Deadline,
-            Self::Kept(_) => Phase::Kept,
-            Self::Grace(_) => Phase::Grace,
-            Self::Stopping(_) => Phase::Stopping,
-        }
-    }
 }
 
 impl Reaper {
@@ -119,13 +70,14 @@ impl Reaper {
         self.grace
     }
 
-    /// Watches over a hold until it is let go.
+    /// Watches `hold` until it leaves the queue.
     pub(crate) fn watch(self: &Arc<Self>, hold: &Arc<Hold>) {
         hold.oversee(self.clone());
         self.add(hold, Entry::Deadline(hold.clone()));
     }
 
-    /// The same for a hold that nobody else knows yet, and that knows us.
+    /// A faster `watch` for a hold that already has this reaper as its overseer and that no other
+    /// thread can reach yet.
     pub(crate) fn watch_new(&self, hold: &Arc<Hold>) {
         debug_assert!(hold.is_overseen(), "nobody would take it out of the table");
         let is_closed = {
@@ -144,7 +96,7 @@ impl Reaper {
             let mut table = self.table();
             match table.entry(hold) {
                 Some(entry) if entry.phase() == Phase::Deadline => *entry = new,
-                // Ended on its way to its caller.
+                // The hold ended before its caller received it, and is already in a later phase.
                 Some(_) => return,
                 None if hold.has_left_queue() => return,
                 None => self.put(&mut table, hold, new, hold.deadline()),
@@ -154,13 +106,13 @@ impl Reaper {
         if is_closed {
             hold.end(LostReason::Closed);
         }
-        // It may have ended before anybody was there to be told.
+        // The hold may have ended before it had an overseer to notify.
         if let State::Ended(_) = hold.state() {
             self.ending(hold);
         }
     }
 
-    /// Ends all holds, and those that are granted from now on at once.
+    /// Ends all current holds. Holds that are granted later are ended as soon as they are watched.
     pub(crate) fn close(&self) {
         let holds = {
             let mut table = self.table();
@@ -169,18 +121,18 @@ impl Reaper {
         };
         for hold in holds {
             if !hold.end(LostReason::Closed) {
-                // Its COMMIT is on its way: that too must have its answer within the grace time.
+                // The hold may be committing. Its COMMIT must also finish within the grace period.
                 self.ending(&hold);
             }
         }
     }
 
-    /// What is held now, in the order of the deadlines.
+    /// Returns all watched holds, ordered by the time of their next check.
     pub(crate) fn holds(&self) -> Vec<Arc<Hold>> {
         self.table().holds()
     }
 
-    /// Resolves when nothing is held, after `close`. Cancel-safe.
+    /// Waits until all holds have left the queue after `close`. This future is cancel-safe.
     pub(crate) async fn empty(&self) {
         loop {
             let empty = self.empty.notified();
@@ -193,14 +145,14 @@ impl Reaper {
         }
     }
 
-    /// Takes a hold from the phase `from` to another, if it is in that phase: the steps from one phase to the next
-    /// race each other, and with `let_go`, and only the first of them may be taken.
+    /// Moves `hold` from phase `from` to phase `to`, unless it has left `from` already. Phase
+    /// changes race with each other and with `leave_queue`, and only the first may take effect.
     fn step(&self, hold: &Arc<Hold>, from: Phase, due: Tick, to: Phase) {
         let mut table = self.table();
         let Some(entry) = table.entry(hold).filter(|entry| entry.phase() == from) else { return };
         let next = match entry {
-            // One that nobody takes is still given back when it is dropped, until it is over.
-            Entry::OnItsWay(_) if to == Phase::Deadline => entry.clone(),
+            // Keep the weak reference, so that dropping an unclaimed hold still releases it.
+            Entry::Unclaimed(_) if to == Phase::Deadline => entry.clone(),
             _ => Entry::of(to, hold),
         };
         self.put(&mut table, hold, next, due);
@@ -214,7 +166,8 @@ impl Reaper {
         }
     }
 
-    /// Takes what is due to its next phase, and notes when the next one is.
+    /// Advances the due holds to their next phase. Returns them, and the time at which the next
+    /// entry is due.
     fn take_due(&self) -> (Vec<Due>, Tick) {
         let mut table = self.table();
         let mut due = Vec::new();
@@ -223,15 +176,17 @@ impl Reaper {
             && first.key().0 <= now
         {
             let entry = first.remove();
-            // One that is gone has given itself back.
+            // A hold that was dropped has already released itself.
             due.extend(entry.hold().map(|hold| Due { hold, phase: entry.phase() }));
         }
-        // They stay in the table: one that is let go from here on takes itself out.
+        // Put the due holds back, so that the table lists every hold until `leave_queue` removes
+        // it.
         for Due { hold, phase } in &due {
             let (next, after) = match phase {
                 Phase::Deadline => (Phase::Grace, self.grace),
-                Phase::Kept => (Phase::Kept, LOOK),
-                // Should the database not answer either, the fence is what protects the next holder.
+                Phase::Kept => (Phase::Kept, KEPT_POLL_INTERVAL),
+                // If the abort hangs too, the lock is released and the fence row protects the next
+                // holder.
                 Phase::Grace | Phase::Stopping => (Phase::Stopping, self.grace),
             };
             table.put(hold, Entry::of(next, hold), now + after);
@@ -244,7 +199,7 @@ impl Reaper {
     fn reap(&self, due: &Due) {
         let hold = &due.hold;
         if self.table().entry(hold).is_none() {
-            // Let go at this moment.
+            // The hold left the queue after `take_due` returned it.
             return;
         }
         match due.phase {
@@ -262,7 +217,7 @@ impl Reaper {
                         );
                     });
                 } else if hold.state() == State::Held {
-                    // Extended at this moment.
+                    // The owner extended the deadline after `take_due` returned the hold.
                     self.step(hold, Phase::Grace, hold.deadline(), Phase::Deadline);
                 } else if hold.state() == State::Committing {
                     tell(|| {
@@ -270,13 +225,14 @@ impl Reaper {
                             target: "zklock",
                             function = hold.function(),
                             path = %hold.path(),
-                            "timeout passed while COMMIT is on its way, waiting for its answer"
+                            "the timeout passed while COMMIT is in flight; waiting for the reply"
                         );
                     });
                 }
             }
             Phase::Kept => {
-                // Whoever closes waits for it, and the transaction may be under the locks of others, which go on.
+                // `close` must not wait for the outer transaction, which may run under another
+                // `Locks` that stays open. So a closed reaper starts the grace period at once.
                 let is_closed = self.table().is_closed;
                 if is_closed || !hold.is_kept() || self.clock.now() >= hold.deadline() {
                     self.step(hold, Phase::Kept, self.clock.now() + self.grace, Phase::Grace);
@@ -287,15 +243,16 @@ impl Reaper {
         }
     }
 
-    /// The grace time is over and the hold was not let go: nobody is there to do it.
+    /// Aborts the transaction and releases the lock of a hold whose owner has done neither within
+    /// the grace period.
     fn stop(&self, hold: &Arc<Hold>) {
         let transaction = hold.transaction();
         let what = if transaction.is_none() && !hold.has_body() {
-            "the lock is over and its guard still kept; what its owner does is not stopped, since it is not in \
-             `Guard::run`; releasing the lock"
+            "the lock has ended, but its guard is still kept; releasing the lock, although the code that owns \
+             the guard keeps running (run it in `Guard::run` to have it stopped)"
         } else {
-            "the body does not yield (it blocks its thread, or nobody polls it); ending its transaction from outside \
-             and releasing the lock, its COMMIT will be refused"
+            "the body does not yield (it blocks its thread, or its future is not polled); aborting its \
+             transaction and releasing the lock, so its COMMIT will be refused"
         };
         tell(|| {
             tracing::error!(
@@ -319,7 +276,7 @@ impl Reaper {
                                 function = hold.function(),
                                 path = %hold.path(),
                                 %error,
-                                "the transaction could not be ended from outside"
+                                "the transaction could not be aborted from a second connection"
                             );
                         });
                     }
@@ -334,12 +291,13 @@ impl Reaper {
     }
 }
 
-/// What anybody who watches must see: from here on another may hold the path while the body still runs.
+/// Releases the lock without its owner, and logs a warning: from now on another process may hold
+/// the path while the old body is still running.
 fn force_release(hold: &Arc<Hold>) {
     if hold.has_left_queue() {
         return;
     }
-    // The lock of one that is nested stays with the outer call.
+    // Releasing a nested hold frees nothing, because the outer call keeps the lock.
     if !hold.is_nested() {
         tell(|| {
             tracing::warn!(
@@ -347,7 +305,7 @@ fn force_release(hold: &Arc<Hold>) {
                 function = hold.function(),
                 path = %hold.path(),
                 token = %hold.token(),
-                "lock released over the head of its holder"
+                "lock released by force; its holder may still be running"
             );
         });
     }
@@ -356,12 +314,14 @@ fn force_release(hold: &Arc<Hold>) {
 
 impl Overseer for Reaper {
     fn granted(&self, hold: &Arc<Hold>) {
-        self.add(hold, Entry::OnItsWay(Arc::downgrade(hold)));
+        self.add(hold, Entry::Unclaimed(Arc::downgrade(hold)));
     }
 
     fn ending(&self, hold: &Arc<Hold>) {
-        // The end of one that is kept is not overdue: it is that of a transaction which goes on.
-        let (phase, after) = if hold.is_kept() { (Phase::Kept, LOOK) } else { (Phase::Grace, self.grace) };
+        // A lock that is kept for an open outer transaction is not overdue, so it gets no grace
+        // period yet.
+        let (phase, after) =
+            if hold.is_kept() { (Phase::Kept, KEPT_POLL_INTERVAL) } else { (Phase::Grace, self.grace) };
         self.step(hold, Phase::Deadline, self.clock.now() + after, phase);
     }
 
@@ -369,7 +329,7 @@ impl Overseer for Reaper {
         self.step(hold, Phase::Deadline, hold.deadline(), Phase::Deadline);
     }
 
-    fn let_go(&self, hold: &Hold) {
+    fn leave_queue(&self, hold: &Hold) {
         let mut table = self.table();
         let removed = table.remove(hold);
         let is_last = table.is_closed && table.queue.is_empty();
@@ -381,37 +341,15 @@ impl Overseer for Reaper {
     }
 }
 
-impl Table {
-    fn holds(&self) -> Vec<Arc<Hold>> {
-        self.queue.values().filter_map(Entry::hold).collect()
-    }
+/// How often the reaper checks whether an outer transaction still keeps a released lock.
+const KEPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-    fn entry(&mut self, hold: &Hold) -> Option<&mut Entry> {
-        self.queue.get_mut(&(hold.due()?, hold.id()))
-    }
-
-    fn put(&mut self, hold: &Hold, entry: Entry, due: Tick) {
-        self.remove(hold);
-        hold.set_due(Some(due));
-        self.queue.insert((due, hold.id()), entry);
-    }
-
-    fn remove(&mut self, hold: &Hold) -> Option<Entry> {
-        let due = hold.due()?;
-        hold.set_due(None);
-        self.queue.remove(&(due, hold.id()))
-    }
-}
-
-/// How often a hold is looked at that is kept for a transaction around it.
-const LOOK: Duration = Duration::from_millis(100);
-
-/// Ends with its engine.
+/// The reaper's task. It runs until the background thread stops.
 async fn run(reaper: Arc<Reaper>) {
     loop {
         let (due, next) = reaper.take_due();
         for entry in &due {
-            // It calls the wakers of others: one that panics must not end the reaper.
+            // Reaping calls foreign wakers. If one panics, the reaper must keep running.
             if panic::catch_unwind(AssertUnwindSafe(|| reaper.reap(entry))).is_err() {
                 tell(|| {
                     tracing::error!(target: "zklock", path = %entry.hold.path(), "a waker panicked");

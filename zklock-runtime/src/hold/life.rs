@@ -1,0 +1,240 @@
+//! The state machine of a hold, and the atomic cell that stores it.
+//!
+//! The store, the guard, the reaper and the transaction race to change a hold. Every change is a
+//! named transition of [`Life`], which is plain data. [`AtomicLife`] applies one transition at a
+//! time with compare-and-swap, so exactly one of several racing callers wins.
+//!
+//! The package in `zklock-runtime/loom` compiles this file against loom's atomics, so the file must
+//! not import anything else from the crate.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::{AtomicU64, LostReason};
+
+/// The stages in the life of a hold.
+///
+/// ```text
+/// Held --start_commit--> Committing --release--> Released
+/// Held --release-------> Released
+/// Held --end-----------> Ended(reason)
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Held,
+    /// A COMMIT of this hold, or of a hold nested in it, is in flight. The database's reply decides
+    /// the outcome, so the hold cannot be ended now.
+    Committing,
+    /// The owner released the hold.
+    Released,
+    /// The hold was taken away from its owner.
+    Ended(LostReason),
+}
+
+/// The [`State`] of a hold, with the facts that must change atomically with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Life {
+    /// The hold's own state, which ignores the commits of nested holds.
+    own: State,
+    /// The number of nested holds that have a COMMIT in flight.
+    nested_commits: u32,
+    /// An end that was requested during a nested COMMIT. It takes effect after the last one.
+    deferred_end: Option<LostReason>,
+    /// This hold's COMMIT is counted in `nested_commits` of the holds that enclose it.
+    is_commit_counted: bool,
+    /// The store has removed the hold's queue entry.
+    pub(super) is_removed: bool,
+    /// A task waits for a change, so every change must notify.
+    pub(super) is_watched: bool,
+}
+
+/// What a nested COMMIT requires of an enclosing hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Requires {
+    Held,
+    /// The enclosing hold may also be released but kept for the transaction, or be committing as
+    /// part of the same transaction.
+    HeldOrKept,
+}
+
+impl Life {
+    const NEW: Self = Self {
+        own: State::Held,
+        nested_commits: 0,
+        deferred_end: None,
+        is_commit_counted: false,
+        is_removed: false,
+        is_watched: false,
+    };
+
+    pub(super) fn state(self) -> State {
+        match self.own {
+            State::Held if self.nested_commits > 0 => State::Committing,
+            own => own,
+        }
+    }
+
+    /// `Held -> Ended`. Returns whether this call ended the hold. During a nested COMMIT the end is
+    /// deferred until that COMMIT has finished.
+    pub(super) fn end(&mut self, reason: LostReason) -> bool {
+        if self.own == State::Held && self.nested_commits > 0 {
+            self.deferred_end = Some(reason);
+        }
+        self.end_unless_committing(reason)
+    }
+
+    /// `Held -> Ended`, without deferring. Returns whether this call ended the hold.
+    pub(super) fn end_unless_committing(&mut self, reason: LostReason) -> bool {
+        let was_held = self.state() == State::Held;
+        if was_held {
+            self.own = State::Ended(reason);
+        }
+        was_held
+    }
+
+    /// `Held -> Ended`, even during a nested COMMIT. A deferred reason takes precedence over
+    /// `reason`. Returns whether this call ended the hold.
+    pub(super) fn force_end(&mut self, reason: LostReason) -> bool {
+        let was_held = self.own == State::Held;
+        if was_held {
+            self.own = State::Ended(self.deferred_end.unwrap_or(reason));
+        }
+        was_held
+    }
+
+    /// `Held | Committing -> Released`. Returns whether this call released the hold.
+    pub(super) fn release(&mut self) -> bool {
+        let was_live = matches!(self.own, State::Held | State::Committing);
+        if was_live {
+            self.own = State::Released;
+        }
+        was_live
+    }
+
+    /// `Held -> Committing`. The caller has already counted the COMMIT in all enclosing holds.
+    pub(super) fn start_commit(&mut self) -> Result<(), LostReason> {
+        if self.own != State::Held {
+            return Err(self.refusal());
+        }
+        self.own = State::Committing;
+        self.is_commit_counted = true;
+        Ok(())
+    }
+
+    /// Returns `true` exactly once after `start_commit`. That caller must call
+    /// `finish_nested_commit` on all enclosing holds.
+    pub(super) fn finish_commit(&mut self) -> bool {
+        std::mem::take(&mut self.is_commit_counted)
+    }
+
+    /// Counts the COMMIT that a nested hold is about to send.
+    pub(super) fn start_nested_commit(&mut self, requires: Requires) -> Result<(), LostReason> {
+        match self.own {
+            State::Held => {}
+            State::Committing | State::Released if requires == Requires::HeldOrKept => {}
+            _ => return Err(self.refusal()),
+        }
+        self.nested_commits += 1;
+        Ok(())
+    }
+
+    /// Stops counting one nested COMMIT, and applies a deferred end after the last one. Returns
+    /// `None` if no end was deferred, and otherwise whether this call ended the hold.
+    pub(super) fn finish_nested_commit(&mut self) -> Option<bool> {
+        self.nested_commits -= 1;
+        self.deferred_end.map(|reason| self.end_unless_committing(reason))
+    }
+
+    /// The reason to report when the current state does not allow a COMMIT.
+    fn refusal(self) -> LostReason {
+        match self.own {
+            State::Ended(reason) => reason,
+            State::Held | State::Committing | State::Released => LostReason::Released,
+        }
+    }
+
+    /// Byte 0 is the state, byte 1 the deferred end, byte 2 the flags, and bytes 4 to 7 the count.
+    fn pack(self) -> u64 {
+        let own = match self.own {
+            State::Held => 0,
+            State::Committing => 1,
+            State::Released => 2,
+            State::Ended(reason) => encode(reason),
+        };
+        let flags = u8::from(self.is_commit_counted)
+            | u8::from(self.is_removed) << 1
+            | u8::from(self.is_watched) << 2;
+        let low = u32::from_le_bytes([own, self.deferred_end.map_or(0, encode), flags, 0]);
+        u64::from(self.nested_commits) << 32 | u64::from(low)
+    }
+
+    fn unpack(word: u64) -> Self {
+        let [own, deferred_end, flags, _, count @ ..] = word.to_le_bytes();
+        Self {
+            own: match own {
+                0 => State::Held,
+                1 => State::Committing,
+                2 => State::Released,
+                code => State::Ended(decode(code)),
+            },
+            nested_commits: u32::from_le_bytes(count),
+            deferred_end: (deferred_end != 0).then(|| decode(deferred_end)),
+            is_commit_counted: flags & 1 != 0,
+            is_removed: flags & 2 != 0,
+            is_watched: flags & 4 != 0,
+        }
+    }
+}
+
+fn encode(reason: LostReason) -> u8 {
+    match reason {
+        LostReason::Unconfirmed => 3,
+        LostReason::SessionExpired => 4,
+        LostReason::NodeGone => 5,
+        LostReason::Overrun => 6,
+        LostReason::Closed => 7,
+        LostReason::Released => 8,
+        LostReason::Disconnected => 9,
+        LostReason::Expired => 10,
+    }
+}
+
+fn decode(code: u8) -> LostReason {
+    match code {
+        3 => LostReason::Unconfirmed,
+        4 => LostReason::SessionExpired,
+        5 => LostReason::NodeGone,
+        6 => LostReason::Overrun,
+        7 => LostReason::Closed,
+        9 => LostReason::Disconnected,
+        10 => LostReason::Expired,
+        _ => LostReason::Released,
+    }
+}
+
+/// A [`Life`] that is packed into one atomic word.
+#[derive(Debug)]
+pub(super) struct AtomicLife(AtomicU64);
+
+impl AtomicLife {
+    pub(super) fn new() -> Self {
+        Self(AtomicU64::new(Life::NEW.pack()))
+    }
+
+    pub(super) fn load(&self) -> Life {
+        Life::unpack(self.0.load(SeqCst))
+    }
+
+    /// Applies `transition` atomically and returns its result. The closure runs again if another
+    /// thread changed the word in between, so it must have no side effects.
+    pub(super) fn update<T>(&self, transition: impl Fn(&mut Life) -> T) -> T {
+        let mut word = self.0.load(SeqCst);
+        loop {
+            let mut life = Life::unpack(word);
+            let result = transition(&mut life);
+            match self.0.compare_exchange_weak(word, life.pack(), SeqCst, SeqCst) {
+                Ok(_) => return result,
+                Err(current) => word = current,
+            }
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Holds that depend on other holds.
+//!
+//! A reentrant call gets a hold that is nested in the hold of the outer call. A call that locks a
+//! list of paths gets one hold that is nested in one part per path. A nested hold has no queue
+//! entry of its own, and it ends as soon as any of its parents ends.
+
+use std::{slice, sync::Arc};
+
+use super::{Hold, Lease, Slot, State};
+use crate::{background::clock::Tick, error::LostReason, hold::Grant, options::LockOptions};
+
+/// The holds that a hold is nested in.
+pub(super) enum Parents {
+    /// The hold is not nested. It carries the lease of its session, if the store has sessions.
+    None(Option<Arc<Lease>>),
+    /// The hold of the outer call, which a reentrant call entered again.
+    Reentered(Arc<Hold>),
+    /// One hold for each path of a list, in the order in which the paths were locked.
+    Several(Box<Parts>),
+}
+
+/// The holds of a list of paths. `Parents` boxes this vector to keep single-path holds small.
+pub(super) struct Parts(Vec<Arc<Hold>>);
+
+impl Parents {
+    pub(super) fn as_slice(&self) -> &[Arc<Hold>] {
+        match self {
+            Self::None(_) => &[],
+            Self::Reentered(parent) => slice::from_ref(parent),
+            Self::Several(parts) => &parts.0,
+        }
+    }
+}
+
+impl Hold {
+    /// Creates the hold for a reentrant call on a path that `outer` already holds. The new hold has
+    /// no queue entry, and its deadline is never later than that of `outer`.
+    pub(crate) fn nested(outer: &Arc<Self>, options: LockOptions) -> Arc<Self> {
+        if let parts @ [_, ..] = outer.list_parts() {
+            let parts: Vec<_> = parts.iter().map(|part| Self::nested(part, options)).collect();
+            return Self::several(&parts);
+        }
+        let now = outer.clock().now();
+        let own = options.timeout.map_or(Tick::NEVER, |timeout| now + timeout);
+        let grant = Grant {
+            path: outer.path.clone(),
+            options,
+            token: outer.token,
+            attempt: outer.attempt,
+            lease: Parents::Reentered(outer.clone()),
+        };
+        let slot = Slot { entry: None, overseer: outer.overseer(), work: None };
+        Arc::new(Self::build(grant, now, own.min(outer.deadline()), slot))
+    }
+
+    pub(crate) fn is_nested(&self) -> bool {
+        !self.parents().is_empty()
+    }
+
+    pub(super) fn parents(&self) -> &[Arc<Self>] {
+        self.parents.as_slice()
+    }
+
+    /// Returns all holds that enclose this one, from the innermost to the outermost.
+    pub(super) fn outer(&self) -> Vec<&Arc<Self>> {
+        self.parents().iter().flat_map(|parent| std::iter::once(parent).chain(parent.outer())).collect()
+    }
+
+    /// Returns the id of the outermost hold, which is the one that the store granted.
+    pub(crate) fn root_id(&self) -> u64 {
+        self.root().id
+    }
+
+    /// Returns the outermost hold. For a list of paths, this is the outermost hold of the first
+    /// path.
+    pub(super) fn root(&self) -> &Self {
+        let mut root = self;
+        while let Some(parent) = root.parents().first() {
+            root = parent;
+        }
+        root
+    }
+
+    /// Returns `true` if the path stays locked after this hold is released, because an outer call
+    /// still holds it or an enclosing transaction keeps it.
+    pub(crate) fn leaves_path_locked(&self) -> bool {
+        let root = self.root();
+        (self.is_nested() && root.state() != State::Released) || root.is_needed_outside()
+    }
+
+    /// Combines the holds of a list of paths into one. `parts` must not be empty. Releasing the
+    /// result releases all parts, and its deadline is the earliest of theirs.
+    pub(crate) fn several(parts: &[Arc<Self>]) -> Arc<Self> {
+        let first = &parts[0];
+        if parts.len() == 1 {
+            return first.clone();
+        }
+        let options = LockOptions { kind: first.kind(), timeout: None, wait: None, function: first.function };
+        let grant = Grant {
+            path: first.path.clone(),
+            options,
+            token: first.token,
+            attempt: first.attempt,
+            lease: Parents::Several(Box::new(Parts(parts.to_vec()))),
+        };
+        let slot = Slot { entry: None, overseer: None, work: None };
+        Arc::new(Self::build(grant, first.clock().now(), Tick::NEVER, slot))
+    }
+
+    /// Returns one hold for each locked path. For a single path, that is this hold itself.
+    pub(crate) fn parts(self: &Arc<Self>) -> &[Arc<Self>] {
+        if let Parents::Several(parts) = &self.parents { &parts.0 } else { slice::from_ref(self) }
+    }
+
+    /// Returns the parts of a hold for a list of paths, or an empty slice for a single path.
+    pub(super) fn list_parts(&self) -> &[Arc<Self>] {
+        if let Parents::Several(parts) = &self.parents { &parts.0 } else { &[] }
+    }
+
+    /// Returns `true` if the two holds are based on the same grant for at least one path.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn shares_path_with(self: &Arc<Self>, other: &Arc<Self>) -> bool {
+        self.parts().iter().any(|part| other.parts().iter().any(|other| other.root_id() == part.root_id()))
+    }
+
+    /// Restarts the timeout of every part, so that it counts from now.
+    pub(crate) fn restart(self: &Arc<Self>, options: LockOptions) -> Result<(), LostReason> {
+        let end = options.timeout.map_or(Tick::NEVER, |timeout| self.clock().now() + timeout);
+        for part in self.parts() {
+            part.move_deadline(end.min(part.outer_deadline()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the part that was lost, so that the error can name its path. Falls back to this
+    /// hold.
+    pub(super) fn part_that_ended(&self) -> &Self {
+        self.list_parts().iter().find(|part| part.loss().is_some()).map_or(self, |part| part)
+    }
+}

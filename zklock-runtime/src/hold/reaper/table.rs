@@ -1,0 +1,95 @@
+//! The holds that the reaper watches, ordered by the time of their next check.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
+
+use crate::{background::clock::Tick, hold::Hold};
+
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    /// The entries, keyed by due time and hold id. Each hold stores its due time, so it can be
+    /// found.
+    pub(super) queue: BTreeMap<(Tick, u64), Entry>,
+    /// The time at which the reaper's task next wakes up without being notified.
+    pub(super) wake_at: Option<Tick>,
+    pub(super) is_closed: bool,
+}
+
+/// A watched hold, tagged with the phase that it is in.
+#[derive(Clone, Debug)]
+pub(super) enum Entry {
+    /// The caller has not received the hold yet. The entry is due at the hold's deadline.
+    Unclaimed(Weak<Hold>),
+    /// The hold is in use. The entry is due at the hold's deadline.
+    Deadline(Arc<Hold>),
+    /// The hold was released but is kept for an outer transaction. The entry is polled
+    /// periodically.
+    Kept(Arc<Hold>),
+    /// The hold has ended, or is committing past its deadline. The entry is due after the grace
+    /// period.
+    Grace(Arc<Hold>),
+    /// The reaper is aborting the hold's transaction. The entry is due after a second grace period.
+    Stopping(Arc<Hold>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Deadline,
+    Kept,
+    Grace,
+    Stopping,
+}
+
+impl Entry {
+    pub(super) fn of(phase: Phase, hold: &Arc<Hold>) -> Self {
+        let hold = hold.clone();
+        match phase {
+            Phase::Deadline => Self::Deadline(hold),
+            Phase::Kept => Self::Kept(hold),
+            Phase::Grace => Self::Grace(hold),
+            Phase::Stopping => Self::Stopping(hold),
+        }
+    }
+
+    pub(super) fn hold(&self) -> Option<Arc<Hold>> {
+        match self {
+            Self::Unclaimed(hold) => hold.upgrade(),
+            Self::Deadline(hold) | Self::Kept(hold) | Self::Grace(hold) | Self::Stopping(hold) => {
+                Some(hold.clone())
+            }
+        }
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        match self {
+            Self::Unclaimed(_) | Self::Deadline(_) => Phase::Deadline,
+            Self::Kept(_) => Phase::Kept,
+            Self::Grace(_) => Phase::Grace,
+            Self::Stopping(_) => Phase::Stopping,
+        }
+    }
+}
+
+impl Table {
+    pub(super) fn holds(&self) -> Vec<Arc<Hold>> {
+        self.queue.values().filter_map(Entry::hold).collect()
+    }
+
+    pub(super) fn entry(&mut self, hold: &Hold) -> Option<&mut Entry> {
+        self.queue.get_mut(&(hold.due()?, hold.id()))
+    }
+
+    pub(super) fn put(&mut self, hold: &Hold, entry: Entry, due: Tick) {
+        self.remove(hold);
+        hold.set_due(Some(due));
+        self.queue.insert((due, hold.id()), entry);
+    }
+
+    pub(super) fn remove(&mut self, hold: &Hold) -> Option<Entry> {
+        let due = hold.due()?;
+        hold.set_due(None);
+        self.queue.remove(&(due, hold.id()))
+    }
+}

@@ -1,0 +1,112 @@
+//! Whether a hold is still valid, and the transitions that end it.
+//!
+//! There are two queries. [`Hold::status`] answers for the owner of the guard. [`Hold::loss`]
+//! answers for a transaction, which may outlive the guard. Both read the clock, so a process that
+//! was paused sees a passed deadline or an expired lease before the reaper has run (G1).
+
+use std::sync::Arc;
+
+use super::{Hold, State};
+use crate::error::{Error, LostReason};
+
+impl Hold {
+    pub(crate) fn state(&self) -> State {
+        self.life.load().state()
+    }
+
+    /// Returns `Ok` if the owner still holds the lock, and otherwise the reason why not.
+    pub(crate) fn status(&self) -> Result<(), LostReason> {
+        if self.state() == State::Released {
+            return Err(LostReason::Released);
+        }
+        let ended = |parent: &Arc<Self>| if parent.is_kept() { parent.loss() } else { parent.status().err() };
+        self.own_loss().or_else(|| self.parents().iter().find_map(ended)).map_or(Ok(()), Err)
+    }
+
+    /// Returns the reason why the lock was taken away, if it was.
+    ///
+    /// Unlike [`status`](Self::status), this ignores a release by the owner. Dropping the guard does
+    /// not free the lock while a transaction still runs under it.
+    pub(crate) fn loss(&self) -> Option<LostReason> {
+        self.own_loss().or_else(|| self.parents().iter().find_map(|parent| parent.loss()))
+    }
+
+    /// Checks this hold's state, lease and deadline, but not the holds that enclose it.
+    pub(super) fn own_loss(&self) -> Option<LostReason> {
+        if let State::Ended(reason) = self.state() {
+            return Some(reason);
+        }
+        if self.is_writer_in_reader() {
+            return Some(LostReason::Released);
+        }
+        let now = self.clock().now();
+        let overrun = || (now >= self.deadline()).then_some(LostReason::Overrun);
+        self.lease().and_then(|lease| lease.verdict(now)).or_else(overrun)
+    }
+
+    /// Returns `true` if this hold, a hold nested in it, or one of its parts has a COMMIT in flight.
+    pub(crate) fn is_committing(&self) -> bool {
+        self.state() == State::Committing || self.list_parts().iter().any(|part| part.is_committing())
+    }
+
+    /// Returns `true` if the connection to the lock store is known to be down.
+    pub(crate) fn is_disconnected(&self) -> bool {
+        self.lease().is_some_and(|lease| !lease.is_connected())
+            || self.parents().iter().any(|parent| parent.is_disconnected())
+    }
+
+    /// Ends the hold if [`status`](Self::status) reports an error, and returns that status.
+    pub(crate) fn check(self: &Arc<Self>) -> Result<(), LostReason> {
+        self.status().inspect_err(|&reason| _ = self.end(reason))
+    }
+
+    /// Takes the lock away from its owner, and returns whether this call did so.
+    ///
+    /// Returns `false` if the hold has already ended, was released, or is committing. If a nested
+    /// hold is committing, this hold ends as soon as that COMMIT has finished.
+    pub(crate) fn end(self: &Arc<Self>, reason: LostReason) -> bool {
+        let ended = self.life.update(|life| life.end(reason));
+        if ended {
+            self.announce_end();
+        }
+        ended
+    }
+
+    /// Ends the hold with `LostReason::Overrun` if its deadline has passed, and returns whether this
+    /// call did so.
+    pub(crate) fn overrun(self: &Arc<Self>) -> bool {
+        // `move_deadline` takes the same mutex, so a deadline is either moved or enforced, never both.
+        let slot = self.slot();
+        let ended = self.clock().now() >= self.deadline()
+            && self.life.update(|life| life.end_unless_committing(LostReason::Overrun));
+        drop(slot);
+        if ended {
+            self.announce_end();
+        }
+        ended
+    }
+
+    /// Wakes the body so that it stops, and starts the reaper's grace period.
+    pub(super) fn announce_end(self: &Arc<Self>) {
+        self.notify();
+        if let Some(overseer) = self.overseer() {
+            overseer.ending(self);
+        }
+    }
+
+    /// Builds the error that the caller gets when the hold ended for `reason`.
+    pub(crate) fn error(&self, reason: LostReason) -> Error {
+        let path = self.part_that_ended().path().clone();
+        match reason {
+            LostReason::Overrun => Error::Overrun { path, held: self.held_for(), rolled_back: false },
+            reason => Error::Lost { path, reason, rolled_back: false },
+        }
+    }
+}
+
+#[cfg(test)]
+impl Hold {
+    pub(crate) fn is_held(&self) -> bool {
+        self.status().is_ok()
+    }
+}

@@ -1,0 +1,184 @@
+//! Keeps a lock until all transactions that depend on it have ended (G4).
+
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use super::{Hold, State};
+use crate::error::Error;
+
+/// Aborts a transaction from a task that does not own its connection.
+pub(crate) trait Stop: Send + Sync {
+    /// Starts to abort the transaction immediately. The future resolves when the database has
+    /// confirmed the end. Calling this twice, or after the transaction has ended, is harmless.
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+}
+
+/// A `Stop` that does nothing, for work that keeps a lock but cannot be aborted from outside.
+pub(crate) struct Unstoppable;
+
+impl Stop for Unstoppable {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+}
+
+/// The transactions that depend on a hold.
+#[derive(Default)]
+pub(super) struct Work {
+    /// The open transactions of this hold and of its nested holds, and the outer transactions that
+    /// they joined. The lock is not released before all of them have ended.
+    pub(super) transactions: Vec<OpenTransaction>,
+    /// The holds of calls that joined one of these transactions, each with that transaction's id.
+    pub(super) joined: Vec<(u64, Arc<Hold>)>,
+    pub(super) release_wanted: bool,
+}
+
+/// An open transaction that keeps a lock from being released.
+#[derive(Clone)]
+pub(super) struct OpenTransaction {
+    id: u64,
+    stop: Arc<dyn Stop>,
+    /// If this hold's call joined an outer transaction, the hold that owns that transaction.
+    pub(super) joined: Option<Weak<Hold>>,
+}
+
+impl Hold {
+    /// Returns `true` if the owner released this hold, but the lock is kept because its call joined
+    /// an outer transaction that is still open. That transaction can enter the lock again.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.state() == State::Released && self.is_needed_outside()
+    }
+
+    /// Returns `true` if this hold's call joined an outer transaction that is still running.
+    pub(super) fn is_needed_outside(&self) -> bool {
+        // Collect the holds first. Reading or dropping one of them may lock this hold's mutex
+        // again.
+        let outside: Vec<_> =
+            self.slot().transactions().iter().filter_map(|open| open.joined.as_ref()?.upgrade()).collect();
+        outside.iter().any(|hold| {
+            matches!(hold.state(), State::Held | State::Committing) && !hold.root().has_left_queue()
+        })
+    }
+
+    /// Registers a transaction that runs under this hold. This lock and all enclosing locks are
+    /// kept until the returned value is dropped, or until the reaper's grace period ends.
+    pub(crate) fn attach(self: &Arc<Self>, transaction: &Arc<dyn Stop>) -> Attached {
+        static IDS: AtomicU64 = AtomicU64::new(1);
+        let id = IDS.fetch_add(1, Ordering::Relaxed);
+        for hold in std::iter::once(self).chain(self.outer()) {
+            hold.slot().work().transactions.push(OpenTransaction {
+                id,
+                stop: transaction.clone(),
+                joined: None,
+            });
+        }
+        Attached { hold: self.clone(), id }
+    }
+
+    /// Records that the call under `inner` joined this hold's transaction. The lock of `inner` is
+    /// then kept until that transaction ends, even if its guard is dropped earlier.
+    pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>) {
+        // The first transaction is this hold's own, because nested calls begin theirs later.
+        let Some(OpenTransaction { id, stop, .. }) = self.slot().transactions().first().cloned() else {
+            return;
+        };
+        for hold in std::iter::once(inner).chain(inner.outer()) {
+            let mut slot = hold.slot();
+            if slot.transactions().iter().any(|open| open.id == id) {
+                // This hold already waits for the transaction, since it encloses `self` or joined
+                // earlier.
+                continue;
+            }
+            let joined = Some(Arc::downgrade(self));
+            slot.work().transactions.push(OpenTransaction { id, stop: stop.clone(), joined });
+            drop(slot);
+            self.slot().work().joined.push((id, hold.clone()));
+        }
+    }
+
+    /// Returns a handle that aborts all transactions under this hold, or `None` if there are none.
+    pub(crate) fn transaction(&self) -> Option<Arc<dyn Stop>> {
+        let slot = self.slot();
+        match slot.transactions() {
+            [] => None,
+            [one] => Some(one.stop.clone()),
+            several => Some(Arc::new(StopAll(several.iter().map(|open| open.stop.clone()).collect()))),
+        }
+    }
+
+    fn detach(self: &Arc<Self>, id: u64) {
+        let (joined, taken) = {
+            let mut slot = self.slot();
+            let Some(work) = &mut slot.work else { return };
+            let joined = work.detach(id);
+            let is_over = work.release_wanted && work.transactions.is_empty();
+            (joined, is_over.then(|| slot.take()))
+        };
+        for (_, hold) in &joined {
+            hold.detach(id);
+        }
+        if let Some(taken) = taken {
+            // Wake the bodies of nested holds, which must stop now that the lock is being released.
+            self.notify();
+            self.leave_queue(taken);
+        }
+    }
+}
+
+impl Work {
+    /// Removes the transaction `id`, and returns the holds that had joined it.
+    fn detach(&mut self, id: u64) -> Vec<(u64, Arc<Hold>)> {
+        self.transactions.retain(|open| open.id != id);
+        let (joined, others) = self.joined.drain(..).partition(|(each, _)| *each == id);
+        self.joined = others;
+        joined
+    }
+}
+
+/// Keeps the lock while a transaction runs. Drop it only when the transaction has certainly ended.
+pub(crate) struct Attached {
+    hold: Arc<Hold>,
+    id: u64,
+}
+
+impl Attached {
+    /// Records that no task waits for the reply to COMMIT any more. The lock is still kept, but the
+    /// enclosing holds can be ended again.
+    pub(crate) fn commit_is_over(&self) {
+        for hold in self.hold.under_commit() {
+            hold.commit_is_over();
+        }
+    }
+}
+
+impl Drop for Attached {
+    fn drop(&mut self) {
+        self.commit_is_over();
+        for hold in std::iter::once(&self.hold).chain(self.hold.outer()) {
+            hold.detach(self.id);
+        }
+    }
+}
+
+/// Aborts several transactions concurrently.
+struct StopAll(Vec<Arc<dyn Stop>>);
+
+impl Stop for StopAll {
+    fn stop(&self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+        // Start all aborts before awaiting the first one.
+        let stops: Vec<_> = self.0.iter().map(|each| each.stop()).collect();
+        Box::pin(async move {
+            let mut outcome = Ok(());
+            for stop in stops {
+                outcome = outcome.and(stop.await);
+            }
+            outcome
+        })
+    }
+}
