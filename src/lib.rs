@@ -1,5 +1,5 @@
-//! One at a time, all or nothing: an attribute that runs an async function under a lock and inside a database
-//! transaction. The locks live in that database, in Redis, on ZooKeeper or in memory.
+//! Distributed locks for async Rust. One attribute runs a function under a lock and inside a
+//! database transaction. The locks are stored in that database, in Redis, on ZooKeeper or in memory.
 //!
 //! ```no_run
 //! # #[cfg(feature = "postgres")]
@@ -22,8 +22,8 @@
 //!
 //! # async fn start(pool: PgPool) -> Result<(), AppError> {
 //! let locks = Locks::database(pool).await?; // or Locks::builder("zk://10.0.0.1/shop").pool(pool)
-//! locks.install(); // what `#[zk_lock]` uses
-//! pay(42, 100).await?; // callers never see the `tx` parameter
+//! locks.install(); // `#[zk_lock]` uses the installed `Locks`
+//! pay(42, 100).await?; // the attribute supplies `tx`
 //! # Ok(()) }
 //!
 //! enum AppError {
@@ -35,53 +35,60 @@
 //! # }
 //! ```
 //!
-//! For each order one call at a time is in `pay`, among all processes. What it writes is committed before the lock is
-//! released, or not at all: when it fails, panics, is dropped, runs over its `timeout`, or when the lock is lost.
+//! For each order, only one call to `pay` runs at a time across all processes. Its writes are
+//! committed before the lock is released, or not at all. zklock rolls the writes back if the function
+//! returns an error, panics, is dropped, exceeds its `timeout` or loses its lock.
 //!
-//! - [`zk_lock`] lists the arguments of the attribute.
-//! - [`Locks`] is the connection; [`Locks::memory`] gives the same semantics in one process, with no server.
-//! - [`Locks::lead`] runs work on one instance at a time, and on the next one when that fails or dies.
-//! - [`Locks::read`], [`Locks::write`] and [`Locks::semaphore`] let several hold a path.
-//! - [`Guard`] is a lock that is held, for code without the attribute.
-//! - [`Error`] says what happened, and whether anything in the database may stand: after [`Error::CommitUnknown`] and
-//!   [`Error::TransactionEnded`], and after any error with `rolled_back: false`.
-//! - [`FencingToken`] protects what is not in the transaction: see below.
+//! # Where to start
 //!
-//! # What is promised
+//! - [`zk_lock`] documents the arguments of the attribute.
+//! - [`Locks`] is the connection to the lock store. [`Locks::memory`] needs no server, and behaves in
+//!   the same way within one process.
+//! - [`Locks::lead`] elects one instance to run some work, and another instance if the first fails.
+//! - [`Locks::read`], [`Locks::write`] and [`Locks::semaphore`] are locks with several holders.
+//! - [`Guard`] represents a held lock, for code that does not use the attribute.
+//! - [`Error`] says why a call failed. Some writes may have been committed after
+//!   [`Error::CommitUnknown`], [`Error::TransactionEnded`] and any error with `rolled_back: false`.
+//! - [`FencingToken`] protects [writes outside the transaction](#writes-outside-the-transaction).
 //!
-//! Tests are named after these. What each rests on is on the page
-//! [promises](https://github.com/zklock/zklock/blob/main/docs/promises.md).
+//! The manual is in the `docs` directory of the repository, and starts with `docs/tutorial.md`.
 //!
-//! | | |
+//! # Promises
+//!
+//! `docs/promises.md` gives the assumptions and the limits of each promise.
+//!
+//! | | promise |
 //! |---|---|
-//! | G1 | **One holder.** Two grants of one path never both say [`is_held`](Guard::is_held). |
-//! | G2 | **No stale commit.** Once a newer holder's fenced transaction has begun, no older one can commit. |
-//! | G3 | **No lock, no body.** |
-//! | G4 | **Order:** grant, BEGIN, body, COMMIT acknowledged, release. |
-//! | G5 | **Every exit releases, once.** |
-//! | G6 | **Overrun.** At `timeout` the body is stopped, rolled back, the lock released, in that order. |
-//! | G7 | **Loss.** When the lock may be gone, the body is stopped and rolled back. |
-//! | G8 | **No orphan** contender outlives its task by more than a couple of seconds while connected. |
-//! | G9 | **Fair means FIFO** across all processes. |
-//! | G10 | **Reentrant by task** in annotated functions and [`Guard::run`]; opposite orders of these are an error within a process, and bounded across processes. |
-//! | G11 | **Keys never alias** in templates and [`LockPath::from_segments`], whatever the values. |
-//! | G12 | **Honest outcome.** `Ok` only if the commit is known to have happened. |
-//! | G13 | **Bounded.** `wait` bounds everything up to the grant. |
-//! | G14 | **Once.** The effect of a call with `once` on the transaction's database happens exactly once for each key. |
-//! | G15 | **Same everywhere.** Only the address differs between stores. What one cannot do is refused. |
+//! | G1 | **One holder.** Two holders of an exclusive lock never both see [`is_held`](Guard::is_held) return true. |
+//! | G2 | **No stale commit.** Once a newer holder's fenced transaction has begun, no older holder's fenced transaction can commit. |
+//! | G3 | **No lock, no body.** A function's body runs only if the call got its lock. |
+//! | G4 | **Order.** A call gets its lock, begins its transaction, runs its body, commits, and only then releases the lock. |
+//! | G5 | **Every exit releases.** The lock is released exactly once, however the call ends. |
+//! | G6 | **Overrun.** At `timeout`, zklock stops the body, rolls back the transaction and releases the lock, in that order. |
+//! | G7 | **Loss.** If the lock may have been lost, zklock stops the body and rolls back the transaction. |
+//! | G8 | **No orphan.** While a process is connected, a queue entry whose task has ended is removed within a few seconds. |
+//! | G9 | **Fair means FIFO.** Fair locks are granted in first-come, first-served order across all processes. |
+//! | G10 | **Reentrant by task.** Functions with the attribute and futures in [`Guard::run`] can re-enter their own locks. A deadlock between them ends with an error. |
+//! | G11 | **Keys never alias.** Different values in a path template or in [`LockPath::from_segments`] never produce the same path. |
+//! | G12 | **Honest outcome.** A call returns `Ok` only if its transaction is known to have committed. |
+//! | G13 | **Bounded.** `wait` limits the whole time until the lock is granted. |
+//! | G14 | **Once.** A call with `once` changes the transaction's database exactly once per key. |
+//! | G15 | **The same everywhere.** Only the address differs between stores. A feature that a store does not support fails with an error. |
 //!
-//! # Beyond the transaction
+//! # Writes outside the transaction
 //!
-//! A holder that was paused for longer than its session may go on after the next one has begun. Its transaction is
-//! refused; a file, a queue or an HTTP service that it talks to has to look at the token, which grows with every grant:
+//! If a holder is paused for longer than its session timeout, it may continue after the next holder
+//! has started. zklock rejects the old holder's transaction, but cannot reject its writes to a file, a
+//! message queue or an HTTP service. Such a system must check the fencing token, which increases each
+//! time that the lock is granted:
 //!
 //! ```
 //! use zklock::{Error, Guard, Locks, zk_lock};
 //!
 //! #[zk_lock(path = "/reports/{day}")]
 //! async fn publish(day: &str, #[guard] guard: &Guard) -> Result<String, Error> {
-//!     // The receiver keeps the highest value that it has seen for this report, and refuses lower ones. (Beside it the
-//!     // token's `ensemble()`: `docs/fencing.md` in the repository shows all of it.)
+//!     // The receiver saves the highest token that it has seen for this report, and rejects lower
+//!     // tokens. It should also compare the token's `ensemble()`, as `docs/fencing.md` explains.
 //!     Ok(format!("Fencing-Token: {}", guard.fencing_token()))
 //! }
 //!
@@ -94,26 +101,48 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # What can be watched
+//! # Monitoring
 //!
-//! Each call has a `tracing` span `zk_lock` (target `zklock`, level info) with the fields `path`, `kind` (`fair`,
-//! `unfair`, `read`, `write`, `permit`, `ttl`), `function`, `token`, `wait` and `held` in microseconds, and `outcome`: `committed`, `rolled back`, `joined`,
-//! `unknown` (the body failed, and its transaction had ended before; or the call was dropped while it joined another one),
-//! `released` (a guard that is merely dropped leaves none), or the [kind](Error::kind) of the error. Overruns are warnings, a
-//! body that does not yield and a guard that is kept all the same are errors, each with function, path and token.
-//! [`Locks::snapshot`] shows what this process holds and waits for, [`Locks::inspect`] the queue of a path as the server
-//! sees it.
+//! Each call has a `tracing` span named `zk_lock`, with the target `zklock` and the level INFO.
 //!
-//! # Features
+//! | field | value |
+//! |---|---|
+//! | `path` | The path of the lock. |
+//! | `kind` | `fair`, `unfair`, `read`, `write`, `permit` or `ttl`. |
+//! | `function` | The function that asked for the lock. |
+//! | `token` | The fencing token. |
+//! | `wait`, `held` | How long the call waited for the lock and how long it held the lock, in microseconds. |
+//! | `outcome` | `committed`, `rolled back`, `joined`, `released`, `unknown`, or the [kind](Error::kind) of the error. |
 //!
-//! `zookeeper` (default), `postgres`, `mysql` (MariaDB too), `sqlite` and `redis` (Valkey too). They only add. [`sqlx`] is
-//! re-exported with any of the databases, so that versions agree; for its derives, its macros or TLS add
-//! `sqlx = { version = "0.9", features = [..] }` beside zklock.
+//! The outcome is `unknown` if the body failed after its transaction had already ended, or if the call
+//! was dropped while it was joining another transaction. A guard that is dropped instead of released
+//! records no outcome.
+//!
+//! zklock logs a warning when a call exceeds its `timeout`. It logs an error if the body then does not
+//! yield, or if the guard is still kept after the lock was taken back. Each of these events includes
+//! the function, the path and the token.
+//!
+//! [`Locks::snapshot`] returns the locks that this process holds or waits for. [`Locks::inspect`]
+//! returns the queue of one path across all processes.
+//!
+//! # Cargo features
+//!
+//! | feature | enables |
+//! |---|---|
+//! | `zookeeper` (default) | locks on ZooKeeper |
+//! | `postgres` | locks and transactions on PostgreSQL |
+//! | `mysql` | locks and transactions on MySQL and MariaDB |
+//! | `sqlite` | locks and transactions on SQLite |
+//! | `redis` | locks in Redis and Valkey |
+//!
+//! You can combine any of the features. Each database feature also re-exports [`sqlx`], so that your
+//! code and zklock use the same version. To use sqlx's derives, macros or TLS, add
+//! `sqlx = { version = "0.9", features = [..] }` to your own dependencies.
 
 #[cfg(feature = "sqlx")]
 pub use sqlx;
 pub use zklock_macros::zk_lock;
-/// The same attribute, for those who run no ZooKeeper.
+/// Another name for [`zk_lock`], which reads better in a service that does not use ZooKeeper.
 pub use zklock_macros::zk_lock as lock;
 #[cfg(feature = "zookeeper")]
 pub use zklock_runtime::Acl;
@@ -130,47 +159,52 @@ pub use zklock_runtime::{
     once_table_sql,
 };
 
-/// The examples of the README compile.
+// The modules below turn the Rust examples of the README and the manual into doctests.
+
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../README.md")]
 mod readme {}
 
-/// So do those of the page about `once`.
 #[cfg(all(doctest, feature = "postgres"))]
-#[doc = include_str!("../docs/once.md")]
-mod once {}
+#[doc = include_str!("../docs/attribute.md")]
+mod attribute {}
 
-/// And about ZooKeeper.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/zookeeper.md")]
-mod zookeeper {}
+#[doc = include_str!("../docs/errors.md")]
+mod errors {}
 
-/// About production.
-#[cfg(all(doctest, feature = "postgres"))]
-#[doc = include_str!("../docs/production.md")]
-mod production {}
-
-/// About readers, writers and permits.
-#[cfg(all(doctest, feature = "postgres"))]
-#[doc = include_str!("../docs/kinds.md")]
-mod kinds {}
-
-/// And about leading.
-#[cfg(all(doctest, feature = "postgres"))]
-#[doc = include_str!("../docs/leading.md")]
-mod leading {}
-
-/// And about scheduled jobs.
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/jobs.md")]
 mod jobs {}
 
-/// And about moving to another store.
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/kinds.md")]
+mod kinds {}
+
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/leading.md")]
+mod leading {}
+
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/moving.md")]
 mod moving {}
 
-/// And about testing.
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/once.md")]
+mod once {}
+
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/production.md")]
+mod production {}
+
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/testing.md")]
 mod testing {}
+
+#[cfg(all(doctest, feature = "postgres"))]
+#[doc = include_str!("../docs/tutorial.md")]
+mod tutorial {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/zookeeper.md")]
+mod zookeeper {}
