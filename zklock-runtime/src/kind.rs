@@ -1,32 +1,36 @@
-//! The kinds of lock, and the rule for who may hold.
+//! The kinds of lock, and the rules that decide which contenders may hold a path together.
 
 use std::{fmt, ops::RangeInclusive, time::Duration};
 
-use crate::{error::Error, path::LockPath};
+use crate::{
+    error::{Error, message::PERMITS_ADVICE},
+    path::LockPath,
+};
 
-/// How many permits a path can have.
+/// The allowed number of permits for a semaphore.
 const PERMITS: RangeInclusive<u32> = 1..=10_000;
 
-/// How long a TTL can be, in milliseconds.
+/// The allowed TTL in milliseconds: 1 second to 30 days.
 const TTL: RangeInclusive<u32> = 1000..=30 * 24 * 60 * 60 * 1000;
 
-/// Packed kinds from this one on have a TTL.
+/// The lowest value that `Kind::pack` uses for a lock with a TTL. Lower values encode the other
+/// kinds.
 const FIRST_TTL: u32 = 4 + *PERMITS.end();
 
-/// What a contender asks for. All kinds stand in one line for each path.
+/// The kind of lock that a contender requests. Contenders of all kinds share one queue per path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// One holder; first come, first served.
+    /// An exclusive lock that is granted in the order of the requests.
     Fair,
-    /// One holder; the tasks of a process may go ahead of other processes.
+    /// An exclusive lock that tasks of the holding process may get ahead of other processes.
     Unfair,
-    /// Any number of holders.
+    /// A shared lock that any number of readers can hold together.
     Read,
-    /// One holder, which may go on as a reader.
+    /// An exclusive lock that can be downgraded to a read lock.
     Write,
-    /// Up to this many holders.
+    /// One permit of a semaphore. The value is the maximum number of simultaneous holders.
     Permit(u32),
-    /// One holder, whose lock outlives its process by this many milliseconds.
+    /// An exclusive lock that outlives its process. The value is the TTL in milliseconds.
     Ttl(u32),
 }
 
@@ -35,12 +39,15 @@ impl Kind {
         if fair { Self::Fair } else { Self::Unfair }
     }
 
-    /// One that is out of range is refused when it is asked for.
+    /// Returns the kind for a lock with this TTL. The range of `ttl` is checked later, when the
+    /// lock is requested.
     pub fn ttl(ttl: Duration) -> Self {
         Self::Ttl(u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX))
     }
 
-    /// Whether it holds the lock with `ahead` contenders before it. `all_share`: it [shares](Self::shares_with) with each of them.
+    /// Returns `true` if a contender of this kind holds the lock when `ahead` contenders precede it
+    /// in the queue. `all_share` says whether it [can share](Self::shares_with) the path with every
+    /// one of them.
     pub(crate) fn may_hold(self, ahead: usize, all_share: bool) -> bool {
         match self {
             _ if ahead == 0 => true,
@@ -50,7 +57,7 @@ impl Kind {
         }
     }
 
-    /// Whether both can hold one path at the same time.
+    /// Returns `true` if contenders of these two kinds can hold the same path at the same time.
     pub(crate) fn shares_with(self, other: Self) -> bool {
         matches!((self, other), (Self::Read, Self::Read) | (Self::Permit(_), Self::Permit(_)))
     }
@@ -63,7 +70,8 @@ impl Kind {
         self != Self::Unfair
     }
 
-    /// With the number of permits that is stored for the path, which overrides the declared one.
+    /// Replaces a semaphore's declared number of permits with the number that `Locks::set_permits`
+    /// stored for the path, if there is one.
     pub(crate) fn with_permits(self, stored: Option<u32>) -> Self {
         match (self, stored) {
             (Self::Permit(_), Some(permits)) => Self::Permit(permits),
@@ -71,7 +79,8 @@ impl Kind {
         }
     }
 
-    /// Whether a call chain that holds this kind has all that `inner` asks for.
+    /// Returns `true` if a call that holds this kind of lock may re-enter it with a nested request
+    /// for the kind `inner`.
     pub(crate) fn covers(self, inner: Self) -> bool {
         match (self, inner) {
             (Self::Ttl(_), Self::Ttl(_)) => true,
@@ -81,11 +90,14 @@ impl Kind {
         }
     }
 
-    /// Refuses numbers that are out of range.
+    /// Returns `Error::Config` if the number of permits or the TTL is out of range.
     pub(crate) fn check(self, path: &LockPath) -> Result<(), Error> {
         let reason = match self {
             Self::Permit(permits) if !PERMITS.contains(&permits) => {
-                format!("lock \"{path}\" cannot have {permits} permits; give it 1 to {}", PERMITS.end())
+                format!(
+                    "lock \"{path}\" cannot have {permits} permits; use a number from 1 to {}",
+                    PERMITS.end()
+                )
             }
             Self::Ttl(millis) if !TTL.contains(&millis) => {
                 format!("the `ttl` of lock \"{path}\" must be between 1 second and 30 days")
@@ -95,7 +107,8 @@ impl Kind {
         Err(Error::Config { reason })
     }
 
-    /// In one word, for a kind that has passed [`check`](Self::check).
+    /// Encodes the kind as a `u32`, so that it fits into an atomic. The kind must have passed
+    /// [`check`](Self::check).
     pub(crate) fn pack(self) -> u32 {
         match self {
             Self::Fair => 0,
@@ -118,7 +131,7 @@ impl Kind {
         }
     }
 
-    /// In spans.
+    /// Returns the name that appears in the `kind` field of a call's tracing span.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Fair => "fair",
@@ -131,11 +144,10 @@ impl Kind {
     }
 }
 
-/// For a contender that finds others in the line who declare `theirs` as the number of permits.
+/// Builds the error for a contender whose number of permits differs from `theirs`, the number that
+/// the contenders already in the queue declared.
 pub(crate) fn other_permits(path: &LockPath, theirs: u32) -> Error {
-    let found = format!(
-        "others declare `permits = {theirs}` (`Locks::set_permits` changes the number for all of them)"
-    );
+    let found = format!("other callers declare `permits = {theirs}`; {PERMITS_ADVICE}");
     Error::WrongKind { path: path.clone(), found }
 }
 

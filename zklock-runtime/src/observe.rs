@@ -1,4 +1,5 @@
-//! What can be seen from outside: spans and snapshots. Called by all, calls nobody.
+//! Observability: the tracing span of each call, and the snapshot types that describe held and
+//! awaited locks. This module only reads state and never changes it.
 
 use std::{
     fmt,
@@ -17,8 +18,9 @@ use crate::{
     token::FencingToken,
 };
 
-/// The span of one locked call. Its fields are filled in as they become known: `wait` and `held` in microseconds,
-/// `outcome` as the crate's documentation lists it.
+/// Creates the tracing span for one locked call. The empty fields are recorded as their values
+/// become known. `wait` and `held` are in microseconds, and the documentation of the `zklock` crate
+/// lists the values of `outcome`.
 pub(crate) fn span(path: &impl fmt::Display, options: &LockOptions) -> Span {
     tracing::info_span!(
         target: "zklock",
@@ -33,7 +35,9 @@ pub(crate) fn span(path: &impl fmt::Display, options: &LockOptions) -> Span {
     )
 }
 
-/// Says something to the subscribers of others. Should one of them panic, what is to be done next is done all the same.
+/// Runs a closure that logs or records to a span, and catches any panic. Tracing subscribers are
+/// application code, and a panic in one must not skip the caller's next step, such as releasing a
+/// lock.
 pub(crate) fn tell(say: impl FnOnce()) {
     drop(panic::catch_unwind(AssertUnwindSafe(say)));
 }
@@ -76,15 +80,16 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// What one `Locks` holds and waits for, at one moment.
+/// The locks that one [`Locks`](crate::Locks) holds and waits for at one moment. Returned by
+/// [`Locks::snapshot`](crate::Locks::snapshot).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Snapshot {
-    /// What is held, the earliest deadline first.
+    /// The locks that are held, ordered by deadline, earliest first.
     pub held: Vec<HeldLock>,
-    /// What is waited for, the longest wait first.
+    /// The calls that are waiting for a lock, longest wait first.
     pub waiting: Vec<WaitingLock>,
-    /// How the deletes of nodes on the server fare.
+    /// The progress of deleting released locks from the lock store.
     pub deletes: Deletes,
 }
 
@@ -92,43 +97,43 @@ pub struct Snapshot {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct HeldLock {
-    /// The path.
+    /// The locked path.
     pub path: LockPath,
-    /// The function that holds it.
+    /// The name of the function that holds the lock.
     pub function: &'static str,
-    /// The token of the grant.
+    /// The fencing token of this grant.
     pub token: FencingToken,
-    /// Since when.
+    /// The wall-clock time at which the lock was granted.
     pub since: SystemTime,
-    /// How long it has been held.
+    /// How long the lock has been held.
     pub held: Duration,
-    /// How long it may still be held; `None` without a limit.
+    /// The time left until the lock's `timeout`, or `None` if it has no timeout.
     pub remaining: Option<Duration>,
-    /// Where it stands.
+    /// Whether the holder is running its body, committing or releasing the lock.
     pub phase: HoldPhase,
 }
 
-/// Where a hold stands.
+/// The stage that the holder of a lock has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HoldPhase {
-    /// The body runs.
+    /// The body is running.
     Held,
-    /// COMMIT is on its way.
+    /// COMMIT has been sent, and the holder is waiting for the reply.
     Committing,
-    /// Over, being rolled back and let go.
+    /// The lock is being released, after its transaction (if any) has ended.
     Ending,
 }
 
-/// A lock that this process waits for.
+/// A call in this process that is waiting for a lock.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct WaitingLock {
-    /// The path.
+    /// The requested path.
     pub path: LockPath,
-    /// The function that waits.
+    /// The name of the waiting function.
     pub function: &'static str,
-    /// For how long.
+    /// How long the call has been waiting.
     pub waited: Duration,
 }
 
@@ -160,31 +165,38 @@ impl fmt::Display for HoldPhase {
     }
 }
 
-/// How the deletes of nodes fare: what was given up or lost must go, or it blocks others until the session ends.
+/// Counters for the deletion of queue entries from the lock store.
+///
+/// The entry of a released, lost or abandoned lock must be deleted. Until then it blocks other
+/// contenders, at most until the session of this process ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Deletes {
-    /// Nodes that are still to go.
+    /// The number of entries that have not been deleted yet.
     pub pending: usize,
-    /// Deletes that had to be repeated, since the session began.
+    /// The number of deletes that had to be retried since the session began.
     pub retried: u64,
-    /// Deletes that the server refused for lack of rights, since the session began.
+    /// The number of deletes that the store refused for lack of permission since the session began.
     pub refused: u64,
 }
 
-/// One contender in the queue of a path.
+/// One holder or waiter in the queue of a path. Returned by
+/// [`Locks::inspect`](crate::Locks::inspect).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct QueueEntry {
-    /// Whether it holds the lock; else it waits.
+    /// `true` if this contender holds the lock, and `false` if it is waiting.
     pub is_holder: bool,
-    /// Who it is: what its `Locks` was given as `identity`. `None` for a contender that is not zklock's.
+    /// The [`identity`](crate::LocksBuilder::identity) of the contender's process, or `None` if the
+    /// entry was created by a client other than zklock.
     pub identity: Option<String>,
-    /// The function that locks, where known. Of an unfair lock that was passed on within a process, and of its `since`,
-    /// the first one that had it there.
+    /// The name of the function that requested the lock, if known.
+    ///
+    /// If an unfair lock was handed from task to task within a process, this field and `since`
+    /// describe the first of those tasks.
     pub function: Option<String>,
-    /// Since when it has been in the queue, by the clock of the server.
+    /// The time at which the contender joined the queue, according to the store's clock.
     pub since: Option<SystemTime>,
-    /// The server's name for it.
+    /// The store's name for the entry, such as the name of a ZooKeeper node.
     pub name: String,
 }

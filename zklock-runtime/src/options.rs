@@ -1,16 +1,18 @@
+//! The resolved options of one lock request.
+
 use std::time::Duration;
 
 use crate::kind::Kind;
 
-/// How a lock is taken and how long it may be held: what the annotation or the builder says, with the
-/// defaults of the `Locks` filled in.
+/// The options of one lock request. They come from the attribute or from a `Lock`, with the
+/// defaults of the `Locks` already filled in.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockOptions {
     pub(crate) kind: Kind,
-    /// How long it may be held; `None` for no limit.
+    /// How long the lock may be held. `None` means no limit.
     pub(crate) timeout: Option<Duration>,
-    /// How long it may take to get it: `None` for no limit, zero for one try.
+    /// How long to wait for the lock. `None` means no limit, and zero means a single attempt.
     pub(crate) wait: Option<Duration>,
-    /// The function that locks, shown to operators.
+    /// The name of the function that requests the lock, which is shown to operators.
     pub(crate) function: &'static str,
 }

@@ -1,14 +1,18 @@
+//! Fencing tokens, and the id of the lock store that issued them.
+
 use std::fmt;
 
 use uuid::Uuid;
 
-/// A number that grows with every grant of a path, to be carried to whatever the lock protects.
+/// A number that increases with every grant of a path. Pass it to the resource that the lock
+/// protects.
 ///
-/// A store that remembers the highest token it has seen for a path, and refuses lower ones, cannot be written
-/// by a holder that was superseded, however long it was paused. zklock's own transactions do so; for other
-/// systems send [`to_bytes`](Self::to_bytes) or the text form, which both sort as the tokens do.
+/// If the resource remembers the highest token that it has seen for a path and rejects lower ones,
+/// a former holder cannot write to it, however long that holder was paused. zklock's own
+/// transactions check the token in this way. For other systems, send [`to_bytes`](Self::to_bytes)
+/// or the `Display` form. Both sort in the same order as the tokens.
 ///
-/// Tokens compare within one ensemble only, see [`ensemble`](Self::ensemble).
+/// Tokens are comparable only if they come from the same [`ensemble`](Self::ensemble).
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
@@ -26,52 +30,58 @@ use uuid::Uuid;
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken {
-    /// The transaction id at which the holder's node was made.
-    zxid: u64,
-    /// Which node of that transaction it is: several may be made in one.
-    place: u16,
-    /// How many times the grant was passed on in memory since.
+    /// The store's sequence number for the grant. On ZooKeeper, this is the id of the transaction
+    /// (zxid) that created the holder's node.
+    sequence: u64,
+    /// Orders grants that have the same `sequence`. One ZooKeeper transaction can create the nodes
+    /// of several contenders.
+    index: u16,
+    /// How many times the lock has been handed from task to task within the process since the store
+    /// granted it.
     handover: u32,
-    // Last, so that it never decides between tokens of one ensemble.
+    // The derived `Ord` compares fields in order, so the ensemble must stay last.
     ensemble: Ensemble,
 }
 
 impl FencingToken {
-    /// The length of [`to_bytes`](Self::to_bytes).
+    /// The number of bytes that [`to_bytes`](Self::to_bytes) returns.
     pub const LENGTH: usize = 14;
 
-    pub(crate) fn new(ensemble: Ensemble, zxid: u64, place: u16, handover: u32) -> Self {
-        Self { zxid, place, handover, ensemble }
+    pub(crate) fn new(ensemble: Ensemble, sequence: u64, index: u16, handover: u32) -> Self {
+        Self { sequence, index, handover, ensemble }
     }
 
-    /// The token as bytes that sort as the tokens do.
+    /// Returns the token as big-endian bytes, which sort in the same order as the tokens.
     pub fn to_bytes(self) -> [u8; Self::LENGTH] {
         let mut bytes = [0; Self::LENGTH];
-        bytes[..8].copy_from_slice(&self.zxid.to_be_bytes());
-        bytes[8..10].copy_from_slice(&self.place.to_be_bytes());
+        bytes[..8].copy_from_slice(&self.sequence.to_be_bytes());
+        bytes[8..10].copy_from_slice(&self.index.to_be_bytes());
         bytes[10..].copy_from_slice(&self.handover.to_be_bytes());
         bytes
     }
 
-    /// Whose tokens this one compares with.
+    /// Returns the id of the lock store that issued this token. Only tokens from the same ensemble
+    /// are comparable.
     pub fn ensemble(self) -> Ensemble {
         self.ensemble
     }
 }
 
-/// 28 hexadecimal digits, which sort as the tokens do.
+/// Formats the token as 28 hexadecimal digits, which sort in the same order as the tokens.
 impl fmt::Display for FencingToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}{:04x}{:08x}", self.zxid, self.place, self.handover)
+        write!(f, "{:016x}{:04x}{:08x}", self.sequence, self.index, self.handover)
     }
 }
 
-/// Identifies the lock servers that a token comes from: tokens of two ensembles do not compare.
+/// The id of the lock store that issued a fencing token: a ZooKeeper ensemble, a database or a
+/// Redis server. Tokens from different ensembles cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ensemble(Uuid);
 
 impl Ensemble {
-    /// The in-process locks. They start their tokens from the wall clock, so all of them are one ensemble.
+    /// The ensemble of in-memory locks. Every in-memory store derives its tokens from the wall
+    /// clock, so they all count as one ensemble.
     pub const MEMORY: Self = Self(Uuid::nil());
 
     #[cfg_attr(
@@ -82,7 +92,7 @@ impl Ensemble {
         Self(id)
     }
 
-    /// The id as bytes.
+    /// Returns the id as the 16 bytes of a UUID.
     pub fn to_bytes(self) -> [u8; 16] {
         self.0.into_bytes()
     }

@@ -37,7 +37,7 @@ async fn what_cannot_be_reached_is_said_in_one_line() {
         ("--database", "sqlite:/no/such/folder/orders.db".into(), "no database at sqlite:/no/such/folder"),
         ("--database", "orders.db".into(), "\"orders.db\" is not the address of a database"),
         ("--url", format!("zk://127.0.0.1:{nobody}"), "no answer from 127.0.0.1"),
-        ("--url", "nowhere".into(), "\"nowhere\" is not an address of locks"),
+        ("--url", "nowhere".into(), "\"nowhere\" is not a supported lock store URL"),
     ] {
         let (code, told, complaint) = ends(demo(["--port", "0", option, &url])).await;
         assert_eq!((code, &*told), (Some(2), ""), "{url}: {complaint}");

@@ -1,4 +1,5 @@
-//! What operators do with the fence rows of a database.
+//! Maintenance of the fence table: deleting old rows, and adopting rows after the locks have moved
+//! to another store.
 
 use std::time::Duration;
 
@@ -12,23 +13,36 @@ use crate::{
     transaction::{self, Database},
 };
 
-/// How long the ensemble's id is waited for.
+/// How long to wait for the lock store to report its ensemble id.
 const WAIT: Duration = Duration::from_secs(10);
 
 impl Locks {
-    /// Deletes the fence rows of this ensemble that no transaction has raised for `older_than`, and returns how many.
-    /// With locks in a database or in Redis a background sweep does so already, and on ZooKeeper where it can see all holders.
+    /// Deletes this ensemble's fence rows that no transaction has advanced for `older_than`, and
+    /// returns the number of deleted rows.
     ///
-    /// It gives no stale token a way in: a floor is kept that later rows must exceed. The price is that a holder
-    /// who was granted its lock before the clean-up and begins its first transaction after it may be refused with
-    /// [`Error::Fenced`], so choose `older_than` longer than any hold.
+    /// A background sweep already does this if the locks are stored in a database or in Redis, and
+    /// on ZooKeeper if the sweep can see all holders.
     ///
-    /// Needs the right to DELETE, beside those that transactions need; on MariaDB and MySQL a binary log, if there is one, by
-    /// row (`binlog_format` `ROW` or `MIXED`, the defaults). `DB` is `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`.
+    /// Deleting rows does not let stale tokens in, because zklock keeps a minimum token that new
+    /// rows must exceed. As a consequence, a holder that acquired its lock before the cleanup and
+    /// begins its first transaction afterwards may fail with [`Error::Fenced`]. Choose an
+    /// `older_than` that is longer than any lock is held.
     ///
-    /// Errors: [`Error::FenceTable`], [`Error::Unavailable`], [`Error::Refused`], [`Error::Config`], [`Error::Closed`]. Needs the
-    /// feature `postgres`, `mysql` or `sqlite`. Not cancel-safe: a dropped call may or may not have
-    /// deleted; it can be repeated.
+    /// The database user needs the DELETE privilege in addition to those that transactions need. On
+    /// MariaDB and MySQL with a binary log, `binlog_format` must be `ROW` or `MIXED` (the
+    /// defaults). `DB` is `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, each of which needs
+    /// the cargo feature of the same name.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::FenceTable`] if the database fails. Returns [`Error::Unavailable`],
+    /// [`Error::Refused`], [`Error::Config`] or [`Error::Closed`] if the ensemble id cannot be read
+    /// from the lock store.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is not cancel safe. If the future is dropped, the rows may or may not have been
+    /// deleted. It is safe to repeat the call.
     pub async fn clean_fence<DB: Database>(
         &self,
         pool: &Pool<DB>,
@@ -38,18 +52,20 @@ impl Locks {
         transaction::clean_up(pool, ensemble, older_than).await.map_err(failed)
     }
 
-    /// Gives fence rows that were written under other ensembles to this one, all of them or that of one path, and
-    /// returns how many: afterwards transactions on these paths no longer fail with [`Error::ForeignFence`].
+    /// Transfers fence rows that were written under other ensembles to this one, and returns the
+    /// number of transferred rows. Transactions on these paths then no longer fail with
+    /// [`Error::ForeignFence`]. With `Some(path)`, only that path's row is transferred.
     ///
-    /// For an operator who knows that nobody is served by those other ensembles any more: after the lock servers'
-    /// data was wiped, or the locks moved to another ensemble, or from `memory:` to one. A process that still holds a lock
-    /// there can no longer commit.
+    /// Use this method only when no process uses the other ensembles any more, for example after
+    /// the lock store's data was wiped, or after the locks moved to another store or away from
+    /// `memory:`. A process that still holds a lock in another ensemble can no longer commit.
     ///
-    /// After all rows were adopted, the other ensembles stay refused on every path, also on new ones and whatever their chroot,
-    /// until one of them adopts in its turn. `docs/moving.md` in the repository has the steps of a move.
+    /// After all rows have been adopted, the other ensembles are refused on every path, including
+    /// new paths and regardless of their chroot, until one of them adopts the rows back.
+    /// `docs/moving.md` in the repository describes the steps of a move.
     ///
-    /// It belongs in a program that is run once. A service that adopts at every start takes the rows away from those that
-    /// still use the other ensemble, and so turns off what the refusal is for.
+    /// Call this method from a one-off program. A service that adopts the rows at every start would
+    /// take them from processes that still use the other ensemble, which defeats the protection.
     ///
     /// ```no_run
     /// # use zklock_runtime as zklock;
@@ -63,9 +79,18 @@ impl Locks {
     /// # Ok(()) }
     /// ```
     ///
-    /// Errors: [`Error::FenceTable`], [`Error::Unavailable`], [`Error::Refused`], [`Error::Config`], [`Error::Closed`]. Needs the
-    /// feature `postgres`, `mysql` or `sqlite`. Not cancel-safe: a call that is dropped, or fails, may have adopted all rows or
-    /// none, on MariaDB and MySQL also some; it can be repeated.
+    /// This method needs the feature `postgres`, `mysql` or `sqlite`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::FenceTable`] if the database fails. Returns [`Error::Unavailable`],
+    /// [`Error::Refused`], [`Error::Config`] or [`Error::Closed`] if the ensemble id cannot be read
+    /// from the lock store.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is not cancel safe. If the future is dropped or fails, it may have adopted all
+    /// rows or none, or on MariaDB and MySQL only some. It is safe to repeat the call.
     pub async fn adopt_fence<DB: Database>(
         &self,
         pool: &Pool<DB>,

@@ -1,4 +1,4 @@
-//! Work that goes on all the time, in one process at a time.
+//! Leader election: long-running work that runs in one process at a time.
 
 use std::{
     error::Error as StdError,
@@ -26,14 +26,16 @@ use crate::{
     token::FencingToken,
 };
 
-/// What the work of a leader comes to: it may fail, and say why.
-type Done = Result<(), String>;
+/// The result of a leader's work, with the error converted to its message.
+type WorkResult = Result<(), String>;
 
 impl Locks {
-    /// Leads whenever nobody else does: runs `work` in one process at a time, for as long as this `Locks` is open.
+    /// Takes part in a leader election on `path`, and runs `work` whenever this process is the
+    /// leader. The returned future runs until this `Locks` is closed.
     ///
-    /// Call it in every instance of a service, on a task of its own. One of them is the leader. The others stand in line on `path`,
-    /// and the first of them takes over when the leader is closed, killed or cut off:
+    /// Spawn the future in every instance of a service. One instance becomes the leader, and the
+    /// others wait in the queue of `path`. The first of them takes over when the leader is closed,
+    /// killed or disconnected.
     ///
     /// ```no_run
     /// # use zklock_runtime as zklock;
@@ -48,19 +50,25 @@ impl Locks {
     /// # }
     /// ```
     ///
-    /// Each [`Term`] is a new call of `work`. It is over when
+    /// `work` is called once for each [`Term`]. A term ends in one of these ways:
     ///
-    /// - `work` returns `Ok`. Others come first, then it is called again;
-    /// - `work` returns an error or panics. That is logged, and this process asks to lead again after a pause: 1 s, and twice as
-    ///   long after each further failure, up to a minute. Others take over meanwhile;
-    /// - the lock is lost, or [`Term::resign`] is called. `work` is stopped at its next await, as in
-    ///   [`Guard::run`], before anybody else can lead;
-    /// - [`close`](Self::close) is called. This then returns `Ok`.
+    /// - `work` returns `Ok`. This process rejoins the queue behind the other instances.
+    /// - `work` returns an error or panics. The failure is logged, and this process rejoins the
+    ///   queue after a pause, during which another instance can take over. The pause starts at 1
+    ///   second and doubles with each further failure, up to a minute.
+    /// - The lock is lost, or [`Term::resign`] is called. `work` is stopped at its next await
+    ///   point, as in [`Guard::run`], before another instance can lead.
+    /// - [`close`](Self::close) is called. The future then returns `Ok`.
     ///
-    /// Dropping the future ends the term, and the wish to lead.
+    /// # Errors
     ///
-    /// Errors: what makes it impossible to ask for the path at all, such as [`Error::InvalidPath`], [`Error::WrongKind`] or
-    /// [`Error::Refused`]. Once the path was granted, nothing but `close` ends it.
+    /// Returns an error if the lock cannot be requested at all, such as [`Error::InvalidPath`],
+    /// [`Error::WrongKind`] or [`Error::Refused`]. Once this process has been the leader, all
+    /// errors are retried, and only `close` completes the future.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future ends the current term and withdraws this process from the election.
     pub fn lead<P, W, F>(
         &self,
         path: P,
@@ -80,9 +88,9 @@ impl Locks {
     }
 }
 
-/// The time for which a process leads: see [`Locks::lead`].
+/// One period during which this process is the leader. See [`Locks::lead`].
 ///
-/// It may be cloned and given to tasks. It says what it knows, and keeps nothing locked.
+/// A `Term` can be cloned and passed to other tasks. Keeping a clone does not prolong the term.
 #[derive(Clone)]
 pub struct Term {
     hold: Arc<Hold>,
@@ -90,35 +98,40 @@ pub struct Term {
 }
 
 impl Term {
-    /// The path that is led on.
+    /// Returns the path on which the election is held.
     pub fn path(&self) -> &LockPath {
         self.hold.path()
     }
 
-    /// Higher than that of every earlier term. Carry it to what only the leader may change.
+    /// Returns the fencing token of this term, which is higher than that of every earlier term.
+    /// Pass it to resources that only the leader may change.
     pub fn fencing_token(&self) -> FencingToken {
         self.hold.token()
     }
 
-    /// Whether this process still leads, as far as it can tell: no two ever say so at a time.
+    /// Returns `true` if this process is still the leader, as far as it can tell. Two processes
+    /// never both get `true` at the same time.
     pub fn is_leading(&self) -> bool {
         self.hold.status().is_ok()
     }
 
-    /// Resolves when the term is over, with the reason. Cancel-safe.
+    /// Waits until the term ends, and returns the reason. This method is cancel safe.
     pub async fn ended(&self) -> LostReason {
         self.hold.ended().await
     }
 
-    /// Ends the term: the work is stopped, and the next process in line leads. This one stands in line again, behind the others.
+    /// Ends the term. The work is stopped, the next process in the queue becomes the leader, and
+    /// this process rejoins the queue at the back.
     pub fn resign(&self) {
         self.hold.end(LostReason::Released);
     }
 
-    /// Makes `future` a part of the term, for a task of its own: it is stopped with the term, and nobody else leads before it is.
-    /// What is only spawned goes on after the term.
+    /// Runs `future` as part of this term. Use it for tasks that the leader spawns, which would
+    /// otherwise keep running after the term ends.
     ///
-    /// Inside, annotated functions on the same path enter the lock again, as they do in the work itself.
+    /// `future` is stopped when the term ends, and no other process becomes the leader until it has
+    /// stopped. Annotated functions that `future` calls on the same path re-enter the lock, as they
+    /// do in the leader's work itself.
     ///
     /// ```no_run
     /// # use zklock_runtime as zklock;
@@ -132,13 +145,20 @@ impl Term {
     /// # .await.unwrap(); }
     /// ```
     ///
-    /// Errors: [`Error::Lost`] when the term is over. Cancel-safe: dropping it drops `future`.
+    /// # Errors
+    ///
+    /// Returns [`Error::Lost`] if the term ends before `future` completes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the returned future drops `future`. The term continues.
     pub fn run<F: Future>(&self, future: F) -> impl Future<Output = Result<F::Output, Error>> + use<F> {
         let Self { hold, locks } = self.clone();
-        // The lock is kept for it as it is for a transaction: until it has stopped, or the grace time is over.
+        // Attaching to the hold delays the release of the lock, as an open transaction does, until
+        // `future` has stopped or the grace period has passed.
         let kept = hold.attach(&(Arc::new(Unstoppable) as Arc<dyn Stop>));
         async move {
-            let guard = enter_again(&hold, &locks)?;
+            let guard = reenter(&hold, &locks)?;
             let output = guard.run(future).await;
             drop(guard);
             drop(kept);
@@ -147,7 +167,7 @@ impl Term {
     }
 }
 
-fn enter_again(hold: &Arc<Hold>, locks: &Locks) -> Result<Guard, Error> {
+fn reenter(hold: &Arc<Hold>, locks: &Locks) -> Result<Guard, Error> {
     hold.check().map_err(|reason| hold.error(reason))?;
     let again = Hold::nested(hold, OPTIONS);
     locks.reaper().watch(&again);
@@ -166,14 +186,17 @@ impl fmt::Debug for Term {
 
 const OPTIONS: LockOptions = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "lead" };
 
-/// The pause after the first failure; each further one doubles it.
-const SHORTEST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_mins(1);
-/// The pause after any other end: the work may have had nothing to do.
-const BREATH: Duration = Duration::from_millis(100);
+/// The pause before rejoining the election after the first failure. Each further failure doubles
+/// the pause, up to `MAX_BACKOFF`.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_mins(1);
+/// The pause after a term that ended without a failure. It prevents a busy loop if the work returns
+/// immediately.
+const PAUSE_BETWEEN_TERMS: Duration = Duration::from_millis(100);
 
-/// In boxes, and with a text for an error: with types of the caller's in it, the compiler does not see that the future is `Send`.
-type Work = Box<dyn FnMut(Term) -> BoxFuture<Done> + Send>;
+/// The leader's work, with its types erased. If the caller's closure and error types appeared in
+/// `lead`, the compiler could not prove that its future is `Send`.
+type Work = Box<dyn FnMut(Term) -> BoxFuture<WorkResult> + Send>;
 
 async fn lead(locks: Locks, path: LockPath, mut work: Work) -> Result<(), Error> {
     let mut has_led = false;
@@ -184,74 +207,82 @@ async fn lead(locks: Locks, path: LockPath, mut work: Work) -> Result<(), Error>
             Ok(guard) => guard,
             Err(Error::Closed) => break,
             Err(error) => {
-                if !has_led && is_set_up_wrong(&error) {
+                if !has_led && is_permanent(&error) {
                     return Err(error);
                 }
                 failures += 1;
-                tell(|| tracing::warn!(target: "zklock", %path, %error, "cannot ask to lead; trying again"));
-                pause(&locks, after(failures)).await;
+                tell(
+                    || tracing::warn!(target: "zklock", %path, %error, "could not join the leader election; retrying after a pause"),
+                );
+                pause(&locks, backoff(failures)).await;
                 continue;
             }
         };
         has_led = true;
         let granted = locks.clock().now();
-        tell(|| tracing::info!(target: "zklock", %path, token = %guard.fencing_token(), "leads"));
-        let done = serve(guard, &mut work).await;
-        if locks.clock().elapsed(granted) > LONGEST {
+        tell(
+            || tracing::info!(target: "zklock", %path, token = %guard.fencing_token(), "this process is now the leader"),
+        );
+        let done = run_term(guard, &mut work).await;
+        if locks.clock().elapsed(granted) > MAX_BACKOFF {
             failures = 0;
         }
         match done {
             Ok(Ok(())) => {
                 failures = 0;
-                pause(&locks, BREATH).await;
+                pause(&locks, PAUSE_BETWEEN_TERMS).await;
             }
             Ok(Err(error)) => {
                 failures += 1;
-                let pause_for = after(failures);
+                let pause_for = backoff(failures);
                 tell(|| {
                     tracing::error!(
                         target: "zklock", %path, error, pause = ?pause_for,
-                        "the leader has failed; others may lead, and this process asks again after a pause"
+                        "the leader's work failed; this process steps down and rejoins the election after a pause"
                     );
                 });
                 pause(&locks, pause_for).await;
             }
             Err(error) => {
-                tell(|| tracing::info!(target: "zklock", %path, %error, "leads no more"));
-                pause(&locks, BREATH).await;
+                tell(
+                    || tracing::info!(target: "zklock", %path, %error, "this process is no longer the leader"),
+                );
+                pause(&locks, PAUSE_BETWEEN_TERMS).await;
             }
         }
     }
     Ok(())
 }
 
-/// One term, to its very end: what the work has come to, or why it was stopped.
-async fn serve(guard: Guard, work: &mut Work) -> Result<Done, Error> {
+/// Runs the work for one term, and then waits until the lock is released. The outer error says why
+/// the work was stopped, and the inner result is the work's own.
+async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
     let (hold, locks) = (guard.hold().clone(), guard.locks().clone());
     let term = Term { hold: hold.clone(), locks: locks.clone() };
-    let done = guard.run(Caught { work: async { work(term).await } }).await;
+    let done = guard.run(CatchPanic { work: async { work(term).await } }).await;
     drop(guard);
     locks.let_go_of(&hold).await;
     done
 }
 
-/// What is no better the next time.
-fn is_set_up_wrong(error: &Error) -> bool {
+/// Returns `true` if the error comes from the configuration, so that retrying cannot help.
+fn is_permanent(error: &Error) -> bool {
     matches!(
         error,
         Error::InvalidPath { .. } | Error::WrongKind { .. } | Error::Refused { .. } | Error::Config { .. }
     )
 }
 
-fn after(failures: u32) -> Duration {
-    SHORTEST.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(LONGEST)
+fn backoff(failures: u32) -> Duration {
+    MIN_BACKOFF.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(MAX_BACKOFF)
 }
 
-/// Ends early when the `Locks` is closed.
+/// Sleeps for `time`, or until the `Locks` is closed.
 async fn pause(locks: &Locks, time: Duration) {
     let closing = locks.closing();
     tokio::pin!(closing);
-    // Registered before the look, else an end in between would be missed.
+    // Register for the notification before checking `is_closed`. Otherwise a `close` between the
+    // two steps would be missed.
     closing.as_mut().enable();
     if locks.is_closed() {
         return;
@@ -263,21 +294,22 @@ async fn pause(locks: &Locks, time: Duration) {
 }
 
 pin_project! {
-    /// Work whose panic is a failure like any other: a process that stands by must not stop doing so unseen.
-    struct Caught<F> {
+    /// Turns a panic in the leader's work into an ordinary failure. Otherwise the panic would end
+    /// the election task, and the process would silently stop being a candidate.
+    struct CatchPanic<F> {
         #[pin]
         work: F,
     }
 }
 
-impl<F: Future<Output = Done>> Future for Caught<F> {
-    type Output = Done;
+impl<F: Future<Output = WorkResult>> Future for CatchPanic<F> {
+    type Output = WorkResult;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let work = self.project().work;
         match panic::catch_unwind(AssertUnwindSafe(|| work.poll(context))) {
             Ok(done) => done,
-            Err(_) => Poll::Ready(Err("it has panicked".to_owned())),
+            Err(_) => Poll::Ready(Err("the work panicked".to_owned())),
         }
     }
 }
@@ -288,7 +320,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_up_to_a_minute() {
-        let pauses: Vec<_> = [1, 2, 3, 6, 7, 1000].map(|failures| after(failures).as_secs()).into();
+        let pauses: Vec<_> = [1, 2, 3, 6, 7, 1000].map(|failures| backoff(failures).as_secs()).into();
         assert_eq!(pauses, [1, 2, 4, 32, 60, 60]);
     }
 }

@@ -1,7 +1,9 @@
+//! Locking without the attribute: `Lock`, and the methods of `Locks` that create one.
+
 use std::{fmt, time::Duration};
 
 use crate::{
-    call::acquire::{self, Asked},
+    call::acquire::{self, Acquiring},
     error::Error,
     handle::{guard::Guard, locks::Locks},
     kind::Kind,
@@ -9,9 +11,10 @@ use crate::{
     path::{LockPath, list::Paths},
 };
 
-/// How a lock is to be taken: made by [`Locks::mutex`], [`Locks::read`], [`Locks::write`], [`Locks::semaphore`], or by
-/// [`Locks::all`] for several paths; taken by
-/// [`acquire`](Self::acquire).
+/// A lock request that can be configured and then [acquired](Self::acquire).
+///
+/// Create one with [`Locks::mutex`], [`Locks::read`], [`Locks::write`] or [`Locks::semaphore`], or
+/// with [`Locks::all`] for several paths.
 #[must_use = "nothing is locked until `acquire` is awaited"]
 #[derive(Clone)]
 pub struct Lock {
@@ -22,11 +25,12 @@ pub struct Lock {
 }
 
 impl Locks {
-    /// A lock on `path` that one holder at a time can have, for 5 s at most if [`timeout`](Lock::timeout) does not say
-    /// otherwise.
+    /// Creates a request for an exclusive lock on `path`. By default the lock can be held for at
+    /// most 5 seconds; see [`Lock::timeout`].
     ///
-    /// A path that cannot name a lock is reported by `acquire`, as [`Error::InvalidPath`]. One that is made of values is best
-    /// made by [`LockPath::from_segments`], which keeps each in its segment:
+    /// If the path is invalid, [`Lock::acquire`] returns [`Error::InvalidPath`]. Build paths that
+    /// contain values with [`LockPath::from_segments`], which escapes each value so that it stays
+    /// within its segment:
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
@@ -42,10 +46,12 @@ impl Locks {
         Lock::new(self.clone(), path.try_into().map(Paths::from).map_err(Into::into))
     }
 
-    /// A lock on `path` that any number of readers hold together, while no writer does.
+    /// Creates a request for a read lock on `path`. Any number of readers can hold the path
+    /// together, as long as no writer holds it.
     ///
-    /// Readers and writers stand in one line: a reader that comes after a waiting writer waits for it, so writers are not starved.
-    /// Asking for the write lock inside of the read lock is [`Error::WrongKind`].
+    /// Readers and writers share one queue. A reader that arrives after a waiting writer waits for
+    /// that writer, so writers are not starved. A read lock cannot be upgraded: requesting the
+    /// write lock inside it fails with [`Error::WrongKind`].
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
@@ -61,26 +67,32 @@ impl Locks {
         self.mutex(path).of_kind(Kind::Read)
     }
 
-    /// A lock on `path` that keeps out [readers](Self::read) and other writers. Its holder may go on as a reader:
-    /// [`Guard::downgrade`](crate::Guard::downgrade).
+    /// Creates a request for a write lock on `path`, which excludes [readers](Self::read) and other
+    /// writers. The holder can turn it into a read lock with [`Guard::downgrade`].
     pub fn write(&self, path: impl TryInto<LockPath, Error: Into<Error>>) -> Lock {
         self.mutex(path).of_kind(Kind::Write)
     }
 
-    /// One of the `permits` (1 to 10,000) of `path`: so many hold it at a time, first come, first served.
+    /// Creates a request for one permit of the semaphore at `path`. At most `permits` calls (1 to
+    /// 10,000) hold the path at a time across all processes, and permits are granted in the order
+    /// of the requests.
     ///
-    /// A call that finds others in the line with another number gets [`Error::WrongKind`]. To change the number while services
-    /// run, use [`set_permits`](Self::set_permits).
+    /// If the contenders already in the queue declared a different number of permits, the request
+    /// fails with [`Error::WrongKind`]. Use [`set_permits`](Self::set_permits) to change the number
+    /// while services are running.
     pub fn semaphore(&self, path: impl TryInto<LockPath, Error: Into<Error>>, permits: u32) -> Lock {
         self.mutex(path).of_kind(Kind::Permit(permits))
     }
 
-    /// One lock on several paths: whoever has it has all of them, and nobody ever has some while waiting for a holder of others
-    /// that waits for these.
+    /// Creates a request for exclusive locks on several paths. The call gets all of the locks or
+    /// none of them.
     ///
-    /// All calls in all processes take their paths in one order, that of the paths as text; one that is there twice counts once.
-    /// What was taken is given back when the rest cannot be had within [`wait`](Lock::wait), which is for all of them together.
-    /// [`timeout`](Lock::timeout) counts from the last grant. Until then the first ones are held, and keep others waiting.
+    /// Every process acquires the paths in the same order, sorted as strings, so two such requests
+    /// cannot deadlock with each other. Duplicate paths count once. The first paths are held, and
+    /// block other callers, while the request waits for the remaining ones.
+    ///
+    /// [`wait`](Lock::wait) applies to all paths together. If it elapses, the paths acquired so far
+    /// are released. [`timeout`](Lock::timeout) starts when the last path is granted.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
@@ -92,8 +104,8 @@ impl Locks {
     /// # Ok::<_, zklock::Error>(()) }).unwrap();
     /// ```
     ///
-    /// A path and one below it are two locks, as for [`mutex`](Self::mutex). An empty list, or more than 1000 paths, are
-    /// reported by `acquire`, as [`Error::Config`].
+    /// A path and a path below it are separate locks, as they are for [`mutex`](Self::mutex). If
+    /// the list is empty or has more than 1000 paths, [`Lock::acquire`] returns [`Error::Config`].
     pub fn all<P>(&self, paths: impl IntoIterator<Item = P>) -> Lock
     where
         P: TryInto<LockPath, Error: Into<Error>>,
@@ -119,29 +131,37 @@ impl Lock {
         self.paths.as_ref().map(|paths| paths.first().clone()).map_err(Clone::clone)
     }
 
-    /// First come, first served among all processes (the default), else whoever is quickest.
+    /// Sets whether the lock is granted in the order of the requests across all processes. The
+    /// default is `true`.
     ///
-    /// An unfair lock goes from task to task of one process, first come, first served, before others get their chance: for
-    /// 20 ms or 1024 holds, and one hold is never cut short for that. It is the quicker kind where many tasks of few processes
-    /// want the same path.
+    /// With `false`, a process that holds the lock hands it to its own waiting tasks, in order,
+    /// before other processes get a turn. It does so for up to 20 ms or 1024 grants, and never
+    /// interrupts a holder. An unfair lock is faster when many tasks in a few processes compete for
+    /// one path.
     ///
-    /// In a database and in Redis both kinds may meet on one path. On ZooKeeper and in memory all users of a path must agree: the other kind
-    /// gets [`Error::WrongKind`]. To change it, stop them all first, or choose another path. On ZooKeeper a path that was fair may
-    /// be refused as unfair, or wait, until the server has swept its empty directory away: up to a minute.
+    /// In a database and in Redis, fair and unfair locks can be mixed on one path. On ZooKeeper and
+    /// in memory, there are two restrictions, and a request that violates either fails with
+    /// [`Error::WrongKind`]:
     ///
-    /// Nor can anything be locked there below an unfair lock: one on `/orders` and any on `/orders/42` refuse each other in the
-    /// same way.
+    /// - All users of a path must use the same setting. To change it, stop all of them first, or
+    ///   choose another path. On ZooKeeper, an unfair request for a formerly fair path may fail or
+    ///   wait for up to a minute, until the server removes the path's empty container node.
+    /// - No path below an unfair lock can be locked. For example, an unfair lock on `/orders`
+    ///   conflicts with any lock on `/orders/42`.
     pub fn fair(mut self, fair: bool) -> Self {
         match self.options.kind {
             Kind::Fair | Kind::Unfair => self.options.kind = Kind::mutex(fair),
             _ if fair => {}
-            kind => self.refuse(format!("{kind} is always fair; leave out `fair(false)`")),
+            kind => self.refuse(format!("{kind} is always fair; remove `fair(false)`")),
         }
         self
     }
 
-    /// Keeps the lock in a node that outlives the session and the process by `ttl`, which is 1 s to 30 days. It is renewed while
-    /// the guard lives. On ZooKeeper only, for a fair mutex; `acquire` refuses all else with [`Error::Config`].
+    /// Makes the lock outlive its session and its process by `ttl`, which must be between 1 second
+    /// and 30 days. The TTL is renewed for as long as the guard exists.
+    ///
+    /// Only a fair mutex on ZooKeeper can have a TTL. In all other cases,
+    /// [`acquire`](Self::acquire) returns [`Error::Config`].
     pub fn ttl(mut self, ttl: Duration) -> Self {
         match self.options.kind {
             Kind::Fair | Kind::Ttl(_) => self.options.kind = Kind::ttl(ttl),
@@ -159,55 +179,80 @@ impl Lock {
         self.paths = Err(Error::Config { reason });
     }
 
-    /// How long the lock may be held, `None` for no limit; zero is refused. Default: that of the `Locks` (5 s). After that,
-    /// and the grace time, it is taken back even while the guard lives.
+    /// Sets how long the lock may be held. `None` means no limit, and zero is rejected. The default
+    /// is the [`default_timeout`](crate::LocksBuilder::default_timeout) of the `Locks` (5 seconds
+    /// unless changed).
+    ///
+    /// When the timeout and the [`grace`](crate::LocksBuilder::grace) period have passed, zklock
+    /// releases the lock even if the guard still exists.
     pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.options.timeout = timeout.into();
         self
     }
 
-    /// How long it may take to get the lock, `None` for no limit. Default: that of the `Locks` (30 s).
+    /// Sets how long to wait for the lock. `None` means no limit. The default is the
+    /// [`default_wait`](crate::LocksBuilder::default_wait) of the `Locks` (30 seconds unless
+    /// changed).
     ///
-    /// Inside of another lock, in [`Guard::run`] or an annotated function, a wait that would outlast that lock ends when a
-    /// quarter of the other's time is left, or earlier: so the caller can still roll back and release it.
+    /// Inside another lock (in [`Guard::run`] or an annotated function), a wait that would outlast
+    /// the outer lock is shortened. It ends while at least a quarter of the outer lock's remaining
+    /// time is left, so that the caller can still roll back and release the outer lock.
     pub fn wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
         self.options.wait = wait.into();
         self.wait_is_default = false;
         self
     }
 
-    /// What operators are shown as the holder's function. Default: `mutex`, `read`, `write` or `permit`.
+    /// Sets the function name that operators see for this lock, for example in [`Locks::inspect`].
+    /// The default is `mutex`, `read`, `write` or `permit`.
     pub fn function(mut self, function: &'static str) -> Self {
         self.options.function = function;
         self
     }
 
-    /// Waits for the lock; with a `wait` of zero it tries once.
+    /// Waits for the lock and returns its guard. If [`wait`](Self::wait) is zero, this makes a
+    /// single attempt.
     ///
-    /// It is held until the guard is dropped or released, and no longer than [`timeout`](Self::timeout): 5 s by default.
+    /// The lock is held until the guard is dropped or released, but no longer than
+    /// [`timeout`](Self::timeout) (5 seconds by default).
     ///
-    /// A task that holds the path through a guard of its own and asks for it once more waits for itself. Only inside
-    /// [`Guard::run`] and annotated functions is the lock entered again.
+    /// Locks are reentrant only inside [`Guard::run`] and annotated functions. Elsewhere, a task
+    /// that already has a guard for the path waits for itself.
     ///
-    /// Cancel-safe: a dropped call leaves the queue, and gives back what is granted to it at that moment.
+    /// # Errors
     ///
-    /// Errors: [`Error::Busy`] when `wait` is over, [`Error::Unavailable`] when no server answered within it,
-    /// [`Error::WrongKind`], [`Error::Deadlock`], [`Error::InvalidPath`], [`Error::Refused`], [`Error::Closed`],
-    /// [`Error::Backend`], [`Error::Config`] for a `timeout` of zero; inside of the same lock also [`Error::Overrun`] and
-    /// [`Error::Lost`], when that is over.
+    /// - [`Error::Busy`] if the lock was not granted within `wait`.
+    /// - [`Error::Unavailable`] if the lock store did not respond within `wait`.
+    /// - [`Error::InvalidPath`], [`Error::WrongKind`] or [`Error::Config`] if the request is
+    ///   invalid, for example because `timeout` is zero.
+    /// - [`Error::Deadlock`] if the holder is waiting for a lock that the caller holds.
+    /// - [`Error::Refused`] or [`Error::Backend`] if the lock store rejected the request.
+    /// - [`Error::Closed`] if the `Locks` has been closed.
+    /// - [`Error::Overrun`] or [`Error::Lost`] if the call re-enters a lock that is no longer held.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future removes the request from the queue, and
+    /// releases the lock if it was granted at that moment.
     pub async fn acquire(self) -> Result<Guard, Error> {
-        let waits = match acquire::ask_all(self.locks, self.paths?, self.options, self.wait_is_default) {
-            Asked::Answered(answer) => return answer,
-            Asked::Waits(waits) => waits,
+        let waits = match acquire::start_all(self.locks, self.paths?, self.options, self.wait_is_default) {
+            Acquiring::Ready(result) => return result,
+            Acquiring::Pending(waits) => waits,
         };
         waits.await
     }
 
-    /// Takes the lock if it is free, else gives `None`, without queueing for it.
+    /// Acquires the lock if it is free, and returns `None` otherwise. The request does not wait in
+    /// the queue.
     ///
-    /// It waits for the answer of the server only, for a second at most; without one it is [`Error::Unavailable`].
+    /// # Errors
     ///
-    /// Cancel-safe and errors as [`acquire`](Self::acquire).
+    /// Returns [`Error::Unavailable`] if the lock store does not respond within one second. The
+    /// other errors are those of [`acquire`](Self::acquire), except for `Busy`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, like [`acquire`](Self::acquire).
     pub async fn try_acquire(self) -> Result<Option<Guard>, Error> {
         match self.wait(Duration::ZERO).acquire().await {
             Ok(guard) => Ok(Some(guard)),

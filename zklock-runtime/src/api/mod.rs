@@ -1,4 +1,16 @@
-//! The public entry points.
+//! The public entry points, apart from the attribute.
+//!
+//! Each module adds methods to `Locks`, `Lock` or `Guard` and delegates the work to the layers
+//! below:
+//!
+//! - `builder` configures a `Locks` and connects it to the store that a URL names. All stores offer
+//!   the same interface (G15).
+//! - `lock` acquires mutexes, read-write locks and semaphores without the attribute.
+//! - `leader` builds leader election on a fair mutex without a timeout (G1, G9).
+//! - `once` runs a transaction at most once per idempotency key (G14).
+//! - `resume` passes a lock with a TTL from one process to another.
+//! - `fences` lets operators clean up and adopt fence rows (G2).
+//! - `outcome` has the traits that the return type of an annotated function implements.
 
 pub(crate) mod builder;
 #[cfg(feature = "sqlx")]

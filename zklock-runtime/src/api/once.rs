@@ -1,4 +1,4 @@
-//! A call that happens once, without the attribute.
+//! Idempotent calls (`once`) without the attribute.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -11,7 +11,8 @@ use crate::{
     transaction::{Database, Once, Source, TxSpec},
 };
 
-/// A call that happens once: made by [`Lock::once`], done by [`run`](Self::run).
+/// A transaction that commits at most once per idempotency key. Create one with [`Lock::once`], and
+/// execute it with [`run`](Self::run).
 #[must_use = "nothing happens until `run` is awaited"]
 #[derive(Clone)]
 pub struct OnceCall {
@@ -23,8 +24,11 @@ pub struct OnceCall {
 }
 
 impl Lock {
-    /// Runs something in a transaction under this lock, once for each `key`, as `#[zk_lock(.., once = "{key}", transactional)]`
-    /// does. `name` says what it is: the same key may be used for something else under another name.
+    /// Prepares a transaction under this lock that commits at most once for each `key`. This is the
+    /// equivalent of `#[zk_lock(.., once = "{key}", transactional)]`.
+    ///
+    /// `name` identifies the operation. Operations with different names can use the same key
+    /// independently.
     ///
     /// ```no_run
     /// # use zklock_runtime as zklock;
@@ -46,27 +50,38 @@ impl Lock {
 }
 
 impl OnceCall {
-    /// What a repeat must agree in with the first call, such as the amount of a payment; else it gets [`Error::KeyReused`].
+    /// Sets the parameters that a repeated call must share with the first call, such as the amount
+    /// of a payment. A call with the same key and different parameters fails with
+    /// [`Error::KeyReused`].
     pub fn same(mut self, parameters: impl Into<String>) -> Self {
         self.same = Some(parameters.into());
         self
     }
 
-    /// How long the call is remembered, `None` (the default) for ever. Afterwards the key is free again.
+    /// Sets how long the key and its stored result are kept. After that, the key can be used again.
+    /// The default is `None`, which keeps them forever.
     pub fn keep(mut self, keep: impl Into<Option<Duration>>) -> Self {
         self.keep = keep.into();
         self
     }
 
-    /// Takes the lock, begins a transaction, runs `body` and commits; or gives the answer of the call that has done so before.
-    /// `Err` rolls back and leaves no record.
+    /// Acquires the lock, runs `body` in a transaction and commits. If an earlier call with the
+    /// same key has committed, this returns that call's stored result instead. If `body` returns
+    /// `Err`, the transaction is rolled back and nothing is stored.
     ///
-    /// `source` is a pool, or a connection in a transaction of yours: that one is joined, and what is done and remembered is a
-    /// part of it.
+    /// `source` is either a pool or a connection with an open transaction. In the second case, the
+    /// call joins that transaction, and both its writes and its stored result are committed or
+    /// rolled back with it.
     ///
-    /// Errors: those of a function with `#[zk_lock(.., once, transactional)]`. After each of them but
-    /// [`Error::TransactionEnded`] the call may be repeated.
-    /// Cancel-safe: a dropped call is rolled back, or, once COMMIT is on its way, found by the next one.
+    /// # Errors
+    ///
+    /// Returns the same errors as a function with `#[zk_lock(.., once, transactional)]`. It is safe
+    /// to repeat the call after any of them except [`Error::TransactionEnded`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future rolls the transaction back. If COMMIT has
+    /// already been sent and succeeds, the next call with the same key returns the stored result.
     pub async fn run<'a, DB, T, E>(
         self,
         source: impl Source<'a, DB>,
@@ -83,7 +98,8 @@ impl OnceCall {
         let call = Call::new(lock.acquire().await?, false);
         if private::guard(&call).hold().kind().is_shared() {
             let reason =
-                "`Lock::once` fences its transaction, which takes a mutex or a write lock".to_owned();
+                "`Lock::once` needs an exclusive lock to fence its transaction; use a mutex or a write lock"
+                    .to_owned();
             return Err(Error::Config { reason }.into());
         }
         let mut tx = match private::begin_with::<DB, _>(&call, SPEC, source, Some(once)).await {

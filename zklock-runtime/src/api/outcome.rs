@@ -1,11 +1,17 @@
+//! The traits that connect the return type of an annotated function to lock errors and to the
+//! decision to commit.
+
 use crate::error::Error;
 
-/// Return types that can say that the lock, or the transaction, failed.
+/// A return type that can represent a failure of the lock or the transaction.
 ///
-/// A function with `#[zk_lock]` returns something that an [`Error`] can be turned into. Every `Result<T, E>` is, where
-/// `E: From<zklock::Error>`, under whatever name: also `anyhow::Result<T>`, `Result<T, Box<dyn std::error::Error>>` and
-/// aliases of your own. For any other type, either implement this trait or name a function in the annotation:
-/// `#[zk_lock(.., on_error = path)]`, which is called with the `Error` and gives what the function returns.
+/// A function with `#[zk_lock]` must be able to return an [`Error`]. This trait is implemented for
+/// every `Result<T, E>` where `E: From<zklock::Error>`, which includes `anyhow::Result<T>`,
+/// `Result<T, Box<dyn std::error::Error>>` and your own aliases.
+///
+/// For any other return type, either implement this trait or name a conversion function with
+/// `#[zk_lock(.., on_error = path)]`. That function receives the `Error` and produces the return
+/// value.
 ///
 /// ```
 /// # use zklock_runtime as zklock;
@@ -24,13 +30,13 @@ use crate::error::Error;
 /// }
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "a function with `#[zk_lock]` cannot return `{Self}`: it does not say how the lock may fail",
-    label = "cannot be made from a lock error",
+    message = "a function with `#[zk_lock]` cannot return `{Self}`, because that type cannot represent a lock error",
+    label = "cannot be created from a `zklock::Error`",
     note = "return `Result<T, E>` where `E: From<zklock::Error>`",
-    note = "or name a function from `zklock::Error` to `{Self}` in the annotation: `on_error = path`"
+    note = "or name a function from `zklock::Error` to `{Self}` in the attribute: `on_error = path`"
 )]
 pub trait FromLockError: Sized {
-    /// The return value for `error`.
+    /// Converts `error` into the value that the annotated function returns.
     fn from_lock_error(error: Error) -> Self;
 }
 
@@ -41,11 +47,13 @@ impl<T, E: From<Error>> FromLockError for Result<T, E> {
     }
 }
 
-/// Return types that say whether the transaction is to be committed.
+/// A return type that decides whether the transaction is committed.
 ///
-/// Every `Result` is: `Ok` commits, `Err` rolls back. For any other type, either implement this trait or name a
-/// function in the annotation: `#[zk_lock(.., transactional(commit_if = path))]`, which is called with a reference to
-/// what the body returned. It also overrules what a `Result` says.
+/// This trait is implemented for every `Result`: `Ok` commits, and `Err` rolls back.
+///
+/// For any other return type, either implement this trait or name a predicate with `#[zk_lock(..,
+/// transactional(commit_if = path))]`. The predicate receives a reference to the body's return
+/// value. It takes precedence over this trait, even for a `Result`.
 ///
 /// ```
 /// # use zklock_runtime as zklock;
@@ -63,13 +71,13 @@ impl<T, E: From<Error>> FromLockError for Result<T, E> {
 /// }
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` does not say whether the transaction is to be committed",
-    label = "neither success nor failure",
+    message = "`{Self}` does not indicate whether to commit the transaction",
+    label = "neither a `Result` nor a type that implements `Commits`",
     note = "return a `Result`, whose `Ok` commits and whose `Err` rolls back",
-    note = "or name a function from `&{Self}` to `bool` in the annotation: `transactional(commit_if = path)`"
+    note = "or name a function from `&{Self}` to `bool` in the attribute: `transactional(commit_if = path)`"
 )]
 pub trait Commits {
-    /// Whether to commit; else the transaction is rolled back.
+    /// Returns `true` to commit the transaction, or `false` to roll it back.
     fn commits(&self) -> bool;
 }
 

@@ -13,10 +13,12 @@ use crate::{
     path::LockPath,
 };
 
-/// Names a held lock with a [`ttl`](crate::Lock::ttl), for [`Locks::resume`]. Store it with `to_string`, read it with `parse`.
+/// Identifies a held lock that has a [`ttl`](crate::Lock::ttl), so that [`Locks::resume`] can take
+/// it over. Serialize the token with `to_string` and read it back with `parse`.
 ///
-/// It stays the same however often the lock is resumed, and is useless once the lock is released or has expired. It is no
-/// secret: whoever may list the lock's nodes can derive it.
+/// The token stays the same each time the lock is resumed, and becomes useless once the lock is
+/// released or expires. It is not a secret: any client that can list the lock's ZooKeeper nodes can
+/// derive it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ResumeToken {
     id: Uuid,
@@ -25,7 +27,7 @@ pub struct ResumeToken {
 }
 
 impl ResumeToken {
-    /// The path that is locked.
+    /// Returns the locked path.
     pub fn path(&self) -> &LockPath {
         &self.path
     }
@@ -37,7 +39,7 @@ impl fmt::Display for ResumeToken {
     }
 }
 
-/// Errors: [`Error::Config`] for any text that is not a token.
+/// Parses the `Display` form of a token, and returns [`Error::Config`] for any other text.
 impl FromStr for ResumeToken {
     type Err = Error;
 
@@ -49,8 +51,8 @@ impl FromStr for ResumeToken {
         };
         read().ok_or_else(|| Error::Config {
             reason: format!(
-                "{:?} is not a resume token, which reads `ttl1:<uuid>:<milliseconds>:<path>`; pass the unchanged text of \
-                 `Guard::resume_token` or `Guard::detach`",
+                "{:?} is not a resume token (expected `ttl1:<uuid>:<milliseconds>:<path>`); pass the unchanged text of \
+                 the token from `Guard::resume_token` or `Guard::detach`",
                 text.chars().take(100).collect::<String>()
             ),
         })
@@ -58,11 +60,14 @@ impl FromStr for ResumeToken {
 }
 
 impl Guard {
-    /// The token with which another process can [`resume`](Locks::resume) this lock. Store it before the work starts, so that
-    /// the lock can be resumed after a crash too.
+    /// Returns the token with which another process can [`resume`](Locks::resume) this lock. Store
+    /// the token before you start the work, so that the lock can also be resumed after a crash.
     ///
-    /// Errors: [`Error::Config`] unless this is the outermost guard of one path with a [`ttl`](crate::Lock::ttl);
-    /// [`Error::Overrun`] or [`Error::Lost`] if it is not held any more.
+    /// # Errors
+    ///
+    /// Returns [`Error::Config`] unless this is the outermost guard of a single path that has a
+    /// [`ttl`](crate::Lock::ttl). Returns [`Error::Overrun`] or [`Error::Lost`] if the lock is no
+    /// longer held.
     pub fn resume_token(&self) -> Result<ResumeToken, Error> {
         let (id, path) = (self.hold().resume_id(), self.path().clone());
         self.check()?;
@@ -70,22 +75,31 @@ impl Guard {
             (Some(id), Kind::Ttl(millis)) => Ok(ResumeToken { id, millis, path }),
             _ => Err(Error::Config {
                 reason: format!(
-                    "lock \"{path}\" cannot be detached or resumed: that takes the outermost guard of a single path that was \
-                     locked with a `ttl`, on ZooKeeper"
+                    "lock \"{path}\" cannot be detached or resumed; use the outermost guard of a single path that was \
+                     locked with a `ttl`, which only ZooKeeper supports"
                 ),
             }),
         }
     }
 
-    /// Gives up the guard and leaves the lock taken, until it is [resumed](Locks::resume) or its TTL is over.
+    /// Consumes the guard without releasing the lock. The lock stays held until it is
+    /// [resumed](Locks::resume) or its TTL expires.
     ///
-    /// The TTL starts again now. If no server answers within the session timeout, this returns anyway, and the TTL may count
-    /// from the last renewal.
+    /// Detaching restarts the TTL. If no server responds within the session timeout, this method
+    /// returns anyway, and the TTL may then count from the last successful renewal.
     ///
-    /// Errors: as [`resume_token`](Self::resume_token); the lock is released then. Cancel-safe once polled: it is detached
-    /// all the same.
+    /// # Errors
+    ///
+    /// Returns the same errors as [`resume_token`](Self::resume_token). After an error, the lock is
+    /// released.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the lock is detached even if the future is dropped.
     pub async fn detach(self) -> Result<ResumeToken, Error> {
-        // Before the check: a hold that is still held afterwards cannot have been released.
+        // Set the flag before `resume_token` checks that the lock is held. In the other order, the
+        // lock could be released between the check and the flag, and the caller would get a useless
+        // token.
         self.hold().detach_on_release(true);
         let token = self.resume_token().inspect_err(|_| self.hold().detach_on_release(false))?;
         let hold = self.hold().clone();
@@ -99,7 +113,8 @@ impl Guard {
 }
 
 impl Locks {
-    /// Takes over a lock with a [`ttl`](crate::Lock::ttl), ahead of all who wait for it. Only ZooKeeper has such locks.
+    /// Creates a request to take over a lock that has a [`ttl`](crate::Lock::ttl), ahead of all
+    /// waiters. Only ZooKeeper supports such locks.
     ///
     /// ```no_run
     /// # use zklock_runtime as zklock;
@@ -119,7 +134,8 @@ impl Locks {
     }
 }
 
-/// How a lock is to be resumed: made by [`Locks::resume`], taken by [`acquire`](Self::acquire).
+/// A request to resume a lock. Create one with [`Locks::resume`], configure it, and then call
+/// [`acquire`](Self::acquire).
 #[must_use = "nothing is resumed until `acquire` is awaited"]
 #[derive(Clone, Debug)]
 pub struct Resume {
@@ -129,27 +145,40 @@ pub struct Resume {
 }
 
 impl Resume {
-    /// How long the lock may be held from now on, as [`Lock::timeout`](crate::Lock::timeout). Default: that of the `Locks` (5 s).
+    /// Sets how long the lock may be held after it is resumed, like
+    /// [`Lock::timeout`](crate::Lock::timeout). The default is that of the `Locks` (5 seconds
+    /// unless changed).
     pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.options.timeout = timeout.into();
         self
     }
 
-    /// How long to wait while another guard may hold the lock; zero tries once, `None` is no limit. Default: that of the
-    /// `Locks` (30 s).
+    /// Sets how long to wait while another guard may still hold the lock. Zero makes a single
+    /// attempt, and `None` means no limit. The default is that of the `Locks` (30 seconds unless
+    /// changed).
     pub fn wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
         self.options.wait = wait.into();
         self
     }
 
-    /// Gives a guard that renews the lock, with a higher fencing token than the guard before it.
+    /// Takes over the lock and returns a guard that renews it. The guard has a higher fencing token
+    /// than the previous guard.
     ///
-    /// A detached lock is resumed at once. Otherwise this waits until the last guard has not renewed it for two thirds of the
-    /// TTL, 20 s at most: that guard does not hold any more by then (G1).
+    /// A detached lock is resumed immediately. Otherwise, this method waits until the previous
+    /// guard has failed to renew the lock for two thirds of the TTL, or for 20 seconds if that is
+    /// shorter. By then the previous guard no longer considers the lock held (G1).
     ///
-    /// Errors: [`Error::Lost`] with [`Expired`](crate::LostReason::Expired) if the lock was released or its TTL is over,
-    /// [`Error::Busy`] if another guard still holds it after `wait`, [`Error::Config`] on other stores, [`Error::Unavailable`],
-    /// [`Error::Refused`], [`Error::Closed`]. Cancel-safe: the lock stays taken, and the token valid.
+    /// # Errors
+    ///
+    /// - [`Error::Lost`] with [`LostReason::Expired`] if the lock was released or its TTL expired.
+    /// - [`Error::Busy`] if another guard still holds the lock after `wait`.
+    /// - [`Error::Config`] if the lock store is not ZooKeeper.
+    /// - [`Error::Unavailable`], [`Error::Refused`] or [`Error::Closed`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the lock stays held and the token
+    /// stays valid.
     pub async fn acquire(self) -> Result<Guard, Error> {
         let guard = acquire::resume(self.locks, self.token.path, self.options, self.token.id).await?;
         guard.hold().detach_on_release(false);

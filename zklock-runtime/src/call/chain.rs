@@ -1,4 +1,11 @@
-//! What the current call chain holds: carried with the future, not with the thread.
+//! Tracks which locks and transactions the running future is nested in.
+//!
+//! A call chain is a linked list of `Frame`s, from the innermost locked call to the outermost.
+//! While a future is polled, its frame is installed in a thread-local variable, so the chain
+//! follows the future from thread to thread. A spawned task starts with an empty chain.
+//!
+//! The chain makes locks reentrant (G10), tells deadlock detection which locks a waiting call
+//! holds, and lets a nested call find the open transaction of an outer one.
 
 use std::{
     any::Any,
@@ -23,72 +30,84 @@ use crate::{
 };
 
 thread_local! {
-    /// The step that this thread polls the future of.
+    /// The frame of the future that this thread is polling right now.
     static CURRENT: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
 }
 
-/// One step of a call chain. A spawned task starts a chain of its own.
+/// One element of a call chain: a locked call or a `Locks::scope`, with a link to the enclosing
+/// frame.
 pub(crate) struct Frame {
     outer: Outer,
     step: Step,
 }
 
-/// The step around another one, if there is one.
+/// The link from a frame to its enclosing frame. The outermost frame links to `None`.
 enum Outer {
     Known(Option<Arc<Frame>>),
-    /// Known with the first poll of what runs in it: a future may be made in one task and run in another.
+    /// The enclosing frame is determined at the first poll, because a future may be created in one
+    /// task and run in another.
     AtFirstPoll(OnceLock<Option<Arc<Frame>>>),
 }
 
 enum Step {
-    /// `Locks::scope`: what an annotation uses that names no `locks`.
+    /// A `Locks::scope`, which supplies the `Locks` for annotated functions that do not name one.
     Scope(Locks),
-    /// A body that runs under a hold.
+    /// The body of a locked call.
     Body(Body),
-    /// That of another frame, which has begun in one chain and goes on in this one.
+    /// Refers to the original frame of a future that started in one call chain and is now polled in
+    /// another.
     Moved(Arc<Frame>),
 }
 
 struct Body {
     locks: u64,
     hold: Arc<Hold>,
-    just_now: AtomicBool,
-    /// Some of what the body did may stand whatever becomes of it: calls inside of it did it, on transactions of their
-    /// own.
+    just_granted: AtomicBool,
+    /// Set if a nested call had its own transaction that may have been committed. Rolling back this
+    /// body's transaction then does not undo all of its writes.
     #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
     may_stand: AtomicBool,
-    /// In a box: most steps have none.
+    /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
+    /// small.
     transaction: Mutex<Option<Box<OpenTransaction>>>,
 }
 
-/// A transaction that is open around the current call.
+/// The open transaction of a call, as nested calls see it.
 #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
 pub(crate) struct OpenTransaction {
-    /// What is known of it from outside, in the type of its database.
+    /// The transaction's shared state. Its concrete type depends on the database, so users of this
+    /// field downcast it.
     pub(crate) running: Arc<dyn Any + Send + Sync>,
-    /// Which connection it is on.
+    /// The id of the connection that the transaction runs on.
     pub(crate) connection: usize,
-    /// The function that began it.
+    /// The name of the function that began the transaction.
     pub(crate) function: &'static str,
-    /// What must stay locked until it is over: the guards of those that joined it.
+    /// The guards of nested calls that joined this transaction. Their locks must stay held until
+    /// the transaction ends.
     pub(crate) joined: Vec<Guard>,
     pub(crate) inside: Inside,
 }
 
-/// A transaction of a call that runs inside of others: unless it is known to be undone, what was done in it may stand
-/// whatever becomes of theirs. That is noted when this is dropped, on whatever way the call ends.
+/// Tells the enclosing calls that a nested call's transaction may have been committed.
+///
+/// Unless the transaction is marked as rolled back, dropping this value sets a flag on every
+/// enclosing body, so that those calls do not report `rolled_back: true` later. Doing this in
+/// `Drop` covers every way in which the nested call can end.
 #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
 pub(crate) struct Inside {
     outer: Option<Arc<Frame>>,
     is_undone: bool,
 }
 
-/// What a call has of its own step. Others, whose futures were made in the body and went away, may have it for longer; what
-/// has joined the call's transaction is not kept for them.
+/// A call's reference to its own frame. Dropping it releases the locks of nested calls that joined
+/// the call's transaction.
+///
+/// Futures that were created in the body and moved elsewhere can keep the frame alive after the
+/// call ends. They must not keep those locks held as well.
 #[derive(Debug)]
-pub(crate) struct Own(pub(crate) Arc<Frame>);
+pub(crate) struct OwnedFrame(pub(crate) Arc<Frame>);
 
-impl Deref for Own {
+impl Deref for OwnedFrame {
     type Target = Arc<Frame>;
 
     fn deref(&self) -> &Arc<Frame> {
@@ -96,7 +115,7 @@ impl Deref for Own {
     }
 }
 
-impl Drop for Own {
+impl Drop for OwnedFrame {
     fn drop(&mut self) {
         let open = self.as_body().and_then(|body| body.transaction().take());
         drop(open);
@@ -108,22 +127,25 @@ impl Frame {
         Arc::new(Self { outer: Outer::AtFirstPoll(OnceLock::new()), step: Step::Scope(locks) })
     }
 
-    /// A body that joins the chain in which it is polled first.
+    /// Creates the frame for a body that becomes part of the call chain in which it is first
+    /// polled.
     pub(crate) fn body(locks: u64, hold: Arc<Hold>) -> Arc<Self> {
         let body = Body::new(locks, hold, false);
         Arc::new(Self { outer: Outer::AtFirstPoll(OnceLock::new()), step: Step::Body(body) })
     }
 
-    /// A body that is a part of the chain that runs here and now, before it is polled.
+    /// Creates the frame for a body and links it to the current call chain immediately, before the
+    /// body is polled.
     ///
-    /// `just_now`: the hold was granted in the very poll that is still running.
-    pub(crate) fn call(locks: u64, hold: Arc<Hold>, just_now: bool) -> Arc<Self> {
-        let body = Body::new(locks, hold, just_now);
+    /// `just_granted` says that the lock was granted during the poll that is still running.
+    pub(crate) fn call(locks: u64, hold: Arc<Hold>, just_granted: bool) -> Arc<Self> {
+        let body = Body::new(locks, hold, just_granted);
         Arc::new(Self { outer: Outer::Known(current()), step: Step::Body(body) })
     }
 
-    /// The same step as a part of the chain that runs here and now, be it another one than at the last poll: its future
-    /// may have been given to another task meanwhile.
+    /// Links the frame to the current call chain. If the future has moved to another chain since
+    /// its last poll, for example to another task, `self` is replaced with a new frame in that
+    /// chain.
     fn follow(self: &mut Arc<Self>) {
         if let Outer::AtFirstPoll(outer) = &self.outer {
             outer.get_or_init(current);
@@ -135,9 +157,10 @@ impl Frame {
         *self = Arc::new(Self { outer: Outer::Known(current()), step: Step::Moved(first) });
     }
 
-    /// Runs `future` as a part of this step.
-    pub(crate) fn run<F: Future>(self: Arc<Self>, future: F) -> Within<F> {
-        Within { frame: Some(self), future: Some(future) }
+    /// Wraps `future` so that this frame is the current one whenever the future is polled or
+    /// dropped.
+    pub(crate) fn run<F: Future>(self: Arc<Self>, future: F) -> InFrame<F> {
+        InFrame { frame: Some(self), future: Some(future) }
     }
 
     fn outer(&self) -> Option<&Arc<Self>> {
@@ -147,12 +170,13 @@ impl Frame {
         }
     }
 
-    /// Whether the body comes in the very poll in which its lock was granted.
+    /// Returns `true` if the body starts during the same poll in which its lock was granted.
     pub(crate) fn is_just_granted(&self) -> bool {
-        self.as_body().is_some_and(|body| body.just_now.load(Ordering::Relaxed))
+        self.as_body().is_some_and(|body| body.just_granted.load(Ordering::Relaxed))
     }
 
-    /// The hold under which this chain is in `path` already, or that it keeps for a call that has joined.
+    /// Returns the hold that this call chain already has on `path` through the `Locks` with the id
+    /// `locks`. This includes holds that an open transaction keeps for nested calls that joined it.
     pub(crate) fn hold_of(&self, locks: u64, path: &LockPath) -> Option<Arc<Hold>> {
         self.bodies().find_map(|body| {
             let on_path = |hold: &Arc<Hold>| hold.parts().iter().find(|part| part.path() == path).cloned();
@@ -165,16 +189,18 @@ impl Frame {
         })
     }
 
-    /// The holds that cannot end before this call does, by their ids.
-    pub(crate) fn under(&self) -> Vec<u64> {
-        let mut under = Vec::new();
-        self.each_hold(|hold| under.push(hold.root_id()));
-        under
+    /// Returns the ids of the holds in this call chain. None of them is released before the
+    /// innermost call ends.
+    pub(crate) fn enclosing_holds(&self) -> Vec<u64> {
+        let mut enclosing = Vec::new();
+        self.each_hold(|hold| enclosing.push(hold.root_id()));
+        enclosing
     }
 
-    /// Shows `look` the holds that cannot end before this call does.
-    pub(crate) fn each_hold(&self, mut look: impl FnMut(&Hold)) {
-        let mut each = |hold: &Arc<Hold>| hold.parts().iter().for_each(|part| look(part));
+    /// Calls `visit` for each hold in this call chain, including those of nested calls that joined
+    /// an open transaction.
+    pub(crate) fn each_hold(&self, mut visit: impl FnMut(&Hold)) {
+        let mut each = |hold: &Arc<Hold>| hold.parts().iter().for_each(|part| visit(part));
         for body in self.bodies() {
             each(&body.hold);
             body.transaction().iter().flat_map(|open| &open.joined).for_each(|guard| each(guard.hold()));
@@ -209,11 +235,11 @@ impl Frame {
 }
 
 impl Body {
-    fn new(locks: u64, hold: Arc<Hold>, just_now: bool) -> Self {
+    fn new(locks: u64, hold: Arc<Hold>, just_granted: bool) -> Self {
         Self {
             locks,
             hold,
-            just_now: AtomicBool::new(just_now),
+            just_granted: AtomicBool::new(just_granted),
             may_stand: AtomicBool::new(false),
             transaction: Mutex::new(None),
         }
@@ -232,46 +258,52 @@ impl Frame {
         }
     }
 
-    /// The body comes later.
+    /// Records that the call will await something, such as BEGIN, before its body starts. The
+    /// lock's deadline must then be checked before the body's first poll.
     pub(crate) fn takes_time(&self) {
         if let Some(body) = self.as_body() {
-            body.just_now.store(false, Ordering::Relaxed);
+            body.just_granted.store(false, Ordering::Relaxed);
         }
     }
 
-    /// Ends what `set_transaction` began. The joined guards are the caller's to release, after the end is certain.
+    /// Removes and returns the transaction that `set_transaction` stored. The caller must keep the
+    /// joined guards until the transaction has definitely ended.
     pub(crate) fn take_transaction(&self) -> Option<OpenTransaction> {
         self.as_body()?.transaction().take().map(|open| *open)
     }
 
-    /// Looks at the open transactions around this step and in it, and at their holds, until `look` gives something.
+    /// Calls `visit` for each open transaction in this call chain, innermost first, and returns the
+    /// first `Some` result. `visit` also receives the hold of the call that began the transaction.
     pub(crate) fn find_transaction<R>(
         &self,
-        mut look: impl FnMut(&Arc<Hold>, &OpenTransaction) -> Option<R>,
+        mut visit: impl FnMut(&Arc<Hold>, &OpenTransaction) -> Option<R>,
     ) -> Option<R> {
-        self.bodies().find_map(|body| body.transaction().as_ref().and_then(|open| look(&body.hold, open)))
+        self.bodies().find_map(|body| body.transaction().as_ref().and_then(|open| visit(&body.hold, open)))
     }
 
-    /// Looks at the open transaction on `connection`, if it is one of this chain's.
+    /// Calls `visit` with the open transaction on `connection`, and returns `None` if this call
+    /// chain has no transaction on that connection.
     pub(crate) fn with_transaction_on<R>(
         &self,
         connection: usize,
-        look: impl FnOnce(&Arc<Hold>, &mut OpenTransaction) -> R,
+        visit: impl FnOnce(&Arc<Hold>, &mut OpenTransaction) -> R,
     ) -> Option<R> {
         for body in self.bodies() {
             if let Some(open) = body.transaction().as_mut().filter(|open| open.connection == connection) {
-                return Some(look(&body.hold, open));
+                return Some(visit(&body.hold, open));
             }
         }
         None
     }
 
-    /// Inside of the calls around this step.
+    /// Returns the value that tells the enclosing calls whether this call's transaction may have
+    /// been committed.
     pub(crate) fn inside(&self) -> Inside {
         Inside { outer: self.outer().cloned(), is_undone: false }
     }
 
-    /// Whether some of what the body of this step did may stand whatever becomes of it.
+    /// Returns `true` if a call nested in this body had its own transaction that may have been
+    /// committed.
     pub(crate) fn may_stand(&self) -> bool {
         self.bodies().next().is_some_and(|body| body.may_stand.load(Ordering::Acquire))
     }
@@ -279,7 +311,8 @@ impl Frame {
 
 #[cfg(feature = "sqlx")]
 impl Inside {
-    /// Nothing that was done in it stands.
+    /// Records that the nested transaction was rolled back completely, so the enclosing calls need
+    /// not be flagged.
     pub(crate) fn undone(mut self) {
         self.is_undone = true;
     }
@@ -291,7 +324,8 @@ impl Drop for Inside {
         if self.is_undone {
             return;
         }
-        // It may have begun elsewhere.
+        // The call may have moved to another call chain since it began. In that case, flag the
+        // bodies of both chains.
         let here = current().filter(|_| !is_current(self.outer.as_ref()));
         for body in self.outer.iter().chain(&here).flat_map(|outer| outer.bodies()) {
             body.may_stand.store(true, Ordering::Release);
@@ -300,15 +334,16 @@ impl Drop for Inside {
 }
 
 pin_project! {
-    /// A future that runs as a step of a call chain.
-    pub(crate) struct Within<F> {
-        // While it is the current one, that which was it before.
+    /// A future that makes its frame the current one while it is polled or dropped.
+    pub(crate) struct InFrame<F> {
+        // During a poll, this field is swapped with `CURRENT` and so holds the previously current
+        // frame.
         frame: Option<Arc<Frame>>,
         #[pin]
         future: Option<F>,
     }
 
-    impl<F> PinnedDrop for Within<F> {
+    impl<F> PinnedDrop for InFrame<F> {
         fn drop(this: Pin<&mut Self>) {
             let mut this = this.project();
             let _entered = Entered::new(this.frame);
@@ -317,7 +352,7 @@ pin_project! {
     }
 }
 
-impl<F: Future> Future for Within<F> {
+impl<F: Future> Future for InFrame<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
@@ -326,7 +361,9 @@ impl<F: Future> Future for Within<F> {
             frame.follow();
         }
         let _entered = Entered::new(this.frame);
-        let Some(future) = this.future.as_mut().as_pin_mut() else { panic!("polled after it was ready") };
+        let Some(future) = this.future.as_mut().as_pin_mut() else {
+            panic!("future polled after completion")
+        };
         let output = future.poll(context);
         if output.is_ready() {
             this.future.set(None);
@@ -335,7 +372,7 @@ impl<F: Future> Future for Within<F> {
     }
 }
 
-/// Makes a frame the current one, until it is dropped.
+/// Makes a frame the current one, and restores the previous frame when dropped.
 struct Entered<'a>(&'a mut Option<Arc<Frame>>);
 
 impl<'a> Entered<'a> {
@@ -352,11 +389,12 @@ impl Drop for Entered<'_> {
 }
 
 fn swap(frame: &mut Option<Arc<Frame>>) {
-    // At the end of a thread there is nothing left to ask for it.
+    // `try_with` fails only while the thread is exiting. The current frame no longer matters then.
     let _ = CURRENT.try_with(|current| mem::swap(&mut *current.borrow_mut(), frame));
 }
 
-/// Where the running future is in its call chain.
+/// Returns the innermost frame of the future that is being polled, or `None` outside any locked
+/// call or scope.
 pub(crate) fn current() -> Option<Arc<Frame>> {
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
 }
@@ -368,12 +406,12 @@ fn is_current(frame: Option<&Arc<Frame>>) -> bool {
     CURRENT.try_with(is_it).unwrap_or(frame.is_none())
 }
 
-/// The `Locks` of the innermost `Locks::scope` around the running future.
+/// Returns the `Locks` of the innermost `Locks::scope` around the future that is being polled.
 pub(crate) fn scoped_locks() -> Option<Locks> {
     CURRENT.try_with(|current| current.borrow().as_ref()?.default_locks()).ok().flatten()
 }
 
-/// The chain that a wait is a part of.
+/// A weak reference to the call chain in which a waiting call was last polled.
 #[derive(Clone, Debug)]
 pub(crate) struct Chain(Weak<Frame>);
 
@@ -382,22 +420,24 @@ impl Chain {
         Self(frame.map_or_else(Weak::new, Arc::downgrade))
     }
 
-    /// What it is under, where it is another one than before: what waits may have been given to another task.
+    /// Switches to the current call chain. If that differs from the previous chain, because the
+    /// waiting future moved to another task, this returns the ids of the new chain's holds.
     pub(crate) fn follow(&mut self) -> Option<Vec<u64>> {
         let now = Self::of(current().as_ref());
         let is_same = self.0.ptr_eq(&now.0);
         *self = now;
-        (!is_same).then(|| self.under())
+        (!is_same).then(|| self.enclosing_holds())
     }
 
-    /// The holds that cannot end before the wait does, by their ids.
-    pub(crate) fn under(&self) -> Vec<u64> {
-        self.0.upgrade().map_or_else(Vec::new, |frame| frame.under())
+    /// Returns the ids of the holds in the call chain. None of them is released while the call is
+    /// waiting.
+    pub(crate) fn enclosing_holds(&self) -> Vec<u64> {
+        self.0.upgrade().map_or_else(Vec::new, |frame| frame.enclosing_holds())
     }
 }
 
 impl std::fmt::Debug for Frame {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Frame").field("under", &self.under()).finish_non_exhaustive()
+        f.debug_struct("Frame").field("enclosing_holds", &self.enclosing_holds()).finish_non_exhaustive()
     }
 }

@@ -1,4 +1,5 @@
-//! Which `Locks` an annotation uses that names none: that of the scope around it, else the installed one.
+//! Chooses the `Locks` for an annotated function that does not name one: the innermost
+//! `Locks::scope`, or else the installed `Locks`.
 
 use std::{
     future::Future,
@@ -11,29 +12,31 @@ use crate::{
     handle::locks::Locks,
 };
 
-/// The `Locks` of the process.
+/// The process-wide default, set by `Locks::install`.
 static INSTALLED: RwLock<Option<Locks>> = RwLock::new(None);
 
 impl Locks {
-    /// Makes this the `Locks` of the process: what `#[zk_lock]` uses where it names no `locks = ..` and no
-    /// [`scope`](Self::scope) is around.
+    /// Makes this `Locks` the default for the process. `#[zk_lock]` uses the default unless the
+    /// attribute has `locks = ..` or the call runs inside a [`scope`](Self::scope).
     ///
-    /// The process keeps it: [`close`](Self::close) it before you exit, else locks that are held then stay taken until the
-    /// session times out.
+    /// An installed `Locks` is never dropped, so call [`close`](Self::close) before the process
+    /// exits. Otherwise, locks that are held at exit stay held until the session times out.
     ///
     /// # Panics
     ///
-    /// If another one is installed already and not closed.
+    /// Panics if a different `Locks` is already installed and has not been closed.
     pub fn install(&self) {
         let mut installed = INSTALLED.write().unwrap_or_else(PoisonError::into_inner);
         let other = installed.as_ref().is_some_and(|other| other.id() != self.id() && !other.is_closed());
-        assert!(!other, "another `Locks` is installed already: close it first, or use `Locks::scope`");
+        assert!(!other, "another `Locks` is already installed; close it first, or use `Locks::scope`");
         *installed = Some(self.clone());
     }
 
-    /// Runs `future` with this as its default `Locks`, whatever is installed: so tests run side by side.
+    /// Runs `future` with this `Locks` as its default, overriding the installed one. This lets
+    /// tests with separate locks run in parallel.
     ///
-    /// Tasks that `future` spawns do not inherit it, not even for what has begun inside. Cancel-safe: dropping it drops `future`.
+    /// Tasks that `future` spawns do not inherit the scope, even if they continue a future that
+    /// started inside it. Dropping the returned future drops `future`.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -49,13 +52,14 @@ impl Locks {
         Frame::scope(self.clone()).run(future)
     }
 
-    /// The `Locks` that an annotation uses which names none.
+    /// Returns the `Locks` of the innermost scope, or else the installed one. Annotated functions
+    /// use it if they have no `locks = ..`.
     pub(crate) fn default_of_call() -> Result<Self, Error> {
         if let Some(locks) = chain::scoped_locks() {
             return Ok(locks);
         }
         INSTALLED.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Error::NotInstalled {
-            what: "no `Locks` is installed: call `locks.install()` once at start, name one with \
+            what: "no `Locks` is installed; call `locks.install()` once at startup, name one with \
                    `#[zk_lock(locks = ..)]`, or run inside `locks.scope(..)`",
         })
     }

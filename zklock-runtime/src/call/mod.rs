@@ -1,4 +1,13 @@
-//! The steps of one call.
+//! The steps of one locked call, shared by the attribute and by the `Lock` API.
+//!
+//! 1. `install` finds the `Locks` to use if the attribute names none.
+//! 2. `acquire` re-enters the lock or requests it from the store. Inside another lock,
+//!    `nested_wait` shortens the wait so that deadlocks between processes end (G10, G13).
+//! 3. `run_body` polls the body only while the lock is held, and drops the body when the lock is
+//!    lost or its `timeout` elapses (G3, G6, G7).
+//!
+//! `chain` connects the steps. It records which locks and transactions the running future is nested
+//! in.
 
 pub(crate) mod acquire;
 pub(crate) mod chain;

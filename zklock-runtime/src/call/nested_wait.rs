@@ -1,4 +1,4 @@
-//! How long a call waits for a lock while it is inside of others.
+//! Limits how long a call waits for a lock while it holds other locks.
 
 use std::time::Duration;
 
@@ -6,46 +6,51 @@ use uuid::Uuid;
 
 use crate::{background::clock::Tick, call::chain::Frame, path::LockPath};
 
-/// How long a call is ready to wait.
+/// How long a call is willing to wait for a lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wait {
-    /// `None` for no limit.
+    /// The maximum wait, or `None` for no limit.
     pub(crate) limit: Option<Duration>,
-    /// The default of the `Locks`; else the call itself says so.
+    /// `true` if `limit` is the default of the `Locks`, and `false` if the call specified it.
     pub(crate) is_default: bool,
 }
 
-/// When a call in the chain `frame` that asked for `path` at `asked` gives up.
+/// Returns the time at which a call stops waiting for `path`. The call made its request at `asked`,
+/// in the call chain `frame`.
 ///
-/// Processes that take locks in opposite orders wait for each other, and none of them can see the circle. Two rules end it:
+/// Processes that acquire locks in opposite orders deadlock, and no single process can see the
+/// cycle. Two rules break such a deadlock:
 ///
-/// - The wait ends while the outer lock still has a quarter of its time: enough to roll back and to release it, so that
-///   somebody else in the circle goes on. A wait that the call itself names is kept where it ends before the outer lock does.
-/// - A call that holds a path which sorts behind the one it asks for gives up earlier. Each circle has such a call, and one
-///   that is not, unless calls hold several locks: the random part is for those.
+/// - The wait ends while a quarter of the outer lock's remaining time is left. That is enough to
+///   roll back and release the outer lock, so another call in the cycle can proceed. A `wait` that
+///   the call specified is not shortened if it ends before the outer lock does.
+/// - A call gives up earlier if it holds a path that sorts after the requested one. Every cycle has
+///   such a call, and also a call that requests its paths in order and can then proceed. If calls
+///   hold several locks, all of them may be out of order, so a random factor keeps them from giving
+///   up at the same time.
 pub(crate) fn wait_until(wait: Wait, asked: Tick, path: &LockPath, frame: Option<&Frame>) -> Tick {
     let mut outer: Option<Outer> = None;
     if let Some(frame) = frame {
         frame.each_hold(|hold| {
-            let outer = outer.get_or_insert(Outer { end: Tick::NEVER, is_against_order: false });
+            let outer = outer.get_or_insert(Outer { end: Tick::NEVER, is_out_of_order: false });
             outer.end = outer.end.min(hold.deadline());
-            outer.is_against_order |= path < hold.path();
+            outer.is_out_of_order |= path < hold.path();
         });
     }
     let until = wait.limit.map_or(Tick::NEVER, |limit| asked + limit);
     match outer {
-        // A single try is no wait.
+        // A call with a `wait` of zero makes a single attempt, so there is nothing to shorten.
         Some(outer) if until > asked => outer.shorten(until, wait.is_default, asked),
         _ => until,
     }
 }
 
-/// The locks that a waiting call is in.
+/// A summary of the locks that a waiting call already holds.
 struct Outer {
-    /// When the first of them ends.
+    /// The earliest deadline of the held locks.
     end: Tick,
-    /// One of their paths sorts behind the one that is asked for.
-    is_against_order: bool,
+    /// `true` if one of the held paths sorts after the requested path.
+    is_out_of_order: bool,
 }
 
 impl Outer {
@@ -54,12 +59,12 @@ impl Outer {
         if !has_limit || (!is_default && until <= self.end) {
             return until;
         }
-        let most = until.since(asked).min(self.end.since(asked) / 4 * 3);
-        asked + if self.is_against_order { most.mul_f64(drawn(0.75, 0.9)) } else { most }
+        let longest = until.since(asked).min(self.end.since(asked) / 4 * 3);
+        asked + if self.is_out_of_order { longest.mul_f64(random_between(0.75, 0.9)) } else { longest }
     }
 }
 
-fn drawn(from: f64, to: f64) -> f64 {
+fn random_between(from: f64, to: f64) -> f64 {
     let [random, ..] = Uuid::new_v4().into_bytes();
     from + (to - from) * f64::from(random) / 255.0
 }
@@ -70,16 +75,17 @@ mod tests {
 
     const ASKED: Tick = Tick::from_nanos(1_000_000_000);
 
-    /// After how many milliseconds a call gives up that is inside of a lock with `left` more milliseconds.
+    /// Returns the number of milliseconds after which a nested call gives up, if the outer lock has
+    /// `left` milliseconds left.
     fn gives_up(
         wait: Option<u64>,
         is_default: bool,
         left: Option<u64>,
-        is_against_order: bool,
+        is_out_of_order: bool,
     ) -> Option<u128> {
         let after =
             |limit: Option<u64>| limit.map_or(Tick::NEVER, |limit| ASKED + Duration::from_millis(limit));
-        let until = Outer { end: after(left), is_against_order }.shorten(after(wait), is_default, ASKED);
+        let until = Outer { end: after(left), is_out_of_order }.shorten(after(wait), is_default, ASKED);
         (until != Tick::NEVER).then(|| until.since(ASKED).as_millis())
     }
 
@@ -98,7 +104,8 @@ mod tests {
             (0..200).filter_map(|_| gives_up(Some(30_000), true, Some(4_000), true)).collect();
         assert!(drawn.iter().all(|after| (2_250..=2_700).contains(after)), "{drawn:?}");
         assert!(drawn.iter().any(|after| *after != drawn[0]), "all give up at the same moment");
-        // Also where the wait is shorter than what the outer lock has left.
+        // An out-of-order call also gives up early if its wait is shorter than the outer lock's
+        // remaining time.
         assert!(gives_up(Some(2_000), true, Some(60_000), true) <= Some(1_800));
         assert!(gives_up(Some(2_000), true, None, true) <= Some(1_800));
         assert_eq!(gives_up(Some(2_000), true, None, false), Some(2_000));
@@ -106,10 +113,10 @@ mod tests {
 
     #[test]
     fn g10_a_wait_that_the_call_names_is_kept_where_it_can_succeed() {
-        for is_against_order in [true, false] {
-            assert_eq!(gives_up(Some(3_900), false, Some(4_000), is_against_order), Some(3_900));
-            assert_eq!(gives_up(Some(3_900), false, None, is_against_order), Some(3_900));
-            assert_eq!(gives_up(None, false, None, is_against_order), None, "no limit is no limit");
+        for is_out_of_order in [true, false] {
+            assert_eq!(gives_up(Some(3_900), false, Some(4_000), is_out_of_order), Some(3_900));
+            assert_eq!(gives_up(Some(3_900), false, None, is_out_of_order), Some(3_900));
+            assert_eq!(gives_up(None, false, None, is_out_of_order), None, "no limit is no limit");
         }
     }
 }

@@ -1,3 +1,5 @@
+//! `Guard`: the public handle for one granted lock.
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use tracing::Span;
@@ -11,13 +13,15 @@ use crate::{
     token::FencingToken,
 };
 
-/// A lock that is held.
+/// A held lock.
 ///
-/// Dropping it gives the lock back in the background; [`release`](Self::release) waits until it is given back.
+/// Dropping the guard releases the lock in the background. Call [`release`](Self::release) to wait
+/// for the release.
 ///
-/// The lock can be lost while the guard is alive: the server does not answer, somebody deletes the node, or the hold limit
-/// passes ([`Lock::timeout`](crate::Lock::timeout), 5 s where none is given). Run what must not outlive the lock through
-/// [`run`](Self::run), or look at [`check`](Self::check) before each step.
+/// The lock can be lost while the guard exists, because the lock store stops responding, the
+/// holder's entry is deleted externally, or the [`timeout`](crate::Lock::timeout) elapses (5
+/// seconds by default). Use [`run`](Self::run) for work that must stop when the lock is lost, or
+/// call [`check`](Self::check) before each step.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
@@ -32,15 +36,16 @@ use crate::{
 /// guard.release().await?;
 /// # Ok::<_, zklock::Error>(()) }).unwrap();
 /// ```
-#[must_use = "the lock is given back as soon as the guard is dropped"]
+#[must_use = "the lock is released as soon as the guard is dropped"]
 pub struct Guard {
     hold: Arc<Hold>,
     locks: Locks,
-    /// In a box, and only where somebody listens: a guard is a part of the future of every call.
+    /// The call's tracing span, or `None` if the span is disabled. It is boxed because the guard is
+    /// part of every call's future.
     span: Option<Box<Span>>,
 }
 
-/// That of a call that nobody listens to.
+/// The disabled span that `Guard::span` returns if the guard has no span.
 static NO_SPAN: Span = Span::none();
 
 impl Guard {
@@ -48,73 +53,102 @@ impl Guard {
         Self { hold, locks, span: (!span.is_disabled()).then(|| Box::new(span)) }
     }
 
-    /// The path that is locked: the first one in the order of [`tokens`](Self::tokens), where there are several.
+    /// Returns the locked path. If the guard has several paths, this is the first one that
+    /// [`tokens`](Self::tokens) yields.
     pub fn path(&self) -> &LockPath {
         self.hold().path()
     }
 
-    /// The token of this grant, higher than that of every earlier grant of the [`path`](Self::path). Carry it to what the lock
-    /// protects. Among readers or permits that hold together, tokens are in no order.
+    /// Returns the fencing token of this grant, which is higher than that of every earlier grant of
+    /// the [`path`](Self::path). Pass it to the resource that the lock protects.
+    ///
+    /// The tokens of readers or permit holders that share the path are in no particular order.
     pub fn fencing_token(&self) -> FencingToken {
         self.hold().token()
     }
 
-    /// Each path that is locked, with the token of its grant: one, or those of [`Locks::all`] in the order in which they were
-    /// taken.
+    /// Returns each locked path with its fencing token. A guard from [`Locks::all`] yields its
+    /// paths in the order in which they were acquired.
     pub fn tokens(&self) -> impl Iterator<Item = (&LockPath, FencingToken)> {
         self.hold().parts().iter().map(|part| (part.path(), part.token()))
     }
 
-    /// Whether the lock is still held, as far as this process can tell: two guards that exclude each other never both say so.
+    /// Returns `true` if the lock is still held, as far as this process can tell. Two guards that
+    /// exclude each other never both return `true` at the same time.
     pub fn is_held(&self) -> bool {
         self.hold().status().is_ok()
     }
 
-    /// [`is_held`](Self::is_held) as a `Result`, for `?` between two steps.
+    /// Checks that the lock is still held. This is [`is_held`](Self::is_held) as a `Result`, for
+    /// use with `?` between steps.
     ///
-    /// Errors: [`Error::Overrun`] past the hold limit, [`Error::Lost`] with the reason else.
+    /// # Errors
+    ///
+    /// Returns [`Error::Overrun`] if the `timeout` has elapsed, or [`Error::Lost`] if the lock
+    /// ended for another reason.
     pub fn check(&self) -> Result<(), Error> {
         self.hold().check().map_err(|reason| self.hold().error(reason))
     }
 
-    /// How long it may still be held; `None` without a limit.
+    /// Returns the time left until the lock's `timeout`, or `None` if it has no timeout.
     pub fn remaining(&self) -> Option<Duration> {
         self.hold().remaining()
     }
 
-    /// Sets the hold limit to `after` from now, be it later or earlier than it was.
+    /// Moves the lock's deadline to `after` from now. The new deadline can be earlier or later than
+    /// the old one.
     ///
-    /// Errors: [`Error::Overrun`] or [`Error::Lost`] when the lock is held no more; [`Error::Config`] inside a
-    /// transaction, whose own limits are set in the database already, and for a limit later than the outer one where the
-    /// lock was entered again: a call inside its own lock never outlasts the `timeout` of the outer one.
+    /// # Errors
+    ///
+    /// - [`Error::Overrun`] or [`Error::Lost`] if the lock is no longer held.
+    /// - [`Error::Config`] inside a transaction, because the transaction's time limits have already
+    ///   been set in the database.
+    /// - [`Error::Config`] if this guard re-entered a lock and the new deadline is later than that
+    ///   of the outer call.
     pub fn extend(&self, after: Duration) -> Result<(), Error> {
         self.hold().extend(after)
     }
 
-    /// Resolves when the lock is held no more, with the reason. Cancel-safe.
+    /// Waits until the lock is no longer held, and returns the reason. This method is cancel safe.
     pub async fn lost(&self) -> LostReason {
         self.hold().ended().await
     }
 
-    /// Goes on as a reader after [`Locks::write`]: other readers come in, and no writer gets in between. The hold limit and the
-    /// token stay as they are.
+    /// Turns a [write lock](Locks::write) into a read lock. Other readers are admitted, and no
+    /// writer can acquire the lock in between. The deadline and the fencing token do not change.
     ///
-    /// Errors, after each of which the lock is given back: [`Error::Overrun`], [`Error::Lost`], [`Error::Unavailable`];
-    /// [`Error::Config`] if it is no write lock, or a call or transaction around this one still needs it as one. Cancel-safe: a
-    /// dropped call gives the lock back.
+    /// # Errors
+    ///
+    /// The lock is released after any error.
+    ///
+    /// - [`Error::Overrun`] or [`Error::Lost`] if the lock is no longer held.
+    /// - [`Error::Unavailable`] if the lock store did not respond.
+    /// - [`Error::Config`] if this is not a write lock, or if an enclosing call or transaction
+    ///   still needs the write lock.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future releases the lock.
     pub async fn downgrade(self) -> Result<Self, Error> {
-        self.hold().parts().iter().for_each(|part| self.locks().waits().not_held(part));
+        self.hold().parts().iter().for_each(|part| self.locks().wait_graph().remove_holder(part));
         self.hold().downgrade().await?;
         Ok(self)
     }
 
-    /// Gives the lock back and waits until it is: afterwards the next in line can have it. Inside of a transaction that a call
-    /// under this lock has joined, the lock is kept until that ends, and this does not wait.
+    /// Releases the lock, and waits until the next waiter can acquire it.
     ///
-    /// Without a connection it resolves when the server must have ended the session, at the latest.
+    /// If a call under this lock has joined a transaction that is still open, the lock stays held
+    /// until that transaction ends, and this method does not wait. If the lock store is
+    /// unreachable, this method waits at most until the store must have expired the session.
     ///
-    /// Errors: [`Error::Overrun`] or [`Error::Lost`] when the lock was not held any more; it is given back all
-    /// the same. Cancel-safe: once called, it is given back whether awaited or not.
+    /// # Errors
+    ///
+    /// Returns [`Error::Overrun`] or [`Error::Lost`] if the lock was no longer held. The lock is
+    /// released in either case.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The lock is released even if the future is dropped.
     pub async fn release(self) -> Result<(), Error> {
         let verdict = self.check();
         if verdict.is_ok() {
@@ -142,8 +176,9 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         observe::tell(|| observe::released(self.span(), self.hold()));
-        // First: the next holder may be noted under the same path as soon as the lock is free.
-        self.hold().parts().iter().for_each(|part| self.locks().waits().not_held(part));
+        // Update the wait graph before releasing, because the next holder can register under the
+        // same path as soon as the lock is free.
+        self.hold().parts().iter().for_each(|part| self.locks().wait_graph().remove_holder(part));
         self.hold().release();
     }
 }

@@ -1,3 +1,5 @@
+//! `Locks`: the connection to a lock store, and the state that all calls share.
+
 use std::{
     fmt,
     sync::{
@@ -12,7 +14,7 @@ use tokio::sync::{Notify, futures::Notified};
 use crate::{
     background::{clock::Clock, thread::Background},
     error::Error,
-    handle::deadlock::Waits,
+    handle::deadlock::WaitGraph,
     hold::{Hold, reaper::Reaper},
     kind::Kind,
     observe::{HeldLock, Snapshot, WaitingLock},
@@ -20,15 +22,18 @@ use crate::{
     store::{QueueEntry, Store},
 };
 
-/// A connection to the place where the locks live, and all that this process holds there.
+/// A connection to a lock store, and the set of locks that this process holds there.
 ///
-/// Cheap to clone; all clones share one session, one reaper and threads of their own (one, and one more that speaks with
-/// the servers of ZooKeeper), so that neither a blocked nor a finished runtime of yours costs a lock. When the last clone
-/// and the last guard are dropped, the session is closed in the background, once the transactions under its locks have ended;
-/// [`close`](Self::close) waits for it.
+/// `Locks` is cheap to clone, and all clones share one session. Heartbeats and timeouts run on a
+/// dedicated background thread (two with ZooKeeper), so locks are not lost if your async runtime is
+/// blocked or shuts down.
 ///
-/// It survives the end of its session: it opens a new one by itself, and whoever waits queues anew. Locks that were held are
-/// lost. The builder's `session_timeout` says how long an outage they survive.
+/// When the last clone and the last guard are dropped, the session is closed in the background
+/// after any remaining transactions have ended. Call [`close`](Self::close) to wait for that.
+///
+/// If the session expires, `Locks` opens a new one, and waiting calls rejoin their queues. Locks
+/// that were held at the time are lost. The builder's `session_timeout` determines how long an
+/// outage held locks survive.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
@@ -51,7 +56,7 @@ pub(crate) struct Inner {
     id: u64,
     store: Arc<dyn Store>,
     reaper: Arc<Reaper>,
-    waits: Arc<Waits>,
+    wait_graph: Arc<WaitGraph>,
     background: Arc<Background>,
     defaults: Defaults,
     closed: AtomicBool,
@@ -60,7 +65,7 @@ pub(crate) struct Inner {
     databases: crate::transaction::Databases,
 }
 
-/// What an annotation or a builder leaves open.
+/// The `timeout` and `wait` for calls that do not specify their own.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Defaults {
     pub(crate) timeout: Option<Duration>,
@@ -81,7 +86,7 @@ impl Locks {
         Self(Arc::new(Inner {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             reaper,
-            waits: Waits::new(store.clone()),
+            wait_graph: WaitGraph::new(store.clone()),
             store,
             background,
             defaults,
@@ -92,12 +97,22 @@ impl Locks {
         }))
     }
 
-    /// Stores the number of permits of `path`, which then counts for all processes, whatever they declare. `None` removes it.
+    /// Stores the number of permits for the semaphore at `path`. The stored number overrides the
+    /// number that calls declare, in all processes. `None` removes the override.
     ///
-    /// A higher number lets waiters in. A lower one ends no holder: the next waiter gets in when fewer than that hold.
+    /// Raising the number admits waiters. Lowering it does not stop current holders; the next
+    /// waiter is admitted once the number of holders has fallen below the new limit.
     ///
-    /// Errors: those of [`inspect`](Self::inspect), and [`Error::Config`] for a number that is not 1 to 10,000. After
-    /// [`Error::Unavailable`] or a dropped call the number may have been stored; it is safe to call again.
+    /// # Errors
+    ///
+    /// Returns [`Error::Config`] if the number is not between 1 and 10,000, and otherwise the same
+    /// errors as [`inspect`](Self::inspect). After [`Error::Unavailable`], the number may or may
+    /// not have been stored.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the number may or may not have been stored. It is always safe to
+    /// repeat the call.
     pub async fn set_permits(
         &self,
         path: impl TryInto<LockPath, Error: Into<Error>>,
@@ -111,10 +126,11 @@ impl Locks {
         self.0.store.set_permits(&path, permits).await
     }
 
-    /// What this process holds and waits for, at this moment.
+    /// Returns the locks that this `Locks` currently holds and waits for. This does not contact the
+    /// lock store.
     pub fn snapshot(&self) -> Snapshot {
         let held = self.0.reaper.holds().iter().map(|hold| HeldLock::of(hold)).collect();
-        let waiting = self.0.waits.waiting().into_iter().map(|waiting| WaitingLock {
+        let waiting = self.0.wait_graph.waiting().into_iter().map(|waiting| WaitingLock {
             path: waiting.path,
             function: waiting.function,
             waited: self.clock().elapsed(waiting.since),
@@ -122,16 +138,25 @@ impl Locks {
         Snapshot { held, waiting: waiting.collect(), deletes: self.0.store.deletes() }
     }
 
-    /// The queue of `path` as the server sees it: the holders first, then who waits, from all processes; the first 1000.
+    /// Reads the queue of `path` from the lock store. The result lists the holders and then the
+    /// waiters of all processes, up to 1000 entries.
     ///
-    /// On ZooKeeper those who wait for an unfair lock stand in no queue: of it only the holder is shown, and
-    /// [`snapshot`](Self::snapshot) tells who waits in this process. In a database those of one process share one entry.
+    /// Waiters for an unfair lock are not listed individually. On ZooKeeper only the holder
+    /// appears, and in a database the waiters of one process share an entry. Use
+    /// [`snapshot`](Self::snapshot) to see the waiters in this process.
     ///
-    /// Within a process a lock is handed over before the node of the last holder is gone, which is shown until then:
-    /// `snapshot().deletes.pending` counts such nodes.
+    /// Within a process, a lock is handed to the next task before the previous holder's entry is
+    /// deleted, so that entry can still appear briefly. `snapshot().deletes.pending` counts such
+    /// entries.
     ///
-    /// Errors: [`Error::InvalidPath`], [`Error::Unavailable`], [`Error::Refused`], [`Error::Backend`], [`Error::Closed`].
-    /// Cancel-safe.
+    /// # Errors
+    ///
+    /// Returns [`Error::InvalidPath`], [`Error::Unavailable`], [`Error::Refused`],
+    /// [`Error::Backend`] or [`Error::Closed`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn inspect(
         &self,
         path: impl TryInto<LockPath, Error: Into<Error>>,
@@ -140,14 +165,21 @@ impl Locks {
         self.0.store.inspect(&path).await
     }
 
-    /// Ends all of it: bodies are stopped and rolled back, locks released, waiting calls get [`Error::Closed`], the
-    /// session is closed, so that other processes take over at once instead of after the session timeout.
+    /// Stops all calls and closes the session.
     ///
-    /// Call it last before your process exits: take no more requests, let the calls that run end (`wait` and `timeout` bound
-    /// them), then close, which stops what is left.
+    /// Running bodies are stopped and rolled back, their locks are released, and waiting calls fail
+    /// with [`Error::Closed`]. Other processes can then acquire the locks immediately instead of
+    /// waiting for the session timeout. If a body does not reach an await point, its lock is
+    /// released after the grace period.
     ///
-    /// A body that does not yield is given the grace time. Not undone by dropping the future; a second call returns
-    /// when everything is let go.
+    /// Call this method last when the process shuts down. First stop accepting requests, then let
+    /// the running calls finish (`wait` and `timeout` bound them), and then close to stop any that
+    /// remain.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not undo the close. A second call waits until all locks have been
+    /// released.
     pub async fn close(&self) {
         let inner = &self.0;
         inner.closed.store(true, Ordering::Release);
@@ -159,7 +191,7 @@ impl Locks {
         inner.background.ended().await;
     }
 
-    /// Whether [`close`](Self::close) was called.
+    /// Returns `true` if [`close`](Self::close) has been called.
     pub fn is_closed(&self) -> bool {
         self.0.closed.load(Ordering::Acquire)
     }
@@ -180,11 +212,12 @@ impl Locks {
         &self.0.reaper
     }
 
-    pub(crate) fn waits(&self) -> &Arc<Waits> {
-        &self.0.waits
+    pub(crate) fn wait_graph(&self) -> &Arc<WaitGraph> {
+        &self.0.wait_graph
     }
 
-    /// Resolves when `close` is called from now on.
+    /// Returns a future that completes at the next call of `close`. Earlier calls do not complete
+    /// it, so check `is_closed` afterwards.
     pub(crate) fn closing(&self) -> Notified<'_> {
         self.0.closing.notified()
     }
@@ -206,8 +239,9 @@ impl Locks {
         &self.0.databases
     }
 
-    /// Waits until the contender of a hold that ended is gone, as far as the server answers: the reaper has seen to it
-    /// by twice the grace time, and a server that is away must not keep the caller from its answer.
+    /// Waits until the store has released a hold that has ended, for at most twice the grace
+    /// period. The reaper has requested the release by then, and an unreachable store must not
+    /// delay the caller's result any further.
     pub(crate) async fn let_go_of(&self, hold: &Hold) {
         tokio::select! {
             () = hold.released() => {}
@@ -216,12 +250,13 @@ impl Locks {
     }
 }
 
-/// Without a `close` the session is ended in the background.
+/// Closes the session in the background if the user did not call `close`.
 impl Drop for Inner {
     fn drop(&mut self) {
         let (reaper, store) = (self.reaper.clone(), self.store.clone());
         self.background.stop_after(async move {
-            // A transaction whose caller went away ends in the background, and knows no `Locks`.
+            // The transaction of a cancelled call finishes in the background without keeping the
+            // `Locks` alive. Wait for such transactions before closing the session.
             reaper.close();
             reaper.empty().await;
             store.close().await;

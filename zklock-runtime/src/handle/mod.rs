@@ -1,4 +1,11 @@
-//! The handles that every call uses.
+//! The two handles that every call uses.
+//!
+//! `Locks` (in `locks`) owns the store, the reaper and the background thread, and is shared by all
+//! calls. `Guard` (in `guard`) represents one granted lock. It reports whether the lock is still
+//! held (G1, G7) and releases the lock when dropped (G5).
+//!
+//! Each `Locks` also has a wait graph (in `deadlock`), which detects deadlocks among the calls of
+//! this process (G10).
 
 pub(crate) mod deadlock;
 pub(crate) mod guard;

@@ -1,3 +1,6 @@
+//! Inserts values into a path, and escapes them so that different values never produce the same
+//! path (G11).
+
 use std::{
     fmt::{Display, Write as _},
     ops::Range,
@@ -5,19 +8,21 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-use super::{LockPath, look_alike};
+use super::{LockPath, find_reserved};
 use crate::error::Error;
 
-/// One part of a segment of a template.
+/// One part of a segment in a path template.
 #[derive(Debug)]
 pub enum Part {
-    /// Text as it stands.
+    /// Literal text, which is copied unchanged.
     Text(&'static str),
-    /// The next value; what stands between the braces.
+    /// A placeholder for the next value. The string is the text between the braces, for use in
+    /// error messages.
     Value(&'static str),
 }
 
-/// Fills a template, whose texts the macro has checked. `values` holds one for each [`Part::Value`].
+/// Builds a path from a template whose literal text the macro has already validated. `values` has
+/// one element for each [`Part::Value`].
 pub(crate) fn fill(template: &[&[Part]], values: &[&dyn Display]) -> Result<LockPath, Error> {
     let mut path = Encoder { text: scratch::take(), ..Encoder::default() };
     let mut values = values.iter();
@@ -26,7 +31,7 @@ pub(crate) fn fill(template: &[&[Part]], values: &[&dyn Display]) -> Result<Lock
         for part in *parts {
             match part {
                 Part::Text(text) => path.text.push_str(text),
-                // The macro passes as many as there are.
+                // The macro passes one value for each placeholder, so `values` never runs out.
                 Part::Value(name) => {
                     if let Some(value) = values.next() {
                         path.value(value, parts, || (*name).to_owned())?;
@@ -41,11 +46,11 @@ pub(crate) fn fill(template: &[&[Part]], values: &[&dyn Display]) -> Result<Lock
     filled
 }
 
-/// Where paths are written before they are known to be some: kept for the next one of the thread.
+/// A per-thread buffer in which paths are built, which saves an allocation for each path.
 mod scratch {
     use std::cell::Cell;
 
-    /// The longest path is far shorter.
+    /// The largest buffer capacity that is kept for reuse. Valid paths are much shorter.
     const KEPT: usize = 1024;
 
     thread_local! {
@@ -53,26 +58,29 @@ mod scratch {
     }
 
     pub(super) fn take() -> String {
-        // Another one takes it meanwhile, where a `Display` makes a path itself: that one finds an empty text.
+        // If a value's `Display` implementation builds a path itself, that nested call finds the
+        // cell empty and uses a new buffer.
         TEXT.try_with(Cell::take).unwrap_or_default()
     }
 
     pub(super) fn give_back(mut text: String) {
         if text.capacity() <= KEPT {
             text.clear();
-            // Not in a thread that ends, which has no use for it.
+            // `try_with` fails only while the thread is exiting, when the buffer is no longer
+            // needed.
             let _ = TEXT.try_with(|kept| kept.set(text));
         }
     }
 }
 
-/// Writes a path by the rules that the documentation of [`LockPath`] lists.
+/// Builds a path according to the encoding rules in the documentation of [`LockPath`].
 #[derive(Default)]
 pub(super) struct Encoder {
     text: String,
-    /// Where the current segment begins.
+    /// The offset in `text` at which the current segment begins.
     segment: usize,
-    /// Which of its bytes come from values: there is seldom more than one.
+    /// The byte range of the first value in the current segment. Further values go into `more`, so
+    /// the usual segment with one value needs no allocation.
     value: Option<Range<usize>>,
     more: Vec<Range<usize>>,
 }
@@ -85,7 +93,8 @@ impl Encoder {
         self.more.clear();
     }
 
-    /// Appends a value of a segment that consists of `parts`.
+    /// Encodes `value` and appends it to the current segment, whose template is `parts`. `argument`
+    /// names the value in an error.
     pub(super) fn value(
         &mut self,
         value: &dyn Display,
@@ -97,15 +106,16 @@ impl Encoder {
         let written = write!(text, "{value}");
         let raw = &text[start..];
         let reason = if written.is_err() {
-            "its `Display` failed"
+            "its `Display` implementation returned an error"
         } else if raw.is_empty() {
-            "it is empty, and would be one lock for all; fill it in, or leave it out of the path"
+            "it is empty, so all callers without a value would share one lock; pass a non-empty value"
         } else if raw.chars().all(char::is_whitespace) {
-            "it is blank, and would be one lock for all; fill it in, or leave it out of the path"
+            "it is blank, so all callers without a value would share one lock; pass a non-blank value"
         } else {
             let has_separators = parts.len() > 2;
             let is_separator = |c| has_separators && is_between_values(c, parts);
-            // Most values stay as they are, where they are.
+            // Most values need neither escaping nor truncation, and can stay in the buffer as they
+            // were written.
             if raw.len() > MAX_VALUE || !raw.chars().all(|c| is_kept(c) && !is_separator(c)) {
                 let raw = text.split_off(start);
                 write_value(text, &raw, is_separator);
@@ -126,7 +136,7 @@ impl Encoder {
 
     pub(super) fn end_segment(&mut self) {
         if self.value.is_none() {
-            // All of it is the template's own text.
+            // The segment has only literal text, which the macro has already validated.
             return;
         }
         let is_first = self.segment == 1;
@@ -134,26 +144,28 @@ impl Encoder {
         if segment == "." || segment == ".." {
             let dots = self.segment..self.text.len();
             for at in dots.rev() {
-                if self.is_of_value(at) {
+                if self.is_from_value(at) {
                     self.escape(at);
                 }
             }
         }
-        while let Some(look) = look_alike(&self.text[self.segment..], is_first) {
-            let look = look.start + self.segment..look.end + self.segment;
-            let Some(at) = look.clone().find(|at| self.is_of_value(*at)) else {
-                // All of it is the template's own text, which the macro has refused.
+        while let Some(reserved) = find_reserved(&self.text[self.segment..], is_first) {
+            let reserved = reserved.start + self.segment..reserved.end + self.segment;
+            let Some(at) = reserved.clone().find(|at| self.is_from_value(*at)) else {
+                // The reserved pattern consists only of literal text. The macro rejects such
+                // templates, so there is nothing to escape.
                 break;
             };
             self.escape(at);
         }
     }
 
-    fn is_of_value(&self, at: usize) -> bool {
+    fn is_from_value(&self, at: usize) -> bool {
         self.value.iter().chain(&self.more).any(|value| value.contains(&at))
     }
 
-    /// Escapes the ASCII character at `at`, which comes from a value.
+    /// Percent-encodes the ASCII character at offset `at`, which must be part of a value, and
+    /// adjusts the ranges of the values.
     fn escape(&mut self, at: usize) {
         let byte = self.text.as_bytes()[at];
         self.text.replace_range(at..=at, &format!("%{byte:02X}"));
@@ -175,7 +187,8 @@ impl Encoder {
 const MAX_VALUE: usize = 128;
 const KEPT_OF_LONG_VALUE: usize = 48;
 
-/// Rules 1 to 3.
+/// Appends `raw` to `path`, escaped and truncated according to rules 1 to 3 in the documentation of
+/// [`LockPath`].
 fn write_value(path: &mut String, raw: &str, is_separator: impl Fn(char) -> bool) {
     let start = path.len();
     let mut cut = start;
@@ -197,7 +210,7 @@ fn write_value(path: &mut String, raw: &str, is_separator: impl Fn(char) -> bool
             path.truncate(cut);
             path.push('~');
             for byte in Sha256::digest(raw) {
-                // Writing to a `String` does not fail.
+                // Writing to a `String` cannot fail.
                 let _ = write!(path, "{byte:02x}");
             }
             return;
@@ -216,7 +229,8 @@ fn push_escaped(path: &mut String, byte: u8) {
     path.push(char::from(DIGITS[usize::from(byte & 15)]));
 }
 
-/// Whether `c` is in the text between two values: there it says where one ends.
+/// Returns `true` if `c` occurs in the literal text between two placeholders. Such a character
+/// marks the end of a value, so it must be escaped inside values.
 fn is_between_values(c: char, parts: &[Part]) -> bool {
     let mut before = false;
     let mut seen = false;

@@ -1,36 +1,41 @@
+//! The sorted list of paths that one call locks.
+
 use std::fmt;
 
 use crate::{error::Error, path::LockPath};
 
-/// What one call locks: one path, or several in the order in which every process takes them.
+/// The paths that one call locks, in the order in which every process acquires them. The list is
+/// never empty.
 #[derive(Clone, Debug)]
 pub struct Paths {
     first: LockPath,
-    /// Sorted and different, as all of them are together.
+    /// The remaining paths. They are sorted, distinct, and all greater than `first`.
     others: Vec<LockPath>,
 }
 
 impl Paths {
-    /// So many paths can be locked at once: each takes a request of its own, and all of them wait for the slowest.
-    const MOST: usize = 1000;
+    /// The maximum number of paths in one call. Each path needs its own request, and the first
+    /// paths stay locked until the last one is granted.
+    const MAX_PATHS: usize = 1000;
 
-    /// Sorts them, and drops what is there twice.
+    /// Sorts the paths and removes duplicates. Fails if a path is invalid, or if the list is empty
+    /// or too long.
     pub(crate) fn new(paths: impl IntoIterator<Item = Result<LockPath, Error>>) -> Result<Self, Error> {
         let mut paths = paths.into_iter().collect::<Result<Vec<_>, _>>()?;
         paths.sort_unstable();
         paths.dedup();
-        if paths.len() > Self::MOST {
+        if paths.len() > Self::MAX_PATHS {
             return Err(Error::Config {
                 reason: format!(
-                    "{} paths are too many for one call, which can lock {}: lock one that stands for all of them",
+                    "{} paths are too many for one call, which can lock at most {}; lock a single path that represents all of them",
                     paths.len(),
-                    Self::MOST
+                    Self::MAX_PATHS
                 ),
             });
         }
         let mut paths = paths.into_iter();
         let first = paths.next().ok_or_else(|| Error::Config {
-            reason: "there is no path in the list, so there is nothing to lock".to_owned(),
+            reason: "there is no path in the list; pass at least one path to lock".to_owned(),
         })?;
         Ok(Self { first, others: paths.collect() })
     }
@@ -43,12 +48,13 @@ impl Paths {
         std::iter::once(&self.first).chain(&self.others)
     }
 
-    /// The path, if it is one alone.
+    /// Returns the only path, or gives the list back if it has several.
     pub(crate) fn single(self) -> Result<LockPath, Self> {
         if self.others.is_empty() { Ok(self.first) } else { Err(self) }
     }
 
-    /// Names all of them at once. No path has an empty segment, so that different lists have different names.
+    /// Returns a string that identifies this list. The paths are separated by `//`, which no path
+    /// contains, so different lists have different names.
     #[cfg(feature = "sqlx")]
     pub(crate) fn name(&self) -> String {
         let paths: Vec<_> = self.iter().map(LockPath::as_str).collect();
@@ -62,7 +68,7 @@ impl From<LockPath> for Paths {
     }
 }
 
-/// For operators: the first few, and how many more there are.
+/// Shows the first eight paths and the number of remaining ones, for spans and logs.
 impl fmt::Display for Paths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN: usize = 8;
@@ -98,8 +104,8 @@ mod tests {
         assert!(paths(&[]).unwrap_err().to_string().contains("no path in the list"));
         assert!(matches!(paths(&["/a", "b"]), Err(Error::InvalidPath { path, .. }) if path == "b"));
         let many = |count: usize| Paths::new((0..count).map(|id| LockPath::new(&format!("/{id}"))));
-        assert_eq!(many(Paths::MOST).unwrap().iter().count(), Paths::MOST);
-        assert!(many(Paths::MOST + 1).unwrap_err().to_string().contains("1001 paths are too many"));
+        assert_eq!(many(Paths::MAX_PATHS).unwrap().iter().count(), Paths::MAX_PATHS);
+        assert!(many(Paths::MAX_PATHS + 1).unwrap_err().to_string().contains("1001 paths are too many"));
         assert!(many(12).unwrap().to_string().ends_with("and 4 more"));
     }
 

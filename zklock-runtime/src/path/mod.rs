@@ -1,3 +1,9 @@
+//! Lock paths: their validation, and how values are encoded into them.
+//!
+//! This module defines `LockPath` and the rules for a valid path, which are the same for all stores
+//! (G15). `encoding` fills templates so that different values never produce the same path (G11).
+//! `list` sorts the paths of a call that locks several at once.
+
 mod encoding;
 pub(crate) mod list;
 #[cfg(test)]
@@ -16,16 +22,13 @@ use crate::error::Error;
 pub use self::encoding::Part;
 pub(crate) use self::encoding::fill;
 
-/// Names one lock: an absolute path such as `/orders/42`.
+/// The name of a lock: an absolute path such as `/orders/42`.
 ///
-/// All who lock the same path through zklock wait for each other, in whatever process. With fair locks, so does Curator's
-/// `InterProcessMutex` on the chroot and the path together. Other recipes, such as kazoo's `Lock`, are not waited for: only
-/// nodes with names like ours count, `_c_<uuid>-lock-<number>`.
+/// Calls that lock the same path exclude each other, in all processes that use the same lock store.
 ///
-/// Do not keep data in a node that is locked as a fair path: what is written there while it is in use may be erased.
-///
-/// A path is made from a string that is one already ([`new`](Self::new), `parse`, `try_from`), from values
-/// ([`from_segments`](Self::from_segments)), or by the template of an annotation. Cheap to clone.
+/// Create a path from a complete string ([`new`](Self::new), `parse` or `try_from`), from values
+/// ([`from_segments`](Self::from_segments)), or with the template in the attribute. A `LockPath` is
+/// cheap to clone.
 ///
 /// ```
 /// # use zklock_runtime as zklock;
@@ -35,64 +38,85 @@ pub(crate) use self::encoding::fill;
 /// assert_eq!(LockPath::from_segments(["orders", "42"])?, ready);
 /// assert_eq!("/orders/42".parse::<LockPath>()?, ready);
 ///
-/// // A value stays in its segment, whatever is in it.
+/// // Values are escaped, so a `/` in a value does not start a new segment.
 /// assert_eq!(LockPath::from_segments(["orders", "a/b"])?.as_str(), "/orders/a%2Fb");
 /// # Ok::<_, zklock::Error>(())
 /// ```
 ///
-/// # What is a path
+/// # Valid paths
 ///
-/// One or more segments, each behind a `/`. What ZooKeeper refuses is refused here too, and before anything is sent:
-/// empty segments, `.` and `..`, a `/` at the end, the characters U+0000 to U+001F, U+007F to U+009F, U+E000 to U+F8FF
-/// and all from U+FFF0 on (so all emoji: ZooKeeper looks at UTF-16 units), and `/zookeeper`, which belongs to the server.
-/// Also refused are segments that look like those who wait for a lock (with `-lock-`, `__READ__` or `__WRIT__` inside, or
-/// with `_c_` in front), since others would queue behind them, paths of more than 480 bytes, since the database
-/// keeps them as keys, and `{` and `}`: where no template fills them in, `/orders/{id}` would be one lock for all orders.
+/// A path has one or more segments, each preceded by `/`. The same rules apply to all stores, and
+/// are checked before any request is sent. A path must not:
 ///
-/// # How values are written
+/// - have an empty segment, a `.` or `..` segment, or a trailing `/`;
+/// - contain a character that ZooKeeper rejects: U+0000 to U+001F, U+007F to U+009F, U+E000 to
+///   U+F8FF, or U+FFF0 and above (which includes most emoji, because ZooKeeper checks UTF-16 code
+///   units);
+/// - be `/zookeeper` or lie below it, because ZooKeeper reserves that subtree;
+/// - have a segment that starts with `_c_` or contains `-lock-`, `__READ__` or `__WRIT__`, because
+///   other clients would mistake it for a queue entry and wait for it;
+/// - be longer than 480 bytes, because the database uses paths as keys;
+/// - contain `{` or `}`, because an unfilled template such as `/orders/{id}` would be a single lock
+///   for all orders.
 ///
-/// In a template and in [`from_segments`](Self::from_segments), a value becomes text by its [`Display`], and the text becomes part of a
-/// segment as follows. The same rules in another language give the same path; they will not change.
+/// # How values are encoded
 ///
-/// 1. Of its UTF-8 bytes, `A` to `Z`, `a` to `z`, `0` to `9` and `- _ . : @ + = ,` stay as they are. Each other one is
-///    written as `%` and two upper-case hexadecimal digits.
-/// 2. In a segment with several values, the characters of the text between two of them are escaped so in every value of
-///    the segment, though rule 1 would keep them.
-/// 3. If more than 128 bytes have come out, they are cut to the first 48 (to fewer, where that would cut an escape), and
-///    `~` and the SHA-256 of the value in lower-case hexadecimal are put behind.
-/// 4. If the segment as a whole is `.` or `..`, its dots that come from values are written `%2E`.
-/// 5. While the segment, as a whole, looks like a contender, or is `zookeeper` as the first of the path: the first
-///    character of the first such place that comes from a value is escaped.
+/// Templates and [`from_segments`](Self::from_segments) format each value with [`Display`] and then
+/// encode the text as follows. These rules will not change, so a program in another language can
+/// use them to produce the same paths.
 ///
-/// Two different lists of values therefore never give one path from one template. A value that is empty or all
-/// white space is an error, since it would be one lock for all who forgot to fill it in.
+/// 1. The UTF-8 bytes `A` to `Z`, `a` to `z`, `0` to `9` and `- _ . : @ + = ,` are kept. Every
+///    other byte is written as `%` followed by two uppercase hexadecimal digits.
+/// 2. If a segment has several values, any character in the literal text between two values is also
+///    escaped in every value of that segment, even if rule 1 would keep it.
+/// 3. If the encoded value is longer than 128 bytes, it is truncated to 48 bytes (or fewer, to
+///    avoid splitting an escape). Then `~` and the SHA-256 hash of the original value, in lowercase
+///    hexadecimal, are appended.
+/// 4. If the whole segment is `.` or `..`, the dots that come from values are written as `%2E`.
+/// 5. If the whole segment contains one of the queue entry patterns above, or is `zookeeper` as the
+///    first segment, the first character of the first match that comes from a value is escaped.
+///    This is repeated until no match remains.
+///
+/// With one template, different lists of values therefore never produce the same path. A value that
+/// is empty or only whitespace is an error, because all callers that forgot to supply the value
+/// would share one lock.
+///
+/// # ZooKeeper
+///
+/// A fair lock also excludes Curator's `InterProcessMutex` on the same full path (the chroot
+/// followed by the path). zklock does not wait for other recipes, such as kazoo's `Lock`, because
+/// it recognizes only nodes named `_c_<uuid>-lock-<number>`.
+///
+/// Do not store data in a node that is used as the path of a fair lock. Data that is written there
+/// while the lock is in use may be erased.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LockPath(Arc<str>);
 
 impl LockPath {
-    /// Takes `path` as it stands, if it is one.
+    /// Validates `path` and uses it unchanged, without any escaping.
     ///
-    /// Fails with [`Error::InvalidPath`].
+    /// # Errors
+    ///
+    /// Returns [`Error::InvalidPath`] if `path` is not a [valid path](Self#valid-paths).
     pub fn new(path: &str) -> Result<Self, Error> {
-        match fault(path) {
+        match find_violation(path) {
             None => Ok(Self(path.into())),
             Some(reason) => Err(Error::InvalidPath { path: path.to_owned(), argument: None, reason }),
         }
     }
 
-    /// Takes what a template came to: the macro has checked its texts and the encoder has written the values, so that only
-    /// the length is left to look at.
+    /// Wraps the result of filling a template. The macro has validated the literal text and the
+    /// encoder has escaped the values, so only the length remains to be checked.
     fn filled(path: &str) -> Result<Self, Error> {
         if path.len() > MAX_PATH {
             return Self::new(path);
         }
-        debug_assert_eq!(fault(path), None, "{path}");
+        debug_assert_eq!(find_violation(path), None, "{path}");
         Ok(Self(path.into()))
     }
 
-    /// Makes a path of values, one a segment, each written so that it stays in its segment.
-    ///
-    /// Fails with [`Error::InvalidPath`] if there are none, if one is blank, or if the path gets too long.
+    /// Builds a path with one segment for each value. Each value is
+    /// [encoded](Self#how-values-are-encoded) so that it stays within its segment.
     ///
     /// ```
     /// # use zklock_runtime as zklock;
@@ -100,6 +124,11 @@ impl LockPath {
     /// assert_eq!(path.as_str(), "/tenant/M%C3%BCller%20%26%20S%C3%B6hne");
     /// # Ok::<_, zklock::Error>(())
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::InvalidPath`] if there are no values, if a value is empty or only
+    /// whitespace, or if the path is longer than 480 bytes.
     pub fn from_segments<S: Display>(segments: impl IntoIterator<Item = S>) -> Result<Self, Error> {
         let mut path = Encoder::default();
         for (index, segment) in segments.into_iter().enumerate() {
@@ -110,12 +139,13 @@ impl LockPath {
         path.finish()
     }
 
-    /// The path as text.
+    /// Returns the path as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The same, for whoever keeps it: all that is kept of a lock shares one text.
+    /// Returns the path's reference-counted string, so that a store can keep the path without
+    /// copying it.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn shared(&self) -> &Arc<str> {
         &self.0
@@ -172,15 +202,15 @@ impl AsRef<str> for LockPath {
     }
 }
 
-/// What the `path` of an annotation may be where it is no template.
+/// The types that the attribute's `path` accepts if it is an expression rather than a template.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a lock path",
-    label = "neither a `LockPath` nor a `Result` with one",
-    note = "write the path as a string literal, which may hold arguments: `path = \"/orders/{{id}}\"`",
-    note = "or make it of values: `path = LockPath::from_segments([\"orders\", &id])`"
+    label = "neither a `LockPath` nor a `Result<LockPath, zklock::Error>`",
+    note = "write the path as a string literal, which can refer to arguments: `path = \"/orders/{{id}}\"`",
+    note = "or build it from values: `path = LockPath::from_segments([\"orders\", &id])`"
 )]
 pub trait IntoLockPath {
-    /// The path, if it is one.
+    /// Returns the path, or the error that occurred while it was built.
     fn into_lock_path(self) -> Result<LockPath, Error>;
 }
 
@@ -205,15 +235,17 @@ impl IntoLockPath for Result<LockPath, Error> {
     }
 }
 
-/// Where a segment looks like a contender for a lock, or like the server's own part of the tree.
-fn look_alike(segment: &str, is_first: bool) -> Option<Range<usize>> {
+/// Returns the byte range of the first reserved pattern in `segment`. A reserved pattern is either
+/// part of the name of a ZooKeeper queue entry, or `zookeeper` as the first segment of a path.
+fn find_reserved(segment: &str, is_first: bool) -> Option<Range<usize>> {
     if is_first && segment == RESERVED {
         return Some(0..segment.len());
     }
     if segment.starts_with(CONTENDER_PREFIX) {
         return Some(0..CONTENDER_PREFIX.len());
     }
-    // By hand: every segment of every path comes here, and a searcher takes longer to set up than this to end.
+    // This runs for every segment of every path. Segments are short, so a manual scan finishes
+    // sooner than `str::find` could set up its searcher.
     let bytes = segment.as_bytes();
     let mut starts = (0..bytes.len()).filter(|&at| matches!(bytes[at], b'-' | b'_'));
     starts.find_map(|at| {
@@ -223,21 +255,24 @@ fn look_alike(segment: &str, is_first: bool) -> Option<Range<usize>> {
 }
 
 const RESERVED: &str = "zookeeper";
-/// In front of the names that Curator gives to protected nodes, and so do we.
+/// The prefix that Curator and zklock put on the names of their queue entries in ZooKeeper.
 const CONTENDER_PREFIX: &str = "_c_";
-/// Inside the names of contenders: Curator's and ours, and those of Curator's read-write lock.
+/// The markers in the names of queue entries: one for mutexes, and two for Curator's read-write
+/// lock.
 const CONTENDER_INFIXES: [&str; 3] = ["-lock-", "__READ__", "__WRIT__"];
 
-/// The fence table keeps paths in a column of 512.
+/// The maximum length of a path in bytes. It must fit into the fence table's key column, which
+/// holds 512.
 const MAX_PATH: usize = 480;
 
-/// What is wrong with a path. First the rules of ZooKeeper's `PathUtils.validatePath`.
-fn fault(path: &str) -> Option<String> {
+/// Returns the reason why `path` is invalid, or `None` if it is valid. The rules are those of
+/// ZooKeeper's `PathUtils.validatePath`, plus zklock's own.
+fn find_violation(path: &str) -> Option<String> {
     let Some(inner) = path.strip_prefix('/') else {
         return Some("it does not begin with `/`".to_owned());
     };
     if inner.is_empty() {
-        return Some("the root cannot be locked; name something below it".to_owned());
+        return Some("the root cannot be locked; add a segment, as in `/orders`".to_owned());
     }
     if inner.ends_with('/') {
         return Some("it ends with `/`".to_owned());
@@ -246,15 +281,16 @@ fn fault(path: &str) -> Option<String> {
     if !is_plain && let Some(c) = path.chars().find(|&c| is_brace(c) || is_refused(c)) {
         if is_brace(c) {
             return Some(format!(
-                "`{c}` is for the templates of `#[zk_lock]`, and nothing is filled in here; make the path with `format!`, or \
-                 with `LockPath::from_segments`, which also encodes the values"
+                "it contains `{c}`, but placeholders are filled in only by `#[zk_lock]`; build the path with `format!`, or \
+                 with `LockPath::from_segments`, which also escapes the values"
             ));
         }
         return Some(format!(
-            "ZooKeeper does not take the character {c:?}; `LockPath::from_segments` escapes it"
+            "the character {c:?} is not allowed; use `LockPath::from_segments`, which escapes it"
         ));
     }
-    // Not by the character itself: a search for one takes longer to set up than most segments are.
+    // Splitting on an array of characters is faster here than splitting on `'/'`, whose searcher
+    // takes longer to set up than a short segment takes to scan.
     for (index, segment) in inner.split(['/']).enumerate() {
         if segment.is_empty() {
             return Some("it has an empty segment (`//`)".to_owned());
@@ -262,27 +298,32 @@ fn fault(path: &str) -> Option<String> {
         if segment == "." || segment == ".." {
             return Some(format!("it has a relative segment (`{segment}`)"));
         }
-        if let Some(look) = look_alike(segment, index == 0) {
-            let look = &segment[look];
-            return Some(if look == RESERVED {
-                "`/zookeeper` belongs to the server itself".to_owned()
+        if let Some(reserved) = find_reserved(segment, index == 0) {
+            let reserved = &segment[reserved];
+            return Some(if reserved == RESERVED {
+                "`/zookeeper` is reserved for ZooKeeper servers; choose another first segment".to_owned()
             } else {
-                format!("`{look}` in `{segment}` looks like a contender for a lock")
+                format!(
+                    "`{reserved}` in `{segment}` is reserved for the queue entries of contenders; use \
+                     `LockPath::from_segments`, which escapes it"
+                )
             });
         }
     }
     if path.len() > MAX_PATH {
-        return Some(format!("it has {} bytes, and {MAX_PATH} is the limit", path.len()));
+        return Some(format!("it is {} bytes long, but the limit is {MAX_PATH}", path.len()));
     }
     None
 }
 
-/// Of a template that nobody has filled in: one lock for all its values.
+/// Returns `true` for `{` and `}`. A brace usually indicates a template that was never filled in,
+/// which would be a single lock for all of its values.
 fn is_brace(c: char) -> bool {
     matches!(c, '{' | '}')
 }
 
-/// ZooKeeper looks at UTF-16 units, where all past U+FFFF is made of surrogates (U+D800 to U+DFFF), which it refuses.
+/// Returns `true` if ZooKeeper rejects `c` in a path. ZooKeeper checks UTF-16 code units and
+/// rejects surrogates (U+D800 to U+DFFF), which excludes every character above U+FFFF.
 fn is_refused(c: char) -> bool {
     matches!(c, '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }

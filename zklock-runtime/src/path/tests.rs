@@ -1,4 +1,4 @@
-//! G11: keys never alias.
+//! Tests that different values never produce the same lock path (G11).
 use std::{collections::HashMap, fmt::Display};
 
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -13,7 +13,8 @@ const ONE: Template = &[&[Text("orders")], &[Value("a")]];
 const FIRST: Template = &[&[Value("a")]];
 const TWO_SEGMENTS: Template = &[&[Value("a")], &[Value("b")]];
 const DASH: Template = &[&[Value("a"), Text("-"), Value("b")]];
-/// The text between the values is made of what escapes and hashes are made of.
+/// The separator in this template consists of hexadecimal digits, which also appear in escapes and
+/// hashes.
 const HEX: Template = &[&[Text("x"), Value("a"), Text("2E6a"), Value("b"), Text("y")]];
 const DOT: Template = &[&[Text("."), Value("a")], &[Value("b"), Text(".")]];
 const LOCK: Template = &[&[Text("-lo"), Value("a"), Text("k-"), Value("b")]];
@@ -69,10 +70,11 @@ fn long_values_are_cut_and_hashed() {
     assert_eq!(one(&"x".repeat(128)), format!("/orders/{}", "x".repeat(128)));
     let long = "x".repeat(129);
     assert_eq!(one(&long), format!("/orders/{}~{:x}", "x".repeat(48), Sha256::digest(&long)));
-    // An escape is not cut: 47 and then 3 would be 50.
+    // Truncation never splits an escape. The 47 plain bytes plus a 3-byte escape would exceed the
+    // limit of 48.
     let long = format!("{}{}", "x".repeat(47), "/".repeat(80));
     assert_eq!(one(&long), format!("/orders/{}~{:x}", "x".repeat(47), Sha256::digest(&long)));
-    // One that looks like what the long one became is another.
+    // A value that equals the encoded form of the long value must still produce a different path.
     assert_ne!(one(&one(&long)["/orders/".len()..]), one(&long));
 }
 
@@ -116,7 +118,7 @@ fn ready_paths_are_taken_as_they_stand_or_not_at_all() {
     for refused in
         ["/a\0", "/\u{1f}", "/\u{7f}", "/\u{9f}", "/\u{e000}", "/\u{f8ff}", "/\u{fff0}", "/\u{ffff}", "/😀"]
     {
-        assert!(reason(refused).contains("does not take"), "{refused:?}");
+        assert!(reason(refused).contains("is not allowed"), "{refused:?}");
     }
     for template in ["/orders/{id}", "/{", "/a}"] {
         assert!(reason(template).contains("from_segments"), "{template}");
@@ -132,7 +134,8 @@ fn ready_paths_are_taken_as_they_stand_or_not_at_all() {
     assert!(LockPath::from_segments(vec!["a".repeat(128); 4]).unwrap_err().to_string().contains("480"));
 }
 
-/// All short texts of the characters that matter: no two lists of them meet.
+/// Tries all short strings of the significant characters, and checks that no two lists of values
+/// produce the same path.
 #[test]
 fn g11_no_two_lists_of_short_values_meet() {
     const ALPHABET: [&str; 9] = ["-", "_", "c", ".", "%", "2", "E", "6", "/"];
@@ -204,7 +207,8 @@ proptest! {
             })
             .collect();
         prop_assert_eq!(read, expected);
-        // And the path is one: what is made can be passed on as text.
+        // Every generated path must also be accepted as a literal path, so that it can be passed
+        // around as a string.
         let again = LockPath::new(&path).unwrap();
         prop_assert_eq!(again.as_str(), &path);
     }
@@ -216,7 +220,7 @@ proptest! {
     }
 }
 
-/// Texts in which whatever could go wrong is likely.
+/// Generates strings from the fragments that are most likely to break the encoding.
 fn nasty() -> impl Strategy<Value = String> {
     let pieces = select(vec![
         "a/b",
@@ -256,14 +260,14 @@ fn nasty() -> impl Strategy<Value = String> {
     ]
 }
 
-/// What a reader finds in the place of a value.
+/// A value decoded from a path: its bytes, or its hash if the value was truncated.
 #[derive(Debug, PartialEq)]
 enum Read {
     Whole(Vec<u8>),
     Hash(String),
 }
 
-/// Reads a segment from left to right, knowing the template but not the values.
+/// Decodes the values in a segment from left to right, using only the template.
 fn read_segment(segment: &str, parts: &[Part]) -> Vec<Read> {
     let between: String = parts
         .iter()
@@ -316,7 +320,7 @@ fn is_value(part: &Part) -> bool {
     matches!(part, Value(_))
 }
 
-/// What no value may break.
+/// Asserts the properties that a path must have regardless of its values.
 fn assert_safe(path: &str, segments: usize) {
     assert!(validate_path(path), "{path}");
     assert!(path.is_ascii(), "{path}");
@@ -328,7 +332,8 @@ fn assert_safe(path: &str, segments: usize) {
     assert!(path != "/zookeeper" && !path.starts_with("/zookeeper/"), "{path}");
 }
 
-/// ZooKeeper's `PathUtils.validatePath`, told from its source, without the root, which it takes.
+/// Applies the rules of ZooKeeper's `PathUtils.validatePath`, except that this function also
+/// rejects the root path.
 fn validate_path(path: &str) -> bool {
     let units: Vec<u16> = path.encode_utf16().collect();
     let (slash, dot) = (u16::from(b'/'), u16::from(b'.'));

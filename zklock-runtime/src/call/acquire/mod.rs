@@ -1,4 +1,15 @@
-mod several;
+//! Acquires a lock for a call.
+//!
+//! `start` first tries everything that needs no waiting. It validates the request, re-enters the
+//! lock if the call chain already holds it (G10), and asks the store for an immediate grant.
+//! Otherwise it registers the call for deadlock detection (`waiter`) and returns a future that
+//! waits for the store until a deadline (G13). `many` repeats these steps for a call that locks
+//! several paths.
+//!
+//! Every granted hold is registered with the reaper, which enforces its `timeout` (G6), and is
+//! wrapped in a `Guard`, which releases it (G5).
+
+mod many;
 mod waiter;
 
 use std::{future::poll_fn, sync::Arc, time::Duration};
@@ -12,7 +23,10 @@ use crate::{
         chain::{self, Chain},
         nested_wait::{self, Wait},
     },
-    error::Error,
+    error::{
+        Error,
+        message::{REENTRY_ADVICE, UPGRADE_ADVICE},
+    },
     handle::{guard::Guard, locks::Locks},
     hold::Hold,
     kind::Kind,
@@ -22,106 +36,109 @@ use crate::{
     store::{self, BoxFuture, Request},
 };
 
-pub(crate) use self::several::ask_all;
+pub(crate) use self::many::start_all;
 
-/// What asking for a lock has come to.
-pub(crate) enum Asked {
-    Answered(Result<Guard, Error>),
-    /// In a box of its own, so that only those who wait pay for it.
-    Waits(BoxFuture<Result<Guard, Error>>),
+/// The result of starting to acquire a lock: either the final result, or a future to await.
+pub(crate) enum Acquiring {
+    Ready(Result<Guard, Error>),
+    /// The future is boxed so that its size does not burden calls that get their lock immediately.
+    Pending(BoxFuture<Result<Guard, Error>>),
 }
 
-/// Who takes a lock.
+/// Selects how a lock is acquired.
 #[derive(Debug)]
 #[cfg_attr(not(any(feature = "postgres", feature = "mysql")), derive(Clone, Copy))]
-pub(crate) enum By {
-    /// We do, in the line of its path.
-    Us,
-    /// The transaction that the call begins next, if that can; with what it claims.
+pub(crate) enum Via {
+    /// The call joins the store's queue for the path.
+    Queue,
+    /// The call's transaction takes a transaction lock if possible, and the call joins the queue
+    /// otherwise. The value is the call's idempotency key, if it has one.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     Transaction(Option<Arc<crate::transaction::Once>>),
 }
 
-/// Takes the lock, or enters it again where the running call chain has it.
+/// Starts to acquire the lock on `path`, or re-enters the lock if the current call chain already
+/// holds it.
 ///
-/// `wait_is_default`: the wait in `options` is that of the `Locks`, and not the call's own.
-pub(crate) fn ask(
+/// `wait_is_default` says that `options.wait` is the default of the `Locks` rather than a value
+/// that the call specified.
+pub(crate) fn start(
     locks: Locks,
     path: LockPath,
     options: LockOptions,
     wait_is_default: bool,
-    by: By,
-) -> Asked {
-    let call = Call { span: observe::span(&path, &options), asked: locks.clock().now() };
-    match first_look(&locks, path, options, wait_is_default, by, call.asked) {
-        Ok(Look::Taken(hold)) => Asked::Answered(call.over(locks, Ok(hold))),
-        Ok(Look::Waits(grant, waiter)) => Asked::Waits(Box::pin(async move {
+    via: Via,
+) -> Acquiring {
+    let trace = Trace { span: observe::span(&path, &options), asked: locks.clock().now() };
+    match first_attempt(&locks, path, options, wait_is_default, via, trace.asked) {
+        Ok(Attempt::Granted(hold)) => Acquiring::Ready(trace.finish(locks, Ok(hold))),
+        Ok(Attempt::Pending(grant, waiter)) => Acquiring::Pending(Box::pin(async move {
             let hold = wait(&locks, grant, waiter).await;
-            call.over(locks, hold)
+            trace.finish(locks, hold)
         })),
-        Err(error) => Asked::Answered(call.over(locks, Err(error))),
+        Err(error) => Acquiring::Ready(trace.finish(locks, Err(error))),
     }
 }
 
-/// Takes over the lock with a TTL whose contender has this id.
+/// Takes over the lock with a TTL that the resume token with this `id` identifies.
 pub(crate) async fn resume(
     locks: Locks,
     path: LockPath,
     options: LockOptions,
     id: uuid::Uuid,
 ) -> Result<Guard, Error> {
-    let call = Call { span: observe::span(&path, &options), asked: locks.clock().now() };
+    let trace = Trace { span: observe::span(&path, &options), asked: locks.clock().now() };
     let resumed = async {
-        refuse_no_time(&path, options)?;
-        refuse_kind(&locks, &path, options.kind)?;
-        let waiter = Waiter::new(&locks, None, &path, options.function, call.asked)?;
-        let wait_until = options.wait.map_or(Tick::NEVER, |wait| call.asked + wait);
+        check_timeout(&path, options)?;
+        check_kind(&locks, &path, options.kind)?;
+        let waiter = Waiter::new(&locks, None, &path, options.function, trace.asked)?;
+        let wait_until = options.wait.map_or(Tick::NEVER, |wait| trace.asked + wait);
         let request = Request { path, options, wait_until, overseer: Some(locks.reaper().clone()) };
         wait(&locks, locks.store().resume(request, id), waiter).await
     };
     let hold = resumed.await;
-    call.over(locks, hold)
+    trace.finish(locks, hold)
 }
 
-/// One call, as it is seen from outside.
-struct Call {
+/// The tracing span and start time of one lock request.
+struct Trace {
     span: Span,
     asked: Tick,
 }
 
-enum Look {
-    Taken(Arc<Hold>),
-    Waits(BoxFuture<Result<Arc<Hold>, Error>>, Waiter),
+enum Attempt {
+    Granted(Arc<Hold>),
+    Pending(BoxFuture<Result<Arc<Hold>, Error>>, Waiter),
 }
 
-fn first_look(
+fn first_attempt(
     locks: &Locks,
     path: LockPath,
     options: LockOptions,
     wait_is_default: bool,
-    by: By,
+    via: Via,
     asked: Tick,
-) -> Result<Look, Error> {
+) -> Result<Attempt, Error> {
     if locks.is_closed() {
         return Err(Error::Closed);
     }
-    refuse_no_time(&path, options)?;
+    check_timeout(&path, options)?;
     if !matches!(options.kind, Kind::Fair | Kind::Unfair) {
-        refuse_kind(locks, &path, options.kind)?;
+        check_kind(locks, &path, options.kind)?;
     }
     let frame = chain::current();
     if let Some(outer) = frame.as_ref().and_then(|frame| frame.hold_of(locks.id(), &path)) {
-        return enter_again(locks, &outer, options).map(Look::Taken);
+        return reenter(locks, &outer, options).map(Attempt::Granted);
     }
     let path = match locks.store().take(path, options, asked)? {
         store::Taken::Granted(hold) => {
             locks.reaper().watch_new(&hold);
-            locks.waits().held(&hold);
-            return Ok(Look::Taken(hold));
+            locks.wait_graph().add_holder(&hold);
+            return Ok(Attempt::Granted(hold));
         }
         store::Taken::NotYet(path) => path,
     };
-    // A single try does not wait, so it closes no circle.
+    // A call with a `wait` of zero never blocks, so it cannot be part of a deadlock.
     let tries_once = options.wait == Some(Duration::ZERO);
     let chain = (!tries_once).then(|| Chain::of(frame.as_ref()));
     let waiter = Waiter::new(locks, chain, &path, options.function, asked)?;
@@ -130,12 +147,15 @@ fn first_look(
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     let own = path.clone();
     let request = Request { path, options, wait_until, overseer: Some(locks.reaper().clone()) };
-    // Not begun before it is polled. Kept instead of the request, which would be stored for each step on the way.
+    // The store's future does nothing until it is polled. Creating it here and passing it on keeps
+    // the caller's future small, because each nested `async fn` would store its own copy of the
+    // request.
     let grant = locks.store().acquire(request);
-    // A call inside of others may need a connection that they have.
+    // Only an outermost call may use a transaction lock. A nested call could wait for a pooled
+    // connection that one of the enclosing calls is using.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    let grant = if let By::Transaction(once) = by
-        && Chain::of(frame.as_ref()).under().is_empty()
+    let grant = if let Via::Transaction(once) = via
+        && Chain::of(frame.as_ref()).enclosing_holds().is_empty()
     {
         crate::transaction::take_first(
             locks.store(),
@@ -150,25 +170,28 @@ fn first_look(
         grant
     };
     #[cfg(not(any(feature = "postgres", feature = "mysql")))]
-    let _ = by;
-    Ok(Look::Waits(grant, waiter))
+    let _ = via;
+    Ok(Attempt::Pending(grant, waiter))
 }
 
-fn refuse_kind(locks: &Locks, path: &LockPath, kind: Kind) -> Result<(), Error> {
+fn check_kind(locks: &Locks, path: &LockPath, kind: Kind) -> Result<(), Error> {
     kind.check(path)?;
     if locks.store().supports(kind) {
         return Ok(());
     }
-    let reason = format!("lock \"{path}\" is {kind}, which only ZooKeeper (\"zk://host:port\") can keep");
+    let reason = format!(
+        "lock \"{path}\" is {kind}, which only ZooKeeper supports; remove the `ttl`, or use a \"zk://\" URL"
+    );
     Err(Error::Config { reason })
 }
 
-fn refuse_no_time(path: &LockPath, options: LockOptions) -> Result<(), Error> {
+fn check_timeout(path: &LockPath, options: LockOptions) -> Result<(), Error> {
     if options.timeout != Some(Duration::ZERO) {
         return Ok(());
     }
-    let reason =
-        format!("lock \"{path}\" with a `timeout` of zero would be over at once; `None` is no limit");
+    let reason = format!(
+        "lock \"{path}\" has a `timeout` of zero and would expire immediately; use `None` for no limit"
+    );
     Err(Error::Config { reason })
 }
 
@@ -179,7 +202,8 @@ async fn wait(
 ) -> Result<Arc<Hold>, Error> {
     let closing = locks.closing();
     tokio::pin!(closing);
-    // Registered before the look, else an end in between would be missed.
+    // Register for the notification before checking `is_closed`. Otherwise a `close` between the
+    // two steps would be missed.
     closing.as_mut().enable();
     if locks.is_closed() {
         return Err(Error::Closed);
@@ -191,39 +215,34 @@ async fn wait(
         error = poll_fn(|_| waiter.follow()) => return Err(error),
     };
     locks.reaper().watch(&hold);
-    locks.waits().held(&hold);
+    locks.wait_graph().add_holder(&hold);
     drop(waiter);
     Ok(hold)
 }
 
-fn enter_again(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc<Hold>, Error> {
+fn reenter(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc<Hold>, Error> {
     if !outer.granted_kind().covers(options.kind) {
         let is_upgrade = outer.granted_kind() == Kind::Read && !options.kind.is_shared();
-        let found = format!(
-            "{} held by `{}` in this call chain{}",
-            outer.granted_kind(),
-            outer.function(),
-            if is_upgrade {
-                ", which cannot be upgraded, since two readers would wait for each other (take the write lock first)"
-            } else {
-                ""
-            }
-        );
+        let advice = if is_upgrade { UPGRADE_ADVICE } else { REENTRY_ADVICE };
+        let found =
+            format!("the enclosing call `{}` holds {}; {advice}", outer.function(), outer.granted_kind());
         return Err(Error::WrongKind { path: outer.path().clone(), found });
     }
     outer.check().map_err(|reason| outer.error(reason))?;
     let hold = Hold::nested(outer, options);
-    // Not as a new one: the outer hold may have been taken away at this moment, and its overseer with it.
+    // Use `watch` rather than the shortcut for new holds. The outer hold may have ended just now,
+    // in which case the reaper no longer watches it.
     locks.reaper().watch(&hold);
     Ok(hold)
 }
 
-impl Call {
-    fn over(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
+impl Trace {
+    fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
         let Self { span, asked } = self;
         match hold {
             Ok(hold) => {
-                // First: it gives the lock back should a subscriber panic.
+                // Create the guard before logging, so that the lock is released if a tracing
+                // subscriber panics.
                 let guard = Guard::new(hold, locks, span);
                 observe::granted(guard.span(), guard.hold(), asked);
                 Ok(guard)

@@ -1,4 +1,7 @@
-//! Runs a body under a guard, and stops it when the lock is held no more.
+//! Runs a body under a guard, and stops the body when the lock is no longer held.
+//!
+//! `Run` checks the hold before it polls the body, so the body never resumes without its lock (G3).
+//! It also wakes up when the hold ends, and drops the body at its current await point (G6, G7).
 
 #[cfg(test)]
 mod tests;
@@ -15,19 +18,27 @@ use std::{
 use pin_project_lite::pin_project;
 
 use crate::{
-    call::chain::{Frame, Within},
+    call::chain::{Frame, InFrame},
     error::{Error, LostReason},
     handle::guard::Guard,
     hold::{Change, Hold, State},
 };
 
 impl Guard {
-    /// Runs `future`, and stops it (drops it at its next await) when the lock is lost or the hold limit passes.
+    /// Runs `future` while the lock is held. If the lock is lost or its `timeout` elapses, `future`
+    /// is dropped at its next await point.
     ///
-    /// Inside, annotated functions on the same path enter this lock again instead of waiting for it. A task that
-    /// `future` spawns is not stopped with it.
+    /// Annotated functions that `future` calls on the same path re-enter this lock instead of
+    /// waiting for it. Tasks that `future` spawns are not stopped.
     ///
-    /// Errors: [`Error::Overrun`], [`Error::Lost`]. Cancel-safe: dropping it drops `future`; the guard stays.
+    /// # Errors
+    ///
+    /// Returns [`Error::Overrun`] if the `timeout` elapsed, or [`Error::Lost`] if the lock was
+    /// lost.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the returned future drops `future`. The guard keeps the lock.
     pub fn run<F: Future>(&self, future: F) -> impl Future<Output = Result<F::Output, Error>> {
         let run = self.supervise(future);
         let hold = self.hold().clone();
@@ -44,53 +55,60 @@ impl Guard {
     }
 
     pub(crate) fn supervise_in<F: Future>(&self, frame: Arc<Frame>, future: F) -> Run<'_, F> {
-        let just_now = frame.is_just_granted();
-        Run { body: Some(frame.run(future)), changed: None, guard: Supervisor::of(self), just_now }
+        let just_granted = frame.is_just_granted();
+        Run { body: Some(frame.run(future)), changed: None, guard: BodyMarker::of(self), just_granted }
     }
 }
 
 pin_project! {
-    /// A body under a hold: polls it in place, and drops it as soon as the hold is over.
+    /// A future that polls a body while its lock is held, and drops the body as soon as the hold
+    /// ends.
     ///
-    /// A hand-written future, since an `async fn` around the body would store it twice.
+    /// This future is written by hand because an `async fn` would store the body twice, once as its
+    /// argument and once as the awaited future.
     #[must_use = "futures do nothing unless polled"]
     pub struct Run<'a, F> {
         #[pin]
-        body: Option<Within<F>>,
-        // Not before the body has to wait: many do not. In a box, since this is a part of the future of every call.
+        body: Option<InFrame<F>>,
+        // Wakes the task when the hold changes state. It is created only once the body returns
+        // `Pending`, and is boxed because `Run` is part of every call's future.
         changed: Option<Pin<Box<Change>>>,
-        guard: Supervisor<'a>,
-        // Granted in this very poll: the clock is not asked once more before the body is polled for the first time.
-        just_now: bool,
+        guard: BodyMarker<'a>,
+        // If the lock was granted during the current poll, the body's first poll skips the deadline
+        // check, which saves reading the clock.
+        just_granted: bool,
     }
 }
 
-/// The guard of a body. As long as one lives, the reaper speaks of a body that is to yield; else of a guard that is kept.
-struct Supervisor<'a>(&'a Guard);
+/// Marks the hold as having a running body for as long as this value exists. If the lock is not
+/// released in time, the reaper uses the mark to warn about either a body that does not yield or a
+/// guard that was kept too long.
+struct BodyMarker<'a>(&'a Guard);
 
-impl<'a> Supervisor<'a> {
+impl<'a> BodyMarker<'a> {
     fn of(guard: &'a Guard) -> Self {
         guard.hold().body_begins();
         Self(guard)
     }
 }
 
-impl Drop for Supervisor<'_> {
+impl Drop for BodyMarker<'_> {
     fn drop(&mut self) {
         self.0.hold().body_ends();
     }
 }
 
-/// The body was stopped, for this reason.
+/// Reports that a body was stopped because its lock was no longer held.
 #[derive(Clone, Copy, Debug)]
 pub struct Interrupted {
     reason: LostReason,
-    /// It was polled at least once.
+    /// `true` if the body was polled at least once.
     has_run: bool,
 }
 
 impl Interrupted {
-    /// What the caller is told, as long as nothing is known of a transaction.
+    /// Converts the interruption into the caller's error. Without a transaction, `rolled_back` is
+    /// `true` only if the body never started.
     pub(crate) fn error(self, hold: &Hold) -> Error {
         hold.error(self.reason).with_rolled_back(!self.has_run)
     }
@@ -103,10 +121,11 @@ impl<F: Future> Future for Run<'_, F> {
         let mut this = self.project();
         let _entered = this.guard.0.span().enter();
         let hold = this.guard.0.hold();
-        let is_fresh = mem::take(this.just_now) && hold.state() == State::Held;
-        // What has to wait for a change has been polled.
+        let is_fresh = mem::take(this.just_granted) && hold.state() == State::Held;
+        // `changed` is created only after the body returns `Pending`, so it shows whether the body
+        // has been polled.
         let has_run = this.changed.is_some();
-        if !is_fresh && let Some(reason) = stopped(hold) {
+        if !is_fresh && let Some(reason) = stop_reason(hold) {
             this.body.set(None);
             return Poll::Ready(Err(Interrupted { reason, has_run }));
         }
@@ -114,12 +133,12 @@ impl<F: Future> Future for Run<'_, F> {
             return Poll::Ready(Err(Interrupted { reason: LostReason::Released, has_run: true }));
         };
         if let Poll::Ready(output) = body.poll(context) {
-            // Its destructors run under the lock.
+            // Drop the body now, so that its destructors run while the lock is still held.
             this.body.set(None);
             return Poll::Ready(Ok(output));
         }
         if hold.poll_ended(this.changed, context).is_ready()
-            && let Some(reason) = stopped(hold)
+            && let Some(reason) = stop_reason(hold)
         {
             this.body.set(None);
             return Poll::Ready(Err(Interrupted { reason, has_run: true }));
@@ -128,8 +147,10 @@ impl<F: Future> Future for Run<'_, F> {
     }
 }
 
-/// By the clock, since the process may have been stopped. A COMMIT inside that is on its way is awaited.
-fn stopped(hold: &Arc<Hold>) -> Option<LostReason> {
+/// Returns the reason to stop the body, if there is one. This reads the clock instead of relying on
+/// the reaper, because the whole process may have been paused. While a nested call is committing,
+/// the body keeps running so that it receives the outcome.
+fn stop_reason(hold: &Arc<Hold>) -> Option<LostReason> {
     if hold.is_committing() {
         return None;
     }

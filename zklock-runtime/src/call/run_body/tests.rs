@@ -1,3 +1,5 @@
+//! Tests that a body is never polled without its lock, even if the reaper is late.
+
 use std::{
     future::poll_fn,
     pin::pin,
@@ -23,27 +25,29 @@ use crate::{
 };
 
 #[derive(Debug)]
-struct Nobody;
+struct NoContender;
 
-impl Contender for Nobody {
+impl Contender for NoContender {
     fn release(self: Box<Self>, done: Done) {
         drop(done);
     }
 }
 
-/// A guard whose hold no reaper watches: as if its thread got no time.
-fn unwatched(timeout: Option<Duration>, validity: Arc<Lease>) -> Guard {
+/// Returns a guard whose hold is not registered with the reaper, which simulates a background
+/// thread that gets no CPU time.
+fn unwatched(timeout: Option<Duration>, lease: Arc<Lease>) -> Guard {
     let grant = Grant {
         path: LockPath::new("/a").unwrap(),
         options: LockOptions { kind: crate::kind::Kind::Fair, timeout, wait: None, function: "test" },
         token: FencingToken::new(Ensemble::MEMORY, 1, 0, 0),
         attempt: Uuid::new_v4(),
-        validity,
+        lease,
     };
-    Guard::new(Hold::new(grant, Box::new(Nobody)), Locks::memory(), Span::none())
+    Guard::new(Hold::new(grant, Box::new(NoContender)), Locks::memory(), Span::none())
 }
 
-/// Polls a body, lets something happen, and polls it again: how it was stopped, if it was not polled for it.
+/// Polls a body once, calls `meanwhile`, and polls again. Asserts that the second poll stops the
+/// body without running it, and returns the reason.
 fn stopped(guard: &Guard, meanwhile: impl FnOnce()) -> LostReason {
     let polls = AtomicUsize::new(0);
     let body = poll_fn(|_| {
@@ -71,15 +75,15 @@ fn g06_a_body_is_not_polled_past_its_limit_though_nobody_has_noticed() {
 #[cfg(feature = "zookeeper")]
 #[test]
 fn g07_a_body_is_not_polled_past_its_session_though_nobody_has_noticed() {
-    let validity = Lease::until(Tick::now() + Duration::from_secs(1), "");
-    let guard = unwatched(None, validity.clone());
+    let lease = Lease::until(Tick::now() + Duration::from_secs(1), "");
+    let guard = unwatched(None, lease.clone());
     assert_eq!(stopped(&guard, || std::thread::sleep(Duration::from_secs(1))), LostReason::Unconfirmed);
-    let validity = Lease::until(Tick::NEVER, "");
-    let guard = unwatched(None, validity.clone());
-    assert_eq!(stopped(&guard, || validity.end()), LostReason::SessionExpired);
+    let lease = Lease::until(Tick::NEVER, "");
+    let guard = unwatched(None, lease.clone());
+    assert_eq!(stopped(&guard, || lease.end()), LostReason::SessionExpired);
 }
 
-/// The clock is trusted for the poll in which it granted the lock, and no longer.
+/// The deadline check may be skipped only during the poll in which the lock was granted.
 #[cfg(feature = "sqlx")]
 #[test]
 fn g03_a_body_that_comes_after_the_begin_asks_the_clock() {
@@ -98,7 +102,7 @@ fn g03_a_body_that_comes_after_the_begin_asks_the_clock() {
     ));
 }
 
-/// What the reaper says of a lock that is not given back depends on it.
+/// The reaper uses this flag to choose its warning when a lock is not released in time.
 #[test]
 fn a_guard_has_a_body_for_as_long_as_one_is_run() {
     let guard = unwatched(None, Lease::unlimited());
@@ -111,7 +115,8 @@ fn a_guard_has_a_body_for_as_long_as_one_is_run() {
     assert!(!guard.hold().has_body());
 }
 
-/// No answer comes, and the reaper has given the lock away.
+/// The reply to a nested call's COMMIT never arrives, and the reaper releases the lock. The outer
+/// body must then stop waiting.
 #[cfg(feature = "sqlx")]
 #[test]
 fn g07_a_body_does_not_wait_for_a_commit_inside_once_its_lock_is_given_away() {

@@ -1,0 +1,339 @@
+//! Configures and connects a `Locks`.
+//!
+//! This file has the builder and its options. `connect` chooses the lock store from the URL and
+//! starts it. The rest of the runtime sees only the `Store` trait, so calls behave the same on
+//! every store (G15).
+
+mod connect;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    fmt,
+    future::{Future, IntoFuture},
+    pin::Pin,
+    process,
+    time::Duration,
+};
+
+#[cfg(feature = "sqlx")]
+use crate::store::queue::Connect;
+#[cfg(feature = "sqlx")]
+use crate::store::sql::LockDatabase;
+#[cfg(feature = "zookeeper")]
+use crate::store::zookeeper::Acl;
+use crate::{
+    background::clock::TestClock,
+    error::Error,
+    handle::locks::{Defaults, Locks},
+};
+
+/// Configures and connects a [`Locks`].
+///
+/// Create a builder with [`Locks::builder`] or [`Locks::database`]. Then await it, or call
+/// [`connect`](Self::connect).
+#[must_use = "nothing happens until it is awaited"]
+pub struct LocksBuilder {
+    url: String,
+    /// The database given to `Locks::database`. If this is set, it stores the locks and `url` is
+    /// empty.
+    #[cfg(feature = "sqlx")]
+    database: Option<Connect>,
+    identity: String,
+    defaults: Defaults,
+    grace: Duration,
+    clock: Option<TestClock>,
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+    server: ServerOptions,
+    #[cfg(any(feature = "sqlx", feature = "redis"))]
+    migrate: bool,
+    #[cfg(feature = "sqlx")]
+    databases: crate::transaction::Databases,
+}
+
+impl Locks {
+    /// Creates locks that exist only in this process. They behave like locks in any other store but
+    /// need no server, which suits tests, local development and services with a single instance.
+    ///
+    /// Each call creates an independent store. Clone the `Locks` to share it.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the operating system cannot start a thread.
+    pub fn memory() -> Self {
+        #[expect(clippy::expect_used, reason = "as std::thread::spawn does, and documented")]
+        Self::builder("memory:").open_memory().expect("the system can start a thread")
+    }
+
+    /// Connects to the lock store at `url` with the default options. [`builder`](Self::builder)
+    /// lists the supported URLs, and [`LocksBuilder::connect`] lists the errors.
+    pub async fn connect(url: &str) -> Result<Self, Error> {
+        Self::builder(url).connect().await
+    }
+
+    /// Creates a builder that connects to the lock store at `url`.
+    ///
+    /// | URL | cargo feature |
+    /// |---|---|
+    /// | `postgres://user@host/database` | `postgres` |
+    /// | `mysql://user@host/database` | `mysql` |
+    /// | `sqlite:file.db` | `sqlite` |
+    /// | `redis://user:password@host:port/database` or `rediss://..` | `redis` |
+    /// | `zk://host:port,host:port/chroot` | `zookeeper` |
+    /// | `memory:` | none |
+    ///
+    /// In a ZooKeeper URL, the port defaults to 2181. The chroot appears once, after the last
+    /// server, and is used literally: query options and percent escapes are not supported.
+    pub fn builder(url: &str) -> LocksBuilder {
+        LocksBuilder::new(url)
+    }
+
+    /// Creates a builder that stores the locks in the service's own database. Set any options, and
+    /// then await the builder. Transactional calls use `pool` too, as if it had been passed to
+    /// [`LocksBuilder::pool`].
+    ///
+    /// ```no_run
+    /// # use zklock_runtime as zklock;
+    /// # async fn connect(pool: sqlx::PgPool) -> Result<(), zklock::Error> {
+    /// let locks = zklock::Locks::database(pool).await?;
+    /// locks.install();
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The lock store opens its own connection with the pool's options instead of borrowing one
+    /// from the pool. Heartbeats and waiting calls therefore keep working when the pool is
+    /// exhausted.
+    ///
+    /// `DB` is `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, each of which needs the cargo
+    /// feature of the same name. For SQLite, the locks are stored in a separate file next to the
+    /// database, which the processes of one machine share.
+    #[cfg(feature = "sqlx")]
+    pub fn database<DB: LockDatabase>(pool: sqlx::Pool<DB>) -> LocksBuilder {
+        LocksBuilder::of_database(pool)
+    }
+}
+
+impl LocksBuilder {
+    fn new(url: &str) -> Self {
+        Self {
+            url: url.to_owned(),
+            #[cfg(feature = "sqlx")]
+            database: None,
+            identity: default_identity(),
+            defaults: Defaults { timeout: Some(Duration::from_secs(5)), wait: Some(Duration::from_secs(30)) },
+            grace: Duration::from_secs(1),
+            clock: None,
+            #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+            server: ServerOptions::default(),
+            #[cfg(any(feature = "sqlx", feature = "redis"))]
+            migrate: true,
+            #[cfg(feature = "sqlx")]
+            databases: crate::transaction::Databases::default(),
+        }
+    }
+
+    #[cfg(feature = "sqlx")]
+    fn of_database<DB: LockDatabase>(pool: sqlx::Pool<DB>) -> Self {
+        let builder = Self { database: Some(DB::connect(pool.clone())), ..Self::new("") };
+        builder.pool(pool)
+    }
+
+    /// Sets how long a lock may be held if the call specifies no `timeout`. `None` means no limit.
+    /// The default is 5 seconds.
+    pub fn default_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
+        self.defaults.timeout = timeout.into();
+        self
+    }
+
+    /// Sets how long a call waits for a lock if it specifies no `wait`. `None` means no limit. The
+    /// default is 30 seconds.
+    pub fn default_wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
+        self.defaults.wait = wait.into();
+        self
+    }
+
+    /// Sets how long a stopped body has to reach an await point and roll back. After this period,
+    /// zklock aborts the body's transaction from outside and releases the lock anyway. The default
+    /// is 1 second.
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.grace = grace;
+        self
+    }
+
+    /// Measures `timeout`, `wait`, `grace` and a leader's pauses on `clock` instead of in real
+    /// time. This option is for tests.
+    ///
+    /// The locks then have no background thread, and work only for as long as the clock's runtime
+    /// exists. If the URL is not `memory:`, [`connect`](Self::connect) returns [`Error::Config`].
+    pub fn test_clock(mut self, clock: &TestClock) -> Self {
+        self.clock = Some(clock.clone());
+        self
+    }
+
+    /// Sets the name of this process, which is shown to operators and to calls that wait for its
+    /// locks. The default is `host:pid`.
+    pub fn identity(mut self, identity: impl Into<String>) -> Self {
+        self.identity = identity.into();
+        self
+    }
+
+    /// Sets the pool that `transactional` calls use if they do not name one.
+    ///
+    /// A `Locks` has one pool for each type of database. `DB` is `sqlx::Postgres`, `sqlx::MySql` or
+    /// `sqlx::Sqlite`, each of which needs the cargo feature of the same name.
+    #[cfg(feature = "sqlx")]
+    pub fn pool<DB: crate::transaction::Database>(mut self, pool: sqlx::Pool<DB>) -> Self {
+        self.databases.add(pool);
+        self
+    }
+
+    /// Runs transactional calls inside `transaction`, so that their writes are rolled back with it.
+    /// This option is for tests, and applies to calls on the transaction's database.
+    ///
+    /// The transaction's pool becomes the [`pool`](Self::pool). If the URL is not `memory:`,
+    /// [`connect`](Self::connect) returns [`Error::Config`].
+    #[cfg(feature = "sqlx")]
+    pub fn test_transaction<DB: crate::transaction::Database>(
+        mut self,
+        transaction: &crate::transaction::TestTransaction<DB>,
+    ) -> Self {
+        self.databases.add_lent(transaction.lend());
+        self
+    }
+
+    /// Sets whether zklock creates its tables if they are missing. The default is `true`.
+    ///
+    /// With `false`, a missing table causes an error that contains the SQL to run.
+    /// [`connect`](Self::connect) reports missing lock tables, and the first transaction reports a
+    /// missing `zklock_fence` table. This method needs the feature `postgres`, `mysql` or `sqlite`.
+    #[cfg(feature = "sqlx")]
+    pub fn migrate(mut self, migrate: bool) -> Self {
+        self.databases.migrate(migrate);
+        self.migrate = migrate;
+        self
+    }
+
+    /// Sets how long the lock store waits for a heartbeat from this process before it releases the
+    /// process's locks. The default is 10 seconds. If `timeout` is less than 1 second,
+    /// [`connect`](Self::connect) returns [`Error::Config`].
+    ///
+    /// A ZooKeeper server may adjust the value to fit its own limits, in which case zklock uses the
+    /// adjusted value.
+    ///
+    /// A held lock survives an outage of half this timeout. zklock sends 12 heartbeats per timeout,
+    /// and considers a lock held until about three quarters of the timeout have passed since the
+    /// last acknowledged heartbeat. After the process has been paused, that period is shorter until
+    /// several heartbeats have been acknowledged again.
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+    pub fn session_timeout(mut self, timeout: Duration) -> Self {
+        self.server.session_timeout = timeout;
+        self
+    }
+
+    /// Sets how long [`connect`](Self::connect) may take. The default is 10 seconds.
+    ///
+    /// If some servers respond and others do not, at most half of this time is spent waiting for
+    /// the unresponsive ones. If a database refuses the connection, `connect` fails immediately
+    /// without retrying.
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.server.connect_timeout = timeout;
+        self
+    }
+
+    /// Sets how long a call waits during an outage of the lock store before it fails with
+    /// [`Error::Unavailable`]. The default is `None`, which lets each call wait for its full
+    /// `wait`.
+    ///
+    /// An outage begins when no server has responded for longer than the session timeout, so
+    /// shorter interruptions are not affected. A web service should set one or two seconds, so that
+    /// waiting requests do not pile up. Calls succeed again as soon as a server responds.
+    #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+    pub fn outage_wait(mut self, wait: impl Into<Option<Duration>>) -> Self {
+        self.server.outage_wait = wait.into();
+        self
+    }
+
+    /// Adds ZooKeeper credentials, such as `("digest", "user:password")`. This method can be called
+    /// more than once.
+    ///
+    /// The credentials are sent unencrypted, because zklock supports neither TLS nor SASL for
+    /// ZooKeeper.
+    #[cfg(feature = "zookeeper")]
+    pub fn auth(mut self, scheme: impl Into<String>, credentials: impl Into<Vec<u8>>) -> Self {
+        self.server.auth.push((scheme.into(), credentials.into()));
+        self
+    }
+
+    /// Sets the access control list of the ZooKeeper nodes that zklock creates. By default, any
+    /// client can use them.
+    #[cfg(feature = "zookeeper")]
+    pub fn acl(mut self, acl: Acl) -> Self {
+        self.server.acl = acl;
+        self
+    }
+}
+
+/// The options that apply to every lock store except the in-memory one.
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+struct ServerOptions {
+    session_timeout: Duration,
+    connect_timeout: Duration,
+    outage_wait: Option<Duration>,
+    #[cfg(feature = "zookeeper")]
+    auth: Vec<(String, Vec<u8>)>,
+    #[cfg(feature = "zookeeper")]
+    acl: Acl,
+}
+
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+impl Default for ServerOptions {
+    fn default() -> Self {
+        Self {
+            session_timeout: Duration::from_secs(10),
+            connect_timeout: Duration::from_secs(10),
+            outage_wait: None,
+            #[cfg(feature = "zookeeper")]
+            auth: Vec::new(),
+            #[cfg(feature = "zookeeper")]
+            acl: Acl::default(),
+        }
+    }
+}
+
+/// Awaiting the builder is the same as calling [`connect`](LocksBuilder::connect).
+impl IntoFuture for LocksBuilder {
+    type Output = Result<Locks, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.connect())
+    }
+}
+
+/// Returns `url` in a form that is safe to log. The user info (before `@`) and the query (after
+/// `?`) are replaced with `..`, because either can contain a password.
+fn without_secrets(url: &str) -> String {
+    let (scheme, rest) =
+        url.split_once("://").map_or(("", url), |(scheme, _)| url.split_at(scheme.len() + 3));
+    let (hidden, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("..@", rest));
+    let (rest, options) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?.."));
+    format!("{scheme}{hidden}{rest}{options}")
+}
+
+fn default_identity() -> String {
+    #[cfg(any(target_os = "linux", target_vendor = "apple"))]
+    let host = Some(rustix::system::uname().nodename().to_string_lossy().into_owned());
+    #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+    let host = std::env::var("HOSTNAME").or_else(|_| std::env::var("COMPUTERNAME")).ok();
+    format!("{}:{}", host.as_deref().unwrap_or("unknown"), process::id())
+}
+
+impl fmt::Debug for LocksBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocksBuilder")
+            .field("url", &without_secrets(&self.url))
+            .field("identity", &self.identity)
+            .finish_non_exhaustive()
+    }
+}

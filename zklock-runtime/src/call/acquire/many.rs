@@ -1,0 +1,163 @@
+//! Acquires several paths for one call. The paths are locked one at a time in sorted order, so two
+//! such calls cannot deadlock with each other.
+
+use std::{mem, sync::Arc};
+
+use super::{Acquiring, Attempt, Trace, Via, check_timeout, first_attempt, wait};
+use crate::{
+    background::clock::Tick,
+    call::{
+        chain::{self, Frame},
+        nested_wait::{self, Wait},
+    },
+    error::{Error, LostReason},
+    handle::locks::Locks,
+    hold::Hold,
+    observe,
+    options::LockOptions,
+    path::{LockPath, list::Paths},
+};
+
+/// Acquires the locks on all `paths`. If one of them fails, the others are released.
+pub(crate) fn start_all(
+    locks: Locks,
+    paths: Paths,
+    options: LockOptions,
+    wait_is_default: bool,
+) -> Acquiring {
+    let paths = match paths.single() {
+        Ok(path) => return super::start(locks, path, options, wait_is_default, Via::Queue),
+        Err(paths) => paths,
+    };
+    let trace = Trace { span: observe::span(&paths, &options), asked: locks.clock().now() };
+    Acquiring::Pending(Box::pin(async move {
+        let hold = acquire_all(&locks, &paths, options, wait_is_default, trace.asked).await;
+        trace.finish(locks, hold)
+    }))
+}
+
+async fn acquire_all(
+    locks: &Locks,
+    paths: &Paths,
+    options: LockOptions,
+    wait_is_default: bool,
+    asked: Tick,
+) -> Result<Arc<Hold>, Error> {
+    check_timeout(paths.first(), options)?;
+    // Compute the deadline from the lowest path. If any of the paths sorts before a lock that the
+    // caller already holds, the lowest one does.
+    let limit = Wait { limit: options.wait, is_default: wait_is_default };
+    let until = nested_wait::wait_until(limit, asked, paths.first(), chain::current().as_deref());
+    let busy = |path, holder| Error::Busy { path, waited: locks.clock().now().since(asked), holder };
+    loop {
+        let acquired =
+            acquire_in_order(locks, paths, options, asked, until).await.map_err(|error| match error {
+                Error::Busy { path, holder, .. } => busy(path, holder),
+                error => error,
+            })?;
+        match acquired {
+            Ok(hold) => return Ok(hold),
+            // An earlier path was lost while the call waited for a later one. Start over, just as a
+            // waiter for a single path rejoins the queue after its session expires.
+            Err(lost) if lost.can_reacquire() && locks.clock().now() < until => {}
+            // An earlier path reached its timeout, but the body has not started. Report `Busy`,
+            // because it was the wait that took too long.
+            Err(lost @ LostEarly { reason: LostReason::Overrun, .. }) if lost.can_reacquire() => {
+                return Err(busy(paths.first().clone(), None));
+            }
+            Err(LostEarly { hold, reason }) => return Err(hold.error(reason).with_rolled_back(true)),
+        }
+    }
+}
+
+/// Reports that a path that was already acquired was lost while the call waited for the next path.
+struct LostEarly {
+    hold: Arc<Hold>,
+    reason: LostReason,
+}
+
+impl LostEarly {
+    /// Returns `false` if the lost path belongs to an enclosing call. This call only re-entered
+    /// that lock, so it cannot acquire the lock again.
+    fn can_reacquire(&self) -> bool {
+        !self.hold.parts().iter().any(|part| part.is_nested() && part.loss().is_some())
+    }
+}
+
+async fn acquire_in_order(
+    locks: &Locks,
+    paths: &Paths,
+    options: LockOptions,
+    asked: Tick,
+    until: Tick,
+) -> Result<Result<Arc<Hold>, LostEarly>, Error> {
+    let mut acquired = Acquired { locks, holds: Vec::new() };
+    for path in paths.iter() {
+        let next = LockOptions {
+            // Each path may be held for the rest of the wait plus the `timeout`. Without this
+            // limit, a future that is no longer polled would hold its first paths forever.
+            timeout: options
+                .timeout
+                .filter(|_| until != Tick::NEVER)
+                .map(|timeout| until.since(locks.clock().now()).saturating_add(timeout)),
+            wait: (until != Tick::NEVER).then(|| until.since(asked)),
+            ..options
+        };
+        let next = acquire_one(locks, path.clone(), next, asked);
+        let hold = if acquired.holds.is_empty() {
+            next.await?
+        } else {
+            let all = Hold::several(&acquired.holds);
+            // Wait in a frame that has the paths acquired so far, so that deadlock detection takes
+            // them into account.
+            let next = Frame::body(locks.id(), all.clone()).run(next);
+            tokio::select! {
+                biased;
+                reason = all.ended() => return Ok(Err(LostEarly { hold: all, reason })),
+                hold = next => hold?,
+            }
+        };
+        acquired.holds.push(hold);
+    }
+    Ok(acquired.combine(options))
+}
+
+async fn acquire_one(
+    locks: &Locks,
+    path: LockPath,
+    options: LockOptions,
+    asked: Tick,
+) -> Result<Arc<Hold>, Error> {
+    match first_attempt(locks, path, options, false, Via::Queue, asked)? {
+        Attempt::Granted(hold) => Ok(hold),
+        Attempt::Pending(grant, waiter) => wait(locks, grant, waiter).await,
+    }
+}
+
+/// The paths that a call has acquired while it waits for the remaining ones. Dropping this value
+/// releases them.
+struct Acquired<'a> {
+    locks: &'a Locks,
+    holds: Vec<Arc<Hold>>,
+}
+
+impl Acquired<'_> {
+    /// Combines the acquired paths into one hold, whose `timeout` starts now.
+    fn combine(mut self, options: LockOptions) -> Result<Arc<Hold>, LostEarly> {
+        let hold = Hold::several(&self.holds);
+        if let Err(reason) = hold.restart(options) {
+            return Err(LostEarly { hold, reason });
+        }
+        mem::take(&mut self.holds);
+        Ok(hold)
+    }
+}
+
+impl Drop for Acquired<'_> {
+    fn drop(&mut self) {
+        for hold in mem::take(&mut self.holds) {
+            self.locks.wait_graph().remove_holder(&hold);
+            hold.release();
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Classifies errors: their kind, their path, and whether the call can be retried.
+
+use super::Error;
+use crate::path::LockPath;
+
+impl Error {
+    /// Returns `true` if it is safe to repeat the call and a later attempt may succeed.
+    ///
+    /// A retry is safe if the call is known to have written nothing to the database, or if the call
+    /// uses `once`, so that the retry finds the result of the first attempt.
+    /// [`Overrun`](Self::Overrun) is never retryable, because the same call would probably exceed
+    /// its `timeout` again.
+    ///
+    /// The result describes only the database. The body may have run before [`Lost`](Self::Lost) or
+    /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone. If
+    /// a body passes on the error of a nested call, the result describes only the nested call.
+    ///
+    /// Retry only a few times, with a pause between attempts, because some causes are permanent,
+    /// such as a missing privilege or a violated deferred constraint. After
+    /// [`Deadlock`](Self::Deadlock), release the outer lock before you retry, because the other
+    /// call in the cycle is waiting for it.
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Busy { .. }
+            | Self::Lost { rolled_back: true, .. }
+            | Self::Fenced { .. }
+            | Self::NotCommitted { rolled_back: true, .. }
+            | Self::Deadlock { .. }
+            | Self::Unavailable { .. }
+            | Self::Database { .. } => true,
+            Self::CommitUnknown { source, .. } => source.is_idempotent,
+            Self::Overrun { .. }
+            | Self::Lost { rolled_back: false, .. }
+            | Self::NotCommitted { rolled_back: false, .. }
+            | Self::ForeignFence { .. }
+            | Self::TransactionEnded { .. }
+            | Self::InvalidPath { .. }
+            | Self::InvalidKey { .. }
+            | Self::KeyReused { .. }
+            | Self::WrongKind { .. }
+            | Self::NestedTransaction { .. }
+            | Self::NotInstalled { .. }
+            | Self::Refused { .. }
+            | Self::Closed
+            | Self::Config { .. }
+            | Self::FenceTable { .. }
+            | Self::Backend { .. } => false,
+        }
+    }
+
+    /// Returns a short name for the variant, such as `"busy"`, for use in logs and metrics. Unlike
+    /// the messages, these names never change.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Busy { .. } => "busy",
+            Self::Overrun { .. } => "overrun",
+            Self::Lost { .. } => "lost",
+            Self::Fenced { .. } => "fenced",
+            Self::ForeignFence { .. } => "foreign fence",
+            Self::NotCommitted { .. } => "not committed",
+            Self::CommitUnknown { .. } => "commit unknown",
+            Self::TransactionEnded { .. } => "transaction ended",
+            Self::InvalidPath { .. } => "invalid path",
+            Self::InvalidKey { .. } => "invalid key",
+            Self::KeyReused { .. } => "key reused",
+            Self::WrongKind { .. } => "wrong kind",
+            Self::Deadlock { .. } => "deadlock",
+            Self::NestedTransaction { .. } => "nested transaction",
+            Self::NotInstalled { .. } => "not installed",
+            Self::Unavailable { .. } => "unavailable",
+            Self::Refused { .. } => "refused",
+            Self::Closed => "closed",
+            Self::Config { .. } => "config",
+            Self::Backend { .. } => "backend",
+            Self::FenceTable { .. } => "fence table",
+            Self::Database { .. } => "database",
+        }
+    }
+
+    /// Sets the `rolled_back` field of an `Overrun` or `Lost` error. Other errors are returned
+    /// unchanged.
+    pub(crate) fn with_rolled_back(mut self, known: bool) -> Self {
+        if let Self::Overrun { rolled_back, .. } | Self::Lost { rolled_back, .. } = &mut self {
+            *rolled_back = known;
+        }
+        self
+    }
+
+    /// Clears the error's `rolled_back` field, if it has one, because some writes were outside the
+    /// call's transaction and may have been committed. A nested call with its own transaction is
+    /// one such case.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn with_more_standing(mut self) -> Self {
+        if let Self::NotCommitted { rolled_back, .. } = &mut self {
+            *rolled_back = false;
+        }
+        self.with_rolled_back(false)
+    }
+
+    /// Records that the failed call has an idempotency key (`once`), which makes a `CommitUnknown`
+    /// error safe to retry.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn of_once(mut self) -> Self {
+        if let Self::CommitUnknown { source, .. } = &mut self {
+            source.is_idempotent = true;
+        }
+        self
+    }
+
+    /// Returns `true` if this error guarantees that all writes of the transaction were rolled back.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn says_undone(&self) -> bool {
+        matches!(
+            self,
+            Self::Overrun { rolled_back: true, .. }
+                | Self::Lost { rolled_back: true, .. }
+                | Self::NotCommitted { rolled_back: true, .. }
+                | Self::Fenced { .. }
+        )
+    }
+
+    /// Returns the lock path that this error concerns, if there is one.
+    pub fn path(&self) -> Option<&LockPath> {
+        match self {
+            Self::Busy { path, .. }
+            | Self::Overrun { path, .. }
+            | Self::Lost { path, .. }
+            | Self::Fenced { path }
+            | Self::ForeignFence { path, .. }
+            | Self::NotCommitted { path, .. }
+            | Self::CommitUnknown { path, .. }
+            | Self::TransactionEnded { path, .. }
+            | Self::KeyReused { path, .. }
+            | Self::WrongKind { path, .. }
+            | Self::Deadlock { path, .. }
+            | Self::NestedTransaction { path, .. }
+            | Self::Database { path, .. } => Some(path),
+            Self::Refused { path, .. } | Self::Backend { path, .. } => path.as_ref(),
+            Self::InvalidPath { .. }
+            | Self::InvalidKey { .. }
+            | Self::NotInstalled { .. }
+            | Self::Unavailable { .. }
+            | Self::Closed
+            | Self::FenceTable { .. }
+            | Self::Config { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! The text of each error. A message says what happened and then what to do.
+//!
+//! All stores share these messages, so they avoid terms that belong to one store, such as "node".
+
+use std::{fmt, time::Duration};
+
+use super::{Cause, Error, LostReason};
+use crate::path::LockPath;
+
+/// The advice for a contender that declares a different number of permits than the others.
+pub(crate) const PERMITS_ADVICE: &str =
+    "declare the same number everywhere, or change it for all processes with `Locks::set_permits`";
+
+/// The advice for a reader that requests an exclusive lock on its own path.
+pub(crate) const UPGRADE_ADVICE: &str = "a read lock cannot be upgraded, because two readers would wait for \
+    each other, so acquire the write lock first";
+
+/// The advice for a nested call that requests a different kind of lock than the outer call holds.
+pub(crate) const REENTRY_ADVICE: &str = "request the same kind of lock in the outer and the inner call";
+
+const RETRY: &str = "it is safe to retry the call";
+const CHECK_FIRST: &str = "check the data before retrying";
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Busy { path, waited, holder } => busy(f, path, *waited, holder.as_deref()),
+            Self::Overrun { path, held, rolled_back } => write!(
+                f,
+                "lock \"{path}\" exceeded its `timeout` after {held:.1?}{}; do less work under the lock, or \
+                 increase `timeout`",
+                consequence(*rolled_back)
+            ),
+            Self::Lost { path, reason, rolled_back } => lost(f, path, *reason, *rolled_back),
+            Self::Fenced { path } => write!(
+                f,
+                "a newer holder of lock \"{path}\" has already written, so this transaction was rolled back; \
+                 {RETRY}"
+            ),
+            Self::ForeignFence { path, theirs, ours } => write!(
+                f,
+                "the fence row of lock \"{path}\" belongs to another lock store (ensemble {theirs}, but this \
+                 process uses {ours}); connect to the same store as the other processes, or call \
+                 `Locks::adopt_fence` if the locks have moved permanently"
+            ),
+            Self::NotCommitted { path, rolled_back, source } => not_committed(f, path, *rolled_back, source),
+            Self::CommitUnknown { path, source } => commit_unknown(f, path, source),
+            Self::TransactionEnded { path, source } => write!(
+                f,
+                "the transaction under lock \"{path}\" ended before zklock could commit it ({source}); some \
+                 writes may have been committed, so {CHECK_FIRST}, and make sure that the body does not run \
+                 COMMIT, ROLLBACK or DDL, or continue after a database error"
+            ),
+            Self::InvalidPath { path, argument: Some(argument), reason } => {
+                write!(f, "the value {path:?} of `{argument}` cannot be used in a lock path: {reason}")
+            }
+            Self::InvalidPath { path, argument: None, reason } => {
+                write!(f, "{path:?} is not a valid lock path: {reason}")
+            }
+            Self::InvalidKey { key, argument, reason } => invalid_key(f, key, argument.as_deref(), reason),
+            Self::KeyReused { path, key, reason } => write!(
+                f,
+                "the idempotency key {key:?} of the call under lock \"{path}\" was already used for a different \
+                 request: {reason}; use a new key for each new request"
+            ),
+            Self::WrongKind { path, found } => wrong_kind(f, path, found),
+            Self::Deadlock { path, cycle } => deadlock(f, path, cycle),
+            Self::NestedTransaction { path, outer, reason } => write!(
+                f,
+                "the call under lock \"{path}\" cannot start a transaction inside the transaction of `{outer}`: \
+                 {reason}; to join the outer transaction, add a parameter `outer: &mut ..` for its connection and \
+                 write `transactional(pool = outer)`"
+            ),
+            Self::NotInstalled { what } => f.write_str(what),
+            Self::Unavailable { servers, waited, source } => {
+                unavailable(f, servers, *waited, source.as_ref())
+            }
+            Self::Refused { path: Some(path), reason } => {
+                write!(f, "the lock store refused access to lock \"{path}\": {reason}")
+            }
+            Self::Refused { path: None, reason } => write!(f, "the lock store refused access: {reason}"),
+            Self::Closed => {
+                f.write_str("this `Locks` has been closed; connect a new one to acquire more locks")
+            }
+            Self::Config { reason } => f.write_str(reason),
+            Self::Backend { path: Some(path), source } => {
+                write!(f, "the lock store returned an error for lock \"{path}\": {source}")
+            }
+            Self::Backend { path: None, source } => write!(f, "the lock store returned an error: {source}"),
+            Self::FenceTable { source } => {
+                write!(
+                    f,
+                    "the fence table could not be updated: {source}; it is safe to repeat the operation"
+                )
+            }
+            Self::Database { path, source } => write!(
+                f,
+                "the database failed before the body under lock \"{path}\" ran, so nothing was written: {source}"
+            ),
+        }
+    }
+}
+
+fn busy(f: &mut fmt::Formatter<'_>, path: &LockPath, waited: Duration, holder: Option<&str>) -> fmt::Result {
+    if is_immediate(waited) {
+        write!(f, "lock \"{path}\" is not free")?;
+    } else {
+        write!(f, "lock \"{path}\" was not granted within {waited:.1?}")?;
+    }
+    if let Some(holder) = holder {
+        write!(f, " (held by {holder})")?;
+    }
+    f.write_str("; try again later, or allow the call to wait longer")
+}
+
+/// Returns `true` if an attempt failed without any real wait, so its duration is not worth showing.
+fn is_immediate(waited: Duration) -> bool {
+    waited < Duration::from_millis(1)
+}
+
+/// Describes what became of the work under a lock that ended early.
+fn consequence(rolled_back: bool) -> &'static str {
+    if rolled_back {
+        ", so the body was stopped and rolled back"
+    } else {
+        ", and work done under the lock may have taken effect"
+    }
+}
+
+fn lost(f: &mut fmt::Formatter<'_>, path: &LockPath, reason: LostReason, rolled_back: bool) -> fmt::Result {
+    match reason {
+        LostReason::Expired => {
+            return write!(
+                f,
+                "lock \"{path}\" cannot be resumed because {reason}; other processes may have held it since, so \
+                 acquire it again"
+            );
+        }
+        LostReason::Disconnected => write!(
+            f,
+            "the transaction under lock \"{path}\" was not committed, because the lock store was unreachable from \
+             the end of the body until the lock's `timeout`"
+        )?,
+        _ => write!(f, "lock \"{path}\" was lost ({reason}){}", consequence(rolled_back))?,
+    }
+    write!(f, "; {}", if rolled_back { RETRY } else { CHECK_FIRST })
+}
+
+fn not_committed(
+    f: &mut fmt::Formatter<'_>,
+    path: &LockPath,
+    rolled_back: bool,
+    source: &Cause,
+) -> fmt::Result {
+    write!(f, "the transaction under lock \"{path}\" was not committed: {source}; ")?;
+    if rolled_back {
+        return f.write_str(RETRY);
+    }
+    write!(
+        f,
+        "writes outside this transaction (in a nested call's own transaction, or to a non-transactional table) may \
+         have been committed, so {CHECK_FIRST}"
+    )
+}
+
+fn commit_unknown(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause) -> fmt::Result {
+    write!(
+        f,
+        "the transaction under lock \"{path}\" may or may not have been committed, because the reply to COMMIT was \
+         lost ({source}); "
+    )?;
+    f.write_str(if source.is_idempotent {
+        "repeat the call with the same idempotency key, which commits at most once and returns the result"
+    } else {
+        CHECK_FIRST
+    })
+}
+
+fn invalid_key(f: &mut fmt::Formatter<'_>, key: &str, argument: Option<&str>, reason: &str) -> fmt::Result {
+    write!(f, "the value {key:?}")?;
+    if let Some(argument) = argument {
+        write!(f, " of `{argument}`")?;
+    }
+    write!(f, " is not a valid idempotency key: {reason}")
+}
+
+/// `WrongKind` has no field for its cause. Conflicts over permits or re-entry end `found` with
+/// their own advice, and every other conflict is between fair and unfair locks.
+fn wrong_kind(f: &mut fmt::Formatter<'_>, path: &LockPath, found: &str) -> fmt::Result {
+    write!(f, "lock \"{path}\" conflicts with an existing lock: {found}")?;
+    if [PERMITS_ADVICE, UPGRADE_ADVICE, REENTRY_ADVICE].iter().any(|advice| found.ends_with(advice)) {
+        return Ok(());
+    }
+    f.write_str(
+        "; use the same `fair` setting for a path everywhere, and do not lock paths below a lock with `fair = false`",
+    )
+}
+
+fn deadlock(f: &mut fmt::Formatter<'_>, path: &LockPath, cycle: &[LockPath]) -> fmt::Result {
+    write!(f, "waiting for lock \"{path}\" would deadlock: ")?;
+    for step in cycle {
+        write!(f, "\"{step}\" waits for ")?;
+    }
+    write!(f, "\"{path}\"; acquire these locks in the same order everywhere")
+}
+
+fn unavailable(
+    f: &mut fmt::Formatter<'_>,
+    servers: &str,
+    waited: Duration,
+    source: Option<&Cause>,
+) -> fmt::Result {
+    write!(f, "no answer from {servers}")?;
+    if !is_immediate(waited) {
+        write!(f, " within {waited:.1?}")?;
+    }
+    if let Some(source) = source {
+        write!(f, " ({source})")?;
+    }
+    f.write_str("; check that a server runs there and can be reached")
+}
+
+impl fmt::Display for LostReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unconfirmed => "the lock store did not acknowledge a heartbeat in time",
+            Self::Disconnected => "the lock store was unreachable when the transaction was ready to commit",
+            Self::SessionExpired => "the lock store expired the session of this process",
+            Self::NodeGone => "the holder's entry was deleted from the lock store by another client",
+            Self::Overrun => "its `timeout` elapsed",
+            Self::Closed => "`Locks::close` was called",
+            Self::Released => "it was released",
+            Self::Expired => "its TTL expired or it was released",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kind::{Kind, other_permits};
+
+    #[test]
+    fn a_conflict_gives_only_the_advice_for_its_cause() {
+        let path = LockPath::new("/a").unwrap();
+        let permits = other_permits(&path, 3).to_string();
+        assert!(permits.contains("set_permits") && !permits.contains("fair"), "{permits}");
+        let fairness = Error::WrongKind { path, found: Kind::Fair.to_string() }.to_string();
+        assert!(fairness.contains("`fair = false`") && !fairness.contains("permits"), "{fairness}");
+    }
+}

@@ -1,0 +1,324 @@
+//! The error type of zklock.
+//!
+//! This file defines the variants. `classify` decides what an error means for the caller, in
+//! particular whether a retry is safe, and `message` has the text of each error. An error never
+//! claims that writes were rolled back unless that is known (G12).
+
+mod classify;
+pub(crate) mod message;
+
+use std::{convert::Infallible, error::Error as StdError, fmt, sync::Arc, time::Duration};
+
+use crate::path::LockPath;
+
+/// The reason why a locked call failed, or why its outcome is unknown.
+///
+/// Each message says what happened, to which path, and what to do next. Messages may be reworded,
+/// so use [`kind`](Error::kind) in logs and metrics. [`is_retryable`](Error::is_retryable) says
+/// whether it is safe and useful to repeat the call. `docs/errors.md` in the repository has a table
+/// of all variants.
+///
+/// After [`CommitUnknown`](Error::CommitUnknown) and [`TransactionEnded`](Error::TransactionEnded),
+/// the body's writes may or may not have been committed. [`Overrun`](Error::Overrun),
+/// [`Lost`](Error::Lost) and [`NotCommitted`](Error::NotCommitted) have a `rolled_back` field that
+/// says whether all writes are known to have been undone.
+///
+/// The message includes the underlying cause, and [`source`](std::error::Error::source) returns the
+/// same cause for downcasting. Log the error with `{error}`. If you also print the chain of
+/// sources, as anyhow's `{:#}` does, the cause appears twice.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Error {
+    /// The lock was not granted within `wait`, so the body did not run.
+    ///
+    /// A call that is nested inside another lock may give up sooner, so that the outer call can
+    /// finish within its `timeout`. Such a call can wait longer only if the outer `timeout` is
+    /// raised too. See [`Lock::wait`](crate::Lock::wait).
+    Busy {
+        /// The path that the call waited for.
+        path: LockPath,
+        /// How long the call waited.
+        waited: Duration,
+        /// The identity of the last known holder of the lock, if the store reported one.
+        holder: Option<String>,
+    },
+    /// The lock was held for longer than its `timeout`.
+    ///
+    /// zklock stopped the body, ended its transaction (if any) and released the lock. Code that
+    /// holds a guard without using [`Guard::run`](crate::Guard::run) cannot be stopped; it only
+    /// receives this error from the guard's methods.
+    Overrun {
+        /// The path that was locked.
+        path: LockPath,
+        /// How long the lock was held.
+        held: Duration,
+        /// `true` if the body had not started, or if all of its writes are known to have been
+        /// rolled back.
+        ///
+        /// If this is `false`, some writes may have been committed. That is the case if the body
+        /// had no transaction or ended the transaction itself, if a nested call had its own
+        /// transaction, or if the database did not confirm the rollback in time.
+        rolled_back: bool,
+    },
+    /// The lock was lost while the body ran.
+    ///
+    /// zklock stopped the body and ended its transaction (if any). Code that holds a guard without
+    /// using [`Guard::run`](crate::Guard::run) cannot be stopped; it only receives this error from
+    /// the guard's methods.
+    Lost {
+        /// The path that was locked.
+        path: LockPath,
+        /// Why the lock was lost.
+        reason: LostReason,
+        /// `true` if the body had not started, or if all of its writes are known to have been
+        /// rolled back. [`Overrun`](Self::Overrun) lists the cases in which this is `false`.
+        rolled_back: bool,
+    },
+    /// A newer holder of the lock has already written to the database, so this transaction was
+    /// rolled back.
+    Fenced {
+        /// The path that was locked.
+        path: LockPath,
+    },
+    /// The path's fence row was written under a different lock store
+    /// ([`Ensemble`](crate::Ensemble)). Fencing tokens from different stores cannot be compared, so
+    /// the transaction was refused.
+    ForeignFence {
+        /// The path that was locked.
+        path: LockPath,
+        /// The id of the ensemble that wrote the fence row.
+        theirs: String,
+        /// The id of the ensemble that this process is connected to.
+        ours: String,
+    },
+    /// The call's transaction is known not to have been committed.
+    NotCommitted {
+        /// The path that was locked.
+        path: LockPath,
+        /// `true` if all of the body's writes were part of this transaction, and so were rolled
+        /// back.
+        ///
+        /// If this is `false`, some writes may have been committed. Either a nested call had its
+        /// own transaction, or, on MariaDB and MySQL, the body wrote to a non-transactional table
+        /// (`MyISAM`, `Aria` or `MEMORY`).
+        ///
+        /// On PostgreSQL, this field assumes that the body does not send `ROLLBACK` itself. If the
+        /// body does so and keeps writing, and the connection breaks before zklock notices, those
+        /// writes are committed even though this field is `true`.
+        rolled_back: bool,
+        /// The error that prevented the commit.
+        source: Cause,
+    },
+    /// zklock sent COMMIT but received no reply, so the transaction may or may not have been
+    /// committed.
+    ///
+    /// Check the data before you retry. A call with `once` can simply be repeated, and
+    /// [`is_retryable`](Error::is_retryable) returns `true` for it.
+    CommitUnknown {
+        /// The path that was locked.
+        path: LockPath,
+        /// The error that prevented the reply from arriving.
+        source: Cause,
+    },
+    /// The transaction ended, or may have ended, before zklock sent COMMIT.
+    ///
+    /// Either the body ended the transaction with its own COMMIT or with DDL, or the database
+    /// rolled the transaction back and the body's later statements were committed one by one. Check
+    /// the data before you retry.
+    TransactionEnded {
+        /// The path that was locked.
+        path: LockPath,
+        /// The error that revealed that the transaction had ended.
+        source: Cause,
+    },
+    /// The path, or a value inserted into a path template, cannot name a lock. See [`LockPath`] for
+    /// the rules.
+    InvalidPath {
+        /// The rejected path, template or value.
+        path: String,
+        /// The argument that supplied the rejected value, as it is written in the template.
+        argument: Option<String>,
+        /// The rule that the path or value violates.
+        reason: String,
+    },
+    /// The idempotency key of a call with `once` is invalid. The call did not request the lock.
+    InvalidKey {
+        /// The rejected key.
+        key: String,
+        /// The argument that supplied the key, as it is written in the attribute.
+        argument: Option<String>,
+        /// The rule that the key violates.
+        reason: String,
+    },
+    /// The idempotency key of a call with `once` was already used by another function, or with
+    /// different `same` values. This call changed nothing.
+    KeyReused {
+        /// The path that was locked.
+        path: LockPath,
+        /// The idempotency key.
+        key: String,
+        /// How this call differs from the call that first used the key.
+        reason: String,
+    },
+    /// The requested lock is incompatible with an existing one.
+    ///
+    /// This happens when fair and unfair (`fair = false`) locks meet on one path, when one path is
+    /// below another path that has an unfair lock, when contenders declare different numbers of
+    /// `permits`, or when a reader requests the write lock on its own path.
+    WrongKind {
+        /// The requested path.
+        path: LockPath,
+        /// A description of the conflicting lock.
+        found: String,
+    },
+    /// Waiting for the lock would deadlock: its holder is waiting, directly or indirectly, for a
+    /// lock that the caller holds.
+    Deadlock {
+        /// The requested path.
+        path: LockPath,
+        /// The paths that form the cycle, in the order in which their holders wait for each other.
+        cycle: Vec<LockPath>,
+    },
+    /// A transactional function was called inside another function's transaction on the same
+    /// database, without joining that transaction.
+    NestedTransaction {
+        /// The path that the inner function locks.
+        path: LockPath,
+        /// The name of the outer function, whose transaction is open.
+        outer: &'static str,
+        /// Why the inner function cannot start its own transaction.
+        reason: &'static str,
+    },
+    /// The attribute names no [`Locks`](crate::Locks) and none is installed, or the `Locks` has no
+    /// pool for the function's type of database.
+    NotInstalled {
+        /// A message that says whether the `Locks` or the pool is missing.
+        what: &'static str,
+    },
+    /// No server of the lock store responded in time.
+    Unavailable {
+        /// The addresses of the servers that were tried.
+        servers: String,
+        /// How long zklock kept trying.
+        waited: Duration,
+        /// The error from the last attempt, if there was one.
+        source: Option<Cause>,
+    },
+    /// The lock store denied access, for example because of a wrong password or a missing
+    /// permission.
+    Refused {
+        /// The requested path, if the request concerned one.
+        path: Option<LockPath>,
+        /// The permission that is missing, or the credentials that were rejected.
+        reason: String,
+    },
+    /// The `Locks` has been closed.
+    Closed,
+    /// The configuration or the request cannot work, for example because of a malformed address, an
+    /// unsupported option or a missing table.
+    Config {
+        /// A message that describes the problem and how to fix it.
+        reason: String,
+    },
+    /// The lock store returned an error that zklock cannot recover from.
+    Backend {
+        /// The requested path, if the request concerned one.
+        path: Option<LockPath>,
+        /// The error that the lock store returned.
+        source: Cause,
+    },
+    /// Cleaning up or adopting the rows of the fence table failed.
+    FenceTable {
+        /// The error that the database returned.
+        source: Cause,
+    },
+    /// Before the body ran, the database returned an error or did not respond within the lock's
+    /// `timeout`. Nothing was written.
+    Database {
+        /// The path that was locked.
+        path: LockPath,
+        /// The error that the database or its driver returned.
+        source: Cause,
+    },
+}
+
+impl StdError for Error {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        match self {
+            Self::NotCommitted { source, .. }
+            | Self::CommitUnknown { source, .. }
+            | Self::TransactionEnded { source, .. }
+            | Self::Backend { source, .. }
+            | Self::Database { source, .. }
+            | Self::FenceTable { source }
+            | Self::Unavailable { source: Some(source), .. } => Some(source.inner()),
+            _ => None,
+        }
+    }
+}
+
+/// Lets methods that accept `impl TryInto<LockPath>` take a `LockPath` itself, whose conversion
+/// cannot fail.
+impl From<Infallible> for Error {
+    fn from(never: Infallible) -> Self {
+        match never {}
+    }
+}
+
+/// The reason why a lock is no longer held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum LostReason {
+    /// The lock store did not acknowledge a heartbeat in time, so it may already have granted the
+    /// lock to another process.
+    Unconfirmed,
+    /// The lock store was unreachable from the end of the body until the lock's `timeout`, so
+    /// nothing was committed.
+    Disconnected,
+    /// The lock store expired the session of this process.
+    SessionExpired,
+    /// The holder's entry in the lock store (a ZooKeeper node, a row or a Redis entry) was deleted
+    /// externally while its session was still alive.
+    NodeGone,
+    /// The lock's `timeout` elapsed, and zklock released the lock.
+    Overrun,
+    /// `Locks::close` was called.
+    Closed,
+    /// The guard was released.
+    Released,
+    /// A lock with a TTL could not be resumed, because it had expired or had been released.
+    Expired,
+}
+
+/// An error from a driver or a server that caused an [`Error`].
+#[derive(Clone)]
+pub struct Cause {
+    error: Arc<dyn StdError + Send + Sync>,
+    /// `true` if the failed call has an idempotency key (`once`). The flag is stored here because
+    /// the public variants of `Error` cannot gain fields.
+    is_idempotent: bool,
+}
+
+impl Cause {
+    /// Wraps `error` so that it can be used as the source of an [`Error`].
+    pub fn new(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self { error: Arc::from(error.into()), is_idempotent: false }
+    }
+
+    /// Returns the wrapped error, which can be downcast to its concrete type.
+    pub fn inner(&self) -> &(dyn StdError + Send + Sync + 'static) {
+        &*self.error
+    }
+}
+
+impl fmt::Debug for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.error, f)
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.error, f)
+    }
+}
