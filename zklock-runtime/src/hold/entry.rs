@@ -108,7 +108,7 @@ impl Hold {
     }
 
     /// Returns `true` once the store has confirmed that the queue entry is removed.
-    pub(super) fn is_gone(&self) -> bool {
+    pub(crate) fn is_gone(&self) -> bool {
         self.life.load().is_removed && self.list_parts().iter().all(|part| part.is_gone())
     }
 
