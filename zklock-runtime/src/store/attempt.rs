@@ -1,3 +1,5 @@
+//! Unique ids for attempts to acquire a lock.
+
 use std::sync::{
     LazyLock,
     atomic::{AtomicU64, Ordering},
@@ -5,15 +7,15 @@ use std::sync::{
 
 use uuid::Uuid;
 
-/// A new id of an attempt, which nothing else anywhere has.
+/// Returns a new, globally unique attempt id.
 ///
-/// Drawn once for the process and counted from there: to draw each of them asks the system, which costs as much as a good
-/// part of the rest of a call.
+/// The process draws one random UUID and counts up from it. Drawing each id at random would need a
+/// system call, which is a significant part of the cost of acquiring a lock.
 pub(crate) fn attempt() -> Uuid {
     static FIRST: LazyLock<(u64, u64)> = LazyLock::new(|| Uuid::new_v4().as_u64_pair());
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let (high, low) = *FIRST;
-    // The two highest bits of the lower half say which kind of uuid it is.
+    // Keep the two highest bits of the lower half, which encode the UUID variant.
     let random = low.wrapping_add(COUNT.fetch_add(1, Ordering::Relaxed)) & (u64::MAX >> 2);
     Uuid::from_u64_pair(high, random | (low & !(u64::MAX >> 2)))
 }

@@ -1,4 +1,14 @@
-//! Where locks live. Everything above knows only [`Store`].
+//! The stores that grant locks. The rest of the crate uses them only through the [`Store`] trait.
+//!
+//! - `memory` keeps locks within one process.
+//! - `queue` is the engine shared by `postgres`, `mysql`, `sqlite` and `redis`. Each of those four
+//!   only connects to its server and translates the engine's requests. `sql` has the code that the
+//!   three databases share.
+//! - `zookeeper` has its own queues and sessions.
+//!
+//! Every store keeps the same promises: one holder at a time (G1), no orphaned queue entries (G8),
+//! FIFO order for fair locks (G9) and bounded waits (G13). A store also issues the fencing tokens
+//! that G2 relies on, and ends a hold whose lock may have been lost (G7).
 
 use std::{fmt, future::Future, pin::Pin, sync::Arc};
 
@@ -37,116 +47,125 @@ pub use crate::observe::{Deletes, QueueEntry};
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// A place that grants locks.
+/// A source of locks, such as a database or a ZooKeeper ensemble.
 ///
-/// The futures are `'static` and may be polled from any thread and any runtime, or none: timers and I/O are the
-/// backend's own, on the thread of its `Locks`.
+/// The returned futures are `'static` and can be polled from any thread, with or without a runtime,
+/// because the store runs its timers and I/O on the background thread of its `Locks`.
 pub(crate) trait Store: fmt::Debug + Send + Sync {
-    /// Whether it keeps locks of this kind. It is asked for no others.
+    /// Returns whether the store supports this kind of lock. Callers never request other kinds.
     fn supports(&self, kind: Kind) -> bool {
         matches!(kind, Kind::Fair | Kind::Unfair)
     }
 
-    /// Stores the number of permits that counts for a path, or removes it.
+    /// Stores a number of permits that overrides the number declared by the callers of `path`.
+    /// `None` removes the override.
     fn set_permits(&self, _path: &LockPath, _permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
         Box::pin(async { Err(Error::Config { reason: "this store has no permits".to_owned() }) })
     }
 
-    /// Grants a lock that is free, where that can be known without a server. Whoever calls it takes what is granted in the
-    /// same breath, so the overseer is not told.
+    /// Grants a free lock immediately, if the store can do so without asking a server. The caller
+    /// receives the hold synchronously, so the overseer is not notified of the grant.
     ///
-    /// Errors: what `acquire` would say at once, but for `Busy`.
+    /// Returns the errors that `acquire` would return immediately, except for `Busy`.
     fn take(&self, path: LockPath, _options: LockOptions, _now: Tick) -> Result<Taken, Error> {
         Ok(Taken::NotYet(path))
     }
 
-    /// Said once, to a backend that `take`s: who is told of the ends of its holds.
+    /// Sets the overseer that is notified when a hold ends. It is called once, and matters only to
+    /// a store that implements `take`.
     fn overseen_by(&self, _overseer: Arc<dyn Overseer>) {}
 
-    /// Whether [`holder`](Self::holder) can tell. Of a backend that cannot, the holders are noted one by one.
+    /// Returns whether the store implements [`holder`](Self::holder). If it does not, the caller
+    /// has to record each holder itself.
     fn knows_holders(&self) -> bool {
         false
     }
 
-    /// Which hold of this process is on `path`, by its id.
+    /// Returns the id of the hold that this process has on `path`.
     fn holder(&self, _path: &LockPath) -> Option<u64> {
         None
     }
 
-    /// Waits in the queue of a path. Dropping the future withdraws: the contender goes away by itself, and a grant
-    /// that comes too late is given back.
+    /// Waits in the queue of a path until the lock is granted. Dropping the future removes the
+    /// queue entry, and releases the lock if it was granted in the meantime.
     ///
-    /// Errors: `Busy` when `wait_until` passes, `Unavailable` when it passes without a server, and whatever the
-    /// server refuses.
+    /// Returns `Busy` if `wait_until` passes, `Unavailable` if it passes while no server is
+    /// reachable, or the error with which the server rejected the request.
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>>;
 
-    /// Takes over the lock with a TTL whose contender has this id. Asked only of a backend that supports such locks. The hold
-    /// is set to detach when released, so that a caller who leaves does not end the lock.
+    /// Takes over the TTL lock whose contender has this id. It is called only on stores that
+    /// support TTL locks. The returned hold detaches instead of releasing, so a cancelled caller
+    /// does not end the lock.
     fn resume(&self, _request: Request, _id: uuid::Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
         Box::pin(async { Err(Error::Config { reason: "only locks on ZooKeeper can be resumed".to_owned() }) })
     }
 
-    /// The type of database whose transactions may be able to take locks by themselves.
+    /// Returns the sqlx database type whose transactions may be able to take this store's locks as
+    /// transaction locks.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn takes(&self) -> Option<std::any::TypeId> {
         None
     }
 
-    /// For a path whose lock such a transaction is to try, without waiting.
+    /// Reserves `path` so that a transaction can try to take its lock without waiting. Returns
+    /// `None` if the caller has to use the queue instead.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn reserve(&self, _path: &LockPath) -> Option<Reservation> {
         None
     }
 
-    /// The queue of a path as the server sees it, the holder first.
+    /// Returns the queue of a path as the server sees it, starting with the holder.
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>>;
 
-    /// Whose tokens are given out now, waiting for a server until `wait_until`.
+    /// Returns the ensemble that currently issues tokens. Waits for a server until `wait_until`.
     #[cfg(feature = "sqlx")]
     fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<Ensemble, Error>>;
 
-    /// What the fence row of a path is keyed by.
+    /// Returns the key of the fence row for `path`.
     #[cfg(feature = "sqlx")]
     fn fence_key(&self, path: &LockPath) -> String;
 
-    /// What the holders and waiters of all processes may still need of a fence table. `None` where the store cannot tell: then no
-    /// row is swept. Needs a Tokio runtime.
+    /// Returns which fence rows the holders and waiters of all processes may still need. If the
+    /// store cannot tell, it returns `None` and no row is swept. The future needs a Tokio runtime.
     #[cfg(feature = "sqlx")]
     fn in_use(&self) -> BoxFuture<Option<InUse>> {
         Box::pin(async { None })
     }
 
-    /// How the deletes of nodes fare.
+    /// Returns statistics on the removal of queue entries from the server.
     fn deletes(&self) -> Deletes;
 
-    /// Ends all that lives on the server, within a bound. Nothing is granted afterwards.
+    /// Removes this process's session and locks from the server, within a time limit. No lock is
+    /// granted afterwards.
     fn close(&self) -> BoxFuture<()>;
 }
 
-/// Everybody who holds or waits now is on one of `paths`, or gets a token of at least `tokens_from`.
+/// The fence rows that are still needed. Every current holder and waiter either uses one of `paths`
+/// or gets a token of at least `tokens_from`.
 #[cfg(feature = "sqlx")]
 pub(crate) struct InUse {
     pub(crate) ensemble: Ensemble,
-    /// As fence rows are keyed.
+    /// The paths that are in use, written as the keys of their fence rows.
     pub(crate) paths: Vec<String>,
     pub(crate) tokens_from: Option<crate::token::FencingToken>,
 }
 
-/// What came of [`Store::take`].
+/// The result of [`Store::take`].
 pub(crate) enum Taken {
     Granted(Arc<Hold>),
-    /// The path is to be asked for by `acquire`.
+    /// The lock was not granted immediately. The caller must request the path with `acquire`.
     NotYet(LockPath),
 }
 
-/// What is asked of a backend.
+/// A request for a lock.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) path: LockPath,
     pub(crate) options: LockOptions,
-    /// When to give up; when it is already past, one try is made.
+    /// The deadline for the grant. If it has already passed, the store tries once without waiting.
     pub(crate) wait_until: Tick,
-    /// Told of the grant before the caller takes it: a caller may be slow to come, and its limit runs meanwhile.
+    /// The overseer is notified of the grant before the caller receives it, because the hold's
+    /// timeout must run even if the caller's task is slow to be polled.
     pub(crate) overseer: Option<Arc<dyn Overseer>>,
 }
 

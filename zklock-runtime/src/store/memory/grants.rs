@@ -1,3 +1,5 @@
+//! Fencing tokens and attempt ids for in-memory locks.
+
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
@@ -13,16 +15,18 @@ use crate::{
     token::{Ensemble, FencingToken},
 };
 
-/// Numbers the grants.
+/// Issues the token and the attempt id of each grant.
 pub(super) struct Grants {
     last_number: u64,
-    /// What the clock on the wall showed at `start`, in microseconds.
+    /// The wall-clock time at `start`, in microseconds since the Unix epoch.
     wall: u64,
     start: Tick,
-    /// Random for each `Locks`, so that the names of its grants, which count from there, are none of another's: a system
-    /// call for each would be a good part of what an uncontended lock costs.
+    /// The last attempt id. It starts at a random value, so that ids differ between `Locks`
+    /// instances, and then counts up. A system call for each random id would be a large part of the
+    /// cost of an uncontended lock.
     last_attempt: u128,
-    /// Only with the clock of a test, which it carries to the holds.
+    /// An unlimited lease that passes the test clock on to the holds. It is `None` with the system
+    /// clock.
     validity: Option<Arc<Lease>>,
 }
 
@@ -38,14 +42,15 @@ impl Grants {
         }
     }
 
-    /// The next grant, and the number of its token.
+    /// Returns the next grant and the number of its token.
     pub(super) fn next(
         &mut self,
         now: Tick,
         path: LockPath,
         options: LockOptions,
     ) -> (Grant<Option<Arc<Lease>>>, u64) {
-        // Never from the clock of a test: tokens from the future would fence off later tests on the same database.
+        // Never derive tokens from a test clock. Tokens from the future would fence off later tests
+        // that use the same database.
         let number = self.number(if self.validity.is_some() { Tick::now() } else { now });
         let grant = Grant {
             path,
@@ -57,7 +62,8 @@ impl Grants {
         (grant, number)
     }
 
-    /// From the wall clock, so that a restart over the same database does not go back.
+    /// Returns the next token number. It follows the wall clock, so tokens keep increasing when the
+    /// process restarts and uses the same fence table.
     fn number(&mut self, now: Tick) -> u64 {
         let past = u64::try_from(now.since(self.start).as_micros()).unwrap_or(u64::MAX);
         self.last_number = self.wall.saturating_add(past).max(self.last_number.saturating_add(1));
@@ -89,7 +95,7 @@ mod tests {
         let late = grants.number(start + Duration::from_secs(1));
         assert!(first < second && second < late);
         assert_eq!(late, grants.wall + 1_000_000);
-        // What is begun after a restart is above all that was granted before it.
+        // After a restart, new numbers are higher than all numbers issued before.
         let mut restarted = Grants::new(&Clock::System);
         assert!(restarted.number(Tick::now() + Duration::from_secs(2)) > late);
     }

@@ -1,3 +1,10 @@
+//! A store that keeps locks in the memory of one process, for tests and single-instance services.
+//!
+//! It behaves like the other stores (G15): it grants in FIFO order (G9), removes cancelled waiters
+//! (G8) and issues increasing fencing tokens (G2). One mutex protects all state. `queue` holds the
+//! holders and waiters of one path, `grants` issues tokens and attempt ids, and `tree` rejects the
+//! nesting of paths that ZooKeeper would reject.
+
 mod grants;
 mod queue;
 mod tree;
@@ -31,7 +38,7 @@ use crate::{
     path::LockPath,
 };
 
-/// Locks of this process alone, with the semantics of the servers.
+/// A store whose locks exclude only the tasks of this process.
 pub(crate) struct Memory {
     table: Arc<Table>,
     timers: Arc<Timers>,
@@ -46,7 +53,7 @@ struct Table {
 
 struct State {
     queues: HashMap<LockPath, Queue>,
-    /// What `set_permits` has stored.
+    /// The numbers of permits stored by `set_permits`.
     permits: HashMap<LockPath, u32>,
     tree: Tree,
     grants: Grants,
@@ -100,7 +107,7 @@ impl Store for Memory {
     }
 
     fn overseen_by(&self, overseer: Arc<dyn Overseer>) {
-        // There is one, and it is said once.
+        // This method is called only once, so `set` cannot fail.
         let _ = self.table.overseer.set(overseer);
     }
 
@@ -171,7 +178,7 @@ impl Table {
             return Ok(Tried::Granted(hold));
         }
         let State { queues, last_waiter, .. } = &mut *state;
-        // It is there, since somebody else has it.
+        // The queue exists, because `take` has just found the lock taken.
         let queue = queues.get_mut(path).ok_or(Error::Closed)?;
         if request.wait_until <= now {
             return Ok(Tried::Busy(queue.describe_holder(&self.identity)));
@@ -184,7 +191,7 @@ impl Table {
         Ok(Tried::Waiting(Waiting { table: self.clone(), request: request.clone(), id, turn: Some(turn) }))
     }
 
-    /// Grants the lock if it is free and nobody is before us.
+    /// Grants the lock if it is available and no earlier caller is waiting.
     fn take(
         self: &Arc<Self>,
         state: &mut State,
@@ -221,7 +228,7 @@ impl Table {
         Ok(Taken::Granted(self.grant(queue, grants, path, options, now)))
     }
 
-    /// Makes the hold and notes it as the holder.
+    /// Creates a hold and records it as a holder of the queue.
     fn grant(
         self: &Arc<Self>,
         queue: &mut Queue,
@@ -236,7 +243,8 @@ impl Table {
         hold
     }
 
-    /// Changes the queue of a path, grants the lock to all whose turn it is then, and forgets the path when nobody is left.
+    /// Applies `change` to the queue of a path and grants the lock to every waiter that can now
+    /// hold it. Removes the queue if it has become empty.
     fn change(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, State>,
@@ -247,8 +255,8 @@ impl Table {
         let Entry::Occupied(mut place) = queues.entry(path.clone()) else { return };
         let queue = place.get_mut();
         change(queue);
-        // A grant that its waiter no longer takes is given back by its drop, which comes here again: it must not
-        // happen with the table locked.
+        // Collect the holds whose waiters have left, and drop them after unlocking. Dropping a hold
+        // releases it, which locks the state mutex again.
         let mut untaken = Vec::new();
         while let Some(waiter) = queue.pop_admitted(permits.get(path).copied()) {
             let hold = self.grant(queue, grants, path.clone(), waiter.request.options, self.clock.now());
@@ -293,17 +301,17 @@ impl Table {
     }
 }
 
-/// A place in the queue; dropped by a caller that goes away.
+/// A caller's wait for a lock. Dropping it removes the caller from the queue.
 struct Waiting {
     table: Arc<Table>,
     request: Arc<Request>,
     id: u64,
-    /// Until it has come, and been taken.
+    /// Receives the grant. It is `None` once the grant has been taken.
     turn: Option<oneshot::Receiver<Arc<Hold>>>,
 }
 
 impl Waiting {
-    /// Cancel-safe.
+    /// Waits for the grant. This method is cancel safe.
     async fn turn(&mut self) -> Result<Arc<Hold>, Error> {
         let Some(turn) = &mut self.turn else { return std::future::pending().await };
         let came = turn.await;
@@ -311,14 +319,15 @@ impl Waiting {
         came.map_err(|_| Error::Closed)
     }
 
-    /// Leaves the queue, unless the turn has come at this very moment.
+    /// Leaves the queue. Returns the hold if it was granted at the last moment.
     fn give_up(&mut self) -> Option<Arc<Hold>> {
         let mut turn = self.turn.take()?;
         let state = self.table.lock();
         turn.close();
         let came = turn.try_recv().ok();
         if came.is_none() {
-            // Readers behind a writer that gives up may hold now.
+            // Use `change`, because readers that waited behind a departing writer may now get the
+            // lock.
             self.table.change(state, &self.request.path, |queue| queue.leave(self.id));
         }
         came
@@ -327,7 +336,7 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        // What has been granted meanwhile is given back by its own drop.
+        // If the lock was granted in the meantime, dropping the hold releases it.
         drop(self.give_up());
     }
 }
@@ -337,7 +346,7 @@ impl Register for Table {
         self.overseer.get()
     }
 
-    /// The holder is gone: the next one's turn.
+    /// Removes the holder and grants the lock to the next waiters.
     fn take_out(self: Arc<Self>, hold: &Hold) {
         self.change(self.lock(), hold.path(), |queue| queue.release(hold.id()));
     }

@@ -1,3 +1,5 @@
+//! The holders and waiters of one in-memory lock.
+
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -7,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::{background::clock::Tick, hold::Hold, kind::Kind, store::Request};
 
-/// One path. It exists while somebody holds or waits.
+/// The state of one path. It exists only while the path has a holder or a waiter.
 pub(super) struct Queue {
     pub(super) fair: bool,
     holders: Holders,
@@ -15,9 +17,9 @@ pub(super) struct Queue {
 }
 
 enum Holders {
-    /// A mutex allocates nothing here.
+    /// An exclusive holder, stored inline so that a mutex needs no allocation.
     Sole(Holder),
-    /// With the kind that the latest of them declared.
+    /// Any number of readers or permits, with the kind that the most recent one declared.
     Shared(Kind, BTreeMap<u64, Holder>),
 }
 
@@ -25,7 +27,7 @@ const NOBODY: Holders = Holders::Shared(Kind::Read, BTreeMap::new());
 
 pub(super) struct Holder {
     pub(super) id: u64,
-    /// Of its token, which all else is the same for.
+    /// The number of the holder's token. The other parts of the token are the same for all holders.
     pub(super) number: u64,
     pub(super) function: &'static str,
     pub(super) since: Tick,
@@ -59,12 +61,12 @@ impl Queue {
         if let Holders::Sole(holder) = &self.holders { Some(holder.id) } else { None }
     }
 
-    /// Whether `kind` may hold beside those who do.
+    /// Returns whether a caller of this kind may hold the lock together with the current holders.
     pub(super) fn admits(&self, kind: Kind) -> bool {
         matches!(&self.holders, Holders::Shared(theirs, all) if kind.may_hold(all.len(), kind.shares_with(*theirs)))
     }
 
-    /// Takes the first waiter out, if it is its turn.
+    /// Removes and returns the first waiter if it may hold the lock now.
     pub(super) fn pop_admitted(&mut self, permits: Option<u32>) -> Option<Waiter> {
         while self.waiters.front()?.turn.is_closed() {
             self.waiters.pop_front();
@@ -73,7 +75,7 @@ impl Queue {
         if self.admits(kind.with_permits(permits)) { self.waiters.pop_front() } else { None }
     }
 
-    /// The number of permits that those in the queue declare.
+    /// Returns the number of permits that the current waiters or holders declare.
     pub(super) fn declared_permits(&self) -> Option<u32> {
         let waiting = self.waiters.iter().rev().map(|waiter| waiter.request.options.kind);
         let held = match &self.holders {
@@ -84,7 +86,7 @@ impl Queue {
         kinds.find_map(|kind| if let Kind::Permit(permits) = kind { Some(permits) } else { None })
     }
 
-    /// For one that is [admitted](Self::admits).
+    /// Adds a holder. The caller must have checked [`admits`](Self::admits).
     pub(super) fn add(&mut self, kind: Kind, holder: Holder) {
         match &mut self.holders {
             Holders::Shared(latest, all) if kind.is_shared() => {

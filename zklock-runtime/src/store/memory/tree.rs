@@ -1,22 +1,26 @@
+//! Enforces ZooKeeper's rule that no lock can be nested below an unfair lock.
+
 use std::collections::{HashMap, HashSet};
 
 use crate::{error::Error, kind::Kind, path::LockPath};
 
-/// What stands on which path, as the nodes of a server would: one that is an unfair lock cannot have others below it.
+/// Tracks which locked paths lie below others. On ZooKeeper an unfair lock is an ephemeral node,
+/// which cannot have children, and this store rejects the same combinations.
 ///
-/// Only who uses unfair locks pays for it.
+/// Tracking starts with the first unfair lock, so programs without unfair locks pay nothing.
 #[derive(Default)]
 pub(super) struct Tree(Option<Nodes>);
 
 #[derive(Default)]
 struct Nodes {
     unfair: HashSet<Box<str>>,
-    /// How many queues there are below a path.
+    /// The number of queues below each path.
     below: HashMap<Box<str>, usize>,
 }
 
 impl Tree {
-    /// To be called before the first unfair lock comes, with the paths that are there already, all fair.
+    /// Starts tracking, and must be called before an unfair lock is added. `there` lists the
+    /// existing paths, which are all fair locks at that point.
     pub(super) fn watch_over<'a, I: Iterator<Item = &'a LockPath>>(&mut self, there: impl FnOnce() -> I) {
         self.0.get_or_insert_with(|| there().fold(Nodes::default(), Nodes::with));
     }
@@ -72,7 +76,7 @@ impl Nodes {
     }
 }
 
-/// The paths above `path`, the root left out.
+/// Returns the ancestors of `path`, excluding the root.
 fn above(path: &LockPath) -> impl Iterator<Item = &str> {
     path.as_str().match_indices('/').skip(1).map(|(end, _)| &path.as_str()[..end])
 }

@@ -1,3 +1,22 @@
+//! Stores locks in MySQL or MariaDB tables, as a server for the [queue engine](super::queue).
+//!
+//! `address` creates the store, `connection` talks to the server, and `statements` builds the SQL.
+//! Row locks serialize the transactions that join a path (G1, G9). The server cannot send wakeups,
+//! so waiters poll.
+//!
+//! `tables.sql` defines these tables:
+//!
+//! - `zklock_server` has the ensemble id and the latest run of the tokens (see [`Token`]). It also
+//!   records which server and which start of that server the run belongs to, so that a restart
+//!   begins a new run (G2).
+//! - `zklock_ticket` has the last ticket of each bucket of paths.
+//! - `zklock_session` has a row for each process.
+//! - `zklock_line` has a row for each queue entry. Deleting a session deletes its entries, because
+//!   an entry without a session would block its path forever (G8).
+//! - `zklock_permits` has the stored numbers of permits.
+//! - `zklock_path` has the rows that transaction locks lock. Only the row lock matters, not the
+//!   existence of the row.
+
 mod text;
 
 use std::{
@@ -39,18 +58,12 @@ impl Home for Db {
     }
 }
 
-/// Locks at an address of its own.
+/// Returns the store for a database that was given by URL instead of by pool.
 pub(super) fn connect(options: MySqlConnectOptions) -> Connect {
     Connect::to(|migrate| MySql { options: Options::Own(Arc::new(options)), migrate })
 }
 
-/// `zklock_server`: whose tokens these are, and their last run (see [`Token`]), with the server and the start of it that the run is
-/// of. `zklock_ticket`: the last tickets, each of many paths.
-///
-/// `zklock_session`: a row for each process. `zklock_line`: one for each that holds or waits. It ends with its session, whoever
-/// removes that, since a place without a session would block its path for ever.
-///
-/// `zklock_path`: what transactions lock that take the lock of a path by themselves. That a row is there means nothing.
+/// The SQL that creates the lock tables.
 const TABLES: &str = "CREATE TABLE IF NOT EXISTS zklock_server (
     only_row tinyint NOT NULL PRIMARY KEY,
     ensemble binary(16) NOT NULL,
@@ -88,9 +101,10 @@ CREATE TABLE IF NOT EXISTS zklock_path (
     path varbinary(512) NOT NULL PRIMARY KEY
 ) ENGINE = InnoDB;";
 
-/// Locks in the rows of a MySQL or MariaDB database.
+/// The MySQL or MariaDB server of the queue engine.
 ///
-/// All is said in one message for a transaction: a client that is stopped in the middle keeps nobody waiting.
+/// Each transaction is sent as one message, so a client that is paused cannot leave a transaction
+/// open and block other clients.
 #[derive(Clone, Debug)]
 pub(super) struct MySql {
     options: Options<Db>,
@@ -121,11 +135,12 @@ impl Server for MySql {
             source: Some(Cause::new(error)),
         };
         let mut link = self.options.now().connect().await.map_err(|error| match number(&error) {
-            // No right to the database, a wrong password, no such database, a host that is not let in, an account that is locked.
+            // The codes mean: no access to the database, wrong password, unknown database, host not
+            // allowed, access denied, and account locked.
             Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118) => {
                 Error::Refused { path: None, reason: error.to_string() }
             }
-            // The driver lacks a feature that the login takes.
+            // sqlx was built without a feature that this login requires.
             _ if matches!(error, sqlx::Error::Configuration(_)) => {
                 Error::Config { reason: format!("cannot connect to {}: {error}", self.address()) }
             }
@@ -142,14 +157,14 @@ impl Server for MySql {
             _ if Self::is_refusal(&error) => {
                 Error::Refused { path: None, reason: format!("the tables of the locks: {error}") }
             }
-            // It does not understand what it is told, or has no such function.
+            // A syntax error or an unknown function means that the server is too old.
             Some(1064 | 1305) => Error::Config {
                 reason: format!(
                     "{} cannot keep locks, which takes MariaDB 10.6, MySQL 8.0 or a newer one: {error}",
                     self.address()
                 ),
             },
-            // Its log holds statements only.
+            // The server cannot write READ COMMITTED transactions to a statement-based binary log.
             Some(1665) => Error::Config {
                 reason: format!(
                     "{} cannot keep locks with binlog_format = STATEMENT; set it to MIXED or ROW: {error}",
@@ -188,7 +203,8 @@ impl Server for MySql {
             }
             rows => rows?,
         };
-        // What is locked of the paths that have a row.
+        // Find the paths that a transaction lock holds: their rows exist, but the `SKIP LOCKED`
+        // query did not return them.
         let mut taken: HashSet<&[u8]> = HashSet::new();
         for row in &rows {
             match row.try_get::<i64, _>(0)? {
@@ -220,7 +236,8 @@ impl Server for MySql {
             }
         }
         if tokens.are_missing {
-            // The server was started again since, or is another one behind the same address.
+            // The run is no longer valid, because the server restarted or another server took over
+            // the address. Start a new run.
             begin_run(link).await?;
         }
         let tries = kinds::tries(&exchange.joins);
@@ -232,7 +249,9 @@ impl Server for MySql {
         let behind: Vec<i64> =
             answer.standings.iter().filter(is_refused).map(|standing| standing.place).collect();
         if !behind.is_empty() {
-            // Before anybody is told, and by itself: a DELETE that looks for others in the line would wait for them.
+            // Delete the rejected entries before their callers get the error. This needs a separate
+            // transaction, because a DELETE that examined the other entries in the queue would wait
+            // for their row locks.
             let mut text = text::begin();
             text::leave(&mut text, session, &behind);
             run(link, text).await?;
@@ -308,7 +327,8 @@ impl Server for MySql {
     }
 
     fn is_passing(error: &sqlx::Error) -> bool {
-        // A deadlock of rows or of named locks, a row that was changed meanwhile, a statement that was stopped or took too long.
+        // The codes mean: row deadlock, named-lock deadlock, row changed since it was read, query
+        // interrupted, and statement timeout on MariaDB and on MySQL.
         is_locked(error) || matches!(number(error), Some(1213 | 3058 | 1020 | 1317 | 1969 | 3024))
     }
 
@@ -325,7 +345,7 @@ impl MySql {
         if !self.migrate {
             return Err(missing(""));
         }
-        // Whatever the default is.
+        // Override the access mode, because the server's default may be read-only.
         let text = format!("SET SESSION TRANSACTION READ WRITE; {TABLES}");
         match raw_sql(AssertSqlSafe(text)).execute(link).await {
             Ok(_) => Ok(()),
@@ -337,24 +357,27 @@ impl MySql {
     }
 }
 
-/// One message, which is one transaction. Locks that are not a transaction's last until it has ended.
+/// Appends COMMIT to `text` and sends the whole transaction as one message. Named locks belong to
+/// the connection, so the message releases them after the transaction has ended.
 async fn run(link: &mut MySqlConnection, text: String) -> sqlx::Result<Vec<MySqlRow>> {
     let ran = raw_sql(AssertSqlSafe(text + "COMMIT; DO RELEASE_ALL_LOCKS()")).fetch_all(&mut *link).await;
     if let Err(sqlx::Error::Database(_)) = &ran {
-        // The rest of the message was not looked at.
+        // After an error the server skips the rest of the message, so the transaction is still open
+        // and the named locks are still held.
         raw_sql("ROLLBACK; DO RELEASE_ALL_LOCKS()").execute(link).await?;
     }
     ran
 }
 
-/// Whose tokens are given out. A server that was started, or has taken over, since the last run begins another one.
+/// Returns the ensemble that issues the tokens. Starts a new run if the server has restarted or
+/// failed over since the last run began.
 async fn begin_run(link: &mut MySqlConnection) -> sqlx::Result<Ensemble> {
     let mut tries = 0;
     let rows = loop {
         let mut text = text::begin();
         text::begin_run(&mut text, Uuid::new_v4());
         match run(link, text).await {
-            // Several begin the first one.
+            // Processes that start the very first run at the same time can deadlock, so retry.
             Err(error) if number(&error) == Some(1213) && tries < 20 => tries += 1,
             rows => break rows?,
         }
@@ -362,7 +385,8 @@ async fn begin_run(link: &mut MySqlConnection) -> sqlx::Result<Ensemble> {
     rows.last().ok_or(sqlx::Error::RowNotFound).and_then(uuid).map(Ensemble::new)
 }
 
-/// Which of these places can be removed. Others may be gone, or somebody has locked their rows.
+/// Returns the entries that can be deleted without waiting. The remaining entries are already gone,
+/// or another transaction has locked their rows.
 async fn free(link: &mut MySqlConnection, session: Uuid, places: &[i64]) -> sqlx::Result<Vec<i64>> {
     let mut text = text::begin();
     text::free(&mut text, session, places);
@@ -373,22 +397,24 @@ fn uuid(row: &MySqlRow) -> sqlx::Result<Uuid> {
     Uuid::from_slice(row.try_get(1)?).map_err(|error| sqlx::Error::Decode(error.into()))
 }
 
-/// The token that a short id stands for, if the run is of this start of the server.
+/// Converts a `UUID_SHORT()` value to a token. Returns `None` if the run belongs to another start
+/// of the server.
 pub(crate) fn token(run: i64, started: Option<u64>, id: u64) -> sqlx::Result<Option<Token>> {
     Tokens { run: started.map(|started| (run, started)), ..Tokens::default() }.token(id)
 }
 
-/// What tokens are made of.
+/// Converts the `UUID_SHORT()` values in one reply to tokens.
 #[derive(Default)]
 struct Tokens {
-    /// The run, and the start of the server that it is of.
+    /// The current run, and the start of the server to which it belongs.
     run: Option<(i64, u64)>,
-    /// Somebody wanted one, and there is no run.
+    /// Whether a token could not be issued because there is no valid run.
     are_missing: bool,
 }
 
 impl Tokens {
-    /// The token that a short id of the server stands for.
+    /// Converts a `UUID_SHORT()` value to a token. Returns `None` if the run belongs to another
+    /// start of the server.
     fn token(&mut self, id: u64) -> sqlx::Result<Option<Token>> {
         match self.run {
             Some((run, started)) if id >> 24 == started => {
@@ -403,7 +429,8 @@ impl Tokens {
     }
 }
 
-/// `taken`: places on paths that a transaction has.
+/// Decodes the status of an entry. `taken` has the ids of the entries whose path is held by a
+/// transaction lock.
 fn standing(
     row: &MySqlRow,
     exchange: &Exchange,
@@ -422,19 +449,21 @@ fn standing(
     Ok(Standing { place, ticket: row.try_get(2)?, turn })
 }
 
-/// Somebody else has a row.
+/// Returns whether a statement failed because another transaction holds a row lock.
 fn is_locked(error: &sqlx::Error) -> bool {
     matches!(number(error), Some(1205 | 3572))
 }
 
-/// The number of a server's error; its five letter state is shared by many.
+/// Returns the server's error number. The SQLSTATE is of no use here, because many different errors
+/// share one.
 fn number(error: &sqlx::Error) -> Option<u16> {
     error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>().map(MySqlDatabaseError::number)
 }
 
 #[cfg(test)]
 mod tests {
-    /// One that is started again within its first second would give the same tokens.
+    /// A server that restarts within the second in which it started would repeat its `UUID_SHORT()`
+    /// values, and therefore its tokens.
     #[tokio::test]
     async fn g01_a_server_grants_nothing_in_the_second_of_its_start() {
         let server = zklock_testkit::MariaDb::start().await.unwrap();

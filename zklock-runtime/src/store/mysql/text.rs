@@ -1,6 +1,8 @@
-//! What is said to the server. Each message begins with [`begin`] and gets its COMMIT from whoever sends it.
+//! Builds the SQL messages for MySQL and MariaDB. Each message starts with [`begin`], and the
+//! connection appends the COMMIT.
 //!
-//! Rows of all statements come back in one list: the first column tells which statement they are of.
+//! The rows of all statements in a message arrive in one list, so the first column of each row is a
+//! tag that identifies its statement.
 
 use std::fmt::{Display, Write};
 
@@ -25,21 +27,25 @@ pub(super) const RUN: i64 = 5;
 pub(super) const PATH: i64 = 6;
 pub(super) const FREE_PATH: i64 = 7;
 
-/// Which server this is: another one after a fail-over.
+/// An expression that identifies the server. Its value changes after a failover.
 pub(crate) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)";
 
-/// Whatever the server and the role have as defaults. At this isolation each statement sees what was committed before it.
+/// Starts a transaction and overrides the defaults that the statements depend on. With READ
+/// COMMITTED, each statement sees everything that was committed before it started.
 pub(super) fn begin() -> String {
     "SET SESSION innodb_lock_wait_timeout = 2; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
      START TRANSACTION READ WRITE; "
         .to_owned()
 }
 
-/// Gives the ensemble's id. The new run is above the last one, and above all that were begun on a server that has lost them,
-/// as far as clocks are right. One process at a time looks whether there is a run.
+/// Starts a new run if there is no valid one, and selects the ensemble's id. A row lock lets only
+/// one process do this at a time. The new run is higher than the stored one and at least the
+/// current Unix time. If the clocks are right, it is therefore also higher than any run that the
+/// server has lost.
 ///
-/// It waits for the end of the second in which the server was started: one that is started again within it would give the same short
-/// ids. Servers that cannot pass over locked rows refuse the statement that does so.
+/// The message first waits until the second in which the server started is over, because a restart
+/// within that second would repeat the `UUID_SHORT()` values. The `SKIP LOCKED` query is there only
+/// to fail on servers that are too old to support it.
 pub(super) fn begin_run(text: &mut String, new: Uuid) {
     let _ = write!(
         text,
@@ -65,7 +71,8 @@ pub(super) fn open(text: &mut String, session: &Session) {
     );
 }
 
-/// With these `leaves`, which may be fewer than are wanted.
+/// Writes the statements of a batch. It removes `leaves` instead of the batch's own list, so that a
+/// retry can omit entries whose rows are locked.
 pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange, leaves: &[i64]) {
     let Exchange { beat, joins, looks, census, .. } = exchange;
     let id = Hex(session.as_bytes());
@@ -77,7 +84,8 @@ pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange, le
         );
     }
     if !leaves.is_empty() {
-        // The first one fails at once where the second would wait.
+        // Lock the rows with NOWAIT first. If another transaction has locked one, this fails
+        // immediately, whereas the DELETE would wait.
         let _ = write!(
             text,
             "SELECT {NOTHING}, COUNT(*) FROM {PLACES} WHERE session = {id} AND place IN ({leaves}) FOR UPDATE NOWAIT; ",
@@ -105,11 +113,13 @@ pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange, le
     }
 }
 
-/// Passes over the paths that a transaction has. Shared, so that those who look do not take each other for one. MariaDB skips what only
-/// MySQL understands, and the other way round.
+/// A locking clause that skips the paths held by transaction locks. It takes shared locks, so that
+/// concurrent status queries do not mistake each other for transaction locks. MariaDB and MySQL
+/// each execute only the versioned comment with their own syntax.
 const PROBE: &str = "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */ SKIP LOCKED";
 
-/// By their numbers alone: with a small table the server would rather read it as a whole, and wait for rows of others.
+/// Forces a lookup by entry id. The optimizer would otherwise scan a small table in full and wait
+/// for rows that other sessions have locked.
 const PLACES: &str = "zklock_line l FORCE INDEX (place)";
 
 pub(super) fn leave(text: &mut String, session: Uuid, places: &[i64]) {
@@ -117,7 +127,7 @@ pub(super) fn leave(text: &mut String, session: Uuid, places: &[i64]) {
     let _ = write!(text, "DELETE l FROM {PLACES} WHERE session = {id} AND place IN ({places}); ");
 }
 
-/// Which of the places nobody has locked.
+/// Selects those of `entries` whose rows no other transaction has locked.
 pub(super) fn free(text: &mut String, session: Uuid, places: &[i64]) {
     let (id, places) = (Hex(session.as_bytes()), numbers(places));
     let _ = write!(
@@ -126,9 +136,12 @@ pub(super) fn free(text: &mut String, session: Uuid, places: &[i64]) {
     );
 }
 
-/// Those who join a path wait for each other, since the order of tickets must be that of commits: they write the same row, which
-/// has the last ticket. There is one for many paths, so that none has to be made and removed for each. The rows are written in
-/// one order by all. On a cluster that lets two of them write, one fails at its COMMIT.
+/// Inserts the new entries. Transactions that join the same path update the same row of
+/// `zklock_ticket`, which serializes them so that tickets are committed in order. On a
+/// multi-primary cluster, one of two such transactions fails at COMMIT instead.
+///
+/// Many paths share one row, so no row has to be created and deleted per path. Every process
+/// updates the rows in sorted order, which prevents deadlocks.
 fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
     let mut buckets: Vec<u16> = joins.iter().map(|join| bucket(&join.path)).collect();
     buckets.sort_unstable();
@@ -158,9 +171,13 @@ fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
     text.push_str("; ");
 }
 
-/// It is the turn of the first, if no transaction has the path. None can take it until this one has ended: whoever does so then
-/// finds the place in the line. Short ids grow as long as a server runs, whatever is rolled back: their lower part is the
-/// token's number, and their upper part tells one start of the server from others.
+/// Queries the status of entries. An entry with no conflicting entry ahead is granted if no
+/// transaction lock holds its path. A named lock keeps transactions from taking the path until this
+/// one has ended, and after that they see the entry in the queue.
+///
+/// Tokens come from `UUID_SHORT()`, which keeps increasing while the server runs and is not
+/// affected by rollbacks. Its low 24 bits are the token's number, and its high bits identify the
+/// start of the server.
 fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &Rule) {
     let Rule { waits_for, disagrees } = rule;
     let _ = write!(
@@ -181,8 +198,9 @@ fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &
     );
 }
 
-/// Their places go with them. One that beats at this moment has its row locked, and is passed over. Since nobody joins without a
-/// beat, all places of one that does not are seen here.
+/// Deletes dead sessions, and their entries by cascade. A session that is writing a heartbeat has
+/// its row locked and is skipped. Adding an entry requires a heartbeat, so the delete sees every
+/// entry of the session.
 pub(super) fn bury(text: &mut String, dead: &[Beat]) {
     for Beat { session, number, .. } in dead {
         let id = Hex(session.as_bytes());
@@ -216,7 +234,8 @@ pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
     };
 }
 
-/// First the transaction that has the path. Whose it is cannot be seen.
+/// Queries whether a transaction lock holds the path, and then selects the queue entries. The
+/// server does not reveal which client owns the transaction.
 pub(super) fn inspect(text: &mut String, path: &LockPath) {
     let _ = write!(
         text,
@@ -230,19 +249,22 @@ pub(super) fn inspect(text: &mut String, path: &LockPath) {
     );
 }
 
-/// The name of the lock that whoever decides over a path has: a place in its line, or a transaction. It is a connection's, not a
-/// transaction's, and all databases of a server share these names.
+/// Returns an expression for the named lock that serializes decisions about a path, both grants to
+/// queue entries and attempts at a transaction lock. A named lock belongs to the connection, not
+/// the transaction. Its name includes the ensemble, because all databases of a server share one
+/// namespace.
 pub(crate) fn deciding(ensemble: &dyn Display, path: &dyn Display) -> String {
     format!("SHA2(CONCAT({ensemble}, {path}), 256)")
 }
 
-/// That others have the same number makes somebody wait, and nothing else.
+/// Returns the row of `zklock_ticket` that a path uses. Paths that share a row may wait for each
+/// other briefly, but their locks remain independent.
 fn bucket(path: &LockPath) -> u16 {
     let digest = Sha256::digest(path.as_str());
     u16::from_be_bytes([digest[0], digest[1]])
 }
 
-/// Bytes as a literal of which every character is known.
+/// Formats bytes as a hexadecimal literal, which needs no escaping.
 pub(super) struct Hex<'a>(pub(super) &'a [u8]);
 
 impl std::fmt::Display for Hex<'_> {
@@ -255,7 +277,8 @@ impl std::fmt::Display for Hex<'_> {
     }
 }
 
-/// Text that means the same whatever the settings of the server are, as long as the columns are.
+/// Formats text as a literal that does not depend on the SQL mode or the connection's character
+/// set. It truncates the text to 255 characters, which is the width of the columns.
 struct Words<'a>(&'a str);
 
 impl std::fmt::Display for Words<'_> {

@@ -1,7 +1,8 @@
-//! The statements of an exchange. `$1` is the session, where it is needed.
+//! The statements that execute a batch. Where a statement needs the session id, it is `$1`.
 //!
-//! A plan is made once, often while the tables are empty, and must be good when they are full. So no join is left to the planner:
-//! each row is looked up by its whole key.
+//! PostgreSQL plans a prepared statement once, often while the tables are empty, and the plan must
+//! still be fast when they are full. The statements therefore avoid joins and look up each row by
+//! its full key.
 
 use std::fmt::Write;
 
@@ -21,7 +22,7 @@ use crate::{
     },
 };
 
-/// The rows of the places `$2`, except for those that somebody has locked.
+/// Matches the rows of the entry ids in `$2`, skipping rows that another transaction has locked.
 const OURS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line WHERE session = $1 AND place = v.place \
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
@@ -68,8 +69,8 @@ pub(super) fn statements(session: Uuid, exchange: &Exchange) -> Vec<Statement> {
     all
 }
 
-/// Those who join a path wait for each other, since the order of tickets must be that of commits. The locks are taken in one
-/// order by all.
+/// Serializes the transactions that join the same path, so that tickets are committed in order.
+/// Every process takes these advisory locks in sorted order, which prevents deadlocks.
 fn take_turns(joins: &[Join]) -> Statement {
     let mut keys: Vec<i64> = joins.iter().map(|join| Keys::of(&join.path).joining).collect();
     keys.sort_unstable();
@@ -78,8 +79,9 @@ fn take_turns(joins: &[Join]) -> Statement {
     Statement { label: "turns", text, values: vec![array(keys)] }
 }
 
-/// A ticket is above those of its path even where the sequence has gone back, as after a move by logical replication, which does
-/// not copy it.
+/// Inserts the new entries. Each ticket is higher than the existing tickets of its path even if the
+/// sequence was reset, as happens after a move by logical replication, which does not copy
+/// sequences.
 fn join(session: &str, beat: i64, joins: &[Join]) -> Statement {
     let text = "INSERT INTO zklock_line (path, ticket, session, place, kind, function) \
          SELECT path, greatest(nextval('zklock_ticket'), nth + coalesce((SELECT ticket FROM zklock_line l \
@@ -100,8 +102,12 @@ fn join(session: &str, beat: i64, joins: &[Join]) -> Statement {
     Statement { label: "join", text: text.to_owned(), values }
 }
 
-/// It is the turn of the first, if no transaction has the path. Its lock is tried, and kept until the end of this one: whoever
-/// takes it next finds the place in the line.
+/// Queries the status of entries. An entry with no conflicting entry ahead is granted if no
+/// transaction lock holds its path.
+///
+/// To test for that, the statement tries the path's advisory lock and keeps it until this
+/// transaction ends. A transaction that gets the advisory lock afterwards is therefore sure to see
+/// the entry in the queue.
 fn look(session: &str, standing: &[(i64, &LockPath)], rule: &Rule) -> Statement {
     let Rule { waits_for, disagrees } = rule;
     let text = format!(
@@ -120,8 +126,9 @@ fn look(session: &str, standing: &[(i64, &LockPath)], rule: &Rule) -> Statement 
     Statement { label: "look", text, values: vec![session.to_owned(), places, keys] }
 }
 
-/// Removes the tries that `look` does not grant, before anybody sees them. A transaction that is in their way may be trying too, and
-/// would give way to them in turn.
+/// Extends `check` so that it deletes the try-once entries that it does not grant, before other
+/// transactions can see them. Otherwise a concurrent attempt at a transaction lock could see such
+/// an entry and give up too, and neither caller would get the lock.
 fn without_tries(mut look: Statement, tries: Vec<i64>) -> Statement {
     if !tries.is_empty() {
         look.text = format!(

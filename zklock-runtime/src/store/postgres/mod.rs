@@ -1,3 +1,20 @@
+//! Stores locks in PostgreSQL tables, as a server for the [queue engine](super::queue).
+//!
+//! `address` creates the store, `connection` talks to the server, and `statements`, `batch` and
+//! `prepared` build the SQL. Advisory locks serialize the transactions that join a path (G1, G9),
+//! and `NOTIFY` wakes the next waiter.
+//!
+//! `tables.sql` defines these objects:
+//!
+//! - `zklock_server` has the ensemble id and the latest run of the tokens (see [`Token`]).
+//! - `zklock_run` confirms that this run is still valid. The table is unlogged, so PostgreSQL
+//!   empties it after a crash or a failover, and a new run keeps the tokens increasing (G2).
+//! - `zklock_session` has a row for each process.
+//! - `zklock_line` has a row for each queue entry. Deleting a session deletes its entries, because
+//!   an entry without a session would block its path forever (G8).
+//! - `zklock_permits` has the stored numbers of permits, and the sequence `zklock_ticket` issues
+//!   tickets and token numbers.
+
 mod exchange;
 mod prepared;
 mod text;
@@ -45,16 +62,12 @@ impl Home for Db {
     }
 }
 
-/// Locks at an address of its own.
+/// Returns the store for a database that was given by URL instead of by pool.
 pub(super) fn connect(options: PgConnectOptions) -> Connect {
     Connect::to(|migrate| Postgres { options: Options::Own(Arc::new(options)), migrate })
 }
 
-/// `zklock_server`: whose tokens these are, and their last run (see [`Token`]). `zklock_run`: that this run goes on. The server
-/// empties it after a crash and when a standby takes over, since it is not logged.
-///
-/// `zklock_session`: a row for each process. `zklock_line`: one for each that holds or waits. It ends with its session, whoever
-/// removes that, since a place without a session would block its path for ever.
+/// The SQL that creates the lock tables.
 const TABLES: &str = r#"CREATE TABLE IF NOT EXISTS zklock_server (
     only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
     ensemble uuid NOT NULL,
@@ -87,20 +100,21 @@ CREATE TABLE IF NOT EXISTS zklock_permits (
 );
 CREATE SEQUENCE IF NOT EXISTS zklock_ticket;"#;
 
-/// Locks in the rows of a PostgreSQL database.
+/// The PostgreSQL server of the queue engine.
 ///
-/// All is said in the simple protocol, one message for a transaction: there is nothing that a pooler could send to two servers,
-/// and a client that is stopped in the middle keeps nobody waiting.
+/// Each transaction is sent as one message of the simple query protocol. A pooler therefore cannot
+/// split it between two server connections, and a client that is paused cannot leave a transaction
+/// open and block other clients.
 #[derive(Clone, Debug)]
 pub(super) struct Postgres {
     options: Options<Db>,
     migrate: bool,
 }
 
-/// One connection, which also hears what others notify us of.
+/// The dedicated connection, which also receives the notifications for this session.
 pub(super) struct Link {
     listener: PgListener,
-    /// The session that it hears of.
+    /// The session on whose channel the connection listens.
     listens_for: Option<Uuid>,
     prepared: Prepared,
 }
@@ -130,7 +144,7 @@ impl Server for Postgres {
             source: Some(Cause::new(error)),
         };
         let mut link = self.link().await.map_err(|error| match &error {
-            // A wrong password, a database that does not exist, a right that is missing.
+            // The login was rejected (class 28), or the database does not exist (3D000).
             sqlx::Error::Database(refused)
                 if refused.code().is_some_and(|code| code.starts_with("28") || code == "3D000") =>
             {
@@ -182,7 +196,9 @@ impl Server for Postgres {
                 text::ALIVE => answer.is_over = false,
                 text::STANDING => answer.standings.push(standing(&row, exchange, &mut has_run)?),
                 text::REMOVED => {
-                    // The stored number of permits may have changed since the look. A place without a row holds nothing.
+                    // The batch deleted this entry for disagreeing on the number of permits. If the
+                    // stored number changed between the two statements, the status query may have
+                    // granted the entry. Discard that grant, because the entry no longer has a row.
                     let place: i64 = row.try_get(1)?;
                     answer.standings.retain(|standing| {
                         standing.place != place || !matches!(standing.turn, Turn::Granted(_))
@@ -198,7 +214,8 @@ impl Server for Postgres {
             }
         }
         if !has_run {
-            // Behind a pooler the server may be another one than before.
+            // The run is no longer valid, so start a new one. Behind a pooler, the server can
+            // restart or change while this connection stays open.
             link.begin_run().await?;
         }
         Ok(answer)
@@ -250,7 +267,8 @@ impl Server for Postgres {
     async fn woken(&self, link: &mut Link, _: bool) -> sqlx::Result<Option<Standing>> {
         match link.listener.try_recv().await? {
             Some(_) => {
-                // One look answers them all.
+                // Discard the other buffered notifications, because one status query covers them
+                // all.
                 while link.listener.next_buffered().is_some() {}
                 Ok(None)
             }
@@ -259,7 +277,8 @@ impl Server for Postgres {
     }
 
     fn is_passing(error: &sqlx::Error) -> bool {
-        // A serialization failure, a deadlock, a lock that was waited for too long, a statement too, no room for more locks.
+        // The codes mean: serialization failure, deadlock, lock timeout, statement timeout, and no
+        // shared memory left for locks.
         code(error).is_some_and(|code| ["40001", "40P01", "55P03", "57014", "53200"].contains(&&*code))
     }
 
@@ -270,14 +289,16 @@ impl Server for Postgres {
 
 impl Postgres {
     async fn link(&self) -> sqlx::Result<Link> {
-        // The driver gives notifications to none but a listener, and a listener its connection from none but a pool.
+        // sqlx delivers notifications only to a `PgListener`, which can get its connection only
+        // from a pool. Create a private pool with one connection.
         let pool = PoolOptions::new()
             .max_connections(1)
             .max_lifetime(None)
             .idle_timeout(None)
             .test_before_acquire(false)
             .connect_lazy_with(PgConnectOptions::clone(&self.options.now()));
-        // A pool tries again while it is refused, and does not say so.
+        // A pool silently retries when the connection is refused. If connecting takes longer than
+        // 500 ms, connect directly as well to learn the real error.
         let why = async {
             sleep(Duration::from_millis(500)).await;
             match self.options.now().connect().await {
@@ -317,17 +338,18 @@ impl Postgres {
 }
 
 impl Link {
-    /// One message, which is one transaction.
+    /// Appends COMMIT to `text` and sends the whole transaction as one message.
     async fn run(&mut self, text: String) -> sqlx::Result<Vec<PgRow>> {
         let ran = raw_sql(AssertSqlSafe(text + "COMMIT")).fetch_all(&mut self.listener).await;
         if let Err(sqlx::Error::Database(_)) = &ran {
-            // The rest of the message was not looked at.
+            // After an error the server skips the rest of the message, including the COMMIT, so the
+            // transaction is still open.
             raw_sql("ROLLBACK").execute(&mut self.listener).await?;
         }
         ran
     }
 
-    /// Runs `text` and then the statements, as one transaction.
+    /// Runs `text` followed by `statements` as one transaction, preparing new statements first.
     async fn execute(&mut self, text: String, statements: &[Statement]) -> sqlx::Result<Vec<PgRow>> {
         let new = self.prepared.prepare(statements);
         if !new.is_empty() {
@@ -337,7 +359,9 @@ impl Link {
             }
         }
         match self.run(self.prepared.execute(text.clone(), statements)).await {
-            // No such statement: a pooler has chosen another connection. All was rolled back.
+            // The prepared statement does not exist, which means that a pooler switched server
+            // connections. The transaction was rolled back, so send it again with the full
+            // statements.
             Err(error) if code(&error).as_deref() == Some("26000") => {
                 self.prepared.give_up();
                 self.run(self.prepared.execute(text, statements)).await
@@ -346,7 +370,8 @@ impl Link {
         }
     }
 
-    /// Whose tokens are given out. A server that was started, or has taken over, since the last run begins another one.
+    /// Returns the ensemble that issues the tokens. Starts a new run if the server has restarted or
+    /// failed over since the last run began.
     async fn begin_run(&mut self) -> sqlx::Result<Ensemble> {
         let mut text = text::begin();
         text::begin_run(&mut text, Uuid::new_v4());
@@ -354,7 +379,8 @@ impl Link {
         rows.last().ok_or(sqlx::Error::RowNotFound).and_then(uuid).map(Ensemble::new)
     }
 
-    /// Some servers that speak like PostgreSQL answer to advisory locks, and do nothing.
+    /// Returns whether advisory locks work. Some PostgreSQL-compatible servers accept the functions
+    /// without locking anything.
     async fn check_locks(&mut self) -> sqlx::Result<bool> {
         let mut text = text::begin();
         text::check_locks(&mut text);
@@ -387,11 +413,12 @@ pub(crate) fn token(run: i64, number: i64) -> sqlx::Result<Token> {
     Ok(Token { run, number: number.unsigned_abs() })
 }
 
-/// The advisory locks of a path. That others have the same number makes somebody wait, and nothing else.
+/// The keys of the two advisory locks of a path. A hash collision with another path causes extra
+/// waiting, but never a wrong grant.
 pub(crate) struct Keys {
-    /// Held by whoever joins the line, for as long as the message runs.
+    /// The lock that a transaction holds while it adds an entry to the path's queue.
     joining: i64,
-    /// Held by a transaction that has the path.
+    /// The lock that serves as the path's transaction lock.
     pub(crate) held: i64,
 }
 

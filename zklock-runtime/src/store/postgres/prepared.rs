@@ -1,22 +1,27 @@
-//! Statements that the server plans once for a connection: planning those of an exchange takes longer than running them.
+//! Prepares statements once per connection, because planning the statements of a batch takes longer
+//! than running them.
 //!
-//! By `PREPARE` and `EXECUTE`, since the driver's own prepared statements take a round trip each.
+//! It uses the SQL commands `PREPARE` and `EXECUTE`, because sqlx's prepared statements would need
+//! one round trip each.
 
 use std::{collections::HashMap, fmt::Write};
 
 use sha2::{Digest, Sha256};
 
 pub(super) struct Statement {
-    /// Part of its name, for those who read the server's log.
+    /// A word that appears in the statement's name, to make the server's log readable.
     pub(super) label: &'static str,
-    /// Ours, never a user's. Each `$` in it begins one of `$1` to `$9`.
+    /// The SQL, which never contains user input. Every `$` in it must start a parameter from `$1`
+    /// to `$9`.
     pub(super) text: String,
-    /// A literal for each parameter.
+    /// An SQL literal for each parameter.
     pub(super) values: Vec<String>,
 }
 
 impl Statement {
-    /// Follows from the text: behind a pooler another release may have prepared on the same connection.
+    /// Derives the name from a hash of the SQL. Behind a pooler, another zklock version may have
+    /// prepared different SQL on the same server connection, so a fixed name could run the wrong
+    /// statement.
     fn name(&self) -> String {
         let digest = Sha256::digest(&self.text)[..8].iter().fold(0, |all, byte| all << 8 | u64::from(*byte));
         format!("zklock_{}_{digest:x}", self.label)
@@ -33,16 +38,17 @@ impl Statement {
     }
 }
 
-/// What one connection has prepared.
+/// The statements that have been prepared on one connection.
 #[derive(Default)]
 pub(super) struct Prepared {
-    /// By their texts.
+    /// Maps the SQL of each statement to its name.
     names: HashMap<String, String>,
     is_given_up: bool,
 }
 
 impl Prepared {
-    /// What prepares those that are new; empty if there are none. If that fails, [`Self::give_up`].
+    /// Returns the `PREPARE` commands for the statements that are not prepared yet, or an empty
+    /// string. If the commands fail, the caller must call [`Self::give_up`].
     pub(super) fn prepare(&mut self, statements: &[Statement]) -> String {
         let mut message = String::new();
         for statement in statements {
@@ -55,7 +61,7 @@ impl Prepared {
         message
     }
 
-    /// From now on statements are sent in full.
+    /// Stops using prepared statements on this connection, and sends the full SQL from now on.
     pub(super) fn give_up(&mut self) {
         *self = Self { names: HashMap::new(), is_given_up: true };
     }

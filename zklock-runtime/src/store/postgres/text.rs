@@ -1,6 +1,8 @@
-//! What is said to the server. Each message begins with [`begin`] and gets its COMMIT from whoever sends it.
+//! Builds the SQL messages for PostgreSQL. Each message starts with [`begin`], and the connection
+//! appends the COMMIT.
 //!
-//! Rows of all statements come back in one list: the first column tells which statement they are of.
+//! The rows of all statements in a message arrive in one list, so the first column of each row is a
+//! tag that identifies its statement.
 
 use std::fmt::Write;
 
@@ -23,22 +25,29 @@ pub(super) const PLACE: i32 = 3;
 pub(super) const BEAT: i32 = 4;
 pub(super) const REMOVED: i32 = 5;
 
-/// When the server was started: another number for each one that can be behind an address, and after each start.
+/// The server's start time in microseconds. It changes with every restart, and differs between the
+/// servers that can be behind one address.
 pub(crate) const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
 
-/// The run of the tokens, if it goes on. It does not after a crash, which may take the last numbers back and leaves the server's
-/// start as it was: then `zklock_run` is empty. Nor in a restored copy, where that table may be full: there the start differs.
+/// Returns a subquery for the current run of the tokens, which is NULL if that run is no longer
+/// valid.
+///
+/// A crash can lose the latest token numbers without changing the server's start time, but it
+/// empties `zklock_run`. A restored copy may still have the row in `zklock_run`, but it has another
+/// start time.
 pub(super) fn run() -> String {
     format!(
         "(SELECT run FROM zklock_run WHERE run = (SELECT run FROM zklock_server WHERE only_row) AND started = {STARTED})"
     )
 }
 
-/// Whatever the role and the database have as defaults.
+/// Starts a transaction and overrides every default of the role or database that the statements
+/// depend on.
 ///
-/// The tables are so often empty when the server counts their rows that it would later read them as a whole, if that were not
-/// turned off. Where there is no other way, as in a table of one row, that looks so expensive to the server that it would compile
-/// the statement to machine code first, which takes a second. A bitmap scan would read rows that are long gone again and again.
+/// Sequential scans are disabled because the tables are often empty when they are analyzed, and the
+/// planner would then keep scanning them when they are full. JIT is disabled because an unavoidable
+/// sequential scan now looks so expensive that it would trigger a second of compilation. Bitmap
+/// scans are disabled because they would read dead rows again and again.
 pub(super) fn begin() -> String {
     "BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL synchronous_commit = on; \
      SET LOCAL lock_timeout = 2000; SET LOCAL enable_seqscan = off; \
@@ -46,13 +55,17 @@ pub(super) fn begin() -> String {
         .to_owned()
 }
 
-/// Creates tables. Two that do so at once would fail on the server's own catalogue.
+/// Creates the tables under an advisory lock, because concurrent `CREATE TABLE` statements conflict
+/// in the system catalog.
 pub(super) fn create(text: &mut String, tables: &str) {
     let _ = write!(text, "SELECT {NOTHING}, pg_advisory_xact_lock(7811041735130238); {tables} ");
 }
 
-/// Gives the ensemble's id. The new run is above the last one, and above all that were begun on a server that has lost them,
-/// as far as clocks are right. One process at a time looks whether there is a run.
+/// Starts a new run if there is no valid one, and selects the ensemble's id. A row lock lets only
+/// one process do this at a time.
+///
+/// The new run is higher than the stored one and at least the current Unix time. If the clocks are
+/// right, it is therefore also higher than any run that the server has lost.
 pub(super) fn begin_run(text: &mut String, new: Uuid) {
     let _ = write!(
         text,
@@ -86,12 +99,15 @@ pub(super) fn open(text: &mut String, session: &Session) {
     );
 }
 
-/// Before anything else of a transaction, so that nothing is missed that comes after it.
+/// Subscribes to the session's channel. This must come first in the transaction, so that no wakeup
+/// for a later change is missed.
 pub(super) fn listen(text: &mut String, session: Uuid) {
     let _ = write!(text, "LISTEN zklock_{}; ", session.simple());
 }
 
-/// Wakes who is next behind places that are `gone`; behind a permit so many as there are permits. The session `own` needs no waking.
+/// Completes the CTE `gone`, which deletes entries, with a query that notifies the session of the
+/// next entry on each path. For a semaphore it notifies as many entries as there are permits. The
+/// session `own` is skipped, because it checks its entries anyway.
 pub(super) fn wake_next(gone: &str, own: Option<&str>) -> String {
     let own = own.map(|own| format!("WHERE next.session <> {own}")).unwrap_or_default();
     format!(
@@ -102,8 +118,9 @@ pub(super) fn wake_next(gone: &str, own: Option<&str>) -> String {
     )
 }
 
-/// One that beats at this moment has its row locked, and is passed over. Since nobody joins without a beat, all places of one that
-/// does not are seen here.
+/// Deletes dead sessions and their entries. A session that is writing a heartbeat has its row
+/// locked and is skipped. Adding an entry requires a heartbeat, so this statement sees every entry
+/// of the sessions that it deletes.
 pub(super) fn bury(text: &mut String, dead: &[Beat]) {
     let dead =
         list(dead, |text, Beat { session, number, .. }| write!(text, "('{session}'::uuid, {number}::int8)"));
@@ -139,7 +156,9 @@ pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
     };
 }
 
-/// First the transaction that has the path, as far as we may see whose it is. One that only tries is gone in no time.
+/// Selects the holder of the path's transaction lock, with the details that this role may see, and
+/// then the queue entries. A transaction that only attempts the lock can appear too, but only for a
+/// moment.
 pub(super) fn inspect(text: &mut String, path: &LockPath) {
     let key = Keys::of(path).held.cast_unsigned();
     let (class, object, path) = (key >> 32, key & u64::from(u32::MAX), Quoted(path.as_str()));
@@ -157,7 +176,8 @@ pub(super) fn inspect(text: &mut String, path: &LockPath) {
     );
 }
 
-/// Text that means the same whatever the server takes a backslash for.
+/// Formats text as an escape string literal, which has the same meaning under every
+/// `standard_conforming_strings` setting.
 pub(super) struct Quoted<'a>(pub(super) &'a str);
 
 impl std::fmt::Display for Quoted<'_> {
@@ -167,7 +187,7 @@ impl std::fmt::Display for Quoted<'_> {
             match character {
                 '\'' => f.write_str("''")?,
                 '\\' => f.write_str("\\\\")?,
-                // No text of a database can hold it.
+                // PostgreSQL text cannot contain NUL.
                 '\0' => f.write_char('\u{fffd}')?,
                 other => f.write_char(other)?,
             }

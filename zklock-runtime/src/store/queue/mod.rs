@@ -1,9 +1,18 @@
-//! Locks on a server that keeps a line for each path and a heartbeat for each process: a database, or Redis.
+//! The lock engine for servers that store a queue per path and a heartbeat per process: the SQL
+//! databases and Redis. Each of them implements [`Server`].
 //!
-//! Waiting, hand-over in memory, leases and the removal of dead processes are here, once. A store implements [`Server`].
+//! A process uses one connection for its heartbeats and for the requests of all its tasks. Requests
+//! that arrive while a batch is in flight go into the next batch.
 //!
-//! One connection a process carries everything: heartbeats, and what all of its tasks want. What they want while a request is on
-//! its way travels in the next one.
+//! - `state` tracks this process's queue entries, builds batches, applies replies and hands locks
+//!   from task to task in memory. It does no I/O, and it keeps the FIFO order (G9).
+//! - `shared` puts that state behind a mutex, and `waiters` is the side of it that callers use. A
+//!   cancelled waiter removes its entry (G8), and every wait has a deadline (G13).
+//! - `driver` is the background task that sends batches and heartbeats and reconnects. `session`
+//!   opens the sessions that it uses.
+//! - `expiry` ends this process's holds when its lease runs out (G1, G7) and detects dead processes
+//!   (G8).
+//! - `reservation` and `standby` coordinate the queue with transaction locks.
 
 mod line;
 mod others;
@@ -41,10 +50,10 @@ use self::reservation::Reservation;
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 
-/// How long the answer to an errand is waited for.
+/// How long a caller waits for the reply to an admin request.
 const ERRAND: Duration = Duration::from_secs(10);
 
-/// The locks of one process on such a server.
+/// The [`Store`] that this engine implements for one process.
 struct Queued {
     table: Arc<Table>,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -54,7 +63,7 @@ struct Queued {
     timers: Arc<Timers>,
     lease: Duration,
     outage_wait: Option<Duration>,
-    /// Its other end is dropped when the session is closed.
+    /// The driver drops the sender of this channel after it has closed the session.
     running: watch::Receiver<()>,
 }
 
@@ -70,7 +79,8 @@ impl Queued {
         let (server, timers) = (Arc::new(server), background.timers().clone());
         #[cfg(feature = "sqlx")]
         let asked = server.clone();
-        // All of it on our own thread: a connection dies with the runtime that it was made on.
+        // Connect on the background thread, because a connection stops working when the runtime
+        // that created it shuts down.
         background.handle().spawn(async move {
             let asked = Tick::now();
             let opening = tokio::time::timeout(connect_timeout, Session::open(&*server, &identity, lease));
@@ -85,7 +95,8 @@ impl Queued {
             let Session { id, validity, ensemble, .. } = &session;
             let table = Table::new(identity, server.address(), *id, validity.clone(), *ensemble);
             if started.send(Ok(table.clone())).is_err() {
-                // Whoever wanted it went away: the session is closed at once.
+                // The caller cancelled the connect, so make the driver close the session
+                // immediately.
                 table.close();
             }
             let keep = Keeper::new(server, table.clone(), lease).run(session);
@@ -124,7 +135,8 @@ impl Queued {
     }
 }
 
-/// On a connection of its own: a long list must not delay heartbeats.
+/// Lists the paths that have queue entries. It opens a separate connection so that a long list
+/// cannot delay heartbeats.
 #[cfg(feature = "sqlx")]
 async fn in_use<S: Server>(server: Arc<S>) -> Option<super::InUse> {
     let (mut link, ensemble) = server.connect().await.ok()?;
@@ -147,7 +159,7 @@ impl Store for Queued {
         Box::pin(async move {
             let now = Tick::now();
             let once = request.wait_until <= now;
-            // The answer to one try is waited for.
+            // A call that tries only once still needs time for one round trip to the server.
             let until = if once { now + SILENCE } else { request.wait_until };
             let mut waiting = table.wait(request, once)?;
             let outage =
@@ -206,7 +218,7 @@ impl Store for Queued {
         self.table.close();
         let mut running = self.running.clone();
         Box::pin(async move {
-            // Nothing is ever sent.
+            // The channel carries no values, so this loop ends when the driver drops the sender.
             while running.changed().await.is_ok() {}
         })
     }
@@ -218,26 +230,26 @@ impl fmt::Debug for Queued {
     }
 }
 
-/// Opens the locks of a store, once.
+/// A configured store that has not connected yet.
 #[cfg_attr(not(feature = "sqlx"), allow(unreachable_pub, reason = "`LockDatabase` needs it public"))]
 pub struct Connect(Box<Open>);
 
 type Open = dyn FnOnce(Arc<Background>, Settings) -> BoxFuture<Connected> + Send + Sync;
 type Connected = Result<Arc<dyn Store>, Error>;
 
-/// What the builder says.
+/// The settings from `LocksBuilder` that the engine needs.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) lease: Duration,
     pub(crate) connect_timeout: Duration,
     pub(crate) identity: Arc<str>,
     pub(crate) outage_wait: Option<Duration>,
-    /// Whether missing tables are created.
+    /// Whether zklock creates missing tables.
     pub(crate) migrate: bool,
 }
 
 impl Connect {
-    /// `server` is told whether to create missing tables.
+    /// Wraps a function that builds the server. Its argument says whether to create missing tables.
     pub(crate) fn to<S: Server>(server: impl FnOnce(bool) -> S + Send + Sync + 'static) -> Self {
         Self(Box::new(|background, settings| {
             let server = server(settings.migrate);

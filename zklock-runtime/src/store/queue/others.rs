@@ -1,4 +1,5 @@
-//! Who is dead among the other processes.
+//! Session expiry: detects dead processes, and ends this process's holds when its own lease runs
+//! out.
 
 use std::collections::HashMap;
 
@@ -7,29 +8,31 @@ use uuid::Uuid;
 use super::server::Beat;
 use crate::background::clock::Tick;
 
-/// When each session was first seen at the beat that it still has.
+/// Records the heartbeat counter of every other session and the time when that value was first
+/// seen.
 ///
-/// Only our own clock is read, and only how long a beat stands still: neither the server's clock nor another machine's can make
-/// a living process look dead.
+/// Expiry depends only on how long a counter stays unchanged by this process's clock. A wrong clock
+/// on the server or on another machine therefore cannot make a live process appear dead.
 #[derive(Debug, Default)]
 pub(super) struct Others {
     seen: HashMap<Uuid, (i64, Tick)>,
 }
 
 impl Others {
-    /// Takes in what the server has answered between `asked` and `answered`. Gives those whose beats have not moved for their
-    /// whole lease.
+    /// Records the heartbeats that the server read at some time between `asked` and `replied`.
+    /// Returns those that have not changed for their whole session timeout.
     pub(super) fn heard(&mut self, beats: Vec<Beat>, own: Uuid, asked: Tick, answered: Tick) -> Vec<Beat> {
         let mut last = std::mem::take(&mut self.seen);
         let mut dead = Vec::new();
         for beat in beats.into_iter().filter(|beat| beat.session != own) {
             let since = match last.remove(&beat.session) {
                 Some((number, since)) if number == beat.number => since,
-                // It may have been read at any moment until now.
+                // The server may have read this new value as late as `replied`, so count from then.
                 _ => answered,
             };
             self.seen.insert(beat.session, (beat.number, since));
-            // This time it was read after `asked`.
+            // The server read the value again no earlier than `asked`, so it has been unchanged at
+            // least until then.
             if asked.since(since) >= beat.lease {
                 dead.push(beat);
             }
@@ -37,7 +40,8 @@ impl Others {
         dead
     }
 
-    /// The server was away, so that nobody could beat: all get their time once more.
+    /// Restarts every session's timeout. This is needed after an outage, during which no process
+    /// could send heartbeats.
     pub(super) fn forget(&mut self) {
         self.seen.clear();
     }
@@ -71,7 +75,8 @@ mod tests {
         };
         assert_eq!(hear(1, 0, 3), []);
         assert_eq!(hear(2, 9, 9), []);
-        // Ten seconds after it was asked for, nine after it may have been read.
+        // The counter was first requested more than ten seconds ago, but it is known to be
+        // unchanged only from second 3 to second 12.
         assert_eq!(hear(3, 12, 20), []);
         assert_eq!(hear(4, 13, 13), [beat(dead, 7)]);
     }

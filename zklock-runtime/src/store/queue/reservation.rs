@@ -1,8 +1,10 @@
-//! The second form of a lock: taken by the transaction that needs it, and freed by its end.
+//! Support for transaction locks, which the caller's own transaction takes and its COMMIT or
+//! ROLLBACK releases.
 //!
-//! It is a lock of the database on the path, held by the transaction itself, so it costs no transaction of its own. It is taken only
-//! where nobody stands in the path's line, and whoever comes to the front of the line waits until no transaction has it. So the
-//! two forms exclude each other, and neither waits for the other on a connection.
+//! A transaction lock is a database lock on the path, so it needs no extra transaction. A
+//! transaction takes it only if the path's queue is empty, and the first entry of a queue is
+//! granted only when no transaction holds the path. The two forms therefore exclude each other, and
+//! neither blocks a connection while it waits for the other.
 
 use std::sync::Arc;
 
@@ -12,7 +14,8 @@ use super::{
 };
 use crate::path::LockPath;
 
-/// The right to try it for a path. One task of a process has it at a time: others stand in line.
+/// The right to attempt a transaction lock on a path. Only one task of the process has this right
+/// at a time, and the other tasks wait in the queue.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     pub(crate) table: Arc<Table>,
@@ -26,12 +29,13 @@ impl Reservation {
         Some(Self { table: table.clone(), path: path.clone(), expected })
     }
 
-    /// Whoever of this process gets in line during the try puts `standby` there first.
+    /// Preserves the caller's position. If another task of this process starts to wait for the path
+    /// during the attempt, it first puts `standby` into the queue.
     pub(crate) fn keep_turn(&self, standby: &Arc<Standby>) {
         self.table.keep_turn(&self.path, standby);
     }
 
-    /// No transaction tries it again during this session.
+    /// Disables transaction locks for the rest of this session.
     pub(crate) fn mark_unfit(&self) {
         self.table.mark_unfit(self.expected.session);
     }

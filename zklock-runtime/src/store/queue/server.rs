@@ -1,3 +1,5 @@
+//! The interface between the queue engine and a server, and the messages that they exchange.
+
 use std::{fmt, future::Future, time::Duration};
 
 use uuid::Uuid;
@@ -10,54 +12,60 @@ use crate::{
     token::{Ensemble, FencingToken},
 };
 
-/// What a server must do to keep locks. Everything else (who waits in this process, what is handed over
-/// in memory, how long a session counts, who is dead) is decided above, for all servers alike.
+/// The operations that a server must provide to store locks. The engine does everything else in the
+/// same way for all servers: local waiting, handover in memory, leases and the detection of dead
+/// processes.
 ///
-/// There are two tables. One has a row for each **session**, which is one process. The other has a row for each **place**
-/// in the line of a path: the session, its number there, and a **ticket**, which gives the order. Who holds the lock follows
-/// from those ahead by [`Kind::may_hold`], unless a transaction has it.
+/// A server keeps two tables. One has a row for each **session**, which represents one process. The
+/// other has a row for each **entry** in the queue of a path. An entry consists of its session, its
+/// id within that session, and a **ticket** that defines the order. [`Kind::may_hold`] decides from
+/// the entries ahead whether an entry holds the lock, unless a transaction lock holds the path.
 ///
-/// # What must be true
+/// # Requirements
 ///
-/// - Each function is one transaction. It has taken effect for good when the answer is there, or not at all, and it says its
-///   isolation, since a role may have another default.
-/// - Tickets of a path become visible in their order: a place with a lower ticket is never committed after one with a higher
-///   ticket. Otherwise both would believe to be the first. Let those who join one path wait for each other.
-/// - No clock of the server or of another machine decides anything.
-/// - It relies on no state of the connection between two calls: the link may lead through a pooler.
+/// - Each method is one transaction, which is either durable when the reply arrives or has no
+///   effect. It sets its isolation level explicitly, because a role may have another default.
+/// - The tickets of a path become visible in order: an entry is never committed after an entry with
+///   a higher ticket. Otherwise both could see themselves as first. Transactions that join the same
+///   path must therefore be serialized.
+/// - No decision depends on the clock of the server or of another machine.
+/// - No method relies on connection state left by an earlier call, because the connection may go
+///   through a pooler.
 pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
-    /// A connection of our own. The service's pool may be used up by those who wait for us.
+    /// A dedicated connection. The application's pool is not used, because tasks that wait for a
+    /// lock may have exhausted it.
     type Link: Send;
     type Error: Failure;
 
-    /// Whether an exchange is sent within one short poll, so that whoever releases a lock can [do that](super::relay) on its own
-    /// thread.
+    /// Whether a batch can be sent within one short poll. If so, a task that releases a lock [sends
+    /// the batch](super::relay) from its own thread.
     const IS_RELAYED: bool = false;
 
-    /// The type of database whose transactions can take these locks by themselves, if there is one.
+    /// Returns the sqlx database type whose transactions can take these locks as transaction locks,
+    /// if there is one.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn takes() -> Option<std::any::TypeId> {
         None
     }
 
-    /// Names the server in errors, without a password.
+    /// Describes the server for error messages. The text never contains a password.
     fn address(&self) -> String;
 
-    /// Connects, creates the tables where they are missing and allowed to be created, and tells whose tokens are given out.
-    /// The first process ever makes the ensemble's id, at random.
+    /// Connects, creates missing tables if that is allowed, and returns the ensemble that issues
+    /// the tokens. The first process that ever connects generates the ensemble's id at random.
     ///
-    /// Errors: [`Error::Config`] for a server that cannot keep locks, [`Error::Refused`] for a missing right,
-    /// [`Error::Unavailable`].
+    /// Returns [`Error::Config`] if the server cannot store locks, [`Error::Refused`] if a
+    /// privilege is missing, and [`Error::Unavailable`] if the server cannot be reached.
     fn connect(&self) -> impl Future<Output = Result<(Self::Link, Ensemble), Error>> + Send;
 
-    /// Adds the row of a session, which starts at beat zero.
+    /// Inserts the row of a new session, with its heartbeat counter at zero.
     fn open(
         &self,
         link: &mut Self::Link,
         session: &Session,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Does all that an [`Exchange`] asks for, in the order of its fields.
+    /// Executes the parts of a [`Batch`] in the order of its fields.
     fn exchange(
         &self,
         link: &mut Self::Link,
@@ -65,22 +73,23 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         exchange: &Exchange,
     ) -> impl Future<Output = Result<Answer, Self::Error>> + Send;
 
-    /// Removes sessions, and all their places, whose beats are still as they were seen. One that is beating at this very
-    /// moment is left alone, and not waited for.
+    /// Removes the `dead` sessions and their entries, provided that their heartbeat counters still
+    /// have the observed values. A session that is writing a heartbeat right now is skipped without
+    /// waiting for it.
     fn bury(
         &self,
         link: &mut Self::Link,
         dead: &[Beat],
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Removes the session and all its places, whatever its beat.
+    /// Removes the session and all its entries, regardless of its heartbeat counter.
     fn close(
         &self,
         link: &mut Self::Link,
         session: Uuid,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Changes who may hold a path.
+    /// Downgrades a writer, or changes the stored number of permits of a path.
     fn amend(
         &self,
         link: &mut Self::Link,
@@ -88,21 +97,26 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         amendment: &Amendment,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// All paths that have a line; `None` after an error. Every later token, of whatever path, must be above those given out before.
+    /// Returns all paths that have queue entries, or `None` after an error. The fence sweep relies
+    /// on every later token, on any path, being higher than all tokens issued before this call.
     #[cfg(feature = "sqlx")]
     fn paths(&self, link: &mut Self::Link) -> impl Future<Output = Option<Vec<String>>> + Send;
 
-    /// The first 1000 of the line of a path, each with the number of permits that counts. Who holds is worked out by the caller.
+    /// Returns the first 1000 entries in the queue of a path. The kind of each entry carries the
+    /// effective number of permits. The caller works out which entries hold the lock.
     fn inspect(
         &self,
         link: &mut Self::Link,
         path: &LockPath,
     ) -> impl Future<Output = Result<Vec<(Kind, QueueEntry)>, Self::Error>> + Send;
 
-    /// Resolves when the server says that a place of this session may have become the first, and when the link breaks. Where it
-    /// cannot say so, it never does: then places are looked at more often. `is_waiting`: there is such a place. Cancel-safe.
+    /// Resolves when the server signals that an entry of this session may have reached the front of
+    /// its queue, or when the connection breaks. If the server cannot signal, the future never
+    /// resolves and the driver polls more often. `is_waiting` says whether the session has a
+    /// waiting entry. This method is cancel safe.
     ///
-    /// A server that names the place and its grant saves the look.
+    /// If the signal identifies the entry and its grant, returning that status saves the driver a
+    /// status query.
     fn woken(
         &self,
         link: &mut Self::Link,
@@ -112,75 +126,83 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         std::future::pending()
     }
 
-    /// The server failed as it may do at any time (a deadlock, a lock that was waited for too long): the same may be asked
-    /// again on the same link.
+    /// Returns whether the error is transient, such as a deadlock or a lock timeout, so that the
+    /// request can be retried on the same connection.
     fn is_passing(error: &Self::Error) -> bool;
 
-    /// The server refuses for lack of a right.
+    /// Returns whether the server rejected the request because a privilege is missing.
     fn is_refusal(error: &Self::Error) -> bool;
 }
 
-/// An error of a server's driver.
+/// An error from the client library of a server.
 pub(crate) trait Failure: std::error::Error + Send + Sync + 'static {
-    /// The server has said no, and the link can be used further. All else closes it.
+    /// Returns whether the server itself rejected the request, so that the connection is still
+    /// usable. After any other error the driver closes the connection.
     fn is_answer(&self) -> bool;
 }
 
-/// A change of who may hold a path.
+/// A change to the rules that decide which entries may hold a path.
 #[derive(Debug)]
 pub(crate) enum Amendment {
-    /// The writer at this place becomes a reader.
+    /// Turns the writer with this entry id into a reader.
     Downgrade { place: i64 },
-    /// Stores the number of permits, or removes it.
+    /// Stores the number of permits of a path. `None` removes the stored number.
     Permits { path: LockPath, permits: Option<u32> },
 }
 
-/// A process, as the others see it.
+/// The session row that represents this process to other processes.
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
     pub(crate) id: Uuid,
-    /// For how long its beats may stand still before others remove it.
+    /// How long the heartbeat counter may stay unchanged before other processes expire the session.
     pub(crate) lease: Duration,
     pub(crate) identity: String,
 }
 
-/// A process counts on its session for three quarters of the lease, from the sending of its last answered beat. The others
-/// remove it a whole lease after they have seen that beat.
+/// Returns how long a process trusts its session after sending a heartbeat that the server
+/// acknowledged: three quarters of the session timeout. Other processes wait for the full timeout
+/// after seeing that heartbeat, so the owner always gives up its locks first.
 pub(crate) fn valid_for(lease: Duration) -> Duration {
     lease * 3 / 4
 }
 
-/// What a process asks for in one transaction. Most of it is empty most of the time.
+/// The work that a process sends to the server in one transaction. Most fields are usually empty.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
-    /// Sets the beat of the session to this number, if it is lower. If not, or if there is no such session, nothing else may
-    /// be done: the session is over, or this exchange was overtaken by a later one while its link broke. `None` for an exchange
-    /// that only looks.
+    /// The new value of the session's heartbeat counter. The server must ignore the rest of the
+    /// batch if the session is missing, or if its counter is not lower than this value. In the
+    /// second case the batch was delayed on a broken connection and a later batch has overtaken it.
+    /// The value is `None` if the batch neither adds entries nor renews the lease.
     pub(crate) beat: Option<i64>,
-    /// Places to be removed. Some may be gone already. One whose row somebody has locked is passed over: it shows among the places of
-    /// the next census. Who is next behind one of them is to be woken, where there is a way.
+    /// The ids of the entries to remove, some of which may already be gone. The server skips an
+    /// entry whose row is locked, and the next reconciliation finds it again. If the server can
+    /// send wakeups, it wakes the session of the entry behind each removed one.
     pub(crate) leaves: Vec<i64>,
-    /// New places, each with a ticket above all that its path has had, in this order.
+    /// The entries to add, in order. Each gets a ticket higher than all earlier tickets of its
+    /// path.
     pub(crate) joins: Vec<Join>,
-    /// Places to be looked at, beside those that have just joined.
+    /// The existing entries whose status is requested. New entries always get a status.
     pub(crate) looks: Vec<Look>,
-    /// Asks for the beats of all sessions, and for the places of this one, which has none below this number. Only with a beat.
+    /// Requests a reconciliation: the reply lists the heartbeats of all sessions and the entries of
+    /// this session. The value is a lower bound for the ids of those entries. It is set only
+    /// together with `heartbeat`.
     pub(crate) census: Option<i64>,
 }
 
-/// A new place in the line of a path.
+/// A request to add an entry to the queue of a path.
 #[derive(Clone, Debug)]
 pub(crate) struct Join {
     pub(crate) path: LockPath,
-    /// Its number within the session, which is never used again.
+    /// The id of the entry, which is never reused within the session.
     pub(crate) place: i64,
     pub(crate) kind: Kind,
     pub(crate) function: &'static str,
-    /// Only if it gets the lock at once: behind others it is not left in the line.
+    /// Whether the caller tries only once. If such an entry is not granted the lock immediately,
+    /// the server does not leave it in the queue.
     pub(crate) once: bool,
 }
 
-/// A place that has joined before.
+/// A request for the status of an entry that an earlier batch added.
 #[derive(Clone, Debug)]
 #[cfg_attr(
     not(any(feature = "postgres", feature = "mysql")),
@@ -192,20 +214,21 @@ pub(crate) struct Look {
     pub(crate) place: i64,
 }
 
-/// What came of an [`Exchange`].
+/// The server's reply to a [`Batch`].
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
-    /// Nothing was done: the session is over.
+    /// Whether the server ignored the batch because the session no longer exists.
     pub(crate) is_over: bool,
-    /// How those stand that have joined or were looked at. One that is missing here is not in the line.
+    /// The statuses of the entries that the batch added or checked. If such an entry is missing
+    /// from this list, it is not in the queue.
     pub(crate) standings: Vec<Standing>,
-    /// All places of this session after the exchange, where it had a census.
+    /// The ids of all entries of this session after the batch, if it requested a reconciliation.
     pub(crate) places: Vec<i64>,
-    /// The beats of all sessions, where it had a census.
+    /// The heartbeats of all sessions, if the batch requested a reconciliation.
     pub(crate) beats: Vec<Beat>,
 }
 
-/// How a place stands in its line.
+/// The position of an entry in its queue.
 #[derive(Debug)]
 pub(crate) struct Standing {
     pub(crate) place: i64,
@@ -213,35 +236,41 @@ pub(crate) struct Standing {
     pub(crate) turn: Turn,
 }
 
-/// Whether it is a place's turn.
+/// Whether an entry holds the lock, and if it does not, why.
 #[derive(Debug)]
 pub(crate) enum Turn {
-    /// Those ahead let it in, and no transaction has the path: it holds the lock.
+    /// The entry holds the lock: no entry ahead conflicts with it, and no transaction lock holds
+    /// the path.
     Granted(Token),
-    /// Those ahead let it in, and a transaction has the path, or has just looked at it.
+    /// No entry ahead conflicts with this one, but a transaction lock holds the path or is just
+    /// being attempted.
     Blocked,
-    /// It has just joined, and others in the line declare this number of permits. It is not left there.
+    /// The new entry was rejected, because other entries in the queue declare this different number
+    /// of permits.
     Disagrees(u32),
-    /// Others are before it.
+    /// The entry has to wait for entries ahead of it.
     Behind {
-        /// The ticket right before it.
+        /// The ticket of the entry directly ahead.
         ahead: i64,
-        /// Who is the first, to be shown.
+        /// A description of the first entry in the queue, for error messages.
         holder: String,
     },
 }
 
-/// The beat of a session: it is alive as long as this grows.
+/// The heartbeat counter of a session. The session counts as alive as long as the counter keeps
+/// increasing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Beat {
     pub(crate) session: Uuid,
     pub(crate) number: i64,
-    /// For how long it may stand still. Zero: the process is known to have ended.
+    /// How long the counter may stay unchanged before the session expires. Zero means that the
+    /// process is known to have exited.
     pub(crate) lease: Duration,
 }
 
 impl Kind {
-    /// As servers store it: 0 for one who holds alone, -1 for a reader, else the number of permits.
+    /// Returns the number that servers store for this kind: 0 for an exclusive lock, -1 for a
+    /// reader, and the number of permits for a semaphore.
     pub(crate) fn code(self) -> i64 {
         match self {
             Self::Read => -1,
@@ -259,14 +288,15 @@ impl Kind {
     }
 }
 
-/// Tells the order of grants, whatever became of the server in between.
+/// The server's part of a fencing token, which orders grants even across restarts and failovers.
 ///
-/// `number` is drawn while the lock is held, from something that no rollback brings back. `run` is raised, and committed, before
-/// the first number is drawn on a server that was started or has taken over since: it may have lost the last numbers.
+/// `number` is drawn while the lock is held, from a counter that a rollback does not reset. A
+/// server that restarted or took over may have lost its latest numbers, so `run` is increased and
+/// committed before such a server issues its first number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) run: u32,
-    /// Below 2^48.
+    /// The position of the grant within the run. It is always below 2^48.
     pub(crate) number: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Speaks with the server for the whole process, over one connection, one transaction at a time.
+//! The background task that talks to the server for the whole process, over one connection and one
+//! transaction at a time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,26 +22,31 @@ use crate::{
     token::Ensemble,
 };
 
-/// The paths of those who join in one transaction are locked until it ends.
+/// The maximum number of entries that one batch adds. The server keeps a lock on each of their
+/// paths until the transaction ends.
 const MOST_JOINS: usize = 200;
 
-/// How often those who wait are looked at: where the server wakes us, and where it does not. Of several who get in
-/// together it may wake only some.
+/// How often the driver checks waiting entries: the first value applies if the server sends
+/// wakeups, and the second if it does not. The second also applies to readers and permits, because
+/// the server may wake only some of those that are admitted together.
 const LOOK: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(25)];
 
-/// The same where the first waits for a transaction, which tells nobody when it ends: soon at first, then less often.
+/// The shortest and longest interval between checks of an entry that waits for a transaction lock.
+/// The end of a transaction sends no wakeup, so the driver polls quickly at first and then backs
+/// off.
 const BLOCKED: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(25)];
 
-/// News that may wait are sent this long after the last exchange. Else each turn on a busy path would cost the server a transaction.
+/// Work that is not urgent is sent this long after the previous reply. Otherwise every in-memory
+/// handover on a busy path would cost the server a transaction.
 const GATHER: Duration = Duration::from_millis(10);
 
-/// After this time the server is asked again for what it could not do at the moment.
+/// The pause before a batch is retried after a transient error.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// How long a session that is closed is waited for.
+/// How long the driver waits for the server to remove the session at shutdown.
 const CLOSING: Duration = Duration::from_secs(2);
 
-/// A session on the server, and the connection to it.
+/// A session on the server, and the connection that it currently uses.
 pub(super) struct Session<S: Server> {
     link: S::Link,
     pub(super) id: Uuid,
@@ -49,7 +55,8 @@ pub(super) struct Session<S: Server> {
     pub(super) ensemble: Ensemble,
 }
 
-/// How long one answer may take. It must be possible to try another connection before the session is in doubt.
+/// Returns the time limit for one request. The limit leaves enough time to try another connection
+/// before the lease runs out.
 fn patience(lease: Duration) -> Duration {
     (lease / 4).min(Duration::from_secs(5))
 }
@@ -76,7 +83,7 @@ impl<S: Server> Session<S> {
     }
 }
 
-/// What an error of the server means to those who asked.
+/// Converts an error of the server's client library to the error that callers see.
 fn refusal<S: Server>(error: S::Error, server: &S) -> Error {
     if S::is_refusal(&error) {
         Error::Refused { path: None, reason: error.to_string() }
@@ -91,7 +98,8 @@ fn refusal<S: Server>(error: S::Error, server: &S) -> Error {
     }
 }
 
-/// Keeps the session of a process.
+/// Sends this process's batches and heartbeats, and replaces the connection or the session when one
+/// is lost.
 pub(super) struct Keeper<S: Server> {
     server: Arc<S>,
     table: Arc<Table>,
@@ -100,21 +108,24 @@ pub(super) struct Keeper<S: Server> {
     last_census: Tick,
     last_look: Tick,
     last_answer: Tick,
-    /// Since when the first in some line waits for a transaction.
+    /// The time since which an entry at the front of its queue has been waiting for a transaction
+    /// lock.
     blocked_since: Option<Tick>,
-    /// The server tells us when it is our turn. It may say that it will, and a pooler in between keep it from us.
+    /// Whether wakeups from the server are actually arriving. A pooler can drop them even if the
+    /// server sends them.
     is_woken: bool,
-    /// So many new places are asked for at once. After a refusal none, so that beats and leaves get through; then one, to find out
-    /// whose it is, and twice as many after each answer.
+    /// The maximum number of new entries in the next batch. After the server rejects a batch, the
+    /// limit drops to zero so that heartbeats and removals get through. It then becomes one, to
+    /// find the entry that caused the rejection, and doubles after each success.
     joins: usize,
-    /// The last exchange had to wait too long for others.
+    /// Whether the last batch failed with a transient error, such as a lock timeout.
     is_held_up: bool,
 }
 
-/// Why a session or its connection is not used any longer.
+/// The reason why the driver stopped using a session or its connection.
 enum End {
     Closed,
-    /// Others have removed the session.
+    /// The session no longer exists on the server, usually because another process expired it.
     Over,
     Broken(Error),
 }
@@ -137,7 +148,7 @@ impl<S: Server> Keeper<S> {
         }
     }
 
-    /// Ends when the table is closed.
+    /// Runs until the store is closed, and then removes the session from the server.
     pub(super) async fn run(mut self, mut session: Session<S>) {
         let (table, lease) = (self.table.clone(), self.lease);
         let keep = async {
@@ -146,7 +157,7 @@ impl<S: Server> Keeper<S> {
                 match end {
                     End::Closed => break,
                     End::Over => {
-                        // At once: a new session may be long in coming.
+                        // End the holds now, because opening a new session may take a long time.
                         session.validity.end();
                         self.table.revoke(LostReason::SessionExpired);
                         self.table.unanswered();
@@ -164,7 +175,8 @@ impl<S: Server> Keeper<S> {
                     break;
                 }
             }
-            // Others take over at once.
+            // Remove the session, so that other processes get its locks without waiting for the
+            // session timeout.
             let close = async {
                 if self.server.close(&mut session.link, session.id).await.is_err()
                     && let Ok((mut link, _)) = self.server.connect().await
@@ -181,13 +193,16 @@ impl<S: Server> Keeper<S> {
         table.end();
     }
 
-    /// Asks and answers until something is wrong.
+    /// Sends batches and applies their replies until the store is closed or the session or
+    /// connection is lost.
     async fn serve(&mut self, session: &mut Session<S>) -> End {
-        // The first thing to be sent on a connection is a beat: what was on its way on the last one has no effect after that.
+        // Start each connection with a heartbeat. The higher counter makes the server ignore any
+        // batch that is still in flight on the previous connection.
         let mut beats = true;
         loop {
             if std::mem::take(&mut self.is_held_up) {
-                // Its beat was taken back too. One without any wishes waits for nobody, so the holds do not end with them.
+                // The failed batch rolled back its heartbeat too. Send a bare heartbeat, which
+                // nothing can block, so that the lease does not run out.
                 if let Err(end) = self.exchange(session, Exchange::default(), true, false).await {
                     return end;
                 }
@@ -198,7 +213,8 @@ impl<S: Server> Keeper<S> {
             let next_news = self.table.next_news(self.last_answer + GATHER);
             let has_work = beats || next_news <= Tick::now();
             tokio::select! {
-                // A process that always has something to ask hears of its turn too.
+                // Poll for wakeups first, so that a process that always has work to send still
+                // receives them.
                 biased;
                 woken = self.server.woken(&mut session.link, self.table.is_waiting()) => {
                     match woken {
@@ -267,7 +283,8 @@ impl<S: Server> Keeper<S> {
         beats: bool,
         was_told: bool,
     ) -> Result<(), End> {
-        // Whoever joins needs a session that is known to live.
+        // A batch that adds entries always carries a heartbeat, which proves that the session still
+        // exists.
         if beats || !exchange.joins.is_empty() {
             session.beat += 1;
             exchange.beat = Some(session.beat);
@@ -294,7 +311,8 @@ impl<S: Server> Keeper<S> {
             }
             Ok(Err(error)) => return Err(End::Broken(refusal(error, &*self.server))),
             Err(_) => {
-                // It may have been too much at once.
+                // The batch may have timed out because it was too large, so start again with small
+                // batches.
                 self.joins = 0;
                 return Err(End::Broken(self.unavailable(sent)));
             }
@@ -365,7 +383,8 @@ impl<S: Server> Keeper<S> {
         Err(End::Broken(error))
     }
 
-    /// Connects again, and opens a new session where the last one is over. False if the table is closed meanwhile.
+    /// Reconnects with backoff, and opens a new session if the old one has expired. Returns false
+    /// if the store is closed in the meantime.
     async fn resume(&mut self, session: &mut Session<S>) -> bool {
         let mut pause = Duration::from_millis(20);
         loop {
@@ -390,7 +409,7 @@ impl<S: Server> Keeper<S> {
 
     async fn connect(&mut self, session: &mut Session<S>) -> Result<(), Error> {
         let (mut link, ensemble) = self.server.connect().await?;
-        // Whether it still stands: an exchange that asks for nothing, on a connection of its own.
+        // Send a bare heartbeat on the new connection to find out whether the session still exists.
         let beat = Exchange { beat: Some(session.beat + 1), ..Exchange::default() };
         session.beat += 1;
         let answer = self.server.exchange(&mut link, session.id, &beat).await;
@@ -423,14 +442,16 @@ fn mark_holders(line: Vec<(Kind, QueueEntry)>) -> Vec<QueueEntry> {
     line.into_iter().enumerate().map(mark).collect()
 }
 
-/// Ends the holds when the session is in doubt, whatever the connection does meanwhile.
+/// Ends all holds when the lease runs out. It runs beside the driver, so a stalled connection
+/// cannot delay it.
 async fn lapse(table: &Table, lease: Duration) {
     let mut has_lapsed = false;
     loop {
         let validity = table.validity();
         if validity.verdict(Tick::now()).is_none() {
             has_lapsed = false;
-            // Timers stop while the machine is suspended.
+            // Wake up at least once a second, because timers do not advance while the machine is
+            // suspended.
             sleep(validity.valid_until().remaining().min(Duration::from_secs(1))).await;
             continue;
         }

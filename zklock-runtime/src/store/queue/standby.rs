@@ -1,3 +1,5 @@
+//! Keeps a caller's position in the queue while it attempts a transaction lock.
+
 use std::{
     future::ready,
     sync::{Arc, Mutex, PoisonError},
@@ -8,8 +10,9 @@ use crate::{error::Error, hold::Hold, store::BoxFuture};
 
 type InLine = BoxFuture<Result<Arc<Hold>, Error>>;
 
-/// The wait in line of a call whose transaction first tries to take the lock by itself. It begins when that try fails, or when a
-/// later call of this process would otherwise get ahead.
+/// A wait in the queue that is prepared, but not started, while the caller attempts a transaction
+/// lock. The wait starts when that attempt fails, or when a later call of this process would
+/// otherwise overtake the caller.
 pub(crate) struct Standby(Mutex<Option<InLine>>);
 
 impl Standby {
@@ -17,7 +20,8 @@ impl Standby {
         Arc::new(Self(Mutex::new(Some(in_line))))
     }
 
-    /// Gets in line, which its first poll does. Its owner polls it again after the try.
+    /// Starts the wait by polling it once, which adds the queue entry. The no-op waker is enough,
+    /// because the owner polls the future again after its attempt.
     pub(super) fn join(&self) {
         if let Some(in_line) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)
             && let Poll::Ready(answer) = in_line.as_mut().poll(&mut Context::from_waker(Waker::noop()))
@@ -26,7 +30,7 @@ impl Standby {
         }
     }
 
-    /// For its owner, once.
+    /// Returns the wait to the call that owns it. It must be called only once.
     pub(crate) fn take(self: Arc<Self>) -> InLine {
         let in_line = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         in_line.unwrap_or_else(|| Box::pin(ready(Err(Error::Closed))))

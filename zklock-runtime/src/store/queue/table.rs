@@ -1,4 +1,4 @@
-//! What the callers, the holds and the session of one process share.
+//! The state that the callers, the holds and the driver of one process share.
 
 use std::{
     collections::VecDeque,
@@ -29,16 +29,17 @@ use {
     std::collections::{HashMap, hash_map::Entry},
 };
 
-/// How long one try waits for the server's answer. When it is silent for longer, those who give up are told so, and not that the
-/// lock is busy.
+/// How long a call that tries only once waits for the server's reply. A waiter that times out after
+/// the server has been silent this long gets `Unavailable` instead of `Busy`.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Table {
     state: Mutex<State>,
-    /// There is something to ask the server.
+    /// Wakes the driver when there is something to send to the server.
     pub(super) news: Notify,
-    /// Lets whoever releases send that by itself, where the session runs in it.
+    /// Lets a releasing task send the release from its own thread, if the driver runs inside this
+    /// relay.
     pub(super) relay: Relay,
     pub(super) identity: Arc<str>,
     server: String,
@@ -53,14 +54,16 @@ struct State {
     answered: Tick,
     trouble: Option<Error>,
     is_closed: bool,
-    /// The id of the session, as transactions look for it.
+    /// The id of the current session. A transaction looks for this row to verify that it runs in
+    /// the database that stores the locks.
     session: Uuid,
-    /// The paths whose locks transactions of this process have taken by themselves, or try to.
+    /// The paths on which a transaction of this process holds or attempts a transaction lock.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     reservations: HashMap<LockPath, Reserved>,
-    /// Transactions cannot take locks by themselves.
+    /// Whether transaction locks are disabled for the current session.
     is_unfit: bool,
-    /// One of those has ended: whoever waits behind it is to be looked at.
+    /// Whether a transaction lock has ended on a path with local waiters, whose status the driver
+    /// must now check.
     has_freed: bool,
 }
 
@@ -70,7 +73,7 @@ struct Waiter {
     turn: oneshot::Sender<Result<Arc<Hold>, Error>>,
 }
 
-/// A path whose lock a transaction tries to take, or has taken.
+/// The state of a path on which a transaction holds or attempts a transaction lock.
 #[derive(Debug, Default)]
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 struct Reserved {
@@ -78,17 +81,18 @@ struct Reserved {
     holder: Option<Holder>,
 }
 
-/// What a transaction finds in the database that has the locks.
+/// The data that a transaction must find if it runs in the database that stores the locks.
 #[derive(Debug)]
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) struct Expected {
     pub(crate) session: Uuid,
     pub(crate) ensemble: Ensemble,
-    /// Places of the session that do not count any more.
+    /// The ids of this session's entries on the path that are released but may still be on the
+    /// server. The transaction ignores them.
     pub(crate) leaving: Vec<i64>,
 }
 
-/// A question of somebody who waits for no lock.
+/// A request that does not acquire a lock, together with the channel for its reply.
 #[derive(Debug)]
 pub(super) struct Errand {
     pub(super) question: Question,
@@ -98,11 +102,12 @@ pub(super) struct Errand {
 #[derive(Debug)]
 pub(super) enum Question {
     Line(LockPath),
-    /// Its answer is empty.
+    /// Applies an amendment. The reply is an empty list.
     Amend(Amendment),
 }
 
-/// A hold, as its place knows it. It is not upgraded with the table locked: its drop comes back here.
+/// A weak reference from a queue entry to its hold. Never upgrade it while the state mutex is
+/// locked, because dropping the last reference to a hold locks that mutex again.
 #[derive(Clone, Debug)]
 struct Holder {
     hold: Weak<Hold>,
@@ -144,7 +149,8 @@ impl Table {
         &self.server
     }
 
-    /// Gets in line. With `once` it is one try.
+    /// Adds a waiter to the queue. If `once` is set, the waiter tries once and does not wait behind
+    /// other entries.
     pub(super) fn wait(self: &Arc<Self>, request: Request, once: bool) -> Result<Waiting, Error> {
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         if !once {
@@ -212,8 +218,8 @@ impl Table {
         self.lock().lines.leaving()
     }
 
-    /// Lets a transaction try to take the lock of a path by itself, if nobody of this process has it or waits for it. Gives what it
-    /// is to find in the database.
+    /// Reserves `path` for a transaction lock, unless a task of this process holds it or waits for
+    /// it. Returns the data that the transaction must find in the database.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn reserve(&self, path: &LockPath) -> Option<Expected> {
         let mut state = self.lock();
@@ -229,13 +235,14 @@ impl Table {
         })
     }
 
-    /// For a path that is reserved.
+    /// Registers the standby wait of the call that has reserved `path`.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn keep_turn(&self, path: &LockPath, standby: &Arc<Standby>) {
         self.lock().reservations.entry(path.clone()).or_default().standby = Arc::downgrade(standby);
     }
 
-    /// The hold of a reserved path is to end with the others, when the session is in doubt. False if it is so already.
+    /// Registers the hold of a transaction lock, so that it is ended with all other holds if the
+    /// lease runs out. Returns false if the lease has already run out.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn watch(&self, hold: &Arc<Hold>) -> bool {
         let mut state = self.lock();
@@ -245,7 +252,7 @@ impl Table {
         state.validity.verdict(Tick::now()).is_none()
     }
 
-    /// The transaction has ended, or has not got the lock.
+    /// Removes the reservation after the transaction has ended or has failed to get the lock.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn unreserve(&self, path: &LockPath) {
         let mut state = self.lock();
@@ -256,24 +263,27 @@ impl Table {
         }
     }
 
-    /// A transaction that looked for `session` has found another database, or cannot be told from one that has.
+    /// Disables transaction locks if `session` is still the current session. A transaction calls
+    /// this when it cannot confirm that it runs in the database that stores the locks.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn mark_unfit(&self, session: Uuid) {
         let mut state = self.lock();
         state.is_unfit |= state.session == session;
     }
 
-    /// Whether the first in line waits for a transaction.
+    /// Returns whether an entry at the front of its queue waits for a transaction lock.
     pub(super) fn is_blocked(&self) -> bool {
         self.lock().lines.is_blocked()
     }
 
-    /// Whether a transaction has freed a lock that others wait for, since it was last asked.
+    /// Returns whether a transaction lock with local waiters has ended since the last call, and
+    /// clears that flag.
     pub(super) fn take_freed(&self) -> bool {
         std::mem::take(&mut self.lock().has_freed)
     }
 
-    /// When there is something to ask: at once, never, or at `gathered` for news that may wait.
+    /// Returns when the next batch is due: immediately, never, or at `gathered` if all pending work
+    /// can be delayed.
     pub(super) fn next_news(&self, gathered: Tick) -> Tick {
         let state = self.lock();
         let may_wait = !state.has_freed && state.errands.is_empty();
@@ -288,22 +298,24 @@ impl Table {
         self.lock().lines.has_waiting_sharer()
     }
 
-    /// Whether somebody waits behind others.
+    /// Returns whether any entry of this process waits for another process or for a transaction
+    /// lock.
     pub(super) fn is_waiting(&self) -> bool {
         self.lock().lines.is_waiting()
     }
 
-    /// Whether there is anything on the server but the session.
+    /// Returns whether this process has any queue entries, including those that are still being
+    /// added or removed.
     pub(super) fn is_in_use(&self) -> bool {
         !self.lock().lines.is_empty()
     }
 
-    /// See [`Lines::exchange`].
+    /// See [`QueueState::next_batch`].
     pub(super) fn exchange(&self, joins: usize, looks: bool, census: bool) -> Exchange {
         self.lock().lines.exchange(joins, looks, census)
     }
 
-    /// Takes an answer in. True if a place that had waited has its turn.
+    /// Applies a reply. Returns true if it granted the lock to an entry that had been waiting.
     pub(super) fn answered(self: &Arc<Self>, exchange: &Exchange, mut answer: Answer) -> bool {
         let mut untaken = Vec::new();
         let now = Tick::now();
@@ -312,7 +324,8 @@ impl Table {
         state.trouble = None;
         let State { lines, validity, ensemble, .. } = &mut *state;
         if validity.verdict(now).is_some() {
-            // It came too late to give anything to anybody: the next answer tells once more whose turn it is.
+            // The lease ran out before this reply arrived, so granting a lock would be unsafe. Keep
+            // the entries waiting; a later reply reports their grants again.
             for standing in &mut answer.standings {
                 if let Turn::Granted(_) = standing.turn {
                     standing.turn = Turn::Blocked;
@@ -337,12 +350,13 @@ impl Table {
         has_turn
     }
 
-    /// The exchange has no answer.
+    /// Records that the batch in flight got no reply, so that its outcome is unknown.
     pub(super) fn unanswered(&self) {
         self.lock().lines.unanswered();
     }
 
-    /// The server refuses what one waiter wants: it is told, and the others are asked for anew.
+    /// Handles a batch that the server rejected. If the batch added exactly one entry, the waiters
+    /// of that entry get `error`. All other pending entries are sent again.
     pub(super) fn refused(&self, exchange: &Exchange, error: &Error) {
         let mut state = self.lock();
         let dismissed = match &exchange.joins[..] {
@@ -356,7 +370,7 @@ impl Table {
         }
     }
 
-    /// The connection is gone, or there is no new one yet.
+    /// Records that the connection was lost, or that reconnecting failed.
     pub(super) fn cut_off(&self, error: Error) {
         let mut state = self.lock();
         state.validity.connected(false);
@@ -367,7 +381,7 @@ impl Table {
         self.lock().validity.clone()
     }
 
-    /// A new session takes the place of one that is over.
+    /// Replaces an expired session with a new one. All holds end, and all waiters queue again.
     pub(super) fn start_anew(&self, session: Uuid, validity: Arc<Lease>, ensemble: Ensemble) {
         let mut state = self.lock();
         state.validity.end();
@@ -382,7 +396,7 @@ impl Table {
         drop(left);
     }
 
-    /// Ends all holds, while the session may live on.
+    /// Ends all holds of this process, although the session may still exist on the server.
     pub(super) fn revoke(&self, reason: LostReason) {
         let state = self.lock();
         let holds: Vec<_> = state.lines.holds().cloned().chain(state.holds_of_transactions()).collect();
@@ -390,7 +404,8 @@ impl Table {
         end(&holds, reason);
     }
 
-    /// The lease is over, so others may remove our places: nobody need wait for a release any longer.
+    /// Completes all pending releases without the server's confirmation. It is called once the
+    /// session timeout has passed, because other processes can then remove the entries themselves.
     pub(super) fn end_releases(&self) {
         let done = self.lock().lines.take_done();
         drop(done);
@@ -413,7 +428,7 @@ impl Table {
         self.lock().is_closed
     }
 
-    /// The session is over for good: nothing is left of what was to be removed.
+    /// Ends the remaining holds and completes all pending releases after the driver has stopped.
     pub(super) fn end(&self) {
         let mut state = self.lock();
         state.validity.end();
@@ -423,8 +438,10 @@ impl Table {
         drop(left);
     }
 
-    /// Makes a hold for a waiter. One that nobody takes any more is put aside: its drop comes back here. `joins`: the places that
-    /// have only just been asked for.
+    /// Returns a function that creates a hold and sends it to a waiter. A hold whose waiter has
+    /// just left is pushed to `untaken`, because dropping it here would lock the state mutex again.
+    /// `joins` lists the entries that the current batch added, which therefore did not have to
+    /// wait.
     fn grant<'a>(
         self: &'a Arc<Self>,
         validity: &'a Arc<Lease>,
@@ -466,10 +483,11 @@ impl Table {
         let done = lines.released(now, number, done, may_pass, grant);
         drop(state);
         if has_waited {
-            // The path is in demand, so somebody is likely to wait for this.
+            // This holder had to wait, so the path is contended. Send the release right away,
+            // because another waiter probably needs it.
             self.relay.step(|| self.news.notify_one());
         } else {
-            // It may yet travel with the caller's next request.
+            // Leave the release to the driver, which may combine it with the caller's next request.
             self.news.notify_one();
         }
         drop((done, untaken));
@@ -480,7 +498,8 @@ impl Table {
     }
 }
 
-/// They call the wakers of others.
+/// Ends the holds. The state mutex must not be locked, because ending a hold calls the wakers of
+/// other tasks.
 fn end(holds: &[Holder], reason: LostReason) {
     for hold in holds.iter().filter_map(|holder| holder.hold.upgrade()) {
         hold.end(reason);
@@ -488,7 +507,7 @@ fn end(holds: &[Holder], reason: LostReason) {
 }
 
 impl State {
-    /// Those that have no place in a line.
+    /// Returns the holds of transaction locks, which have no queue entry.
     fn holds_of_transactions(&self) -> Vec<Holder> {
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         return self.reservations.values().filter_map(|reserved| reserved.holder.clone()).collect();
@@ -510,7 +529,7 @@ impl State {
     }
 }
 
-/// The place of a hold.
+/// The handle through which a hold releases or downgrades its queue entry.
 #[derive(Debug)]
 struct Place {
     table: Arc<Table>,
@@ -533,19 +552,19 @@ impl Contender for Place {
     }
 }
 
-/// A caller in line; dropped when it goes away.
+/// A caller's wait for a lock. Dropping it removes the caller from the queue.
 pub(super) struct Waiting {
     table: Arc<Table>,
     request: Arc<Request>,
     asked: Tick,
     once: bool,
     id: u64,
-    /// Until it has come, and been taken.
+    /// Receives the grant or the error. It is `None` once the result has been taken.
     turn: Option<oneshot::Receiver<Result<Arc<Hold>, Error>>>,
 }
 
 impl Waiting {
-    /// Cancel-safe.
+    /// Waits for the grant. This method is cancel safe.
     pub(super) async fn turn(&mut self) -> Result<Arc<Hold>, Error> {
         let Some(turn) = &mut self.turn else { return std::future::pending().await };
         let came = turn.await;
@@ -553,7 +572,8 @@ impl Waiting {
         came.unwrap_or(Err(Error::Closed))
     }
 
-    /// The time is over. The turn may have come at this very moment.
+    /// Leaves the queue because the deadline has passed. Returns the hold if it was granted at the
+    /// last moment.
     pub(super) fn time_is_over(mut self) -> Result<Arc<Hold>, Error> {
         let (came, error) = self.give_up();
         came.unwrap_or(Err(error))
@@ -567,7 +587,8 @@ impl Waiting {
         if let Ok(came) = turn.try_recv() {
             return (Some(came), Error::Closed);
         }
-        // For one try, that others wait too long for the lock cannot be the reason: nobody is known to have it.
+        // A call that tries only once gets `Busy` from the server's reply. If it times out here, no
+        // reply arrived, so the lock is not known to be held.
         let is_silent = self.once || state.answered < self.asked && waited >= SILENCE;
         let error = if !state.lines.is_in_line(self.id) && (is_silent || state.trouble.is_some()) {
             state.unavailable(&self.table.server, waited)
@@ -583,7 +604,7 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        // What has been granted meanwhile is given back by its own drop.
+        // If the lock was granted in the meantime, dropping the hold releases it.
         drop(self.give_up());
     }
 }
@@ -603,7 +624,7 @@ mod tests {
             LockOptions { kind: crate::kind::Kind::Fair, timeout: None, wait: None, function: "test" };
         let request = Request { path, options, wait_until: Tick::now(), overseer: None };
         let waiting = table.wait(request, true).unwrap();
-        // It has answered, and to something else.
+        // The server replies to another batch, which says nothing about this waiter.
         table.answered(&Exchange::default(), Answer::default());
         let outcome = waiting.time_is_over();
         assert!(matches!(outcome, Err(Error::Unavailable { .. })), "{outcome:?}");

@@ -1,23 +1,26 @@
+//! Recognizes and parses Redis URLs.
+
 use redis::{ConnectionInfo, IntoConnectionInfo, ProtocolVersion, io::tcp::TcpSettings};
 
-/// Whether it is meant for Redis or Valkey, written rightly or not.
+/// Returns whether the URL has a Redis or Valkey scheme. The rest of the URL may still be invalid.
 pub(crate) fn is_address(url: &str) -> bool {
     url.split_once("://")
         .is_some_and(|(scheme, _)| ["redis", "rediss", "valkey", "valkeys"].contains(&scheme))
 }
 
-/// The reason of a refusal never holds the password.
+/// Parses a Redis URL. The error text never contains the password.
 pub(super) fn parse(url: &str) -> Result<ConnectionInfo, String> {
     let after_login = url.rsplit('@').next().unwrap_or(url);
     if after_login.contains(',') {
         return Err("it names several servers, and locks are kept on one".to_owned());
     }
-    // The driver passes over options that it does not know: `?db=2` would lock in database 0.
+    // Reject all options, because the `redis` crate ignores unknown ones: with `?db=2`, the locks
+    // would silently go to database 0.
     if url.contains(['?', '#']) {
         return Err("it takes no options; in a password write `?` as %3F and `#` as %23".to_owned());
     }
     let info = url.into_connection_info().map_err(|error| error.to_string())?;
-    // In this protocol one connection carries requests and wake-ups.
+    // RESP3 lets one connection carry both requests and pub/sub wakeups.
     let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
     Ok(info.set_redis_settings(settings).set_tcp_settings(TcpSettings::default().set_nodelay(true)))
 }

@@ -1,4 +1,5 @@
--- All that is not an exchange. ARGV: session, the name of an errand, its arguments.
+-- All operations other than a batch. ARGV has the session id, the name of a command, and the
+-- command's arguments.
 
 local errands = {}
 
@@ -8,13 +9,15 @@ local function end_session(session)
   call('HDEL', SESSIONS, session)
 end
 
--- In microseconds.
+-- Returns the session's timeout in microseconds.
 local function lease_of(session)
   return string.match(call('HGET', SESSIONS, session), '%d+') * 1000
 end
 
--- Gives for how many milliseconds this server has had the data without a break, and the longest lease that it knows of.
--- `age`: what is assumed where there is no data. `lease`: that of a process that may still hold locks, else 0.
+-- Returns how long this server has kept its data without interruption, and the longest session
+-- timeout that it knows of, both in milliseconds. `age` is the value to assume if the server has no
+-- data. `lease` is the caller's session timeout if the caller may still hold locks, and otherwise
+-- 0.
 function errands.settle(run, age, lease)
   local time, state = now(), call('HMGET', SERVER, 'run', 'since', 'longest')
   local since, longest = tonumber(state[2]), (state[3] or 0) * 1000
@@ -23,7 +26,8 @@ function errands.settle(run, age, lease)
     call('HSET', SERVER, 'run', run, 'since', digits(since), 'longest', '0')
   end
   for _, session in ipairs(call('HKEYS', SESSIONS)) do longest = math.max(longest, lease_of(session)) end
-  -- Its session may be forgotten. Written only while it matters: with full memory a write would fail the reconnect.
+  -- Record the caller's timeout, because the server may have forgotten its session. Write only if
+  -- the value matters: when memory is full, a write would make the reconnect fail.
   if lease * 1000 > math.max(longest, time - since) then
     longest = lease * 1000
     call('HSET', SERVER, 'longest', lease)
@@ -31,8 +35,9 @@ function errands.settle(run, age, lease)
   return { (time - since) / 1000, longest / 1000 }
 end
 
--- A program that runs for a moment cannot watch a dead session for a whole lease, so the server's clock ends those here. A session
--- that is still connected is spared: that clock may have jumped.
+-- Creates a session, and expires dead sessions by the server's clock, because a short-lived process
+-- cannot observe them for a whole session timeout. A session that is still subscribed to its
+-- channel is kept, because the clock may have jumped.
 function errands.open(lease, identity)
   local time = now()
   call('HSET', SERVER, 'beat:' .. own, '0', 'heard:' .. own, digits(time))

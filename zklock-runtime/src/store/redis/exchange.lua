@@ -1,31 +1,39 @@
--- One exchange. ARGV: session, beat (0 for none), census (0 or 1), the number of leaves, the number of joins; then a place for each
--- leave; path, place, kind, once and function for each join; a place for each look.
+-- Executes one batch. ARGV has the session id, the heartbeat (0 for none), the reconciliation flag
+-- (0 or 1), the number of leaves and the number of joins. After those come an entry id for each
+-- leave; the path, entry id, kind, try-once flag and function for each join; and an entry id for
+-- each check.
 --
--- Gives nil if the session is over, else the last ticket, standings, places and beats; the ticket alone if the rest is empty. Joins have
--- consecutive tickets, and those that hold at once have no standing. A standing is place, ticket, verdict and holder. The verdict
--- is 0 for a grant, the ticket ahead for one who waits, and minus the others' number of permits for one who disagrees.
+-- Returns nil if the session has ended. Otherwise it returns the last ticket, the statuses, the
+-- entry ids and the heartbeats, or only the ticket if the three lists are empty. Joins get
+-- consecutive tickets, and a join that is granted immediately gets no status.
+--
+-- A status consists of the entry id, the ticket, a verdict and the holder. The verdict is 0 for a
+-- grant, the ticket ahead for a waiting entry, and the negated number of permits of the queue for
+-- an entry that declares another number.
 
 local beat, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[5])
 local PLACES = 'zklock:places:' .. own
 local standings, places, beats = {}, {}, {}
 
 local state = call('HMGET', SERVER, 'beat:' .. own, 'ticket')
--- A request that arrives after a later one does nothing.
+-- Ignore the batch if the session is gone or a later batch has overtaken this one.
 if not state[1] or beat > 0 and tonumber(state[1]) >= beat then return nil end
 if ARGV[3] == '1' and call('HEXISTS', SESSIONS, own) == 0 then return nil end
 local ticket = 0
 if beat > 0 then
-  -- With full memory Redis refuses a script whose first write adds something. New places are refused so, heartbeats are not.
+  -- When memory is full, Redis rejects a script whose first write adds data. Start with a delete
+  -- unless the batch has joins, so that heartbeats still succeed while new entries are rejected.
   if joins == 0 then call('HDEL', SERVER, 'heard:' .. own) end
   local time = now()
-  -- By the clock, so that tickets go on growing after the data was lost.
+  -- Tickets follow the clock, so they keep increasing after the server has lost its data.
   ticket = math.max(time, tonumber(state[2] or 0))
   call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, digits(time), 'ticket', digits(ticket + joins))
 end
 
 local free = leaves > 0 and remove(own, { unpack(ARGV, 6, 5 + leaves) }) or {}
 
--- New places are written together, unless one must see those before it.
+-- New entries are buffered and written together. The buffer is flushed early if a join has to see
+-- an earlier entry on the same path.
 local new, news, owned, owns, is_new, holders = {}, 0, {}, 0, {}, {}
 local function write()
   if news == 0 then return end
@@ -38,7 +46,8 @@ local function last_before(prefix, number)
   return call('ZREVRANGEBYLEX', LINE, '(' .. prefix .. number, '(' .. prefix, 'LIMIT', '0', '1')[1]
 end
 
--- A holder whose other keys were deleted is found by no clean-up, so it is removed here. The next look gets past it.
+-- Describes the first entry of a path. If the other keys of that entry were deleted, no cleanup
+-- would ever find it, so it is removed here and the next check gets past it.
 local function holder_of(path)
   local first = line_of(path, '', '0', '1')[1]
   local _, number, session, kind, place = parse(first)
@@ -100,7 +109,7 @@ end
 if ARGV[3] == '1' then
   in_parts(call('HKEYS', PLACES), function(part)
     for index, score in ipairs(call('ZMSCORE', LINE, unpack(call('HMGET', PLACES, unpack(part))))) do
-      -- Somebody may have deleted it from the line.
+      -- An entry that was deleted from the queue by hand is removed from the session's index too.
       if score then places[#places + 1] = tonumber(part[index]) else remove(own, { part[index] }) end
     end
   end)

@@ -1,13 +1,17 @@
--- What both scripts begin with: the lines of all paths, in one set that is sorted by its members' text.
+-- Helpers that both scripts start with. The queues of all paths are stored in one sorted set,
+-- ordered by the text of its members:
 --
---   <path> \1 <ticket> <session> <kind> <place> <function>   each contender
---   <path> \2 <ticket> <kind>                                each reader once more, so that readers can be counted
---   <path> \3 <ticket> <kind>                                each permit once more
+-- ```
+-- <path> \1 <ticket> <session> <kind> <entry id> <function>   one for each entry
+-- <path> \2 <ticket> <kind>                                   one more for each reader, for counting
+-- <path> \3 <ticket> <kind>                                   one more for each permit, for counting
+-- ```
 --
--- No path holds such bytes. Tickets have 16 digits. A kind is 0 for one who holds alone, -1 for a reader, else the number of permits.
+-- A path never contains these separator bytes, and a ticket has 16 digits. The kind is 0 for an
+-- exclusive lock, -1 for a reader, and the number of permits for a semaphore.
 
 local LINE, SERVER, SESSIONS, PERMITS = 'zklock:line', 'zklock:server', 'zklock:sessions', 'zklock:permits'
--- Locals are found faster than globals.
+-- Lua accesses locals faster than globals.
 local ARGV, call, byte, find, format, sub = ARGV, redis.call, string.byte, string.find, string.format, string.sub
 local own = ARGV[1]
 
@@ -20,24 +24,25 @@ local function among(path, kind)
   return path .. (kind < 0 and '\2' or '\3')
 end
 
--- In microseconds.
+-- Returns the server's time in microseconds.
 local function now()
   local time = call('TIME')
   return time[1] * 1000000 + time[2]
 end
 
 local function digits(number)
-  -- In halves: `%d` may have 32 bits, and `%f` is slow.
+  -- Format the number in two halves, because `%d` may be limited to 32 bits and `%f` is slow.
   local low = number % 1e8
   return format('%08d%08d', (number - low) / 1e8, low)
 end
 
--- A count costs half of what a listing does, and most lines are empty.
+-- Counting the members of a queue costs half as much as listing them, and most queues are empty.
 local function is_empty(path)
   return call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '(' .. path .. '\2') == 0
 end
 
--- The set of all paths that have a line, if there are at most so many members. To list them costs less than to count each line.
+-- Returns the set of paths that have entries, or nil if the sorted set has more than `most`
+-- members. Listing a small set once is cheaper than counting each queue.
 local function all_paths(most)
   if call('ZCARD', LINE) > most then return nil end
   local members, paths = call('ZRANGE', LINE, '0', '-1'), {}
@@ -52,13 +57,14 @@ local function line_of(path, after, skip, count)
   return call('ZRANGEBYLEX', LINE, '(' .. path .. '\1' .. after, '(' .. path .. '\2', 'LIMIT', skip, count)
 end
 
--- Its identity and its function.
+-- Returns the identity of the entry's process and the name of its function.
 local function describe(member)
   local session, name = string.match(member, '\1%d+ (%x+) %S+ %S+ (.*)')
   return string.match(call('HGET', SESSIONS, session) or ' ', ' (.*)'), name
 end
 
--- Has the sessions of these contenders look at their places. Our own looks without being told.
+-- Tells the sessions of these entries to check their status. The calling session is skipped,
+-- because it checks its entries anyway.
 local function wake(members)
   local told = { [own] = true }
   for _, member in ipairs(members) do
@@ -70,7 +76,8 @@ local function wake(members)
   end
 end
 
--- Tells whose turn it is in a line that is not empty, now that a contender is gone. Sharers that are missed look by themselves.
+-- Notifies the entries that may get the lock now that `member` has been removed. The queue must not
+-- be empty. Readers and permits that get no notification find out by polling.
 local function pass_on(path, member)
   local first = line_of(path, '', '0', '1')[1]
   local _, gone, _, gone_kind = parse(member)
@@ -86,7 +93,7 @@ local function pass_on(path, member)
   end
 end
 
--- Removes up to 1000 places of one session, and nobody else's. Gives the set of paths that are free now.
+-- Removes up to 1000 entries of one session. Returns the set of paths whose queues are now empty.
 local function remove(session, places)
   local key, members, count, gone, free = 'zklock:places:' .. session, {}, 0, {}, {}
   for _, member in ipairs(call('HMGET', key, unpack(places))) do
@@ -95,7 +102,8 @@ local function remove(session, places)
       local path = sub(member, 1, at - 1)
       count = count + 1
       members[count] = member
-      -- Behind ticket and session stands the kind; 48 is its 0.
+      -- The kind starts 51 bytes after the separator, behind the ticket and the session id.
+      -- Anything but '0' (byte 48) is a reader or a permit, which has a second member.
       if byte(member, at + 51) ~= 48 then
         local _, ticket, _, kind = parse(member)
         count = count + 1
@@ -114,7 +122,7 @@ local function remove(session, places)
   return free
 end
 
--- `unpack` takes some thousand values at most.
+-- Calls `each` with chunks of 1000 items, because `unpack` can return only a few thousand values.
 local function in_parts(list, each)
   for from = 1, #list, 1000 do each({ unpack(list, from, math.min(from + 999, #list)) }) end
 end

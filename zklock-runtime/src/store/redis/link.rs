@@ -1,4 +1,4 @@
-//! One connection, which runs the scripts and hears wake-ups.
+//! The connection to Redis, which runs the scripts and receives wakeups.
 
 use std::io;
 
@@ -19,21 +19,23 @@ pub(super) struct Link {
     wire: Wire,
     connection: MultiplexedConnection,
     pushes: mpsc::UnboundedReceiver<PushInfo>,
-    /// The session whose wake-ups it hears, and their channel.
+    /// The session whose wakeups the connection is subscribed to, and the name of its channel.
     listens_for: Option<(Uuid, String)>,
-    /// What the server calls [`EXCHANGE`].
+    /// The SHA-1 digest under which the server has cached the [`BATCH`] script.
     exchange: String,
 }
 
 impl Link {
     pub(super) async fn open(address: &ConnectionInfo) -> RedisResult<Self> {
         if matches!(address.addr(), ConnectionAddr::TcpTls { .. }) {
-            // Without a provider rustls may panic. One that the service has installed stays.
+            // rustls can panic if no crypto provider is installed. This call does not replace a
+            // provider that the application has installed.
             #[allow(deprecated, reason = "it is the provider that sqlx uses, and quick to build")]
             let _ = rustls::crypto::ring::default_provider().install_default();
         }
         let (sender, pushes) = mpsc::unbounded_channel();
-        // The session has limits of its own around each step.
+        // Disable the client's timeouts, because the driver applies its own time limit to each
+        // request.
         let config = AsyncConnectionConfig::new()
             .set_push_sender(sender)
             .set_connection_timeout(None)
@@ -56,7 +58,7 @@ impl Link {
         Ok(())
     }
 
-    /// The next message to the session. Cancel-safe.
+    /// Waits for the next wakeup message for the session. This method is cancel safe.
     pub(super) async fn message(&mut self) -> RedisResult<String> {
         loop {
             match self.wire.carry(self.pushes.recv()).await {
@@ -84,7 +86,8 @@ impl Link {
         let mut command = script("EVALSHA", &self.exchange, session);
         arguments(&mut command);
         match self.wire.carry(command.query_async(&mut self.connection)).await {
-            // The cache of scripts was flushed, and nothing has run.
+            // The server's script cache was flushed and the batch did not run, so load the script
+            // and retry.
             Err(error) if error.code() == Some("NOSCRIPT") => {
                 self.wire.carry(load(&mut self.connection)).await?;
                 self.wire.carry(command.query_async(&mut self.connection)).await
@@ -93,7 +96,8 @@ impl Link {
         }
     }
 
-    /// They are rare, so their text is sent each time.
+    /// Runs a command of `admin.lua`. These commands are rare, so the script is sent in full each
+    /// time.
     pub(super) async fn errand<T: FromRedisValue>(
         &mut self,
         session: Uuid,
@@ -110,7 +114,7 @@ async fn load(connection: &mut MultiplexedConnection) -> RedisResult<String> {
 
 fn script(verb: &str, script: &str, session: Uuid) -> Cmd {
     let mut command = Cmd::with_capacity(16, 256);
-    // With a key the server checks our rights before the script begins.
+    // Declaring a key makes the server check this user's key permissions before the script starts.
     command
         .arg((verb, script, 1, "zklock:line"))
         .arg(&*session.simple().encode_lower(&mut Uuid::encode_buffer()));

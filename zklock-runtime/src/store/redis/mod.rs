@@ -1,4 +1,11 @@
-//! Locks in Redis or Valkey: the lines of the [queue](super::queue), changed by scripts.
+//! Stores locks in Redis or Valkey, as a server for the [queue engine](super::queue).
+//!
+//! `address` parses the URL, `connection` runs scripts and receives wakeups, and `statements`
+//! assembles the scripts from the Lua files. `queue.lua` describes the keys.
+//!
+//! Every operation is one atomic script, which keeps tickets in order (G9). Tickets follow the
+//! server's clock, so tokens keep increasing even after a loss of data (G2). A server that may have
+//! lost data is not used until the leases of forgotten holders have run out (G1).
 
 mod address;
 mod link;
@@ -33,10 +40,11 @@ use crate::{
     token::Ensemble,
 };
 
-/// Tokens follow the server's clock and go on after a loss of all data, so all servers are one ensemble.
+/// All Redis servers share one ensemble id. Their tokens follow the clock, so they remain
+/// comparable even after all data is lost.
 const ENSEMBLE: Uuid = Uuid::from_bytes(*b"zklock: redis v1");
 
-/// The locks at an address, or what is wrong with it.
+/// Returns the store for a Redis URL, or the reason why the URL is invalid.
 pub(crate) fn at_address(url: &str, lease: Duration, connect_timeout: Duration) -> Result<Connect, String> {
     let address = address::parse(url)?;
     let connect_until = Tick::now() + connect_timeout;
@@ -47,12 +55,12 @@ pub(crate) fn at_address(url: &str, lease: Duration, connect_timeout: Duration) 
 struct Redis {
     address: ConnectionInfo,
     lease: Duration,
-    /// When the first connection is given up.
+    /// The deadline for the first connection.
     connect_until: Tick,
     has_connected: AtomicBool,
 }
 
-/// The last ticket, standings, places and beats, as `exchange.lua` gives them.
+/// The result of `batch.lua`: the last ticket, the statuses, the entry ids and the heartbeats.
 type Reply = (i64, Vec<(i64, i64, i64, String)>, Vec<i64>, Vec<(String, i64, u64)>);
 
 impl Server for Redis {
@@ -168,13 +176,14 @@ impl Server for Redis {
 
 impl Failure for RedisError {
     fn is_answer(&self) -> bool {
-        // The address may lead to a new primary by now.
+        // These codes mean that the server is not a working primary. Treat them as connection
+        // errors, because reconnecting may reach a new primary.
         self.code().is_some_and(|code| !["READONLY", "MASTERDOWN", "LOADING", "BUSY"].contains(&code))
     }
 }
 
 impl Redis {
-    /// Refuses servers that would lose locks, or cannot keep them.
+    /// Rejects a server that cannot store locks or could lose them.
     fn check(&self, info: &InfoDict) -> Result<(), Error> {
         let field = |name| info.get::<String>(name).unwrap_or_default();
         let (policy, version) = (field("maxmemory_policy"), field("redis_version"));
@@ -195,12 +204,15 @@ impl Redis {
         Err(Error::Config { reason: format!("{} cannot keep locks: {reason}", self.address()) })
     }
 
-    /// A server that was started, promoted or flushed may have forgotten holders that still count on their leases. Nobody is let in
-    /// until those have run out.
+    /// Waits until the server can safely grant locks. A server that was restarted, promoted or
+    /// flushed may have forgotten holders whose leases are still valid, so those leases must run
+    /// out first.
     async fn settle(&self, link: &mut Link, info: &InfoDict) -> Result<(), Error> {
         let is_first = !self.has_connected.load(Ordering::Relaxed);
         let was_promoted = info.get::<i64>("second_repl_offset").is_some_and(|offset| offset >= 0);
-        // It counts the changes of the second. Where we have seen data and there is none now, its start says nothing.
+        // If the server has no zklock data, assume that nothing was lost since it started. That
+        // does not hold after a promotion or if this process has seen data before. Subtract one
+        // second, because Redis computes the uptime from whole-second timestamps.
         let uptime = info
             .get::<u64>("uptime_in_seconds")
             .filter(|_| is_first && !was_promoted)
@@ -208,9 +220,11 @@ impl Redis {
             .saturating_sub(1);
         let run = info.get::<String>("run_id").unwrap_or_default();
         let mut assumed_age = uptime.saturating_mul(1000);
-        // A process that connects again may hold locks, so the others must wait for its lease too.
+        // A reconnecting process may still hold locks, so it reports its session timeout for other
+        // processes to wait out.
         let lease = if is_first { Duration::ZERO } else { self.lease }.as_millis().to_string();
-        // It asks again after each wait: a holder with a longer lease may have come back meanwhile.
+        // Ask again after each wait, because a holder with a longer session timeout may have
+        // reconnected in the meantime.
         loop {
             let settled = link.errand(Uuid::nil(), ("settle", &run, assumed_age, &lease)).await;
             let (age, longest): (u64, u64) = settled.map_err(|error| self.not_connected(error))?;
@@ -228,7 +242,8 @@ impl Redis {
             }
             tracing::info!(target: "zklock", "waiting for {}: {reason}", self.address());
             tokio::time::sleep(left).await;
-            // We have seen data now.
+            // The script has now written data. If that data is missing next time, the server was
+            // just flushed.
             assumed_age = 0;
         }
     }
@@ -246,7 +261,8 @@ impl Redis {
     }
 }
 
-/// Locks are granted in the order of tickets, so the ticket is the token.
+/// Builds the status of a granted entry. Locks are granted in ticket order, so the ticket serves as
+/// the token.
 fn granted(place: i64, ticket: i64) -> Standing {
     let [high, low, ..] = ticket.to_be_bytes();
     let token = Token {

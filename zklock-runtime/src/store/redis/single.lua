@@ -1,6 +1,7 @@
--- The usual exchange of a process that is not busy: one who holds alone leaves, or joins a free path, or both. It stands ahead of
--- `line.lua` and `exchange.lua`, which explain the keys and the arguments, and take longer to set up than this takes to run. Anything
--- else is left to them, with nothing written.
+-- The fast path for the usual batch of a lightly loaded process: it removes one exclusive holder,
+-- adds one entry to a free path, or both. It runs before `queue.lua` and `batch.lua`, because
+-- defining their functions takes longer than this whole block. Those files describe the keys and
+-- arguments. Any other batch falls through to them before anything is written.
 
 do
   local ARGV, call, match, LINE, SERVER = ARGV, redis.call, string.match, 'zklock:line', 'zklock:server'
@@ -24,7 +25,8 @@ do
     local is_free = path == left and not follower or call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '(' .. path .. '\2') == 0
     local state = is_free and call('HMGET', SERVER, 'beat:' .. own, 'ticket')
     local time = state and state[1] and state[1] + 0 < ARGV[2] + 0 and call('TIME')
-    -- The time is the ticket, unless the clock is behind.
+    -- The current time becomes the ticket. If the clock is behind the last ticket, the general path
+    -- handles the batch.
     local number = time and time[1] .. string.sub('00000', #time[2]) .. time[2]
     last = number and number + 0
     is_single = number and #number == 16 and last > (state[2] or 0) + 0

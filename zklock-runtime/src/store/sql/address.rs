@@ -1,6 +1,9 @@
+//! Selects the SQL store that a URL refers to.
+
 use crate::{error::Error, store::queue::Connect};
 
-/// The locks at an address, if it is one of a database.
+/// Returns the store for a database URL, or `None` if the scheme is not that of an enabled
+/// database.
 pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
     let (scheme, rest) = url.split_once(':')?;
     let connect = match scheme {

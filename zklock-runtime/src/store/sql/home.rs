@@ -1,4 +1,4 @@
-//! The databases that locks can live in.
+//! Connects sqlx's database types to the stores that keep locks in them.
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use std::sync::Arc;
@@ -14,12 +14,13 @@ pub trait LockDatabase: Database + Home {}
 
 impl<DB: Database + Home> LockDatabase for DB {}
 
-/// What [`LockDatabase`] is made of.
+/// The implementation behind `LockDatabase`. It is not exported, which seals that trait.
 pub trait Home: sqlx::Database {
-    /// The SQL that creates the tables of the locks.
+    /// The SQL that creates the lock tables.
     const LOCK_TABLES: &'static str;
 
-    /// The locks in the database of a pool, which is not used itself: only its options are.
+    /// Returns the store that keeps locks in the pool's database. The store uses only the pool's
+    /// connection options, not its connections.
     fn connect(pool: Pool<Self>) -> Connect;
 }
 
@@ -32,11 +33,12 @@ pub const fn lock_tables_sql<DB: LockDatabase>() -> &'static str {
     DB::LOCK_TABLES
 }
 
-/// How to connect to the database of the locks.
+/// The source of the options for connecting to the database that stores the locks.
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(in crate::store) enum Options<DB: sqlx::Database> {
     Own(Arc<<DB::Connection as sqlx::Connection>::Options>),
-    /// Asked for each time, since a pool can be given others, as with a new password.
+    /// The options are read from the pool for every new connection, because the application can
+    /// replace them, for example to rotate a password.
     OfPool(Pool<DB>),
 }
 
@@ -63,7 +65,7 @@ impl<DB: sqlx::Database> Clone for Options<DB> {
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 impl<DB: sqlx::Database> std::fmt::Debug for Options<DB> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // They hold the password.
+        // Omit the options, because they contain the password.
         f.debug_struct("Options").finish_non_exhaustive()
     }
 }

@@ -1,21 +1,23 @@
-//! Who may hold, as [`Kind::may_hold`](crate::kind::Kind::may_hold) says it, in SQL that all three databases understand. `l` is a row of
-//! `zklock_line`.
+//! The rule of [`Kind::may_hold`](crate::kind::Kind::may_hold), written in SQL that all three
+//! databases understand. In each expression, `l` is a row of `zklock_line`.
 
 use super::server::{Exchange, Join, Turn};
 use crate::kind::Kind;
 
-/// The kind of `l`, with the number of permits that counts.
+/// The kind of `l`. For a semaphore, a stored number of permits overrides the declared one.
 pub(in crate::store) const KIND: &str = "CASE WHEN l.kind > 0 \
      THEN coalesce((SELECT p.permits FROM zklock_permits p WHERE p.path = l.path), l.kind) ELSE l.kind END";
 
 const LINE: &str = "FROM zklock_line a WHERE a.path = l.path";
 const AHEAD: &str = "FROM zklock_line a WHERE a.path = l.path AND a.ticket < l.ticket";
 
-/// The expressions for one exchange. Where nobody in it shares, they are the short ones.
+/// The SQL expressions that decide the status of the entries in one batch. A batch without readers
+/// or permits gets simpler expressions.
 pub(in crate::store) struct Rule {
-    /// The ticket right before `l`; null if it may hold.
+    /// Evaluates to the ticket directly before `l`, or to NULL if `l` may hold the lock.
     pub(in crate::store) waits_for: String,
-    /// Another number of permits that the first permit of the line declares, where none is stored; else null.
+    /// Evaluates to the number of permits that the first semaphore entry in the queue declares, if
+    /// it differs from that of `l` and no number is stored. Otherwise it is NULL.
     pub(in crate::store) disagrees: String,
 }
 
@@ -27,7 +29,9 @@ impl Rule {
         let Some(permits) = kinds.filter(|kind| kind.is_shared()).map(Kind::code).max() else {
             return Self { waits_for: before, disagrees: "NULL".to_owned() };
         };
-        // Spares those far back in a long line the counting. Rounded, so that there are few texts to prepare.
+        // An entry behind position `far` cannot hold a permit, so the query skips counting the
+        // entries ahead of it. Rounding to a power of two keeps the number of distinct prepared
+        // statements small.
         let far = permits.unsigned_abs().max(32).next_power_of_two();
         Self {
             waits_for: format!(
@@ -43,18 +47,19 @@ impl Rule {
     }
 }
 
-/// The refusal of a place that has just joined, and found `theirs` ahead of it. Who was let into the line before stays there.
+/// Returns `Turn::Disagrees` if the batch added this entry and the queue declares another number of
+/// permits, `theirs`. An entry that an earlier batch added is never rejected.
 pub(in crate::store) fn disagreement(exchange: &Exchange, place: i64, theirs: Option<i64>) -> Option<Turn> {
     let theirs = u32::try_from(theirs?).ok()?;
     exchange.joins.iter().any(|join| join.place == place).then_some(Turn::Disagrees(theirs))
 }
 
-/// The new places that try once.
+/// Returns the ids of the new entries that try only once.
 pub(in crate::store) fn tries(joins: &[Join]) -> Vec<i64> {
     joins.iter().filter(|join| join.once).map(|join| join.place).collect()
 }
 
-/// The new places that ask for a permit.
+/// Returns the ids of the new entries that request a permit.
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub(in crate::store) fn permits(joins: &[Join]) -> Vec<i64> {
     joins.iter().filter(|join| matches!(join.kind, Kind::Permit(_))).map(|join| join.place).collect()

@@ -1,4 +1,9 @@
-//! Locks in the rows of a database: what each of them is told for the [queue](super::queue).
+//! Code that the PostgreSQL, MySQL and SQLite stores share. Each of them is a server for the [queue
+//! engine](super::queue).
+//!
+//! `address` picks the store for a URL, and `home` picks it for a pool. `kinds` expresses in SQL
+//! which entries may hold a lock, so that all three databases apply the same rule (G1, G15). `text`
+//! formats lists.
 
 mod address;
 pub(super) mod home;

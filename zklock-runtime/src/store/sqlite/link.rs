@@ -1,4 +1,4 @@
-//! One connection to the file of the locks.
+//! The connection to the SQLite file that stores the locks.
 
 use std::{fs, io, time::Duration};
 
@@ -17,25 +17,28 @@ use super::{
 use crate::{background::clock::Tick, token::Ensemble, transaction::last_fence};
 
 pub(super) struct Link {
-    /// Taken out while a transaction runs. One that is dropped in the middle is closed: it would keep all others from writing.
+    /// The connection is moved out while a transaction runs. If the future is cancelled, the
+    /// connection is dropped and closed, so an open transaction cannot block all other writers.
     connection: Option<SqliteConnection>,
     place: Place,
-    /// Which file it is.
+    /// The device and inode of the file when it was opened.
     identity: Option<(u64, u64)>,
-    /// Of the file when our places were last looked at.
+    /// The file's `data_version` at the last status query.
     pub(super) version: i64,
-    /// When this process has last joined or left a line.
+    /// The time when this process last added or removed a queue entry.
     pub(super) changed: Tick,
 }
 
-/// How long a statement waits for other processes, which are done in much less.
+/// How long a statement waits for the write lock. Other processes normally hold it for much less
+/// time.
 const BUSY: Duration = Duration::from_secs(2);
 
-/// After this time it is tried again what SQLite itself does not wait for.
+/// The pause before retrying an operation to which SQLite's busy timeout does not apply.
 const RETRY: Duration = Duration::from_millis(2);
 
 impl Link {
-    /// Connects to the locks beside `data`. The file is created, where it is missing and `may_create`.
+    /// Opens the lock database that belongs to `data`. Creates a missing file if `may_create` is
+    /// set.
     pub(super) async fn open(
         place: &Place,
         data: &SqliteConnectOptions,
@@ -49,7 +52,8 @@ impl Link {
         let options = options
             .create_if_missing(may_create)
             .busy_timeout(BUSY)
-            // Its thread writes on without us, so that a transaction never waits for our reading.
+            // With a large buffer, sqlx's worker thread finishes the transaction without waiting
+            // for this task to read the rows.
             .row_buffer_size(1_000_000)
             .disable_statement_logging();
         let connection = options.connect().await?;
@@ -57,7 +61,8 @@ impl Link {
             && let Ok(data) = fs::metadata(data.get_filename())
             && !data.permissions().readonly()
         {
-            // Whoever may write the data may lock it. SQLite gives its other files the rights of this one.
+            // Copy the permissions, so that every user who can write the data can also take locks.
+            // SQLite gives its WAL and shared-memory files the same permissions.
             fs::set_permissions(file, data.permissions())?;
         }
         let identity = file.and_then(|file| identity(file));
@@ -70,7 +75,7 @@ impl Link {
         })
     }
 
-    /// One transaction. Whatever has begun is over afterwards.
+    /// Runs one transaction, and rolls it back if a statement fails.
     pub(super) async fn run(&mut self, text: impl Fn() -> Text + Send) -> sqlx::Result<Vec<SqliteRow>> {
         self.check_file()?;
         let asked = Tick::now();
@@ -81,13 +86,15 @@ impl Link {
             let ran = text().fetch_all(&mut connection).await;
             if let Err(sqlx::Error::Database(_)) = &ran {
                 match raw_sql("ROLLBACK").execute(&mut connection).await {
-                    // Nothing had begun, or SQLite has rolled back by itself.
+                    // Ignore `SQLITE_ERROR` (1), which means that no transaction had begun or that
+                    // SQLite already rolled it back.
                     Err(error) if primary(&error) != Some(1) => return Err(error),
                     _ => {}
                 }
             }
             match ran {
-                // SQLite does not wait for another connection to the same memory.
+                // The busy timeout does not apply between connections to one in-memory database, so
+                // retry here.
                 Err(error) if primary(&error) == Some(LOCKED) && asked.elapsed() < BUSY => sleep(RETRY).await,
                 ran => {
                     self.connection = Some(connection);
@@ -97,18 +104,20 @@ impl Link {
         }
     }
 
-    /// Whether others have written since our places were last looked at.
+    /// Returns whether another connection has written to the file since the last status query.
     pub(super) async fn has_news(&mut self) -> sqlx::Result<bool> {
         self.check_file()?;
         let Some(connection) = &mut self.connection else { return Ok(true) };
-        // Dropped in the middle it leaves nothing open.
+        // The connection can stay in `self`, because cancelling this query leaves no transaction
+        // open.
         match text::version().fetch_one(connection).await {
             Err(error) if is_busy(&error) => Ok(true),
             row => Ok(row?.try_get::<i64, _>(0)? != self.version),
         }
     }
 
-    /// Whoever comes later would lock in another file, where this one was deleted or replaced.
+    /// Fails if the file was deleted or replaced. Processes that connect later would use the new
+    /// file, so locks in the old one would not exclude them.
     fn check_file(&self) -> sqlx::Result<()> {
         let Place::File(file) = &self.place else { return Ok(()) };
         if identity(file) == self.identity {
@@ -118,7 +127,8 @@ impl Link {
         Err(io::Error::new(io::ErrorKind::NotFound, reason).into())
     }
 
-    /// Lets others read while one writes. False if the file system does not allow it.
+    /// Enables WAL mode, in which readers do not wait for the writer. Returns false if the file
+    /// system does not support it.
     pub(super) async fn share(&mut self) -> sqlx::Result<bool> {
         if let Place::Memory(_) = self.place {
             return Ok(true);
@@ -129,7 +139,8 @@ impl Link {
                     let mode: Option<String> = rows.first().map(|row| row.try_get(0)).transpose()?;
                     return Ok(mode.as_deref() == Some("wal"));
                 }
-                // Another process creates the file at this moment: SQLite does not wait for that either.
+                // Another process is creating the file right now. The busy timeout does not cover
+                // this case, so retry here.
                 Err(error) if is_busy(&error) => sleep(RETRY).await,
                 Err(error) => return Err(error),
             }
@@ -150,7 +161,9 @@ impl Link {
         if let Place::File(_) = self.place
             && is_new
         {
-            // The data may have been moved or restored without its locks.
+            // The lock file is new, but the data may have been moved or restored without it.
+            // Continue with the ensemble and run from the fence table, so that new tokens are
+            // accepted.
             last = last_fence(data).await.filter(|(ensemble, _)| ensemble.get_version_num() == OWN_VERSION);
         }
         let own = || uuid::Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid();
@@ -161,10 +174,11 @@ impl Link {
     }
 }
 
-/// Ids of ensembles that were made here have this version, so that they can be told from those of other lock servers.
+/// The UUID version of the ensemble ids that this store generates. It distinguishes them from the
+/// ids of other stores.
 const OWN_VERSION: usize = 8;
 
-/// Another connection to the same memory is at it.
+/// `SQLITE_LOCKED`: another connection to the same in-memory database holds a conflicting lock.
 const LOCKED: u32 = 6;
 
 pub(super) fn is_busy(error: &sqlx::Error) -> bool {
@@ -172,6 +186,6 @@ pub(super) fn is_busy(error: &sqlx::Error) -> bool {
 }
 
 pub(super) fn primary(error: &sqlx::Error) -> Option<u32> {
-    // The low byte; the rest says more of the same.
+    // The low byte of an extended result code is the primary result code.
     error.as_database_error()?.code()?.parse::<u32>().ok().map(|code| code & 0xff)
 }

@@ -1,3 +1,20 @@
+//! Stores locks in a separate SQLite file, as a server for the [queue engine](super::queue).
+//!
+//! `address` creates the store and locates the file, `connection` opens it, and `statements` builds
+//! the SQL. SQLite allows one writer at a time, which keeps tickets in order (G1, G9). `process`
+//! detects processes that have exited, so that their locks are freed without waiting for the
+//! session timeout (G8).
+//!
+//! `tables.sql` defines these tables:
+//!
+//! - `zklock_server` has the ensemble id, the latest run of the tokens (see [`Token`]) and the last
+//!   ticket.
+//! - `zklock_session` has a row for each process.
+//! - `zklock_line` has a row for each queue entry. A trigger deletes the entries of a deleted
+//!   session, because they would block their paths forever. A foreign key would do that only on
+//!   connections that enable foreign keys.
+//! - `zklock_permits` has the stored numbers of permits.
+
 mod link;
 mod place;
 mod process;
@@ -43,7 +60,7 @@ impl Home for Db {
     }
 }
 
-/// The locks that belong to the database at an address.
+/// Returns the store for a database that was given by URL instead of by pool.
 pub(super) fn connect(data: SqliteConnectOptions) -> Connect {
     let place = match Place::beside(&data) {
         Ok(Place::Memory(_)) if data.get_filename().as_os_str().as_encoded_bytes().starts_with(b"file:") => {
@@ -54,11 +71,7 @@ pub(super) fn connect(data: SqliteConnectOptions) -> Connect {
     Connect::to(|migrate| Sqlite { data, place, migrate })
 }
 
-/// `zklock_server`: whose tokens these are, their last run (see [`Token`]), and the last ticket.
-///
-/// `zklock_session`: a row for each process. `zklock_line`: one for each that holds or waits. It ends with its session, whoever
-/// removes that, since a place without a session would block its path for ever. Foreign keys would do so only for those who
-/// turn them on.
+/// The SQL that creates the lock tables.
 const TABLES: &str = "CREATE TABLE IF NOT EXISTS zklock_server (
     only_row integer PRIMARY KEY CHECK (only_row = 1),
     ensemble text NOT NULL,
@@ -91,18 +104,19 @@ CREATE TRIGGER IF NOT EXISTS zklock_session_ends AFTER DELETE ON zklock_session 
     DELETE FROM zklock_line WHERE session = old.id;
 END;";
 
-/// How often those who wait ask whether anything has changed: soon after this process has changed a line, and later.
+/// The shortest and longest interval at which a waiting process polls the file for changes. The
+/// interval grows with the time since this process last changed a queue.
 const NEWS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(30)];
 
-/// Locks in a SQLite file of their own.
+/// The SQLite server of the queue engine.
 ///
-/// The file is written by one process at a time, so that whoever holds a lock is whoever has the lowest ticket, and the ticket is
-/// the number of the token. To look at it nobody has to wait, and nothing is written. Nothing but a new run is waited for to be on the disk:
-/// a crash of the machine ends all processes, and the next one to connect begins a new run.
+/// Locks are granted in ticket order, so the ticket serves as the token's number, and a status
+/// query neither writes nor waits. Only the start of a run is synced to disk. That is enough
+/// because a machine crash ends all processes, and the next process to connect starts a new run.
 #[derive(Clone, Debug)]
 struct Sqlite {
     data: SqliteConnectOptions,
-    /// Or why there is none.
+    /// The location of the lock database, or the reason why it cannot be determined.
     place: Result<Place, String>,
     migrate: bool,
 }
@@ -122,7 +136,8 @@ impl Server for Sqlite {
         let asked = Tick::now();
         let place = self.place.clone().map_err(|reason| Error::Config { reason })?;
         let failed = |error: sqlx::Error| match primary(&error) {
-            // SQLITE_PERM, SQLITE_READONLY, SQLITE_CANTOPEN, SQLITE_AUTH, and SQLITE_NOTADB.
+            // The codes mean: `SQLITE_PERM`, `SQLITE_READONLY`, `SQLITE_CANTOPEN`, `SQLITE_AUTH`
+            // and `SQLITE_NOTADB`.
             Some(3 | 8 | 14 | 23 | 26) => {
                 Error::Refused { path: None, reason: format!("the locks in {place}: {error}") }
             }
@@ -177,7 +192,8 @@ impl Server for Sqlite {
                     answer.beats.push(Beat {
                         session: uuid(row.try_get(1)?)?,
                         number: row.try_get(2)?,
-                        // It will not beat again.
+                        // A process that has exited sends no more heartbeats, so its session can be
+                        // expired immediately.
                         lease: if has_ended(row.try_get(4)?) { Duration::ZERO } else { lease },
                     });
                 }
@@ -221,7 +237,8 @@ impl Server for Sqlite {
         Ok(entries)
     }
 
-    /// SQLite wakes nobody. Whether there is news at all is asked often, since it costs next to nothing.
+    /// SQLite has no notifications, so this method polls the file's `data_version`, which is very
+    /// cheap.
     async fn woken(&self, link: &mut Link, is_waiting: bool) -> sqlx::Result<Option<Standing>> {
         if !is_waiting {
             return std::future::pending().await;

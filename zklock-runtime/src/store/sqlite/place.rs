@@ -1,4 +1,4 @@
-//! In which file the locks of a database are.
+//! Creates the SQLite store, and determines which file holds the locks of a database.
 
 use std::{
     ffi::OsString,
@@ -8,25 +8,28 @@ use std::{
 
 use sqlx::{ConnectOptions, sqlite::SqliteConnectOptions};
 
-/// Where the locks are kept.
+/// The location of the lock database.
 #[derive(Clone, Debug)]
 pub(super) enum Place {
-    /// Beside the data, since a transaction on the data keeps all others from writing for as long as its body runs.
+    /// A separate file next to the data. The locks cannot be in the data file, because a
+    /// transaction there blocks all other writers for as long as its body runs.
     File(PathBuf),
-    /// In the memory of this process, under this name, as the data is.
+    /// An in-memory database with this name, which is used when the data is in memory too.
     Memory(PathBuf),
 }
 
-/// What the name of the locks has more than that of the data.
+/// The suffix that turns the name of the data file into the name of the lock file.
 const SUFFIX: &str = "-locks";
 
 impl Place {
-    /// The locks that belong to a database. All who open it must come to the same file, by whatever name.
+    /// Returns the location of the locks for a database. Symbolic links are resolved, because all
+    /// processes must arrive at the same lock file however they name the database.
     ///
-    /// Errors: why there is none, and what to write instead.
+    /// The error explains why the database cannot have locks and what to use instead.
     pub(super) fn beside(data: &SqliteConnectOptions) -> Result<Self, String> {
         let name = data.get_filename();
-        // Under another name: the driver's address panics with one that is no host.
+        // Use a placeholder file name, because `to_url_lossy` panics if the name is not a valid URL
+        // host.
         let url = data.clone().filename("name").to_url_lossy();
         let says = |key: &str, value: &str| url.query_pairs().any(|(k, v)| k == key && v == value);
         let is_in_memory = says("mode", "memory");
@@ -70,7 +73,7 @@ fn with_suffix(name: &Path) -> PathBuf {
     name.into()
 }
 
-/// The file itself, whatever links lead to it, also if it is still to be created.
+/// Returns the canonical path of a file, even if the file does not exist yet.
 fn real(name: &Path) -> io::Result<PathBuf> {
     match fs::canonicalize(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !name.is_symlink() => {}
@@ -84,16 +87,18 @@ fn real(name: &Path) -> io::Result<PathBuf> {
     Ok(fs::canonicalize(folder)?.join(file))
 }
 
-/// Tells a file from another one that took its name.
+/// Returns the device and inode of a file, which distinguish it from a replacement with the same
+/// name.
 ///
-/// It is never opened for that: whoever closes a file loses the locks that SQLite has on it in the same process.
+/// This must not open the file. Closing any descriptor of a file releases all POSIX locks that the
+/// process, and therefore SQLite, holds on it.
 #[cfg(unix)]
 pub(super) fn identity(file: &Path) -> Option<(u64, u64)> {
     use std::os::unix::fs::MetadataExt;
     fs::metadata(file).ok().map(|file| (file.dev(), file.ino()))
 }
 
-/// An open file keeps its name.
+/// On other systems an open file cannot be deleted or replaced, so no identity is needed.
 #[cfg(not(unix))]
 pub(super) fn identity(_: &Path) -> Option<(u64, u64)> {
     None
@@ -117,7 +122,7 @@ mod tests {
         let folder = folder.path().canonicalize().unwrap();
         let [data, link, elsewhere] = ["shop.db", "link.db", "elsewhere"].map(|name| folder.join(name));
         let locks = folder.join("shop.db-locks");
-        // Before there is anything, too.
+        // The location is the same even before the database file exists.
         assert_eq!(beside(&data).unwrap(), locks);
         std::os::unix::fs::symlink("shop.db", &link).unwrap();
         assert!(

@@ -1,11 +1,13 @@
-//! Which processes of this machine have ended: their locks need not outlast them.
+//! Detects processes on this machine that have exited, so that their locks can be freed
+//! immediately.
 
-/// Names this process to others of the machine; empty where it cannot be named for certain.
+/// Returns a name by which other processes on this machine can check whether this process is alive.
+/// It is empty if there is no reliable name.
 pub(super) fn own() -> String {
     world().map_or_else(String::new, |world| format!("{world} {}", std::process::id()))
 }
 
-/// Whether a process that gave itself this name has ended. If that is not certain, it has not.
+/// Returns true only if the process with this name has certainly exited.
 #[cfg(target_os = "linux")]
 pub(super) fn has_ended(process: &str) -> bool {
     use rustix::{
@@ -22,8 +24,9 @@ pub(super) fn has_ended(_: &str) -> bool {
     false
 }
 
-/// Where the number of a process means the same one: the running system, and the namespace in it. A container has a namespace of its own,
-/// and a virtual machine that shares the folder a system of its own.
+/// Identifies the scope in which process ids are unique: the boot id and the PID namespace. A
+/// container has its own namespace, and a virtual machine that shares the folder has its own boot
+/// id.
 #[cfg(target_os = "linux")]
 fn world() -> Option<&'static str> {
     use std::{fs, sync::LazyLock};

@@ -1,7 +1,8 @@
-//! What is said to the database.
+//! Builds the SQL statements for SQLite.
 //!
-//! The texts are few and never contain values, so that each is compiled once for a connection. Lists come as JSON. Rows of all
-//! statements come back in one list: the first column tells which statement they are of.
+//! Values are always bound as parameters, with lists encoded as JSON, so there are few distinct
+//! statements and each is compiled once per connection. The rows of all statements in a query
+//! arrive in one list, so the first column of each row is a tag that identifies its statement.
 
 use std::borrow::Cow;
 
@@ -26,10 +27,10 @@ pub(super) const VERSION: i64 = 5;
 
 pub(super) type Text = Query<'static, Sqlite, SqliteArguments>;
 
-/// The writer is alone from the first statement on. A transaction that becomes a writer later may be refused.
+/// Takes the write lock at the start, because upgrading a read transaction to a writer can fail.
 const BEGIN: &str = "BEGIN IMMEDIATE; ";
 
-/// `$1` is always the session.
+/// Advances the heartbeat counter. In every statement of a batch, `$1` is the session id.
 const HEARTBEAT: &str = "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 RETURNING 1; ";
 
 const LEAVE: &str =
@@ -41,8 +42,9 @@ const JOIN: &str = "INSERT INTO zklock_line (path, ticket, session, place, funct
      WHERE EXISTS (SELECT 1 FROM zklock_session WHERE id = $1 AND beat = $2); \
      UPDATE zklock_server SET ticket = ticket + json_array_length($4); ";
 
-/// The second is one statement, so that it sees one state of the file, also where no transaction is around it. The version was read before
-/// that, so that no later change is missed.
+/// Queries the status of entries. A single statement reads all statuses, so it sees a consistent
+/// state even outside a transaction. The file's `data_version` is read first, so that polling
+/// detects every later change.
 fn look(Rule { waits_for, disagrees }: &Rule) -> String {
     format!(
         "SELECT 5, data_version FROM pragma_data_version; SELECT 2, l.place, l.ticket, \
@@ -54,7 +56,8 @@ fn look(Rule { waits_for, disagrees }: &Rule) -> String {
     )
 }
 
-/// Removes tries that would have to wait, and permits that disagree.
+/// Deletes the new try-once entries that would have to wait, and the new entries that declare a
+/// conflicting number of permits.
 fn refuse(Rule { waits_for, disagrees }: &Rule) -> String {
     format!(
         "DELETE FROM zklock_line AS l WHERE session = $1 AND place IN (SELECT value FROM json_each($6)) \
@@ -103,13 +106,16 @@ fn json(items: &[impl Serialize]) -> Cow<'static, str> {
     if items.is_empty() {
         return "[]".into();
     }
-    // Numbers and texts can always be written.
+    // Serializing numbers and strings cannot fail.
     serde_json::to_string(items).unwrap_or_default().into()
 }
 
-/// Gives the ensemble's id, `new` if there is none yet. The tokens of each process that connects are above those that were given
-/// out before, whatever a crash of the machine has taken back: this alone is on the disk before it counts. So are those of a new file
-/// which takes the place of one that was lost, as far as the clock is right; `last` is the highest run that is known all the same.
+/// Starts a new run and selects the ensemble's id, which is set to `new` if the file has none yet.
+///
+/// This is the only write that is synced to disk, so the new tokens are higher than all earlier
+/// ones even if a machine crash lost other writes. In a file that replaces a lost one, the run is
+/// higher than `last`, the highest run known from the fence table, and at least the current Unix
+/// time.
 pub(super) fn begin_run(new: Uuid, last: i64) -> Text {
     query(
         "PRAGMA synchronous = FULL; BEGIN IMMEDIATE; \
@@ -121,7 +127,7 @@ pub(super) fn begin_run(new: Uuid, last: i64) -> Text {
     .bind(last)
 }
 
-/// A number that changes when another process, or another connection of this one, has written to the file.
+/// Selects a number that changes whenever another connection writes to the file.
 pub(super) fn version() -> Text {
     query("SELECT data_version FROM pragma_data_version")
 }

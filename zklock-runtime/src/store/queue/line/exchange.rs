@@ -1,4 +1,4 @@
-//! What is asked of the server, and what its answers change.
+//! Builds the batches for the server and applies its replies to the state.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -13,40 +13,42 @@ use crate::{
     store::queue::server::{Answer, Exchange, Join, Look, Standing, Turn},
 };
 
-/// So many places are removed in one transaction.
+/// The maximum number of entries that one batch removes.
 const MOST_LEAVES: usize = 300;
 
-/// So many who wait are looked at in one transaction. It keeps a lock for each that is free, and a server has room for some
-/// thousand, for all together.
+/// The maximum number of waiting paths that one batch checks. The transaction takes a database lock
+/// for each free path, and a server has room for only a few thousand locks across all its clients.
 pub(super) const MOST_LOOKS: usize = 300;
 
-/// So many sharers of one path are let in by one transaction. A database reads the line for each of them, and heartbeats wait meanwhile.
+/// The maximum number of readers or permits that one batch admits to a path. A database reads the
+/// queue once for each of them, and heartbeats have to wait meanwhile.
 const MOST_ADMITTED: usize = 64;
 
-/// What is left to be done after an answer, with nothing locked.
+/// The work that the caller must do after applying a reply, once it has unlocked the state mutex.
 #[derive(Debug)]
 pub(crate) struct Outcome<W, H, D> {
-    /// Their places are gone.
+    /// The completion handles of the releases that the server has confirmed.
     pub(crate) left: Vec<D>,
     pub(crate) refused: Vec<(W, Refusal)>,
-    /// Somebody has deleted the places of these holds.
+    /// The holds whose entries have disappeared from the server.
     pub(crate) lost: Vec<H>,
-    /// A place that had waited has got its turn.
+    /// Whether the reply granted the lock to an entry that had been waiting.
     pub(crate) has_turn: bool,
 }
 
-/// Why a waiter does not stay in line.
+/// The reason why a waiter is rejected instead of staying in the queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// It tried once, and this one has the lock.
+    /// The waiter tried only once, and the lock is taken. The text describes the holder.
     Busy(String),
-    /// Others declare this number of permits.
+    /// Other entries in the queue declare this different number of permits.
     Disagrees(u32),
 }
 
 impl<W, H, D> Lines<W, H, D> {
-    /// What is to be asked now, with at most so many new places. `looks`: also for all who wait behind others, in this exchange and
-    /// the next ones. `census`: one is due.
+    /// Builds the next batch, with at most `joins` new entries. If `checks` is set, all waiting
+    /// paths are checked, spread over several batches if necessary. If `reconcile` is set, the
+    /// batch requests a reconciliation.
     pub(crate) fn exchange(&mut self, joins: usize, looks: bool, census: bool) -> Exchange {
         let census = (census || self.is_in_doubt).then_some(self.oldest);
         let mut exchange = Exchange { census, ..Exchange::default() };
@@ -70,7 +72,8 @@ impl<W, H, D> Lines<W, H, D> {
         exchange
     }
 
-    /// Each with the number of its waiters to be looked at.
+    /// Selects the paths to check in the next batch, each with the number of its waiting entries to
+    /// check.
     fn paths_to_look_at(&mut self, all: bool) -> BTreeMap<LockPath, usize> {
         let leaving = self.leaving.values().take(MOST_LEAVES);
         if all || leaving.clone().any(|leaving| leaving.path.is_none()) {
@@ -82,7 +85,8 @@ impl<W, H, D> Lines<W, H, D> {
         self.to_look = if in_turn.len() < MOST_LOOKS { 0 } else { self.to_look - in_turn.len() };
         self.looked_at = in_turn.last().copied().cloned().or(self.looked_at.take());
         let mut paths = mem::take(&mut self.admitting);
-        // Whoever stood behind one that leaves may hold now.
+        // Also check the paths from which this batch removes an entry, because the next entry may
+        // now get the lock.
         let left = leaving.filter_map(|leaving| leaving.path.as_ref());
         for path in left.filter(|path| self.behind.contains(path)).chain(in_turn) {
             paths.entry(path.clone()).or_insert(1);
@@ -90,18 +94,20 @@ impl<W, H, D> Lines<W, H, D> {
         paths
     }
 
-    /// It is not known whether the exchange took effect. What it asked for is asked anew, by other numbers; the next census shows
-    /// places that nobody knows, and those are removed.
+    /// Handles a batch whose outcome is unknown. Its new entries are sent again under new ids. If
+    /// the server did add the old ids, the next reconciliation reports them as unknown and they are
+    /// removed.
     pub(crate) fn unanswered(&mut self) {
         self.is_in_doubt = true;
-        // A server that has lost its last writes has old places again.
+        // Reconcile all ids, because a server that lost its latest writes may have old entries
+        // again.
         self.oldest = 0;
         let mut again = mem::take(&mut self.asked);
         again.append(&mut self.new);
         self.ask_again(again);
     }
 
-    /// Takes an answer in.
+    /// Applies the server's reply to `batch`, and calls `grant` for each waiter that gets the lock.
     pub(crate) fn answered(
         &mut self,
         now: Tick,
@@ -132,10 +138,11 @@ impl<W, H, D> Lines<W, H, D> {
         grant: &mut impl Grant<W, H>,
     ) {
         let Standing { place: number, ticket, turn } = standing;
-        // Else whoever wanted it went away meanwhile, and it is removed.
+        // If the entry is unknown, its waiter left while the batch was in flight, and its removal
+        // is already scheduled.
         let Some(place) = self.places.get_mut(&number) else { return };
         if matches!(place.stage, Stage::Held { .. }) {
-            // It was handed over in memory while the answer was on its way.
+            // The entry received the lock by an in-memory handover while the reply was in flight.
             return;
         }
         let path = place.path.clone();
@@ -168,7 +175,8 @@ impl<W, H, D> Lines<W, H, D> {
         self.leave(number);
     }
 
-    /// Holds the places that are `there` on the server against ours: unknown ones are to leave, ours that it lacks are `missing`.
+    /// Compares the entries on the server with the local ones. Entries that only the server has are
+    /// scheduled for removal, and entries that the server lacks are added to `missing`.
     fn compare(&mut self, there: &HashSet<i64>, missing: &mut BTreeSet<i64>) {
         self.is_in_doubt = false;
         for unknown in there.iter().filter(|number| !self.places.contains_key(number)) {

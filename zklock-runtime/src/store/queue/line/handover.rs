@@ -1,23 +1,29 @@
-//! How a lock gets to a waiter, and from one task of this process to the next without the server.
+//! Grants locks to waiters, and hands a lock from one task of this process to the next without a
+//! round trip to the server.
 
 use std::time::Duration;
 
 use super::{Grant, Granted, Leaving, Lines, Place, Stage};
 use crate::{background::clock::Tick, kind::Kind, path::LockPath};
 
-/// For how long, and how often, an unfair lock goes from task to task before others get their chance.
+/// The longest time for which an unfair lock passes between local tasks before other processes get
+/// their turn. `MAX_HANDOVERS` limits the number of those handovers.
 pub(super) const STAY: Duration = Duration::from_millis(20);
 const STAYS: u32 = 1024;
 
-/// With so many of ours next in line, a path goes on without the server for long enough that news of it may wait.
+/// If this many local entries directly follow the holder, handovers keep the path busy for long
+/// enough that updates to the server can be delayed.
 pub(super) const RESERVE: usize = 4;
 
-/// More news than this are worth an exchange.
+/// If more additions and removals than this are pending, the batch is sent without delay.
 const MOST_GATHERED: usize = 64;
 
 impl<W, H, D> Lines<W, H, D> {
-    /// The hold of a place is over: `done` is to be dropped when nobody has to wait for it any more. `may_pass`: the next one
-    /// may get the lock without the server.
+    /// Releases the lock that an entry holds. If `may_pass` is set, the next local waiter may get
+    /// the lock without a round trip to the server.
+    ///
+    /// Dropping `done` reports that the release is complete. It is returned if that is already the
+    /// case, and otherwise kept until the server has removed the entry.
     #[must_use = "it must not be dropped with anything locked"]
     pub(crate) fn released(
         &mut self,
@@ -30,8 +36,9 @@ impl<W, H, D> Lines<W, H, D> {
         let Some(place) = self.places.get(&number) else { return Some(done) };
         let Stage::Held { ticket, grant: last, first, .. } = place.stage else { return Some(done) };
         let next = Granted { handover: last.handover.saturating_add(1), ..last };
-        // Others may still hold beside a sharer: only the server knows who is next.
-        // At the end of the count the server gives a new token.
+        // A reader or permit cannot hand over, because other holders may remain and only the server
+        // knows about them. When the handover counter is exhausted, the server must issue a new
+        // token.
         let may_pass = may_pass && !place.kind.is_shared() && next.handover > last.handover;
         let may_stay =
             may_pass && place.kind == Kind::Unfair && last.handover < STAYS && now.since(first) < STAY;
@@ -49,7 +56,8 @@ impl<W, H, D> Lines<W, H, D> {
         gone
     }
 
-    /// Whether nobody gets a lock sooner by telling the server the news now: they are all of paths that go from task to task here.
+    /// Returns whether the next batch can be delayed without making any waiter wait longer. That is
+    /// the case if all pending work concerns paths that are being handed over between local tasks.
     pub(crate) fn may_gather(&self) -> bool {
         let joins =
             |number| self.places.get(number).is_some_and(|new| !new.once && self.has_reserve(&new.path));
@@ -63,7 +71,8 @@ impl<W, H, D> Lines<W, H, D> {
             && self.leaving.values().all(leaves)
     }
 
-    /// Whether one of ours holds the path alone, and [`RESERVE`] more follow with nobody in between.
+    /// Returns whether a local entry holds the path exclusively and [`BACKLOG`] more local entries
+    /// follow it, with no entry of another process in between.
     fn has_reserve(&self, path: &LockPath) -> bool {
         let (Some(ours), Some(holder)) = (self.paths.get(path), self.holder(path)) else { return false };
         let Stage::Held { ticket, .. } = holder.stage else { return false };
@@ -78,7 +87,7 @@ impl<W, H, D> Lines<W, H, D> {
             && ours.waiting.iter().take(RESERVE).try_fold(ticket, follow).is_some()
     }
 
-    /// The writer at this place is a reader from now on.
+    /// Turns the writer that holds this entry into a reader.
     pub(crate) fn downgrade(&mut self, number: i64) {
         let Some(place) = self.places.get_mut(&number) else { return };
         place.kind = Kind::Read;
@@ -86,7 +95,9 @@ impl<W, H, D> Lines<W, H, D> {
         self.note(&path);
     }
 
-    /// Who stands right behind `ticket`, if it is one of ours, has its turn: nobody else can come in between.
+    /// Hands the lock to the entry directly behind `ticket`, if that entry belongs to this process.
+    /// This is safe without the server, because no entry can ever be inserted between the two.
+    /// Returns whether a waiter took the lock.
     fn pass_on(
         &mut self,
         path: &LockPath,
@@ -103,13 +114,15 @@ impl<W, H, D> Lines<W, H, D> {
             if self.pass_to(number, own, Granted { place: number, ..next }, now, grant) {
                 return true;
             }
-            // Nobody waits there any more: whoever is behind it stands behind `ticket` now.
+            // All waiters of this entry have left. Remove it, which puts the next entry directly
+            // behind `ticket`.
             self.leave(number);
         }
         false
     }
 
-    /// Gives the lock to the first waiter of a place who is still there. `first`: when the place got its turn.
+    /// Grants the lock to the first waiter of the entry that has not left, and returns whether
+    /// there was one. `first` is the time when the entry first got the lock.
     pub(super) fn pass_to(
         &mut self,
         number: i64,

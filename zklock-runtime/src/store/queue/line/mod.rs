@@ -1,5 +1,9 @@
-//! The places that this process has in the lines of the server, or wants there: who is next among its tasks, and what is to
-//! be asked. Without I/O.
+//! This process's view of the server's queues: which entries it has or wants, which local task is
+//! next, and what to send to the server.
+//!
+//! This file has the state and its queries. `batch` builds batches and applies replies, and
+//! `handover` passes locks between local tasks in FIFO order (G9). Nothing here does I/O or reads a
+//! clock, so the tests can run it against a simulated server.
 
 mod exchange;
 mod handover;
@@ -15,47 +19,52 @@ pub(super) use self::exchange::{Outcome, Refusal};
 use super::server::Token;
 use crate::{background::clock::Tick, kind::Kind, path::LockPath};
 
-/// `W` is a waiter, `H` is what the caller keeps of a hold, `D` is dropped when the place of a hold is gone from the server.
+/// The queue entries of this process. `W` is a waiter, `H` is the caller's handle to a hold, and
+/// `D` is a value that is dropped to report that a release is complete.
 #[derive(Debug)]
 pub(super) struct Lines<W, H, D> {
     places: BTreeMap<i64, Place<W, H>>,
     paths: HashMap<LockPath, Ours>,
-    /// Where each waiter stands.
+    /// Maps the id of each waiter to the id of its entry.
     waiting: HashMap<u64, i64>,
     last_place: i64,
     last_waiter: u64,
-    /// Places that nobody has asked the server for yet.
+    /// The entries that have not been sent to the server yet.
     new: BTreeSet<i64>,
-    /// Places that the running exchange asks for.
+    /// The entries that the batch in flight adds.
     asked: BTreeSet<i64>,
-    /// The paths on which the first of ours waits for others.
+    /// The paths whose first local waiting entry waits for another process or for a transaction
+    /// lock.
     behind: BTreeSet<LockPath>,
-    /// So many of them are still to be looked at, from the one after `looked_at` on.
+    /// How many paths in `behind` still have to be checked, continuing after `last_checked`.
     to_look: usize,
     looked_at: Option<LockPath>,
-    /// Paths on which sharers have just got in, and how many of those behind them are to be looked at next.
+    /// The paths on which readers or permits were just admitted, each with the number of following
+    /// entries to check next.
     admitting: BTreeMap<LockPath, usize>,
-    /// There may be places on the server that nobody here knows of.
+    /// Whether the server may have entries of this session that are unknown here, so that a
+    /// reconciliation is needed.
     is_in_doubt: bool,
-    /// No place on the server has a lower number.
+    /// A lower bound for the ids of this session's entries on the server.
     oldest: i64,
-    /// Places that are to be removed on the server.
+    /// The entries that still have to be removed from the server.
     leaving: BTreeMap<i64, Leaving<D>>,
 }
 
-/// Our places on one path, in the order of their tickets.
+/// The ids of this process's entries on one path. Their order is also the order of their tickets.
 #[derive(Debug, Default)]
 struct Ours {
     held: BTreeSet<i64>,
     waiting: BTreeSet<i64>,
 }
 
-/// One place in a line. A fair one has one waiter, an unfair one all those of its path.
+/// One entry in the queue of a path. A fair entry has one waiter, while all local unfair waiters of
+/// a path share one entry.
 #[derive(Debug)]
 struct Place<W, H> {
     path: LockPath,
     kind: Kind,
-    /// Behind others it is given up.
+    /// Whether the entry is abandoned if it does not get the lock immediately.
     once: bool,
     function: &'static str,
     waiters: VecDeque<(u64, W)>,
@@ -64,22 +73,24 @@ struct Place<W, H> {
 
 #[derive(Debug)]
 enum Stage<H> {
-    /// Not known to be on the server.
+    /// The server has not confirmed the entry yet.
     Joining,
-    /// `ahead`: the ticket right before it. Nobody ever comes between the two.
+    /// The entry waits in the server's queue. `ahead` is the ticket directly before it, and no
+    /// entry can ever be inserted between the two.
     InLine { ticket: i64, ahead: Option<i64>, holder: String },
-    /// One who waited here has the lock.
+    /// One of the entry's waiters holds the lock.
     Held { ticket: i64, grant: Granted, first: Tick, hold: H },
 }
 
 #[derive(Debug)]
 struct Leaving<D> {
-    /// Not known of a place that an unanswered exchange has left behind.
+    /// The path is unknown if the entry was left behind by a batch that got no reply.
     path: Option<LockPath>,
     done: Option<D>,
 }
 
-/// What the token of a hold is made of: the one that the server gave, and how often it was passed on in memory since.
+/// The parts of a hold's fencing token: the token that the server issued, and the number of
+/// in-memory handovers since then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Granted {
     pub(super) place: i64,
@@ -87,7 +98,7 @@ pub(super) struct Granted {
     pub(super) handover: u32,
 }
 
-/// Gives the lock to a waiter. `None` if the waiter has gone away.
+/// A function that gives the lock to a waiter. It returns `None` if the waiter has already left.
 pub(super) trait Grant<W, H>: FnMut(&LockPath, Granted, W) -> Option<H> {}
 impl<W, H, F: FnMut(&LockPath, Granted, W) -> Option<H>> Grant<W, H> for F {}
 
@@ -111,7 +122,7 @@ impl<W, H, D> Lines<W, H, D> {
         }
     }
 
-    /// Adds a waiter, and gives its number.
+    /// Adds a waiter and returns its id.
     pub(super) fn wait(
         &mut self,
         path: &LockPath,
@@ -122,7 +133,7 @@ impl<W, H, D> Lines<W, H, D> {
     ) -> u64 {
         self.last_waiter += 1;
         let id = self.last_waiter;
-        // All unfair waiters of a process stand at one place.
+        // All unfair waiters of this process share one entry per path.
         let is_common = |place: &Place<W, H>| place.kind == Kind::Unfair && !place.once;
         if kind == Kind::Unfair
             && !once
@@ -140,7 +151,7 @@ impl<W, H, D> Lines<W, H, D> {
         id
     }
 
-    /// The hold that this process has on the path.
+    /// Returns the first hold that this process has on the path.
     pub(super) fn hold(&self, path: &LockPath) -> Option<&H> {
         match &self.holder(path)?.stage {
             Stage::Held { hold, .. } => Some(hold),
@@ -148,19 +159,19 @@ impl<W, H, D> Lines<W, H, D> {
         }
     }
 
-    /// Whether a task of this process has the path or waits for it.
+    /// Returns whether a task of this process holds the path or waits for it.
     pub(super) fn is_wanted(&self, path: &LockPath) -> bool {
         self.paths.contains_key(path)
     }
 
-    /// The places on the path that are over, and may still be on the server.
+    /// Returns the ids of the released entries on the path that may still be on the server.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(super) fn leaving_from(&self, path: &LockPath) -> Vec<i64> {
         let is_there = |(_, leaving): &(&i64, &Leaving<D>)| leaving.path.as_ref() == Some(path);
         self.leaving.iter().filter(is_there).map(|(number, _)| *number).collect()
     }
 
-    /// Who has the path, as far as the server has said it to those who wait here.
+    /// Returns the holder of the path, as the server last described it to a local waiter.
     pub(super) fn other_holder(&self, path: &LockPath) -> Option<String> {
         match &self.first(path)?.1.stage {
             Stage::InLine { holder, .. } => Some(holder.clone()),
@@ -168,13 +179,13 @@ impl<W, H, D> Lines<W, H, D> {
         }
     }
 
-    /// Whether the server has answered for the place of this waiter.
+    /// Returns whether the server has confirmed the entry of this waiter.
     pub(super) fn is_in_line(&self, waiter: u64) -> bool {
         let place = self.waiting.get(&waiter).and_then(|number| self.places.get(number));
         place.is_some_and(|place| !matches!(place.stage, Stage::Joining))
     }
 
-    /// The waiter goes away, if it still waits.
+    /// Removes the waiter if it is still waiting, and its entry if nothing else uses that entry.
     pub(super) fn give_up(&mut self, waiter: u64) {
         let Some(number) = self.waiting.remove(&waiter) else { return };
         let Some(place) = self.places.get_mut(&number) else { return };
@@ -186,17 +197,17 @@ impl<W, H, D> Lines<W, H, D> {
         }
     }
 
-    /// Whether there is something to ask at once.
+    /// Returns whether there is anything to send to the server.
     pub(super) fn has_news(&self) -> bool {
         !self.new.is_empty() || !self.leaving.is_empty() || self.to_look > 0 || !self.admitting.is_empty()
     }
 
-    /// Whether somebody waits for others.
+    /// Returns whether any entry waits for another process or for a transaction lock.
     pub(super) fn is_waiting(&self) -> bool {
         !self.behind.is_empty()
     }
 
-    /// Whether a place is the first of its line, and a transaction has the path.
+    /// Returns whether an entry at the front of its queue waits for a transaction lock.
     pub(super) fn is_blocked(&self) -> bool {
         let is_first = |path| {
             self.first(path)
@@ -205,23 +216,24 @@ impl<W, H, D> Lines<W, H, D> {
         self.behind.iter().any(is_first)
     }
 
-    /// Whether a reader or a permit is among those who wait for others.
+    /// Returns whether the first waiting entry of any path in `behind` is a reader or a permit.
     pub(super) fn has_waiting_sharer(&self) -> bool {
         self.behind.iter().any(|path| self.first(path).is_some_and(|(_, place)| place.kind.is_shared()))
     }
 
-    /// Whether there is nothing on the server, nor is to be.
+    /// Returns whether this process has no entries, not even ones that are still being added or
+    /// removed.
     pub(super) fn is_empty(&self) -> bool {
         self.places.is_empty() && self.leaving.is_empty()
     }
 
-    /// How many places are to be removed on the server.
+    /// Returns the number of entries that still have to be removed from the server.
     pub(super) fn leaving(&self) -> usize {
         self.leaving.len()
     }
 
-    /// The session is over, and all its places with it: gives its holds, and what was to be dropped with places. Whoever
-    /// waits queues anew.
+    /// Discards all entries because their session has ended, and queues their waiters again.
+    /// Returns the holds that are lost and the completion handles of the pending releases.
     #[must_use = "they must not be dropped with anything locked"]
     pub(super) fn start_anew(&mut self) -> (Vec<H>, Vec<D>) {
         self.asked.clear();
@@ -231,13 +243,14 @@ impl<W, H, D> Lines<W, H, D> {
         (self.ask_again(all), left)
     }
 
-    /// Gives what was to be dropped with places that leave. They are still to be removed.
+    /// Takes the completion handles of all pending releases. Their entries remain scheduled for
+    /// removal.
     #[must_use = "they must not be dropped with anything locked"]
     pub(super) fn take_done(&mut self) -> Vec<D> {
         self.leaving.values_mut().filter_map(|leaving| leaving.done.take()).collect()
     }
 
-    /// All holds of this process.
+    /// Returns the holds of all entries.
     pub(super) fn holds(&self) -> impl Iterator<Item = &H> {
         self.places.values().filter_map(|place| match &place.stage {
             Stage::Held { hold, .. } => Some(hold),
@@ -245,7 +258,7 @@ impl<W, H, D> Lines<W, H, D> {
         })
     }
 
-    /// Takes the waiters of one place out.
+    /// Removes and returns the waiters of one entry.
     #[must_use = "they must not be dropped with anything locked"]
     pub(super) fn take_waiters(&mut self, place: i64) -> Vec<W> {
         let waiters = self.places.get_mut(&place).map(|place| mem::take(&mut place.waiters));
@@ -257,7 +270,7 @@ impl<W, H, D> Lines<W, H, D> {
         taken
     }
 
-    /// Takes all waiters out.
+    /// Removes and returns all waiters.
     #[must_use = "they must not be dropped with anything locked"]
     pub(super) fn dismiss(&mut self) -> Vec<W> {
         let mut dismissed = Vec::new();
@@ -273,7 +286,7 @@ impl<W, H, D> Lines<W, H, D> {
         dismissed
     }
 
-    /// The first of our places on the path that does not hold.
+    /// Returns the first local entry on the path that does not hold the lock.
     fn first(&self, path: &LockPath) -> Option<(i64, &Place<W, H>)> {
         let number = self.paths.get(path)?.waiting.first()?;
         Some((*number, self.places.get(number)?))
@@ -292,7 +305,8 @@ impl<W, H, D> Lines<W, H, D> {
         self.places.insert(number, place);
     }
 
-    /// Places that are not on the server, or are not known to be: those who wait there queue anew. Gives the holds.
+    /// Discards entries that are missing from the server, or may be, and queues their waiters again
+    /// under new ids. Returns the holds that these entries had.
     fn ask_again(&mut self, places: BTreeSet<i64>) -> Vec<H> {
         let mut holds = Vec::new();
         for number in places {
@@ -308,7 +322,8 @@ impl<W, H, D> Lines<W, H, D> {
         holds
     }
 
-    /// Gives a place up on which nobody waits any more.
+    /// Discards an entry that has no waiters left, and schedules its removal if it was already sent
+    /// to the server.
     fn leave(&mut self, number: i64) {
         let is_new = self.new.contains(&number);
         if let Some(place) = self.remove(number)
@@ -340,7 +355,8 @@ impl<W, H, D> Lines<W, H, D> {
         Some(place)
     }
 
-    /// Notes whether the first of ours on the path waits for others, and not for a holder of this process.
+    /// Updates `behind` for the path. A path is in that set if its first local waiting entry
+    /// depends on the server instead of a local holder.
     fn note(&mut self, path: &LockPath) {
         let waits = self.first(path).is_some_and(|(_, place)| {
             matches!(place.stage, Stage::InLine { .. })

@@ -1,3 +1,5 @@
+//! Tests of the queue state against a simulated server.
+
 use std::collections::HashSet;
 
 use super::{
@@ -7,19 +9,21 @@ use super::{
     *,
 };
 
-/// One server and the lines of several processes: what [`Server`](crate::store::queue::server::Server) promises, in memory.
+/// An in-memory server with the behaviour that [`Server`](crate::store::queue::server::Server)
+/// requires.
 #[derive(Default)]
 struct World {
-    /// Path, ticket, session, place.
+    /// Each row has a path, a ticket, a session and an entry id.
     rows: Vec<(LockPath, i64, usize, i64)>,
     last_ticket: i64,
 }
 
-/// A waiter is a number, and is gone when it is in `gone`.
+/// A simulated process. Its waiters are numbers, and a waiter in `gone` has left without giving up
+/// its entry.
 struct Process {
     session: usize,
     lines: Lines<u32, u32, &'static str>,
-    /// Waiter, place and grant, in order.
+    /// Each waiter that got the lock, with its grant, in the order of the grants.
     holds: Vec<(u32, Granted)>,
     gone: HashSet<u32>,
 }
@@ -127,7 +131,7 @@ fn g09_a_lock_is_passed_on_in_memory_to_who_is_right_behind() {
     let [first, second, third] = [0, 1, 2].map(|at| one.holds[at].1);
     assert_eq!((first.handover, second.handover, third.handover), (0, 1, 2));
     assert_eq!(third.token, first.token);
-    // The next in line is of another process.
+    // The next entry in the queue belongs to another process.
     assert_eq!(one.release(), None, "not free before the server knows it");
     assert_eq!(one.exchange(&mut world).left, ["done"]);
     assert_eq!(one.holders(), [1, 2, 3]);
@@ -145,7 +149,7 @@ fn g09_who_has_gone_away_is_passed_over() {
     let (mut world, mut one) = (World::default(), Process::new(1));
     let waiters: Vec<u64> = (1..=5).map(|waiter| one.wait(waiter, true)).collect();
     one.exchange(&mut world);
-    // One says so, one does not.
+    // Waiter 2 gives up its entry, while waiter 3 disappears without doing so.
     one.lines.give_up(waiters[1]);
     one.gone.insert(3);
     one.release();
@@ -168,7 +172,7 @@ fn g09_a_place_that_is_asked_for_while_the_lock_is_released_gets_its_turn() {
     one.release();
     one.answered(&exchange, answer);
     assert_eq!(one.holders(), [1]);
-    // It removes the first place, and looks at the second, though nobody has asked for a look.
+    // This batch removes the first entry and checks the second, although no check was requested.
     let exchange = one.lines.exchange(100, false, false);
     let answer = world.answer(1, &exchange);
     one.answered(&exchange, answer);
@@ -188,7 +192,8 @@ fn unfair_waiters_share_a_place_for_a_while() {
     assert_eq!(world.rows.len(), 2);
     one.release();
     assert_eq!(one.holders(), [1, 2]);
-    // Their time is over: the others have their chance, and those who are left queue anew.
+    // The time slice is over, so the other process gets its turn and the remaining local waiters
+    // queue again.
     let Process { lines, holds, gone, .. } = &mut one;
     let later = now() + STAY;
     let place = holds[1].1.place;
@@ -268,7 +273,8 @@ fn g03_one_try_does_not_stay_in_line() {
     assert_eq!(world.rows.len(), 1);
 }
 
-/// The server has no room for a lock on each of them at once.
+/// Grants are spread over several batches, because a server has no room to lock all these paths in
+/// one transaction.
 #[test]
 fn g08_locks_that_become_free_at_once_are_given_out_little_by_little() {
     const PATHS: usize = 2 * MOST_LOOKS + 7;
