@@ -60,7 +60,9 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// Stores a number of permits that overrides the number declared by the callers of `path`.
     /// `None` removes the override.
     fn set_permits(&self, _path: &LockPath, _permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
-        Box::pin(async { Err(Error::Config { reason: "this store has no permits".to_owned() }) })
+        Box::pin(async {
+            Err(Error::Config { reason: "this store does not support `set_permits`".to_owned() })
+        })
     }
 
     /// Grants a free lock immediately, if the store can do so without asking a server. The caller

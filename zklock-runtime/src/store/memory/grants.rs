@@ -27,7 +27,7 @@ pub(super) struct Grants {
     last_attempt: u128,
     /// An unlimited lease that passes the test clock on to the holds. It is `None` with the system
     /// clock.
-    validity: Option<Arc<Lease>>,
+    lease: Option<Arc<Lease>>,
 }
 
 impl Grants {
@@ -38,7 +38,7 @@ impl Grants {
             wall: u64::try_from(wall.as_micros()).unwrap_or(u64::MAX),
             start: Tick::now(),
             last_attempt: Uuid::new_v4().as_u128(),
-            validity: matches!(clock, Clock::Test(_)).then(|| Lease::unlimited_on(clock.clone())),
+            lease: matches!(clock, Clock::Test(_)).then(|| Lease::unlimited_on(clock.clone())),
         }
     }
 
@@ -51,13 +51,13 @@ impl Grants {
     ) -> (Grant<Option<Arc<Lease>>>, u64) {
         // Never derive tokens from a test clock. Tokens from the future would fence off later tests
         // that use the same database.
-        let number = self.number(if self.validity.is_some() { Tick::now() } else { now });
+        let number = self.number(if self.lease.is_some() { Tick::now() } else { now });
         let grant = Grant {
             path,
             options,
             token: token(number),
             attempt: self.attempt(),
-            validity: self.validity.clone(),
+            lease: self.lease.clone(),
         };
         (grant, number)
     }

@@ -40,11 +40,11 @@ use crate::{
 
 /// A store whose locks exclude only the tasks of this process.
 pub(crate) struct Memory {
-    table: Arc<Table>,
+    shared: Arc<Shared>,
     timers: Arc<Timers>,
 }
 
-struct Table {
+struct Shared {
     state: Mutex<State>,
     identity: Arc<str>,
     clock: Clock,
@@ -77,13 +77,13 @@ impl Memory {
             last_waiter: 0,
             closed: false,
         };
-        let table = Table {
+        let shared = Shared {
             state: Mutex::new(state),
             identity,
             clock: timers.clock().clone(),
             overseer: OnceLock::new(),
         };
-        Self { table: Arc::new(table), timers }
+        Self { shared: Arc::new(shared), timers }
     }
 }
 
@@ -93,22 +93,22 @@ impl Store for Memory {
     }
 
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
-        let mut state = self.table.lock();
+        let mut state = self.shared.lock();
         match permits {
             Some(permits) => state.permits.insert(path.clone(), permits),
             None => state.permits.remove(path),
         };
-        self.table.change(state, path, |_| {});
+        self.shared.change(state, path, |_| {});
         Box::pin(async { Ok(()) })
     }
 
     fn take(&self, path: LockPath, options: LockOptions, now: Tick) -> Result<Taken, Error> {
-        self.table.take(&mut self.table.lock(), path, options, now)
+        self.shared.take(&mut self.shared.lock(), path, options, now)
     }
 
     fn overseen_by(&self, overseer: Arc<dyn Overseer>) {
         // This method is called only once, so `set` cannot fail.
-        let _ = self.table.overseer.set(overseer);
+        let _ = self.shared.overseer.set(overseer);
     }
 
     fn knows_holders(&self) -> bool {
@@ -116,31 +116,31 @@ impl Store for Memory {
     }
 
     fn holder(&self, path: &LockPath) -> Option<u64> {
-        self.table.lock().queues.get(path)?.sole_holder()
+        self.shared.lock().queues.get(path)?.sole_holder()
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        let (table, timers) = (self.table.clone(), self.timers.clone());
+        let (shared, timers) = (self.shared.clone(), self.timers.clone());
         let request = Arc::new(request);
         Box::pin(async move {
-            let asked = table.clock.now();
-            let mut waiting = match table.try_acquire(&request)? {
+            let asked = shared.clock.now();
+            let mut waiting = match shared.try_acquire(&request)? {
                 Tried::Granted(hold) => return Ok(hold),
                 Tried::Waiting(waiting) => waiting,
-                Tried::Busy(holder) => return Err(busy(&request, table.clock.elapsed(asked), Some(holder))),
+                Tried::Busy(holder) => return Err(busy(&request, shared.clock.elapsed(asked), Some(holder))),
             };
             tokio::select! {
                 biased;
                 hold = waiting.turn() => hold,
                 () = timers.sleep_until(request.wait_until) => waiting
                     .give_up()
-                    .ok_or_else(|| busy(&request, table.clock.elapsed(asked), table.describe_holder(&request.path))),
+                    .ok_or_else(|| busy(&request, shared.clock.elapsed(asked), shared.describe_holder(&request.path))),
             }
         })
     }
 
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
-        let entries = self.table.inspect(path);
+        let entries = self.shared.inspect(path);
         Box::pin(async { Ok(entries) })
     }
 
@@ -160,7 +160,7 @@ impl Store for Memory {
 
     fn close(&self) -> BoxFuture<()> {
         let waiters: Vec<Waiter> = {
-            let mut state = self.table.lock();
+            let mut state = self.shared.lock();
             state.closed = true;
             state.queues.values_mut().flat_map(|queue| queue.waiters.drain(..)).collect()
         };
@@ -169,7 +169,7 @@ impl Store for Memory {
     }
 }
 
-impl Table {
+impl Shared {
     fn try_acquire(self: &Arc<Self>, request: &Arc<Request>) -> Result<Tried, Error> {
         let path = &request.path;
         let mut state = self.lock();
@@ -188,7 +188,7 @@ impl Table {
         let (sender, turn) = oneshot::channel();
         queue.waiters.push_back(Waiter { id, request: request.clone(), since: now, turn: sender });
         drop(state);
-        Ok(Tried::Waiting(Waiting { table: self.clone(), request: request.clone(), id, turn: Some(turn) }))
+        Ok(Tried::Waiting(Waiting { shared: self.clone(), request: request.clone(), id, turn: Some(turn) }))
     }
 
     /// Grants the lock if it is available and no earlier caller is waiting.
@@ -204,13 +204,13 @@ impl Table {
         }
         let State { queues, permits, tree, grants, .. } = state;
         if !options.kind.is_fair() {
-            tree.watch_over(|| queues.keys());
+            tree.start_tracking(|| queues.keys());
         }
         let queue = match queues.entry(path.clone()) {
             Entry::Occupied(queue) => queue.into_mut(),
-            Entry::Vacant(place) => {
+            Entry::Vacant(slot) => {
                 tree.add(&path, options.kind.is_fair())?;
-                place.insert(Queue::new(options.kind.is_fair()))
+                slot.insert(Queue::new(options.kind.is_fair()))
             }
         };
         if queue.fair != options.kind.is_fair() {
@@ -252,8 +252,8 @@ impl Table {
         change: impl FnOnce(&mut Queue),
     ) {
         let State { queues, permits, tree, grants, .. } = &mut *state;
-        let Entry::Occupied(mut place) = queues.entry(path.clone()) else { return };
-        let queue = place.get_mut();
+        let Entry::Occupied(mut slot) = queues.entry(path.clone()) else { return };
+        let queue = slot.get_mut();
         change(queue);
         // Collect the holds whose waiters have left, and drop them after unlocking. Dropping a hold
         // releases it, which locks the state mutex again.
@@ -264,7 +264,7 @@ impl Table {
             untaken.extend(waiter.turn.send(hold).err());
         }
         if queue.is_empty() {
-            place.remove();
+            slot.remove();
             tree.remove(path);
         }
         drop(state);
@@ -303,7 +303,7 @@ impl Table {
 
 /// A caller's wait for a lock. Dropping it removes the caller from the queue.
 struct Waiting {
-    table: Arc<Table>,
+    shared: Arc<Shared>,
     request: Arc<Request>,
     id: u64,
     /// Receives the grant. It is `None` once the grant has been taken.
@@ -314,23 +314,23 @@ impl Waiting {
     /// Waits for the grant. This method is cancel safe.
     async fn turn(&mut self) -> Result<Arc<Hold>, Error> {
         let Some(turn) = &mut self.turn else { return std::future::pending().await };
-        let came = turn.await;
+        let received = turn.await;
         self.turn = None;
-        came.map_err(|_| Error::Closed)
+        received.map_err(|_| Error::Closed)
     }
 
     /// Leaves the queue. Returns the hold if it was granted at the last moment.
     fn give_up(&mut self) -> Option<Arc<Hold>> {
         let mut turn = self.turn.take()?;
-        let state = self.table.lock();
+        let state = self.shared.lock();
         turn.close();
-        let came = turn.try_recv().ok();
-        if came.is_none() {
+        let received = turn.try_recv().ok();
+        if received.is_none() {
             // Use `change`, because readers that waited behind a departing writer may now get the
             // lock.
-            self.table.change(state, &self.request.path, |queue| queue.leave(self.id));
+            self.shared.change(state, &self.request.path, |queue| queue.leave(self.id));
         }
-        came
+        received
     }
 }
 
@@ -341,7 +341,7 @@ impl Drop for Waiting {
     }
 }
 
-impl Register for Table {
+impl Register for Shared {
     fn overseer(&self) -> Option<&Arc<dyn Overseer>> {
         self.overseer.get()
     }
@@ -362,6 +362,6 @@ fn busy(request: &Request, waited: Duration, holder: Option<String>) -> Error {
 
 impl fmt::Debug for Memory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Memory").field("paths", &self.table.lock().queues.len()).finish_non_exhaustive()
+        f.debug_struct("Memory").field("paths", &self.shared.lock().queues.len()).finish_non_exhaustive()
     }
 }

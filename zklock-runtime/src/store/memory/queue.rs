@@ -23,7 +23,7 @@ enum Holders {
     Shared(Kind, BTreeMap<u64, Holder>),
 }
 
-const NOBODY: Holders = Holders::Shared(Kind::Read, BTreeMap::new());
+const NO_HOLDERS: Holders = Holders::Shared(Kind::Read, BTreeMap::new());
 
 pub(super) struct Holder {
     pub(super) id: u64,
@@ -42,7 +42,7 @@ pub(super) struct Waiter {
 
 impl Queue {
     pub(super) fn new(fair: bool) -> Self {
-        Self { fair, holders: NOBODY, waiters: VecDeque::new() }
+        Self { fair, holders: NO_HOLDERS, waiters: VecDeque::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -99,7 +99,7 @@ impl Queue {
 
     pub(super) fn release(&mut self, hold: u64) {
         match &mut self.holders {
-            Holders::Sole(holder) if holder.id == hold => self.holders = NOBODY,
+            Holders::Sole(holder) if holder.id == hold => self.holders = NO_HOLDERS,
             Holders::Sole(_) => {}
             Holders::Shared(_, all) => _ = all.remove(&hold),
         }
@@ -107,15 +107,15 @@ impl Queue {
 
     pub(super) fn downgrade(&mut self, hold: u64) {
         if self.sole_holder() == Some(hold)
-            && let Holders::Sole(writer) = std::mem::replace(&mut self.holders, NOBODY)
+            && let Holders::Sole(writer) = std::mem::replace(&mut self.holders, NO_HOLDERS)
         {
             self.add(Kind::Read, writer);
         }
     }
 
     pub(super) fn leave(&mut self, waiter: u64) {
-        if let Ok(place) = self.waiters.binary_search_by_key(&waiter, |each| each.id) {
-            self.waiters.remove(place);
+        if let Ok(index) = self.waiters.binary_search_by_key(&waiter, |each| each.id) {
+            self.waiters.remove(index);
         }
     }
 

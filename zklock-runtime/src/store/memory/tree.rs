@@ -21,7 +21,7 @@ struct Nodes {
 impl Tree {
     /// Starts tracking, and must be called before an unfair lock is added. `there` lists the
     /// existing paths, which are all fair locks at that point.
-    pub(super) fn watch_over<'a, I: Iterator<Item = &'a LockPath>>(&mut self, there: impl FnOnce() -> I) {
+    pub(super) fn start_tracking<'a, I: Iterator<Item = &'a LockPath>>(&mut self, there: impl FnOnce() -> I) {
         self.0.get_or_insert_with(|| there().fold(Nodes::default(), Nodes::with));
     }
 
@@ -45,7 +45,7 @@ impl Nodes {
     fn add(&mut self, path: &LockPath, fair: bool) -> Result<(), Error> {
         let wrong = |found| Err(Error::WrongKind { path: path.clone(), found });
         if let Some(above) = above(path).find(|above| self.unfair.contains(*above)) {
-            return wrong(format!("\"{above}\" above it is {}", Kind::Unfair));
+            return wrong(format!("its ancestor \"{above}\" is {}", Kind::Unfair));
         }
         if !fair && self.below.contains_key(path.as_str()) {
             return wrong("there are locks below it".to_owned());
@@ -93,7 +93,7 @@ mod tests {
         for each in &there {
             tree.add(each, true).unwrap();
         }
-        tree.watch_over(|| there.iter());
+        tree.start_tracking(|| there.iter());
         for below in ["/a", "/a/b"] {
             let refused = tree.add(&path(below), false);
             assert!(matches!(refused, Err(Error::WrongKind { .. })), "{below}: {refused:?}");

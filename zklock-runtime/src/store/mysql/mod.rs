@@ -17,23 +17,22 @@
 //! - `zklock_path` has the rows that transaction locks lock. Only the row lock matters, not the
 //!   existence of the row.
 
-mod text;
+mod address;
+mod connection;
+mod statements;
 
 use std::{
     any::TypeId,
     collections::HashSet,
-    sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use sqlx::{
-    AssertSqlSafe, ConnectOptions, MySql as Db, MySqlConnection, MySqlPool, Row,
-    mysql::{MySqlConnectOptions, MySqlDatabaseError, MySqlRow},
-    raw_sql,
-};
+use sqlx::{ConnectOptions, MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
 use uuid::Uuid;
 
-pub(crate) use self::text::{SERVER, deciding};
+pub(super) use self::address::connect;
+use self::connection::{begin_run, error_number, is_locked, run, unlocked};
+pub(crate) use self::statements::{SERVER, deciding};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
@@ -41,78 +40,27 @@ use crate::{
     path::LockPath,
     store::{
         QueueEntry,
-        queue::server::{Amendment, Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
-        sql::{
-            home::{Connect, Home, Options},
-            kinds,
-        },
+        queue::server::{Amendment, Batch, Heartbeat, Reply, Server, Session, Status, Token, Turn},
+        sql::{home::Options, kinds},
     },
     token::Ensemble,
 };
 
-impl Home for Db {
-    const LOCK_TABLES: &'static str = TABLES;
-
-    fn connect(pool: MySqlPool) -> Connect {
-        Connect::to(|migrate| MySql { options: Options::OfPool(pool), migrate })
-    }
-}
-
-/// Returns the store for a database that was given by URL instead of by pool.
-pub(super) fn connect(options: MySqlConnectOptions) -> Connect {
-    Connect::to(|migrate| MySql { options: Options::Own(Arc::new(options)), migrate })
-}
-
 /// The SQL that creates the lock tables.
-const TABLES: &str = "CREATE TABLE IF NOT EXISTS zklock_server (
-    only_row tinyint NOT NULL PRIMARY KEY,
-    ensemble binary(16) NOT NULL,
-    run bigint NOT NULL,
-    server varchar(255) CHARACTER SET utf8mb4 NOT NULL,
-    started bigint unsigned NOT NULL
-) ENGINE = InnoDB;
-CREATE TABLE IF NOT EXISTS zklock_ticket (
-    bucket int NOT NULL PRIMARY KEY,
-    last bigint NOT NULL
-) ENGINE = InnoDB;
-CREATE TABLE IF NOT EXISTS zklock_session (
-    id binary(16) NOT NULL PRIMARY KEY,
-    beat bigint NOT NULL,
-    lease bigint NOT NULL,
-    identity varchar(255) CHARACTER SET utf8mb4 NOT NULL
-) ENGINE = InnoDB;
-CREATE TABLE IF NOT EXISTS zklock_line (
-    path varbinary(512) NOT NULL,
-    ticket bigint NOT NULL,
-    session binary(16) NOT NULL,
-    place bigint NOT NULL,
-    kind bigint NOT NULL DEFAULT 0,
-    caller varchar(255) CHARACTER SET utf8mb4 NOT NULL,
-    since timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6),
-    PRIMARY KEY (path, ticket),
-    UNIQUE KEY place (session, place),
-    FOREIGN KEY (session) REFERENCES zklock_session (id) ON DELETE CASCADE
-) ENGINE = InnoDB;
-CREATE TABLE IF NOT EXISTS zklock_permits (
-    path varbinary(512) NOT NULL PRIMARY KEY,
-    permits bigint NOT NULL
-) ENGINE = InnoDB;
-CREATE TABLE IF NOT EXISTS zklock_path (
-    path varbinary(512) NOT NULL PRIMARY KEY
-) ENGINE = InnoDB;";
+const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 
 /// The MySQL or MariaDB server of the queue engine.
 ///
 /// Each transaction is sent as one message, so a client that is paused cannot leave a transaction
 /// open and block other clients.
 #[derive(Clone, Debug)]
-pub(super) struct MySql {
+struct MySql {
     options: Options<Db>,
     migrate: bool,
 }
 
 impl Server for MySql {
-    type Link = MySqlConnection;
+    type Connection = MySqlConnection;
     type Error = sqlx::Error;
 
     fn takes() -> Option<TypeId> {
@@ -134,72 +82,73 @@ impl Server for MySql {
             waited: asked.elapsed(),
             source: Some(Cause::new(error)),
         };
-        let mut link = self.options.now().connect().await.map_err(|error| match number(&error) {
-            // The codes mean: no access to the database, wrong password, unknown database, host not
-            // allowed, access denied, and account locked.
-            Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118) => {
-                Error::Refused { path: None, reason: error.to_string() }
-            }
-            // sqlx was built without a feature that this login requires.
-            _ if matches!(error, sqlx::Error::Configuration(_)) => {
-                Error::Config { reason: format!("cannot connect to {}: {error}", self.address()) }
-            }
-            _ => unavailable(error),
-        })?;
-        let ensemble = match begin_run(&mut link).await {
-            Err(error) if number(&error) == Some(1146) => {
-                self.create_tables(&mut link).await?;
-                begin_run(&mut link).await
+        let mut connection =
+            self.options.now().connect().await.map_err(|error| match error_number(&error) {
+                // The codes mean: no access to the database, wrong password, unknown database, host not
+                // allowed, access denied, and account locked.
+                Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118) => {
+                    Error::Refused { path: None, reason: error.to_string() }
+                }
+                // sqlx was built without a feature that this login requires.
+                _ if matches!(error, sqlx::Error::Configuration(_)) => {
+                    Error::Config { reason: format!("cannot connect to {}: {error}", self.address()) }
+                }
+                _ => unavailable(error),
+            })?;
+        let ensemble = match begin_run(&mut connection).await {
+            Err(error) if error_number(&error) == Some(1146) => {
+                self.create_tables(&mut connection).await?;
+                begin_run(&mut connection).await
             }
             outcome => outcome,
         };
-        let ensemble = ensemble.map_err(|error| match number(&error) {
+        let ensemble = ensemble.map_err(|error| match error_number(&error) {
             _ if Self::is_refusal(&error) => {
-                Error::Refused { path: None, reason: format!("the tables of the locks: {error}") }
+                Error::Refused { path: None, reason: format!("cannot access the lock tables: {error}") }
             }
             // A syntax error or an unknown function means that the server is too old.
             Some(1064 | 1305) => Error::Config {
                 reason: format!(
-                    "{} cannot keep locks, which takes MariaDB 10.6, MySQL 8.0 or a newer one: {error}",
+                    "{} cannot store locks; use at least MariaDB 10.6 or MySQL 8.0: {error}",
                     self.address()
                 ),
             },
             // The server cannot write READ COMMITTED transactions to a statement-based binary log.
             Some(1665) => Error::Config {
                 reason: format!(
-                    "{} cannot keep locks with binlog_format = STATEMENT; set it to MIXED or ROW: {error}",
+                    "{} cannot store locks with binlog_format = STATEMENT; set it to MIXED or ROW: {error}",
                     self.address()
                 ),
             },
             _ => unavailable(error),
         })?;
-        Ok((link, ensemble))
+        Ok((connection, ensemble))
     }
 
-    async fn open(&self, link: &mut MySqlConnection, session: &Session) -> sqlx::Result<()> {
-        let mut text = text::begin();
-        text::open(&mut text, session);
-        run(link, text).await.map(drop)
+    async fn open(&self, connection: &mut MySqlConnection, session: &Session) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::open(&mut text, session);
+        run(connection, text).await.map(drop)
     }
 
-    async fn exchange(
+    async fn send_batch(
         &self,
-        link: &mut MySqlConnection,
+        connection: &mut MySqlConnection,
         session: Uuid,
-        exchange: &Exchange,
-    ) -> sqlx::Result<Answer> {
+        batch: &Batch,
+    ) -> sqlx::Result<Reply> {
         let ask = |leaves: &[i64]| {
-            let mut text = text::begin();
-            text::exchange(&mut text, session, exchange, leaves);
+            let mut text = statements::begin();
+            statements::batch(&mut text, session, batch, leaves);
             text
         };
-        let rows = match run(link, ask(&exchange.leaves)).await {
-            Err(error) if is_locked(&error) && !exchange.leaves.is_empty() => {
-                let free = free(link, session, &exchange.leaves).await?;
-                if free.len() == exchange.leaves.len() {
+        let rows = match run(connection, ask(&batch.leaves)).await {
+            Err(error) if is_locked(&error) && !batch.leaves.is_empty() => {
+                let unlocked = unlocked(connection, session, &batch.leaves).await?;
+                if unlocked.len() == batch.leaves.len() {
                     return Err(error);
                 }
-                run(link, ask(&free)).await?
+                run(connection, ask(&unlocked)).await?
             }
             rows => rows?,
         };
@@ -208,26 +157,26 @@ impl Server for MySql {
         let mut taken: HashSet<&[u8]> = HashSet::new();
         for row in &rows {
             match row.try_get::<i64, _>(0)? {
-                text::PATH => _ = taken.insert(row.try_get(1)?),
-                text::FREE_PATH => _ = taken.remove(row.try_get::<&[u8], _>(1)?),
+                statements::PATH => _ = taken.insert(row.try_get(1)?),
+                statements::FREE_PATH => _ = taken.remove(row.try_get::<&[u8], _>(1)?),
                 _ => {}
             }
         }
-        let joins = exchange.joins.iter().map(|join| (&join.path, join.place));
-        let places = joins.chain(exchange.looks.iter().map(|look| (&look.path, look.place)));
-        let taken: HashSet<i64> = places
+        let joins = batch.joins.iter().map(|join| (&join.path, join.entry));
+        let entries = joins.chain(batch.checks.iter().map(|check| (&check.path, check.entry)));
+        let taken: HashSet<i64> = entries
             .filter(|(path, _)| taken.contains(path.as_str().as_bytes()))
-            .map(|(_, place)| place)
+            .map(|(_, entry)| entry)
             .collect();
-        let mut answer = Answer { is_over: exchange.beat.is_some(), ..Answer::default() };
+        let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
         let mut tokens = Tokens::default();
         for row in &rows {
             match row.try_get::<i64, _>(0)? {
-                text::ALIVE => answer.is_over = false,
-                text::RUN => tokens.run = Some((row.try_get(1)?, row.try_get(2)?)),
-                text::STANDING => answer.standings.push(standing(row, exchange, &taken, &mut tokens)?),
-                text::PLACE => answer.places.push(row.try_get(1)?),
-                text::BEAT => answer.beats.push(Beat {
+                statements::ALIVE => reply.is_expired = false,
+                statements::RUN => tokens.run = Some((row.try_get(1)?, row.try_get(2)?)),
+                statements::STATUS => reply.statuses.push(status(row, batch, &taken, &mut tokens)?),
+                statements::ENTRY => reply.entries.push(row.try_get(1)?),
+                statements::HEARTBEAT => reply.heartbeats.push(Heartbeat {
                     session: uuid(row)?,
                     number: row.try_get(2)?,
                     lease: Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs()),
@@ -238,68 +187,72 @@ impl Server for MySql {
         if tokens.are_missing {
             // The run is no longer valid, because the server restarted or another server took over
             // the address. Start a new run.
-            begin_run(link).await?;
+            begin_run(connection).await?;
         }
-        let tries = kinds::tries(&exchange.joins);
-        let is_refused = |standing: &&Standing| match standing.turn {
-            Turn::Behind { .. } | Turn::Blocked => tries.contains(&standing.place),
+        let tries = kinds::tries(&batch.joins);
+        let is_refused = |status: &&Status| match status.turn {
+            Turn::Behind { .. } | Turn::Blocked => tries.contains(&status.entry),
             Turn::Disagrees(_) => true,
             Turn::Granted(_) => false,
         };
-        let behind: Vec<i64> =
-            answer.standings.iter().filter(is_refused).map(|standing| standing.place).collect();
+        let behind: Vec<i64> = reply.statuses.iter().filter(is_refused).map(|status| status.entry).collect();
         if !behind.is_empty() {
             // Delete the rejected entries before their callers get the error. This needs a separate
             // transaction, because a DELETE that examined the other entries in the queue would wait
             // for their row locks.
-            let mut text = text::begin();
-            text::leave(&mut text, session, &behind);
-            run(link, text).await?;
+            let mut text = statements::begin();
+            statements::leave(&mut text, session, &behind);
+            run(connection, text).await?;
         }
-        Ok(answer)
+        Ok(reply)
     }
 
-    async fn bury(&self, link: &mut MySqlConnection, dead: &[Beat]) -> sqlx::Result<()> {
-        let mut text = text::begin();
-        text::bury(&mut text, dead);
-        run(link, text).await.map(drop)
+    async fn expire_sessions(
+        &self,
+        connection: &mut MySqlConnection,
+        dead: &[Heartbeat],
+    ) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::expire_sessions(&mut text, dead);
+        run(connection, text).await.map(drop)
     }
 
-    async fn close(&self, link: &mut MySqlConnection, session: Uuid) -> sqlx::Result<()> {
-        let mut text = text::begin();
-        text::close(&mut text, session);
-        run(link, text).await.map(drop)
+    async fn close(&self, connection: &mut MySqlConnection, session: Uuid) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::close(&mut text, session);
+        run(connection, text).await.map(drop)
     }
 
     async fn amend(
         &self,
-        link: &mut MySqlConnection,
+        connection: &mut MySqlConnection,
         session: Uuid,
         amendment: &Amendment,
     ) -> sqlx::Result<()> {
-        let mut text = text::begin();
-        text::amend(&mut text, session, amendment);
-        run(link, text).await.map(drop)
+        let mut text = statements::begin();
+        statements::amend(&mut text, session, amendment);
+        run(connection, text).await.map(drop)
     }
 
-    async fn paths(&self, link: &mut MySqlConnection) -> Option<Vec<String>> {
-        let rows = run(link, text::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
+    async fn paths(&self, connection: &mut MySqlConnection) -> Option<Vec<String>> {
+        let rows =
+            run(connection, statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
         rows.iter().map(|row| String::from_utf8(row.try_get(0).ok()?).ok()).collect()
     }
 
     async fn inspect(
         &self,
-        link: &mut MySqlConnection,
+        connection: &mut MySqlConnection,
         path: &LockPath,
     ) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
-        let mut text = text::begin();
-        text::inspect(&mut text, path);
-        let rows = run(link, text).await?;
+        let mut text = statements::begin();
+        statements::inspect(&mut text, path);
+        let rows = run(connection, text).await?;
         let mut entries = Vec::new();
         let count = |kind| {
             rows.iter().filter(|row| matches!(row.try_get::<i64, _>(0), Ok(found) if found == kind)).count()
         };
-        if count(text::PATH) > count(text::FREE_PATH) {
+        if count(statements::PATH) > count(statements::FREE_PATH) {
             let entry = QueueEntry {
                 is_holder: true,
                 identity: Some("a transaction".to_owned()),
@@ -310,7 +263,7 @@ impl Server for MySql {
             entries.push((Kind::Fair, entry));
         }
         for row in &rows {
-            if row.try_get::<i64, _>(0)? != text::NOTHING {
+            if row.try_get::<i64, _>(0)? != statements::NOTHING {
                 continue;
             }
             let since: i64 = row.try_get(4)?;
@@ -326,71 +279,15 @@ impl Server for MySql {
         Ok(entries)
     }
 
-    fn is_passing(error: &sqlx::Error) -> bool {
+    fn is_transient(error: &sqlx::Error) -> bool {
         // The codes mean: row deadlock, named-lock deadlock, row changed since it was read, query
         // interrupted, and statement timeout on MariaDB and on MySQL.
-        is_locked(error) || matches!(number(error), Some(1213 | 3058 | 1020 | 1317 | 1969 | 3024))
+        is_locked(error) || matches!(error_number(error), Some(1213 | 3058 | 1020 | 1317 | 1969 | 3024))
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
-        matches!(number(error), Some(1044 | 1142 | 1143))
+        matches!(error_number(error), Some(1044 | 1142 | 1143))
     }
-}
-
-impl MySql {
-    async fn create_tables(&self, link: &mut MySqlConnection) -> Result<(), Error> {
-        let missing = |why: &str| Error::Config {
-            reason: format!("the tables of the locks are missing{why}; create them once with:\n{TABLES}"),
-        };
-        if !self.migrate {
-            return Err(missing(""));
-        }
-        // Override the access mode, because the server's default may be read-only.
-        let text = format!("SET SESSION TRANSACTION READ WRITE; {TABLES}");
-        match raw_sql(AssertSqlSafe(text)).execute(link).await {
-            Ok(_) => Ok(()),
-            Err(error) if Self::is_refusal(&error) => {
-                Err(missing(&format!(" and may not be created ({error})")))
-            }
-            Err(error) => Err(Error::Backend { path: None, source: Cause::new(error) }),
-        }
-    }
-}
-
-/// Appends COMMIT to `text` and sends the whole transaction as one message. Named locks belong to
-/// the connection, so the message releases them after the transaction has ended.
-async fn run(link: &mut MySqlConnection, text: String) -> sqlx::Result<Vec<MySqlRow>> {
-    let ran = raw_sql(AssertSqlSafe(text + "COMMIT; DO RELEASE_ALL_LOCKS()")).fetch_all(&mut *link).await;
-    if let Err(sqlx::Error::Database(_)) = &ran {
-        // After an error the server skips the rest of the message, so the transaction is still open
-        // and the named locks are still held.
-        raw_sql("ROLLBACK; DO RELEASE_ALL_LOCKS()").execute(link).await?;
-    }
-    ran
-}
-
-/// Returns the ensemble that issues the tokens. Starts a new run if the server has restarted or
-/// failed over since the last run began.
-async fn begin_run(link: &mut MySqlConnection) -> sqlx::Result<Ensemble> {
-    let mut tries = 0;
-    let rows = loop {
-        let mut text = text::begin();
-        text::begin_run(&mut text, Uuid::new_v4());
-        match run(link, text).await {
-            // Processes that start the very first run at the same time can deadlock, so retry.
-            Err(error) if number(&error) == Some(1213) && tries < 20 => tries += 1,
-            rows => break rows?,
-        }
-    };
-    rows.last().ok_or(sqlx::Error::RowNotFound).and_then(uuid).map(Ensemble::new)
-}
-
-/// Returns the entries that can be deleted without waiting. The remaining entries are already gone,
-/// or another transaction has locked their rows.
-async fn free(link: &mut MySqlConnection, session: Uuid, places: &[i64]) -> sqlx::Result<Vec<i64>> {
-    let mut text = text::begin();
-    text::free(&mut text, session, places);
-    run(link, text).await?.iter().map(|row| row.try_get(1)).collect()
 }
 
 fn uuid(row: &MySqlRow) -> sqlx::Result<Uuid> {
@@ -431,33 +328,17 @@ impl Tokens {
 
 /// Decodes the status of an entry. `taken` has the ids of the entries whose path is held by a
 /// transaction lock.
-fn standing(
-    row: &MySqlRow,
-    exchange: &Exchange,
-    taken: &HashSet<i64>,
-    tokens: &mut Tokens,
-) -> sqlx::Result<Standing> {
-    let place = row.try_get(1)?;
+fn status(row: &MySqlRow, batch: &Batch, taken: &HashSet<i64>, tokens: &mut Tokens) -> sqlx::Result<Status> {
+    let entry = row.try_get(1)?;
     let turn = match (row.try_get(3)?, row.try_get::<Option<u64>, _>(5)?) {
         (Some(ahead), _) => {
             Turn::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
         }
-        (None, Some(id)) if !taken.contains(&place) => tokens.token(id)?.map_or(Turn::Blocked, Turn::Granted),
+        (None, Some(id)) if !taken.contains(&entry) => tokens.token(id)?.map_or(Turn::Blocked, Turn::Granted),
         (None, _) => Turn::Blocked,
     };
-    let turn = kinds::disagreement(exchange, place, row.try_get(6)?).unwrap_or(turn);
-    Ok(Standing { place, ticket: row.try_get(2)?, turn })
-}
-
-/// Returns whether a statement failed because another transaction holds a row lock.
-fn is_locked(error: &sqlx::Error) -> bool {
-    matches!(number(error), Some(1205 | 3572))
-}
-
-/// Returns the server's error number. The SQLSTATE is of no use here, because many different errors
-/// share one.
-fn number(error: &sqlx::Error) -> Option<u16> {
-    error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>().map(MySqlDatabaseError::number)
+    let turn = kinds::disagreement(batch, entry, row.try_get(6)?).unwrap_or(turn);
+    Ok(Status { entry, ticket: row.try_get(2)?, turn })
 }
 
 #[cfg(test)]

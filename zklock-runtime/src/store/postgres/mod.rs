@@ -15,29 +15,25 @@
 //! - `zklock_permits` has the stored numbers of permits, and the sequence `zklock_ticket` issues
 //!   tickets and token numbers.
 
-mod exchange;
+mod address;
+mod batch;
+mod connection;
 mod prepared;
-mod text;
+mod statements;
 
 use std::{
     any::TypeId,
     io,
-    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use sha2::{Digest, Sha256};
-use sqlx::{
-    AssertSqlSafe, ConnectOptions, PgPool, Postgres as Db, Row,
-    pool::PoolOptions,
-    postgres::{PgConnectOptions, PgListener, PgRow},
-    raw_sql,
-};
-use tokio::time::sleep;
+use sqlx::{Postgres as Db, Row, postgres::PgRow};
 use uuid::Uuid;
 
-use self::prepared::{Prepared, Statement};
-pub(crate) use self::text::STARTED;
+pub(super) use self::address::connect;
+use self::connection::{Connection, code};
+pub(crate) use self::statements::STARTED;
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
@@ -45,60 +41,14 @@ use crate::{
     path::LockPath,
     store::{
         QueueEntry,
-        queue::server::{Amendment, Answer, Beat, Exchange, Server, Session, Standing, Token, Turn},
-        sql::{
-            home::{Connect, Home, Options},
-            kinds,
-        },
+        queue::server::{Amendment, Batch, Heartbeat, Reply, Server, Session, Status, Token, Turn},
+        sql::{home::Options, kinds},
     },
     token::Ensemble,
 };
 
-impl Home for Db {
-    const LOCK_TABLES: &'static str = TABLES;
-
-    fn connect(pool: PgPool) -> Connect {
-        Connect::to(|migrate| Postgres { options: Options::OfPool(pool), migrate })
-    }
-}
-
-/// Returns the store for a database that was given by URL instead of by pool.
-pub(super) fn connect(options: PgConnectOptions) -> Connect {
-    Connect::to(|migrate| Postgres { options: Options::Own(Arc::new(options)), migrate })
-}
-
 /// The SQL that creates the lock tables.
-const TABLES: &str = r#"CREATE TABLE IF NOT EXISTS zklock_server (
-    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
-    ensemble uuid NOT NULL,
-    run bigint NOT NULL
-);
-CREATE UNLOGGED TABLE IF NOT EXISTS zklock_run (
-    run bigint PRIMARY KEY,
-    started bigint NOT NULL
-);
-CREATE TABLE IF NOT EXISTS zklock_session (
-    id uuid PRIMARY KEY,
-    beat bigint NOT NULL,
-    lease bigint NOT NULL,
-    identity text NOT NULL
-) WITH (fillfactor = 30);
-CREATE TABLE IF NOT EXISTS zklock_line (
-    path text COLLATE "C" NOT NULL,
-    ticket bigint NOT NULL,
-    session uuid NOT NULL REFERENCES zklock_session ON DELETE CASCADE,
-    place bigint NOT NULL,
-    kind bigint NOT NULL DEFAULT 0,
-    function text NOT NULL,
-    since timestamptz NOT NULL DEFAULT now(),
-    PRIMARY KEY (path, ticket),
-    UNIQUE (session, place)
-);
-CREATE TABLE IF NOT EXISTS zklock_permits (
-    path text COLLATE "C" PRIMARY KEY,
-    permits bigint NOT NULL
-);
-CREATE SEQUENCE IF NOT EXISTS zklock_ticket;"#;
+const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 
 /// The PostgreSQL server of the queue engine.
 ///
@@ -106,21 +56,13 @@ CREATE SEQUENCE IF NOT EXISTS zklock_ticket;"#;
 /// split it between two server connections, and a client that is paused cannot leave a transaction
 /// open and block other clients.
 #[derive(Clone, Debug)]
-pub(super) struct Postgres {
+struct Postgres {
     options: Options<Db>,
     migrate: bool,
 }
 
-/// The dedicated connection, which also receives the notifications for this session.
-pub(super) struct Link {
-    listener: PgListener,
-    /// The session on whose channel the connection listens.
-    listens_for: Option<Uuid>,
-    prepared: Prepared,
-}
-
 impl Server for Postgres {
-    type Link = Link;
+    type Connection = Connection;
     type Error = sqlx::Error;
 
     fn takes() -> Option<TypeId> {
@@ -129,21 +71,21 @@ impl Server for Postgres {
 
     fn address(&self) -> String {
         let options = self.options.now();
-        let place = match options.get_socket() {
+        let address = match options.get_socket() {
             Some(socket) => socket.display().to_string(),
             None => format!("{}:{}", options.get_host(), options.get_port()),
         };
-        format!("PostgreSQL at {place}")
+        format!("PostgreSQL at {address}")
     }
 
-    async fn connect(&self) -> Result<(Link, Ensemble), Error> {
+    async fn connect(&self) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
         let unavailable = |error: sqlx::Error| Error::Unavailable {
             servers: self.address(),
             waited: asked.elapsed(),
             source: Some(Cause::new(error)),
         };
-        let mut link = self.link().await.map_err(|error| match &error {
+        let mut connection = self.open_connection().await.map_err(|error| match &error {
             // The login was rejected (class 28), or the database does not exist (3D000).
             sqlx::Error::Database(refused)
                 if refused.code().is_some_and(|code| code.starts_with("28") || code == "3D000") =>
@@ -152,60 +94,65 @@ impl Server for Postgres {
             }
             _ => unavailable(error),
         })?;
-        let ensemble = match link.begin_run().await {
+        let ensemble = match connection.begin_run().await {
             Err(error) if code(&error).as_deref() == Some("42P01") => {
-                self.create_tables(&mut link).await?;
-                link.begin_run().await
+                self.create_tables(&mut connection).await?;
+                connection.begin_run().await
             }
             outcome => outcome,
         };
         let ensemble = ensemble.map_err(|error| match error {
             sqlx::Error::Database(_) if Self::is_refusal(&error) => {
-                Error::Refused { path: None, reason: format!("the tables of the locks: {error}") }
+                Error::Refused { path: None, reason: format!("cannot access the lock tables: {error}") }
             }
             error => unavailable(error),
         })?;
-        link.check_locks().await.map_err(unavailable)?.then_some(()).ok_or_else(|| Error::Config {
+        connection.check_locks().await.map_err(unavailable)?.then_some(()).ok_or_else(|| Error::Config {
             reason: format!(
-                "{} takes advisory locks and does not keep them, so that two processes could hold one lock; use \
-                 PostgreSQL itself, or ZooKeeper (\"zk://host:port\")",
+                "{} accepts advisory locks but does not enforce them, so two processes could hold the same \
+                 lock; use PostgreSQL itself, or ZooKeeper (\"zk://host:port\")",
                 self.address()
             ),
         })?;
-        Ok((link, ensemble))
+        Ok((connection, ensemble))
     }
 
-    async fn open(&self, link: &mut Link, session: &Session) -> sqlx::Result<()> {
-        let mut text = text::begin();
-        text::open(&mut text, session);
-        link.run(text).await.map(drop)
+    async fn open(&self, connection: &mut Connection, session: &Session) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::open(&mut text, session);
+        connection.run(text).await.map(drop)
     }
 
-    async fn exchange(&self, link: &mut Link, session: Uuid, exchange: &Exchange) -> sqlx::Result<Answer> {
-        let mut text = text::begin();
-        let listens = link.listens_for == Some(session);
+    async fn send_batch(
+        &self,
+        connection: &mut Connection,
+        session: Uuid,
+        batch: &Batch,
+    ) -> sqlx::Result<Reply> {
+        let mut text = statements::begin();
+        let listens = connection.listens_for == Some(session);
         if !listens {
-            text::listen(&mut text, session);
+            statements::listen(&mut text, session);
         }
-        let rows = link.execute(text, &exchange::statements(session, exchange)).await?;
-        link.listens_for = Some(session);
-        let mut answer = Answer { is_over: exchange.beat.is_some(), ..Answer::default() };
+        let rows = connection.execute(text, &batch::statements(session, batch)).await?;
+        connection.listens_for = Some(session);
+        let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
         let mut has_run = true;
         for row in rows {
             match row.try_get::<i32, _>(0)? {
-                text::ALIVE => answer.is_over = false,
-                text::STANDING => answer.standings.push(standing(&row, exchange, &mut has_run)?),
-                text::REMOVED => {
+                statements::ALIVE => reply.is_expired = false,
+                statements::STATUS => reply.statuses.push(status(&row, batch, &mut has_run)?),
+                statements::REMOVED => {
                     // The batch deleted this entry for disagreeing on the number of permits. If the
                     // stored number changed between the two statements, the status query may have
                     // granted the entry. Discard that grant, because the entry no longer has a row.
-                    let place: i64 = row.try_get(1)?;
-                    answer.standings.retain(|standing| {
-                        standing.place != place || !matches!(standing.turn, Turn::Granted(_))
-                    });
+                    let entry: i64 = row.try_get(1)?;
+                    reply
+                        .statuses
+                        .retain(|status| status.entry != entry || !matches!(status.turn, Turn::Granted(_)));
                 }
-                text::PLACE => answer.places.push(row.try_get(1)?),
-                text::BEAT => answer.beats.push(Beat {
+                statements::ENTRY => reply.entries.push(row.try_get(1)?),
+                statements::HEARTBEAT => reply.heartbeats.push(Heartbeat {
                     session: uuid(&row)?,
                     number: row.try_get(2)?,
                     lease: Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs()),
@@ -216,38 +163,48 @@ impl Server for Postgres {
         if !has_run {
             // The run is no longer valid, so start a new one. Behind a pooler, the server can
             // restart or change while this connection stays open.
-            link.begin_run().await?;
+            connection.begin_run().await?;
         }
-        Ok(answer)
+        Ok(reply)
     }
 
-    async fn bury(&self, link: &mut Link, dead: &[Beat]) -> sqlx::Result<()> {
-        let mut text = text::begin();
-        text::bury(&mut text, dead);
-        link.run(text).await.map(drop)
+    async fn expire_sessions(&self, connection: &mut Connection, dead: &[Heartbeat]) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::expire_sessions(&mut text, dead);
+        connection.run(text).await.map(drop)
     }
 
-    async fn close(&self, link: &mut Link, session: Uuid) -> sqlx::Result<()> {
-        let mut text = text::begin();
-        text::close(&mut text, session);
-        link.run(text).await.map(drop)
+    async fn close(&self, connection: &mut Connection, session: Uuid) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::close(&mut text, session);
+        connection.run(text).await.map(drop)
     }
 
-    async fn amend(&self, link: &mut Link, session: Uuid, amendment: &Amendment) -> sqlx::Result<()> {
-        let mut text = text::begin();
-        text::amend(&mut text, session, amendment);
-        link.run(text).await.map(drop)
+    async fn amend(
+        &self,
+        connection: &mut Connection,
+        session: Uuid,
+        amendment: &Amendment,
+    ) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::amend(&mut text, session, amendment);
+        connection.run(text).await.map(drop)
     }
 
-    async fn paths(&self, link: &mut Link) -> Option<Vec<String>> {
-        let rows = link.run(text::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
+    async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
+        let rows =
+            connection.run(statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
         rows.iter().map(|row| row.try_get(0).ok()).collect()
     }
 
-    async fn inspect(&self, link: &mut Link, path: &LockPath) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
-        let mut text = text::begin();
-        text::inspect(&mut text, path);
-        let rows = link.run(text).await?;
+    async fn inspect(
+        &self,
+        connection: &mut Connection,
+        path: &LockPath,
+    ) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
+        let mut text = statements::begin();
+        statements::inspect(&mut text, path);
+        let rows = connection.run(text).await?;
         let mut entries = Vec::new();
         for row in rows {
             let since: Option<i64> = row.try_get(4)?;
@@ -264,19 +221,19 @@ impl Server for Postgres {
         Ok(entries)
     }
 
-    async fn woken(&self, link: &mut Link, _: bool) -> sqlx::Result<Option<Standing>> {
-        match link.listener.try_recv().await? {
+    async fn wakeup(&self, connection: &mut Connection, _: bool) -> sqlx::Result<Option<Status>> {
+        match connection.listener.try_recv().await? {
             Some(_) => {
                 // Discard the other buffered notifications, because one status query covers them
                 // all.
-                while link.listener.next_buffered().is_some() {}
+                while connection.listener.next_buffered().is_some() {}
                 Ok(None)
             }
             None => Err(io::Error::from(io::ErrorKind::ConnectionAborted).into()),
         }
     }
 
-    fn is_passing(error: &sqlx::Error) -> bool {
+    fn is_transient(error: &sqlx::Error) -> bool {
         // The codes mean: serialization failure, deadlock, lock timeout, statement timeout, and no
         // shared memory left for locks.
         code(error).is_some_and(|code| ["40001", "40P01", "55P03", "57014", "53200"].contains(&&*code))
@@ -287,113 +244,11 @@ impl Server for Postgres {
     }
 }
 
-impl Postgres {
-    async fn link(&self) -> sqlx::Result<Link> {
-        // sqlx delivers notifications only to a `PgListener`, which can get its connection only
-        // from a pool. Create a private pool with one connection.
-        let pool = PoolOptions::new()
-            .max_connections(1)
-            .max_lifetime(None)
-            .idle_timeout(None)
-            .test_before_acquire(false)
-            .connect_lazy_with(PgConnectOptions::clone(&self.options.now()));
-        // A pool silently retries when the connection is refused. If connecting takes longer than
-        // 500 ms, connect directly as well to learn the real error.
-        let why = async {
-            sleep(Duration::from_millis(500)).await;
-            match self.options.now().connect().await {
-                Ok(connection) => {
-                    drop(connection);
-                    std::future::pending().await
-                }
-                Err(error) => error,
-            }
-        };
-        let mut listener = tokio::select! {
-            listener = PgListener::connect_with(&pool) => listener?,
-            error = why => return Err(error),
-        };
-        listener.ignore_pool_close_event(true);
-        listener.eager_reconnect(false);
-        Ok(Link { listener, listens_for: None, prepared: Prepared::default() })
-    }
-
-    async fn create_tables(&self, link: &mut Link) -> Result<(), Error> {
-        let missing = |why: &str| Error::Config {
-            reason: format!("the tables of the locks are missing{why}; create them once with:\n{TABLES}"),
-        };
-        if !self.migrate {
-            return Err(missing(""));
-        }
-        let mut text = text::begin();
-        text::create(&mut text, TABLES);
-        match link.run(text).await {
-            Ok(_) => Ok(()),
-            Err(error) if code(&error).is_some_and(|code| code == "42501" || code == "3F000") => {
-                Err(missing(&format!(" and may not be created ({error})")))
-            }
-            Err(error) => Err(Error::Backend { path: None, source: Cause::new(error) }),
-        }
-    }
-}
-
-impl Link {
-    /// Appends COMMIT to `text` and sends the whole transaction as one message.
-    async fn run(&mut self, text: String) -> sqlx::Result<Vec<PgRow>> {
-        let ran = raw_sql(AssertSqlSafe(text + "COMMIT")).fetch_all(&mut self.listener).await;
-        if let Err(sqlx::Error::Database(_)) = &ran {
-            // After an error the server skips the rest of the message, including the COMMIT, so the
-            // transaction is still open.
-            raw_sql("ROLLBACK").execute(&mut self.listener).await?;
-        }
-        ran
-    }
-
-    /// Runs `text` followed by `statements` as one transaction, preparing new statements first.
-    async fn execute(&mut self, text: String, statements: &[Statement]) -> sqlx::Result<Vec<PgRow>> {
-        let new = self.prepared.prepare(statements);
-        if !new.is_empty() {
-            match self.run(text::begin() + &new).await {
-                Err(sqlx::Error::Database(_)) => self.prepared.give_up(),
-                prepared => drop(prepared?),
-            }
-        }
-        match self.run(self.prepared.execute(text.clone(), statements)).await {
-            // The prepared statement does not exist, which means that a pooler switched server
-            // connections. The transaction was rolled back, so send it again with the full
-            // statements.
-            Err(error) if code(&error).as_deref() == Some("26000") => {
-                self.prepared.give_up();
-                self.run(self.prepared.execute(text, statements)).await
-            }
-            rows => rows,
-        }
-    }
-
-    /// Returns the ensemble that issues the tokens. Starts a new run if the server has restarted or
-    /// failed over since the last run began.
-    async fn begin_run(&mut self) -> sqlx::Result<Ensemble> {
-        let mut text = text::begin();
-        text::begin_run(&mut text, Uuid::new_v4());
-        let rows = self.run(text).await?;
-        rows.last().ok_or(sqlx::Error::RowNotFound).and_then(uuid).map(Ensemble::new)
-    }
-
-    /// Returns whether advisory locks work. Some PostgreSQL-compatible servers accept the functions
-    /// without locking anything.
-    async fn check_locks(&mut self) -> sqlx::Result<bool> {
-        let mut text = text::begin();
-        text::check_locks(&mut text);
-        let rows = self.run(text).await?;
-        rows.last().ok_or(sqlx::Error::RowNotFound)?.try_get(1)
-    }
-}
-
 fn uuid(row: &PgRow) -> sqlx::Result<Uuid> {
     row.try_get::<&str, _>(1)?.parse().map_err(|error: uuid::Error| sqlx::Error::Decode(error.into()))
 }
 
-fn standing(row: &PgRow, exchange: &Exchange, has_run: &mut bool) -> sqlx::Result<Standing> {
+fn status(row: &PgRow, batch: &Batch, has_run: &mut bool) -> sqlx::Result<Status> {
     let run: Option<i64> = row.try_get(6)?;
     *has_run &= run.is_some();
     let turn = match (row.try_get(3)?, row.try_get::<Option<i64>, _>(5)?, run) {
@@ -403,9 +258,9 @@ fn standing(row: &PgRow, exchange: &Exchange, has_run: &mut bool) -> sqlx::Resul
         (None, Some(number), Some(run)) => Turn::Granted(token(run, number)?),
         (None, _, _) => Turn::Blocked,
     };
-    let place = row.try_get(1)?;
-    let turn = kinds::disagreement(exchange, place, row.try_get(7)?).unwrap_or(turn);
-    Ok(Standing { place, ticket: row.try_get(2)?, turn })
+    let entry = row.try_get(1)?;
+    let turn = kinds::disagreement(batch, entry, row.try_get(7)?).unwrap_or(turn);
+    Ok(Status { entry, ticket: row.try_get(2)?, turn })
 }
 
 pub(crate) fn token(run: i64, number: i64) -> sqlx::Result<Token> {
@@ -428,8 +283,4 @@ impl Keys {
         let part = |at: usize| digest[at..at + 8].iter().fold(0, |key, byte| key << 8 | i64::from(*byte));
         Self { joining: part(0), held: part(8) }
     }
-}
-
-fn code(error: &sqlx::Error) -> Option<String> {
-    Some(error.as_database_error()?.code()?.into_owned())
 }

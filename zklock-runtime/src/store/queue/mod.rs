@@ -14,16 +14,18 @@
 //!   (G8).
 //! - `reservation` and `standby` coordinate the queue with transaction locks.
 
-mod line;
-mod others;
+mod driver;
+mod expiry;
 mod relay;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;
 pub(super) mod server;
 mod session;
+mod shared;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod standby;
-mod table;
+mod state;
+mod waiters;
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use std::any::TypeId;
@@ -32,9 +34,10 @@ use std::{fmt, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 use self::{
+    driver::Driver,
     server::{Amendment, Server},
-    session::{Keeper, Session},
-    table::{Question, SILENCE, Table},
+    session::Session,
+    shared::{AdminCommand, REPLY_TIMEOUT, Shared},
 };
 use super::{BoxFuture, Deletes, QueueEntry, Request, Store};
 use crate::{
@@ -51,11 +54,11 @@ use self::reservation::Reservation;
 use crate::token::Ensemble;
 
 /// How long a caller waits for the reply to an admin request.
-const ERRAND: Duration = Duration::from_secs(10);
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The [`Store`] that this engine implements for one process.
-struct Queued {
-    table: Arc<Table>,
+struct QueueStore {
+    shared: Arc<Shared>,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     takes: Option<TypeId>,
     #[cfg(feature = "sqlx")]
@@ -67,7 +70,7 @@ struct Queued {
     running: watch::Receiver<()>,
 }
 
-impl Queued {
+impl QueueStore {
     async fn connect<S: Server>(
         server: S,
         background: Arc<Background>,
@@ -92,24 +95,24 @@ impl Queued {
                     return drop(started.send(Err(Error::Unavailable { servers, waited, source: None })));
                 }
             };
-            let Session { id, validity, ensemble, .. } = &session;
-            let table = Table::new(identity, server.address(), *id, validity.clone(), *ensemble);
-            if started.send(Ok(table.clone())).is_err() {
+            let Session { id, lease: session_lease, ensemble, .. } = &session;
+            let shared = Shared::new(identity, server.address(), *id, session_lease.clone(), *ensemble);
+            if started.send(Ok(shared.clone())).is_err() {
                 // The caller cancelled the connect, so make the driver close the session
                 // immediately.
-                table.close();
+                shared.close();
             }
-            let keep = Keeper::new(server, table.clone(), lease).run(session);
+            let drive = Driver::new(server, shared.clone(), lease).run(session);
             if S::IS_RELAYED {
-                table.relay.run(Box::pin(keep)).await;
+                shared.relay.run(Box::pin(drive)).await;
             } else {
-                keep.await;
+                drive.await;
             }
             drop(alive);
         });
-        let table = opened.await.unwrap_or(Err(Error::Closed))?;
+        let shared = opened.await.unwrap_or(Err(Error::Closed))?;
         Ok(Self {
-            table,
+            shared,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
             takes: S::takes(),
             #[cfg(feature = "sqlx")]
@@ -121,14 +124,14 @@ impl Queued {
         })
     }
 
-    fn ask(&self, question: Question) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
-        let (answer, timers) = (self.table.ask(question), self.timers.clone());
-        let servers = self.table.server().to_owned();
+    fn ask(&self, command: AdminCommand) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+        let (reply, timers) = (self.shared.ask(command), self.timers.clone());
+        let servers = self.shared.server().to_owned();
         Box::pin(async move {
             tokio::select! {
-                line = answer => line.unwrap_or(Err(Error::Closed)),
-                () = timers.sleep_until(Tick::now() + ERRAND) => {
-                    Err(Error::Unavailable { servers, waited: ERRAND, source: None })
+                queue = reply => queue.unwrap_or(Err(Error::Closed)),
+                () = timers.sleep_until(Tick::now() + ADMIN_TIMEOUT) => {
+                    Err(Error::Unavailable { servers, waited: ADMIN_TIMEOUT, source: None })
                 }
             }
         })
@@ -139,31 +142,31 @@ impl Queued {
 /// cannot delay heartbeats.
 #[cfg(feature = "sqlx")]
 async fn in_use<S: Server>(server: Arc<S>) -> Option<super::InUse> {
-    let (mut link, ensemble) = server.connect().await.ok()?;
-    Some(super::InUse { ensemble, paths: server.paths(&mut link).await?, tokens_from: None })
+    let (mut connection, ensemble) = server.connect().await.ok()?;
+    Some(super::InUse { ensemble, paths: server.paths(&mut connection).await?, tokens_from: None })
 }
 
-impl Store for Queued {
+impl Store for QueueStore {
     fn supports(&self, kind: Kind) -> bool {
         !matches!(kind, Kind::Ttl(_))
     }
 
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
-        let answer = self.ask(Question::Amend(Amendment::Permits { path: path.clone(), permits }));
-        Box::pin(async { answer.await.map(drop) })
+        let reply = self.ask(AdminCommand::Amend(Amendment::Permits { path: path.clone(), permits }));
+        Box::pin(async { reply.await.map(drop) })
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        let (table, timers) = (self.table.clone(), self.timers.clone());
+        let (shared, timers) = (self.shared.clone(), self.timers.clone());
         let (lease, outage_wait) = (self.lease, self.outage_wait);
         Box::pin(async move {
             let now = Tick::now();
             let once = request.wait_until <= now;
             // A call that tries only once still needs time for one round trip to the server.
-            let until = if once { now + SILENCE } else { request.wait_until };
-            let mut waiting = table.wait(request, once)?;
+            let until = if once { now + REPLY_TIMEOUT } else { request.wait_until };
+            let mut waiting = shared.wait(request, once)?;
             let outage =
-                || outage_wait.map_or(Tick::NEVER, |wait| (now + wait).max(table.last_answer() + lease));
+                || outage_wait.map_or(Tick::NEVER, |wait| (now + wait).max(shared.last_reply() + lease));
             loop {
                 tokio::select! {
                     biased;
@@ -171,10 +174,10 @@ impl Store for Queued {
                     () = timers.sleep_until(until.min(outage())) => {}
                 }
                 if Tick::now() >= outage() {
-                    return Err(table.unavailable(now.elapsed()));
+                    return Err(shared.unavailable(now.elapsed()));
                 }
-                if Tick::now() >= until || table.is_closed() {
-                    return waiting.time_is_over();
+                if Tick::now() >= until || shared.is_closed() {
+                    return waiting.on_timeout();
                 }
             }
         })
@@ -187,16 +190,16 @@ impl Store for Queued {
 
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn reserve(&self, path: &LockPath) -> Option<Reservation> {
-        Reservation::new(&self.table, path)
+        Reservation::new(&self.shared, path)
     }
 
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
-        self.ask(Question::Line(path.clone()))
+        self.ask(AdminCommand::Inspect(path.clone()))
     }
 
     #[cfg(feature = "sqlx")]
     fn ensemble(&self, _: Tick) -> BoxFuture<Result<Ensemble, Error>> {
-        let ensemble = self.table.ensemble();
+        let ensemble = self.shared.ensemble();
         Box::pin(async { ensemble })
     }
 
@@ -211,11 +214,11 @@ impl Store for Queued {
     }
 
     fn deletes(&self) -> Deletes {
-        Deletes { pending: self.table.leaving(), ..Deletes::default() }
+        Deletes { pending: self.shared.leaving(), ..Deletes::default() }
     }
 
     fn close(&self) -> BoxFuture<()> {
-        self.table.close();
+        self.shared.close();
         let mut running = self.running.clone();
         Box::pin(async move {
             // The channel carries no values, so this loop ends when the driver drops the sender.
@@ -224,9 +227,9 @@ impl Store for Queued {
     }
 }
 
-impl fmt::Debug for Queued {
+impl fmt::Debug for QueueStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Queued").field("server", &self.table.server()).finish_non_exhaustive()
+        f.debug_struct("QueueStore").field("server", &self.shared.server()).finish_non_exhaustive()
     }
 }
 
@@ -254,7 +257,7 @@ impl Connect {
         Self(Box::new(|background, settings| {
             let server = server(settings.migrate);
             Box::pin(async move {
-                let locks = Queued::connect(server, background, settings).await?;
+                let locks = QueueStore::connect(server, background, settings).await?;
                 Ok(Arc::new(locks) as Arc<dyn Store>)
             })
         }))

@@ -34,7 +34,7 @@ use crate::{
 pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     /// A dedicated connection. The application's pool is not used, because tasks that wait for a
     /// lock may have exhausted it.
-    type Link: Send;
+    type Connection: Send;
     type Error: Failure;
 
     /// Whether a batch can be sent within one short poll. If so, a task that releases a lock [sends
@@ -56,43 +56,43 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     ///
     /// Returns [`Error::Config`] if the server cannot store locks, [`Error::Refused`] if a
     /// privilege is missing, and [`Error::Unavailable`] if the server cannot be reached.
-    fn connect(&self) -> impl Future<Output = Result<(Self::Link, Ensemble), Error>> + Send;
+    fn connect(&self) -> impl Future<Output = Result<(Self::Connection, Ensemble), Error>> + Send;
 
     /// Inserts the row of a new session, with its heartbeat counter at zero.
     fn open(
         &self,
-        link: &mut Self::Link,
+        connection: &mut Self::Connection,
         session: &Session,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Executes the parts of a [`Batch`] in the order of its fields.
-    fn exchange(
+    fn send_batch(
         &self,
-        link: &mut Self::Link,
+        connection: &mut Self::Connection,
         session: Uuid,
-        exchange: &Exchange,
-    ) -> impl Future<Output = Result<Answer, Self::Error>> + Send;
+        batch: &Batch,
+    ) -> impl Future<Output = Result<Reply, Self::Error>> + Send;
 
     /// Removes the `dead` sessions and their entries, provided that their heartbeat counters still
     /// have the observed values. A session that is writing a heartbeat right now is skipped without
     /// waiting for it.
-    fn bury(
+    fn expire_sessions(
         &self,
-        link: &mut Self::Link,
-        dead: &[Beat],
+        connection: &mut Self::Connection,
+        dead: &[Heartbeat],
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Removes the session and all its entries, regardless of its heartbeat counter.
     fn close(
         &self,
-        link: &mut Self::Link,
+        connection: &mut Self::Connection,
         session: Uuid,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Downgrades a writer, or changes the stored number of permits of a path.
     fn amend(
         &self,
-        link: &mut Self::Link,
+        connection: &mut Self::Connection,
         session: Uuid,
         amendment: &Amendment,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
@@ -100,13 +100,13 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     /// Returns all paths that have queue entries, or `None` after an error. The fence sweep relies
     /// on every later token, on any path, being higher than all tokens issued before this call.
     #[cfg(feature = "sqlx")]
-    fn paths(&self, link: &mut Self::Link) -> impl Future<Output = Option<Vec<String>>> + Send;
+    fn paths(&self, connection: &mut Self::Connection) -> impl Future<Output = Option<Vec<String>>> + Send;
 
     /// Returns the first 1000 entries in the queue of a path. The kind of each entry carries the
     /// effective number of permits. The caller works out which entries hold the lock.
     fn inspect(
         &self,
-        link: &mut Self::Link,
+        connection: &mut Self::Connection,
         path: &LockPath,
     ) -> impl Future<Output = Result<Vec<(Kind, QueueEntry)>, Self::Error>> + Send;
 
@@ -117,18 +117,18 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     ///
     /// If the signal identifies the entry and its grant, returning that status saves the driver a
     /// status query.
-    fn woken(
+    fn wakeup(
         &self,
-        link: &mut Self::Link,
+        connection: &mut Self::Connection,
         is_waiting: bool,
-    ) -> impl Future<Output = Result<Option<Standing>, Self::Error>> + Send {
-        let _ = (link, is_waiting);
+    ) -> impl Future<Output = Result<Option<Status>, Self::Error>> + Send {
+        let _ = (connection, is_waiting);
         std::future::pending()
     }
 
     /// Returns whether the error is transient, such as a deadlock or a lock timeout, so that the
     /// request can be retried on the same connection.
-    fn is_passing(error: &Self::Error) -> bool;
+    fn is_transient(error: &Self::Error) -> bool;
 
     /// Returns whether the server rejected the request because a privilege is missing.
     fn is_refusal(error: &Self::Error) -> bool;
@@ -138,14 +138,14 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
 pub(crate) trait Failure: std::error::Error + Send + Sync + 'static {
     /// Returns whether the server itself rejected the request, so that the connection is still
     /// usable. After any other error the driver closes the connection.
-    fn is_answer(&self) -> bool;
+    fn is_server_reply(&self) -> bool;
 }
 
 /// A change to the rules that decide which entries may hold a path.
 #[derive(Debug)]
 pub(crate) enum Amendment {
     /// Turns the writer with this entry id into a reader.
-    Downgrade { place: i64 },
+    Downgrade { entry: i64 },
     /// Stores the number of permits of a path. `None` removes the stored number.
     Permits { path: LockPath, permits: Option<u32> },
 }
@@ -168,12 +168,12 @@ pub(crate) fn valid_for(lease: Duration) -> Duration {
 
 /// The work that a process sends to the server in one transaction. Most fields are usually empty.
 #[derive(Debug, Default)]
-pub(crate) struct Exchange {
+pub(crate) struct Batch {
     /// The new value of the session's heartbeat counter. The server must ignore the rest of the
     /// batch if the session is missing, or if its counter is not lower than this value. In the
     /// second case the batch was delayed on a broken connection and a later batch has overtaken it.
     /// The value is `None` if the batch neither adds entries nor renews the lease.
-    pub(crate) beat: Option<i64>,
+    pub(crate) heartbeat: Option<i64>,
     /// The ids of the entries to remove, some of which may already be gone. The server skips an
     /// entry whose row is locked, and the next reconciliation finds it again. If the server can
     /// send wakeups, it wakes the session of the entry behind each removed one.
@@ -182,11 +182,11 @@ pub(crate) struct Exchange {
     /// path.
     pub(crate) joins: Vec<Join>,
     /// The existing entries whose status is requested. New entries always get a status.
-    pub(crate) looks: Vec<Look>,
+    pub(crate) checks: Vec<Check>,
     /// Requests a reconciliation: the reply lists the heartbeats of all sessions and the entries of
     /// this session. The value is a lower bound for the ids of those entries. It is set only
     /// together with `heartbeat`.
-    pub(crate) census: Option<i64>,
+    pub(crate) reconcile: Option<i64>,
 }
 
 /// A request to add an entry to the queue of a path.
@@ -194,7 +194,7 @@ pub(crate) struct Exchange {
 pub(crate) struct Join {
     pub(crate) path: LockPath,
     /// The id of the entry, which is never reused within the session.
-    pub(crate) place: i64,
+    pub(crate) entry: i64,
     pub(crate) kind: Kind,
     pub(crate) function: &'static str,
     /// Whether the caller tries only once. If such an entry is not granted the lock immediately,
@@ -206,32 +206,32 @@ pub(crate) struct Join {
 #[derive(Clone, Debug)]
 #[cfg_attr(
     not(any(feature = "postgres", feature = "mysql")),
-    allow(dead_code, reason = "others go by the place")
+    allow(dead_code, reason = "the other stores need only the entry id")
 )]
-pub(crate) struct Look {
+pub(crate) struct Check {
     pub(crate) path: LockPath,
     pub(crate) kind: Kind,
-    pub(crate) place: i64,
+    pub(crate) entry: i64,
 }
 
 /// The server's reply to a [`Batch`].
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct Reply {
     /// Whether the server ignored the batch because the session no longer exists.
-    pub(crate) is_over: bool,
+    pub(crate) is_expired: bool,
     /// The statuses of the entries that the batch added or checked. If such an entry is missing
     /// from this list, it is not in the queue.
-    pub(crate) standings: Vec<Standing>,
+    pub(crate) statuses: Vec<Status>,
     /// The ids of all entries of this session after the batch, if it requested a reconciliation.
-    pub(crate) places: Vec<i64>,
+    pub(crate) entries: Vec<i64>,
     /// The heartbeats of all sessions, if the batch requested a reconciliation.
-    pub(crate) beats: Vec<Beat>,
+    pub(crate) heartbeats: Vec<Heartbeat>,
 }
 
 /// The position of an entry in its queue.
 #[derive(Debug)]
-pub(crate) struct Standing {
-    pub(crate) place: i64,
+pub(crate) struct Status {
+    pub(crate) entry: i64,
     pub(crate) ticket: i64,
     pub(crate) turn: Turn,
 }
@@ -260,7 +260,7 @@ pub(crate) enum Turn {
 /// The heartbeat counter of a session. The session counts as alive as long as the counter keeps
 /// increasing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Beat {
+pub(crate) struct Heartbeat {
     pub(crate) session: Uuid,
     pub(crate) number: i64,
     /// How long the counter may stay unchanged before the session expires. Zero means that the

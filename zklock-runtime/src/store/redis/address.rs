@@ -12,12 +12,12 @@ pub(crate) fn is_address(url: &str) -> bool {
 pub(super) fn parse(url: &str) -> Result<ConnectionInfo, String> {
     let after_login = url.rsplit('@').next().unwrap_or(url);
     if after_login.contains(',') {
-        return Err("it names several servers, and locks are kept on one".to_owned());
+        return Err("it lists several servers; give the address of the primary only".to_owned());
     }
     // Reject all options, because the `redis` crate ignores unknown ones: with `?db=2`, the locks
     // would silently go to database 0.
     if url.contains(['?', '#']) {
-        return Err("it takes no options; in a password write `?` as %3F and `#` as %23".to_owned());
+        return Err("options are not supported; in a password, write `?` as %3F and `#` as %23".to_owned());
     }
     let info = url.into_connection_info().map_err(|error| error.to_string())?;
     // RESP3 lets one connection carry both requests and pub/sub wakeups.

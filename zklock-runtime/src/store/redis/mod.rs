@@ -8,7 +8,8 @@
 //! lost data is not used until the leases of forgotten holders have run out (G1).
 
 mod address;
-mod link;
+mod connection;
+mod statements;
 mod wire;
 
 use std::{
@@ -21,13 +22,13 @@ use redis::{ConnectionInfo, ErrorKind, InfoDict, RedisError, RedisResult, Value,
 use uuid::Uuid;
 
 pub(crate) use self::address::is_address;
-use self::link::Link;
+use self::connection::Connection;
 use super::{
     QueueEntry,
     queue::{
         Connect,
         server::{
-            Amendment, Answer, Beat, Exchange, Failure, Join, Server, Session, Standing, Token, Turn,
+            Amendment, Batch, Failure, Heartbeat, Join, Reply, Server, Session, Status, Token, Turn,
             valid_for,
         },
     },
@@ -61,10 +62,10 @@ struct Redis {
 }
 
 /// The result of `batch.lua`: the last ticket, the statuses, the entry ids and the heartbeats.
-type Reply = (i64, Vec<(i64, i64, i64, String)>, Vec<i64>, Vec<(String, i64, u64)>);
+type ScriptReply = (i64, Vec<(i64, i64, i64, String)>, Vec<i64>, Vec<(String, i64, u64)>);
 
 impl Server for Redis {
-    type Link = Link;
+    type Connection = Connection;
     type Error = RedisError;
 
     const IS_RELAYED: bool = true;
@@ -73,82 +74,98 @@ impl Server for Redis {
         format!("Redis at {}", self.address.addr())
     }
 
-    async fn connect(&self) -> Result<(Link, Ensemble), Error> {
-        let mut link = Link::open(&self.address).await.map_err(|error| self.not_connected(error))?;
-        let info = link.info().await.map_err(|error| self.not_connected(error))?;
+    async fn connect(&self) -> Result<(Connection, Ensemble), Error> {
+        let mut connection =
+            Connection::open(&self.address).await.map_err(|error| self.not_connected(error))?;
+        let info = connection.info().await.map_err(|error| self.not_connected(error))?;
         self.check(&info)?;
-        self.settle(&mut link, &info).await?;
+        self.wait_for_old_leases(&mut connection, &info).await?;
         self.has_connected.store(true, Ordering::Relaxed);
-        Ok((link, Ensemble::new(ENSEMBLE)))
+        Ok((connection, Ensemble::new(ENSEMBLE)))
     }
 
-    async fn open(&self, link: &mut Link, session: &Session) -> RedisResult<()> {
-        link.listen(session.id).await?;
-        link.errand(session.id, ("open", session.lease.as_millis().to_string(), &session.identity)).await
+    async fn open(&self, connection: &mut Connection, session: &Session) -> RedisResult<()> {
+        connection.listen(session.id).await?;
+        connection
+            .run_admin(session.id, ("open", session.lease.as_millis().to_string(), &session.identity))
+            .await
     }
 
-    async fn exchange(&self, link: &mut Link, session: Uuid, exchange: &Exchange) -> RedisResult<Answer> {
-        let Exchange { beat, leaves, joins, looks, census } = exchange;
-        let reply = link.exchange(session, |command| {
-            command.arg((beat.unwrap_or(0), census.is_some(), leaves.len(), joins.len())).arg(leaves);
-            for Join { path, place, kind, function, once } in joins {
-                command.arg((path.as_str(), place, kind.code(), once, function));
+    async fn send_batch(
+        &self,
+        connection: &mut Connection,
+        session: Uuid,
+        batch: &Batch,
+    ) -> RedisResult<Reply> {
+        let Batch { heartbeat, leaves, joins, checks, reconcile } = batch;
+        let reply = connection.send_batch(session, |command| {
+            command.arg((heartbeat.unwrap_or(0), reconcile.is_some(), leaves.len(), joins.len())).arg(leaves);
+            for Join { path, entry, kind, function, once } in joins {
+                command.arg((path.as_str(), entry, kind.code(), once, function));
             }
-            for look in looks {
-                command.arg(look.place);
+            for check in checks {
+                command.arg(check.entry);
             }
         });
-        let (last, told, places, beats): Reply = match reply.await? {
-            Value::Nil => return Ok(Answer { is_over: true, ..Answer::default() }),
+        let (last, reported, entries, heartbeats): ScriptReply = match reply.await? {
+            Value::Nil => return Ok(Reply { is_expired: true, ..Reply::default() }),
             Value::Int(last) => (last, Vec::new(), Vec::new(), Vec::new()),
             reply => from_redis_value(reply)?,
         };
-        let is_told: HashSet<i64> = told.iter().map(|(place, ..)| *place).collect();
+        let reported_ids: HashSet<i64> = reported.iter().map(|(entry, ..)| *entry).collect();
         let free =
-            joins.iter().rev().zip((0..=last).rev()).filter(|(join, _)| !is_told.contains(&join.place));
-        let mut standings: Vec<_> = free.map(|(join, ticket)| granted(join.place, ticket)).collect();
-        standings.reverse();
-        let beats = beats.into_iter().filter_map(|(session, number, lease)| {
-            Some(Beat { session: session.parse().ok()?, number, lease: Duration::from_millis(lease) })
+            joins.iter().rev().zip((0..=last).rev()).filter(|(join, _)| !reported_ids.contains(&join.entry));
+        let mut statuses: Vec<_> = free.map(|(join, ticket)| granted(join.entry, ticket)).collect();
+        statuses.reverse();
+        let heartbeats = heartbeats.into_iter().filter_map(|(session, number, lease)| {
+            Some(Heartbeat { session: session.parse().ok()?, number, lease: Duration::from_millis(lease) })
         });
-        let told = told.into_iter().map(|(place, ticket, verdict, holder)| match verdict {
-            0 => granted(place, ticket),
-            1.. => Standing { place, ticket, turn: Turn::Behind { ahead: verdict, holder } },
-            _ => {
-                Standing { place, ticket, turn: Turn::Disagrees(u32::try_from(-verdict).unwrap_or(u32::MAX)) }
-            }
+        let reported = reported.into_iter().map(|(entry, ticket, verdict, holder)| match verdict {
+            0 => granted(entry, ticket),
+            1.. => Status { entry, ticket, turn: Turn::Behind { ahead: verdict, holder } },
+            _ => Status { entry, ticket, turn: Turn::Disagrees(u32::try_from(-verdict).unwrap_or(u32::MAX)) },
         });
-        standings.extend(told);
-        Ok(Answer { is_over: false, standings, places, beats: beats.collect() })
+        statuses.extend(reported);
+        Ok(Reply { is_expired: false, statuses, entries, heartbeats: heartbeats.collect() })
     }
 
-    async fn bury(&self, link: &mut Link, dead: &[Beat]) -> RedisResult<()> {
-        for Beat { session, number, .. } in dead {
-            link.errand::<()>(*session, ("bury", number)).await?;
+    async fn expire_sessions(&self, connection: &mut Connection, dead: &[Heartbeat]) -> RedisResult<()> {
+        for Heartbeat { session, number, .. } in dead {
+            connection.run_admin::<()>(*session, ("expire", number)).await?;
         }
         Ok(())
     }
 
-    async fn close(&self, link: &mut Link, session: Uuid) -> RedisResult<()> {
-        link.errand(session, "close").await
+    async fn close(&self, connection: &mut Connection, session: Uuid) -> RedisResult<()> {
+        connection.run_admin(session, "close").await
     }
 
-    async fn amend(&self, link: &mut Link, session: Uuid, amendment: &Amendment) -> RedisResult<()> {
+    async fn amend(
+        &self,
+        connection: &mut Connection,
+        session: Uuid,
+        amendment: &Amendment,
+    ) -> RedisResult<()> {
         match amendment {
-            Amendment::Downgrade { place } => link.errand(session, ("downgrade", place)).await,
+            Amendment::Downgrade { entry } => connection.run_admin(session, ("downgrade", entry)).await,
             Amendment::Permits { path, permits } => {
-                link.errand(session, ("permits", path.as_str(), permits)).await
+                connection.run_admin(session, ("permits", path.as_str(), permits)).await
             }
         }
     }
 
     #[cfg(feature = "sqlx")]
-    async fn paths(&self, link: &mut Link) -> Option<Vec<String>> {
-        link.errand(Uuid::nil(), "paths").await.ok()
+    async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
+        connection.run_admin(Uuid::nil(), "paths").await.ok()
     }
 
-    async fn inspect(&self, link: &mut Link, path: &LockPath) -> RedisResult<Vec<(Kind, QueueEntry)>> {
-        let members: Vec<(u64, i64, _, _)> = link.errand(Uuid::nil(), ("inspect", path.as_str())).await?;
+    async fn inspect(
+        &self,
+        connection: &mut Connection,
+        path: &LockPath,
+    ) -> RedisResult<Vec<(Kind, QueueEntry)>> {
+        let members: Vec<(u64, i64, _, _)> =
+            connection.run_admin(Uuid::nil(), ("inspect", path.as_str())).await?;
         let entries = members.into_iter().map(|(ticket, kind, identity, function)| {
             let since = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(ticket));
             let name = format!("ticket {ticket}");
@@ -157,14 +174,14 @@ impl Server for Redis {
         Ok(entries.collect())
     }
 
-    async fn woken(&self, link: &mut Link, _: bool) -> RedisResult<Option<Standing>> {
-        let message = link.message().await?;
+    async fn wakeup(&self, connection: &mut Connection, _: bool) -> RedisResult<Option<Status>> {
+        let message = connection.message().await?;
         Ok(message
             .split_once(' ')
-            .and_then(|(place, ticket)| Some(granted(place.parse().ok()?, ticket.parse().ok()?))))
+            .and_then(|(entry, ticket)| Some(granted(entry.parse().ok()?, ticket.parse().ok()?))))
     }
 
-    fn is_passing(error: &RedisError) -> bool {
+    fn is_transient(error: &RedisError) -> bool {
         error.code() == Some("NOSCRIPT")
     }
 
@@ -175,7 +192,7 @@ impl Server for Redis {
 }
 
 impl Failure for RedisError {
-    fn is_answer(&self) -> bool {
+    fn is_server_reply(&self) -> bool {
         // These codes mean that the server is not a working primary. Treat them as connection
         // errors, because reconnecting may reach a new primary.
         self.code().is_some_and(|code| !["READONLY", "MASTERDOWN", "LOADING", "BUSY"].contains(&code))
@@ -189,25 +206,25 @@ impl Redis {
         let (policy, version) = (field("maxmemory_policy"), field("redis_version"));
         let major: u32 = version.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0);
         let reason = if field("role") != "master" {
-            return Err(self.unavailable("it is a read-only replica, and locks need the primary"));
+            return Err(self.unavailable("the server is a read-only replica; connect to the primary"));
         } else if major < 7 {
-            format!("it is version {version}; use Redis 7, Valkey or a newer one")
+            format!("it runs version {version}; use Redis 7 or newer, or Valkey")
         } else if field("cluster_enabled") == "1" {
             "it is a node of a cluster; use a single primary".to_owned()
         } else if policy.starts_with("allkeys") && field("maxmemory") != "0" {
             format!(
-                "`maxmemory-policy {policy}` evicts them while they are held; set `noeviction` or a `volatile-` policy"
+                "`maxmemory-policy {policy}` can evict locks while they are held; set `noeviction` or a `volatile-` policy"
             )
         } else {
             return Ok(());
         };
-        Err(Error::Config { reason: format!("{} cannot keep locks: {reason}", self.address()) })
+        Err(Error::Config { reason: format!("{} cannot store locks: {reason}", self.address()) })
     }
 
     /// Waits until the server can safely grant locks. A server that was restarted, promoted or
     /// flushed may have forgotten holders whose leases are still valid, so those leases must run
     /// out first.
-    async fn settle(&self, link: &mut Link, info: &InfoDict) -> Result<(), Error> {
+    async fn wait_for_old_leases(&self, connection: &mut Connection, info: &InfoDict) -> Result<(), Error> {
         let is_first = !self.has_connected.load(Ordering::Relaxed);
         let was_promoted = info.get::<i64>("second_repl_offset").is_some_and(|offset| offset >= 0);
         // If the server has no zklock data, assume that nothing was lost since it started. That
@@ -226,7 +243,7 @@ impl Redis {
         // Ask again after each wait, because a holder with a longer session timeout may have
         // reconnected in the meantime.
         loop {
-            let settled = link.errand(Uuid::nil(), ("settle", &run, assumed_age, &lease)).await;
+            let settled = connection.run_admin(Uuid::nil(), ("settle", &run, assumed_age, &lease)).await;
             let (age, longest): (u64, u64) = settled.map_err(|error| self.not_connected(error))?;
             let left = valid_for(self.lease.max(Duration::from_millis(longest)))
                 .saturating_sub(Duration::from_millis(age));
@@ -234,8 +251,8 @@ impl Redis {
                 return Ok(());
             }
             let reason = format!(
-                "it was just started, promoted or flushed, and grants nothing for {left:.1?} more, until holders that it may \
-                 have forgotten have given up"
+                "the server was just started, promoted or flushed and may have forgotten lock holders; it grants no \
+                 locks for another {left:.1?}, until their leases have run out"
             );
             if !is_first || left >= self.connect_until.remaining() {
                 return Err(self.unavailable(reason));
@@ -263,11 +280,11 @@ impl Redis {
 
 /// Builds the status of a granted entry. Locks are granted in ticket order, so the ticket serves as
 /// the token.
-fn granted(place: i64, ticket: i64) -> Standing {
+fn granted(entry: i64, ticket: i64) -> Status {
     let [high, low, ..] = ticket.to_be_bytes();
     let token = Token {
         run: u16::from_be_bytes([high, low]).into(),
         number: ticket.unsigned_abs() & ((1 << 48) - 1),
     };
-    Standing { place, ticket, turn: Turn::Granted(token) }
+    Status { entry, ticket, turn: Turn::Granted(token) }
 }

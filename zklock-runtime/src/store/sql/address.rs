@@ -17,6 +17,6 @@ pub(crate) fn at_address(url: &str) -> Option<Result<Connect, Error>> {
         _ => return None,
     };
     Some(connect.map_err(|error: sqlx::Error| Error::Config {
-        reason: format!("the address of the locks is not one of a database: {error}"),
+        reason: format!("the database URL of the lock store is invalid: {error}"),
     }))
 }

@@ -6,13 +6,6 @@ use std::sync::Arc;
 use sqlx::Pool;
 
 pub(in crate::store) use crate::store::queue::Connect;
-use crate::transaction::Database;
-
-/// A database that locks can live in: `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, each with the feature of its name. Nobody
-/// else can implement it.
-pub trait LockDatabase: Database + Home {}
-
-impl<DB: Database + Home> LockDatabase for DB {}
 
 /// The implementation behind `LockDatabase`. It is not exported, which seals that trait.
 pub trait Home: sqlx::Database {
@@ -22,15 +15,6 @@ pub trait Home: sqlx::Database {
     /// Returns the store that keeps locks in the pool's database. The store uses only the pool's
     /// connection options, not its connections.
     fn connect(pool: Pool<Self>) -> Connect;
-}
-
-/// The SQL that creates the tables of the locks in a database `DB`, for those who keep their schema themselves and have
-/// turned off that zklock creates them ([`LocksBuilder::migrate`](crate::LocksBuilder::migrate)). `DB` is `sqlx::Postgres`,
-/// `sqlx::MySql`, or `sqlx::Sqlite`, where they belong into the file of the locks: `shop.db-locks` for `shop.db`.
-///
-/// Several statements, each ended by a semicolon.
-pub const fn lock_tables_sql<DB: LockDatabase>() -> &'static str {
-    DB::LOCK_TABLES
 }
 
 /// The source of the options for connecting to the database that stores the locks.

@@ -8,17 +8,19 @@
 mod address;
 pub(super) mod home;
 pub(super) mod kinds;
+mod lock_database;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod text;
 
 pub(crate) use self::address::at_address;
-pub use self::home::{LockDatabase, lock_tables_sql};
+pub(crate) use self::home::Home;
+pub use self::lock_database::{LockDatabase, lock_tables_sql};
 #[cfg(feature = "mysql")]
 pub(crate) use self::text::numbers;
 pub(super) use super::queue::server;
 
 impl server::Failure for sqlx::Error {
-    fn is_answer(&self) -> bool {
+    fn is_server_reply(&self) -> bool {
         matches!(self, Self::Database(_))
     }
 }

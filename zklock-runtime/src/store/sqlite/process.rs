@@ -4,7 +4,7 @@
 /// Returns a name by which other processes on this machine can check whether this process is alive.
 /// It is empty if there is no reliable name.
 pub(super) fn own() -> String {
-    world().map_or_else(String::new, |world| format!("{world} {}", std::process::id()))
+    pid_scope().map_or_else(String::new, |pid_scope| format!("{pid_scope} {}", std::process::id()))
 }
 
 /// Returns true only if the process with this name has certainly exited.
@@ -14,9 +14,9 @@ pub(super) fn has_ended(process: &str) -> bool {
         io::Errno,
         process::{Pid, test_kill_process},
     };
-    let Some((there, id)) = process.rsplit_once(' ') else { return false };
+    let Some((scope, id)) = process.rsplit_once(' ') else { return false };
     let id = id.parse().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
-    world() == Some(there) && id.is_some_and(|id| test_kill_process(id) == Err(Errno::SRCH))
+    pid_scope() == Some(scope) && id.is_some_and(|id| test_kill_process(id) == Err(Errno::SRCH))
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -28,18 +28,18 @@ pub(super) fn has_ended(_: &str) -> bool {
 /// container has its own namespace, and a virtual machine that shares the folder has its own boot
 /// id.
 #[cfg(target_os = "linux")]
-fn world() -> Option<&'static str> {
+fn pid_scope() -> Option<&'static str> {
     use std::{fs, sync::LazyLock};
-    static WORLD: LazyLock<Option<String>> = LazyLock::new(|| {
+    static PID_SCOPE: LazyLock<Option<String>> = LazyLock::new(|| {
         let system = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
         Some(format!("{} {}", system.trim(), namespace.display()))
     });
-    WORLD.as_deref()
+    PID_SCOPE.as_deref()
 }
 
 #[cfg(not(target_os = "linux"))]
-fn world() -> Option<&'static str> {
+fn pid_scope() -> Option<&'static str> {
     None
 }
 
@@ -53,16 +53,21 @@ mod tests {
     fn g01_only_what_has_ended_for_certain_counts_as_that() {
         let own = own();
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-        let (world, _) = own.rsplit_once(' ').unwrap();
-        let name = format!("{world} {}", child.id());
+        let (pid_scope, _) = own.rsplit_once(' ').unwrap();
+        let name = format!("{pid_scope} {}", child.id());
         assert!(!has_ended(&own) && !has_ended(&name));
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(has_ended(&name));
         let elsewhere = name.replace("pid:[", "pid:[1");
-        for unknown in
-            [&*elsewhere, "", "1", &format!("{world} 0"), &format!("{world} -1"), &format!("{world} x")]
-        {
+        for unknown in [
+            &*elsewhere,
+            "",
+            "1",
+            &format!("{pid_scope} 0"),
+            &format!("{pid_scope} -1"),
+            &format!("{pid_scope} x"),
+        ] {
             assert!(!has_ended(unknown), "{unknown}");
         }
     }

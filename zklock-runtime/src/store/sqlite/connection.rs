@@ -3,24 +3,27 @@
 use std::{fs, io, time::Duration};
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Row, SqliteConnection, query, raw_sql,
+    AssertSqlSafe, ConnectOptions, Connection as _, Row, SqliteConnection, query, raw_sql,
     sqlite::{SqliteConnectOptions, SqliteRow},
 };
 use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::{
-    place::{Place, identity},
-    text::{self, Text},
+    address::{Location, identity},
+    statements::{self, Text},
     uuid,
 };
-use crate::{background::clock::Tick, token::Ensemble, transaction::last_fence};
+use crate::{
+    background::clock::Tick,
+    token::{Ensemble, FencingToken},
+};
 
-pub(super) struct Link {
+pub(super) struct Connection {
     /// The connection is moved out while a transaction runs. If the future is cancelled, the
     /// connection is dropped and closed, so an open transaction cannot block all other writers.
     connection: Option<SqliteConnection>,
-    place: Place,
+    location: Location,
     /// The device and inode of the file when it was opened.
     identity: Option<(u64, u64)>,
     /// The file's `data_version` at the last status query.
@@ -31,27 +34,27 @@ pub(super) struct Link {
 
 /// How long a statement waits for the write lock. Other processes normally hold it for much less
 /// time.
-const BUSY: Duration = Duration::from_secs(2);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pause before retrying an operation to which SQLite's busy timeout does not apply.
-const RETRY: Duration = Duration::from_millis(2);
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
-impl Link {
+impl Connection {
     /// Opens the lock database that belongs to `data`. Creates a missing file if `may_create` is
     /// set.
     pub(super) async fn open(
-        place: &Place,
+        location: &Location,
         data: &SqliteConnectOptions,
         may_create: bool,
     ) -> sqlx::Result<Self> {
-        let (options, file) = match place {
-            Place::File(file) => (SqliteConnectOptions::new().filename(file), Some(file)),
-            Place::Memory(name) => (data.clone().filename(name), None),
+        let (options, file) = match location {
+            Location::File(file) => (SqliteConnectOptions::new().filename(file), Some(file)),
+            Location::Memory(name) => (data.clone().filename(name), None),
         };
         let is_new = file.is_some_and(|file| !file.exists());
         let options = options
             .create_if_missing(may_create)
-            .busy_timeout(BUSY)
+            .busy_timeout(BUSY_TIMEOUT)
             // With a large buffer, sqlx's worker thread finishes the transaction without waiting
             // for this task to read the rows.
             .row_buffer_size(1_000_000)
@@ -68,7 +71,7 @@ impl Link {
         let identity = file.and_then(|file| identity(file));
         Ok(Self {
             connection: Some(connection),
-            place: place.clone(),
+            location: location.clone(),
             identity,
             version: 0,
             changed: Tick::now(),
@@ -88,14 +91,16 @@ impl Link {
                 match raw_sql("ROLLBACK").execute(&mut connection).await {
                     // Ignore `SQLITE_ERROR` (1), which means that no transaction had begun or that
                     // SQLite already rolled it back.
-                    Err(error) if primary(&error) != Some(1) => return Err(error),
+                    Err(error) if primary_code(&error) != Some(1) => return Err(error),
                     _ => {}
                 }
             }
             match ran {
                 // The busy timeout does not apply between connections to one in-memory database, so
                 // retry here.
-                Err(error) if primary(&error) == Some(LOCKED) && asked.elapsed() < BUSY => sleep(RETRY).await,
+                Err(error) if primary_code(&error) == Some(LOCKED) && asked.elapsed() < BUSY_TIMEOUT => {
+                    sleep(RETRY_DELAY).await
+                }
                 ran => {
                     self.connection = Some(connection);
                     return ran;
@@ -105,12 +110,12 @@ impl Link {
     }
 
     /// Returns whether another connection has written to the file since the last status query.
-    pub(super) async fn has_news(&mut self) -> sqlx::Result<bool> {
+    pub(super) async fn has_changed(&mut self) -> sqlx::Result<bool> {
         self.check_file()?;
         let Some(connection) = &mut self.connection else { return Ok(true) };
         // The connection can stay in `self`, because cancelling this query leaves no transaction
         // open.
-        match text::version().fetch_one(connection).await {
+        match statements::version().fetch_one(connection).await {
             Err(error) if is_busy(&error) => Ok(true),
             row => Ok(row?.try_get::<i64, _>(0)? != self.version),
         }
@@ -119,18 +124,18 @@ impl Link {
     /// Fails if the file was deleted or replaced. Processes that connect later would use the new
     /// file, so locks in the old one would not exclude them.
     fn check_file(&self) -> sqlx::Result<()> {
-        let Place::File(file) = &self.place else { return Ok(()) };
+        let Location::File(file) = &self.location else { return Ok(()) };
         if identity(file) == self.identity {
             return Ok(());
         }
-        let reason = format!("{} was deleted or replaced", file.display());
+        let reason = format!("the lock file {} was deleted or replaced", file.display());
         Err(io::Error::new(io::ErrorKind::NotFound, reason).into())
     }
 
     /// Enables WAL mode, in which readers do not wait for the writer. Returns false if the file
     /// system does not support it.
-    pub(super) async fn share(&mut self) -> sqlx::Result<bool> {
-        if let Place::Memory(_) = self.place {
+    pub(super) async fn enable_wal(&mut self) -> sqlx::Result<bool> {
+        if let Location::Memory(_) = self.location {
             return Ok(true);
         }
         loop {
@@ -141,7 +146,7 @@ impl Link {
                 }
                 // Another process is creating the file right now. The busy timeout does not cover
                 // this case, so retry here.
-                Err(error) if is_busy(&error) => sleep(RETRY).await,
+                Err(error) if is_busy(&error) => sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error),
             }
         }
@@ -158,7 +163,7 @@ impl Link {
     pub(super) async fn begin_run(&mut self, data: &SqliteConnectOptions) -> sqlx::Result<Ensemble> {
         let is_new = self.count("SELECT count(*) FROM zklock_server").await? == 0;
         let mut last = None;
-        if let Place::File(_) = self.place
+        if let Location::File(_) = self.location
             && is_new
         {
             // The lock file is new, but the data may have been moved or restored without it.
@@ -168,11 +173,39 @@ impl Link {
         }
         let own = || uuid::Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid();
         let (ensemble, run) = last.unwrap_or_else(|| (own(), 0));
-        let rows = self.run(|| text::begin_run(ensemble, run)).await?;
+        let rows = self.run(|| statements::begin_run(ensemble, run)).await?;
         let ensemble = rows.last().ok_or(sqlx::Error::RowNotFound)?;
         uuid(ensemble.try_get(0)?).map(Ensemble::new)
     }
 }
+
+/// Returns the ensemble of the most recently used row in the data's fence table, and the run of that
+/// ensemble's highest token. Returns `None` if there is no such row or the table cannot be read.
+async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
+    let options = data.clone().read_only(true).create_if_missing(false);
+    let mut connection = options.connect().await.ok()?;
+    let row = query(
+        "SELECT ensemble, (SELECT max(token) FROM zklock_fence a WHERE a.ensemble = f.ensemble) \
+         FROM zklock_fence f WHERE substr(path, 1, $1) <> $2 AND token <> $3 ORDER BY updated_at DESC LIMIT 1",
+    )
+    .bind(i64::try_from(FLOOR_PREFIX.len()).ok()?)
+    .bind(FLOOR_PREFIX)
+    .bind(&CLOSED_TOKEN[..])
+    .fetch_optional(&mut connection)
+    .await;
+    let _ = connection.close().await;
+    let row = row.ok()??;
+    let ensemble = Uuid::from_slice(row.try_get(0).ok()?).ok()?;
+    let token: &[u8] = row.try_get(1).ok()?;
+    Some((ensemble, token.iter().take(4).fold(0, |run, byte| run << 8 | i64::from(*byte))))
+}
+
+/// The key prefix of the fence table's floor rows, which do not belong to a lock. Like `CLOSED_TOKEN`,
+/// it is part of the table's stored format, which `transaction::fence` writes.
+const FLOOR_PREFIX: &str = "floor:";
+
+/// The value that marks a fence row as closed. It is not a token that a store has issued.
+const CLOSED_TOKEN: [u8; FencingToken::LENGTH] = [0xff; FencingToken::LENGTH];
 
 /// The UUID version of the ensemble ids that this store generates. It distinguishes them from the
 /// ids of other stores.
@@ -182,10 +215,10 @@ const OWN_VERSION: usize = 8;
 const LOCKED: u32 = 6;
 
 pub(super) fn is_busy(error: &sqlx::Error) -> bool {
-    matches!(primary(error), Some(5 | LOCKED))
+    matches!(primary_code(error), Some(5 | LOCKED))
 }
 
-pub(super) fn primary(error: &sqlx::Error) -> Option<u32> {
+pub(super) fn primary_code(error: &sqlx::Error) -> Option<u32> {
     // The low byte of an extended result code is the primary result code.
     error.as_database_error()?.code()?.parse::<u32>().ok().map(|code| code & 0xff)
 }

@@ -6,11 +6,35 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use sqlx::{ConnectOptions, sqlite::SqliteConnectOptions};
+use sqlx::{ConnectOptions, Sqlite as Db, SqlitePool, sqlite::SqliteConnectOptions};
+
+use super::{Sqlite, TABLES};
+use crate::store::sql::home::{Connect, Home};
+
+impl Home for Db {
+    const LOCK_TABLES: &'static str = TABLES;
+
+    fn connect(pool: SqlitePool) -> Connect {
+        let data = SqliteConnectOptions::clone(&pool.connect_options());
+        let location = Location::beside(&data);
+        Connect::to(|migrate| Sqlite { data, location, migrate })
+    }
+}
+
+/// Returns the store for a database that was given by URL instead of by pool.
+pub(in crate::store) fn connect(data: SqliteConnectOptions) -> Connect {
+    let location = match Location::beside(&data) {
+        Ok(Location::Memory(_)) if data.get_filename().as_os_str().as_encoded_bytes().starts_with(b"file:") => {
+            Err("every connect to \"sqlite::memory:\" gets separate locks; for in-memory locks, write \"memory:\"".to_owned())
+        }
+        location => location,
+    };
+    Connect::to(|migrate| Sqlite { data, location, migrate })
+}
 
 /// The location of the lock database.
 #[derive(Clone, Debug)]
-pub(super) enum Place {
+pub(super) enum Location {
     /// A separate file next to the data. The locks cannot be in the data file, because a
     /// transaction there blocks all other writers for as long as its body runs.
     File(PathBuf),
@@ -21,7 +45,7 @@ pub(super) enum Place {
 /// The suffix that turns the name of the data file into the name of the lock file.
 const SUFFIX: &str = "-locks";
 
-impl Place {
+impl Location {
     /// Returns the location of the locks for a database. Symbolic links are resolved, because all
     /// processes must arrive at the same lock file however they name the database.
     ///
@@ -31,14 +55,14 @@ impl Place {
         // Use a placeholder file name, because `to_url_lossy` panics if the name is not a valid URL
         // host.
         let url = data.clone().filename("name").to_url_lossy();
-        let says = |key: &str, value: &str| url.query_pairs().any(|(k, v)| k == key && v == value);
-        let is_in_memory = says("mode", "memory");
+        let has_option = |key: &str, value: &str| url.query_pairs().any(|(k, v)| k == key && v == value);
+        let is_in_memory = has_option("mode", "memory");
         if name.as_os_str().is_empty()
             || name == Path::new(":memory:")
-            || is_in_memory && !says("cache", "shared")
+            || is_in_memory && !has_option("cache", "shared")
         {
             return Err(
-                "each connection of the pool has a database in memory of its own; write \"sqlite::memory:\", which its \
+                "each connection of the pool has a separate in-memory database; write \"sqlite::memory:\", which all \
                  connections share, or `Locks::builder(\"memory:\").pool(pool)`"
                     .to_owned(),
             );
@@ -47,18 +71,19 @@ impl Place {
             return Ok(Self::Memory(with_suffix(name)));
         }
         if name.as_os_str().as_encoded_bytes().starts_with(b"file:") {
-            return Err(format!("{} is an URI; give the name of the file", name.display()));
+            return Err(format!("{} is a URI; use the path of the database file instead", name.display()));
         }
-        let file =
-            real(name).map_err(|error| format!("there is no place for {}: {error}", name.display()))?;
+        let file = canonical(name).map_err(|error| {
+            format!("cannot resolve the path of the database {}: {error}", name.display())
+        })?;
         if file.is_dir() {
-            return Err(format!("{} is a folder; name a file in it", file.display()));
+            return Err(format!("{} is a folder; use the path of a database file instead", file.display()));
         }
         Ok(Self::File(with_suffix(&file)))
     }
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Location {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::File(file) => file.display().fmt(f),
@@ -74,7 +99,7 @@ fn with_suffix(name: &Path) -> PathBuf {
 }
 
 /// Returns the canonical path of a file, even if the file does not exist yet.
-fn real(name: &Path) -> io::Result<PathBuf> {
+fn canonical(name: &Path) -> io::Result<PathBuf> {
     match fs::canonicalize(name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !name.is_symlink() => {}
         found => return found,
@@ -109,9 +134,9 @@ mod tests {
     use super::*;
 
     fn beside(name: &Path) -> Result<PathBuf, String> {
-        match Place::beside(&SqliteConnectOptions::new().filename(name))? {
-            Place::File(file) => Ok(file),
-            Place::Memory(_) => panic!("{} is a file", name.display()),
+        match Location::beside(&SqliteConnectOptions::new().filename(name))? {
+            Location::File(file) => Ok(file),
+            Location::Memory(_) => panic!("{} is a file", name.display()),
         }
     }
 
@@ -140,12 +165,12 @@ mod tests {
 
     #[test]
     fn a_database_in_memory_has_locks_if_its_connections_share_it() {
-        let place = |url: &str| Place::beside(&url.parse().unwrap());
-        assert!(matches!(place("sqlite::memory:"), Ok(Place::Memory(_))));
-        assert!(matches!(place("sqlite:x?mode=memory"), Ok(Place::Memory(_))));
+        let location = |url: &str| Location::beside(&url.parse().unwrap());
+        assert!(matches!(location("sqlite::memory:"), Ok(Location::Memory(_))));
+        assert!(matches!(location("sqlite:x?mode=memory"), Ok(Location::Memory(_))));
         for url in ["sqlite:x?mode=memory&cache=private", "sqlite:", "sqlite:?mode=memory"] {
-            assert!(place(url).unwrap_err().contains("write \"sqlite::memory:\""), "{url}");
+            assert!(location(url).unwrap_err().contains("write \"sqlite::memory:\""), "{url}");
         }
-        assert!(Place::beside(&SqliteConnectOptions::new()).is_err());
+        assert!(Location::beside(&SqliteConnectOptions::new()).is_err());
     }
 }

@@ -1,10 +1,10 @@
 -- All operations other than a batch. ARGV has the session id, the name of a command, and the
 -- command's arguments.
 
-local errands = {}
+local commands = {}
 
 local function end_session(session)
-  in_parts(call('HKEYS', 'zklock:places:' .. session), function(part) remove(session, part) end)
+  in_chunks(call('HKEYS', 'zklock:places:' .. session), function(part) remove(session, part) end)
   call('HDEL', SERVER, 'beat:' .. session, 'heard:' .. session)
   call('HDEL', SESSIONS, session)
 end
@@ -18,7 +18,7 @@ end
 -- timeout that it knows of, both in milliseconds. `age` is the value to assume if the server has no
 -- data. `lease` is the caller's session timeout if the caller may still hold locks, and otherwise
 -- 0.
-function errands.settle(run, age, lease)
+function commands.settle(run, age, lease)
   local time, state = now(), call('HMGET', SERVER, 'run', 'since', 'longest')
   local since, longest = tonumber(state[2]), (state[3] or 0) * 1000
   if state[1] ~= run or not since or since > time then
@@ -38,7 +38,7 @@ end
 -- Creates a session, and expires dead sessions by the server's clock, because a short-lived process
 -- cannot observe them for a whole session timeout. A session that is still subscribed to its
 -- channel is kept, because the clock may have jumped.
-function errands.open(lease, identity)
+function commands.open(lease, identity)
   local time = now()
   call('HSET', SERVER, 'beat:' .. own, '0', 'heard:' .. own, digits(time))
   call('HSET', SESSIONS, own, lease .. ' ' .. identity)
@@ -48,29 +48,29 @@ function errands.open(lease, identity)
   end
 end
 
-function errands.bury(beat)
-  if (call('HGET', SERVER, 'beat:' .. own) or '0') == beat then end_session(own) end
+function commands.expire(heartbeat)
+  if (call('HGET', SERVER, 'beat:' .. own) or '0') == heartbeat then end_session(own) end
 end
 
-function errands.close()
+function commands.close()
   end_session(own)
 end
 
-function errands.downgrade(place)
-  local writer = call('HGET', 'zklock:places:' .. own, place)
-  if not writer or call('ZREM', LINE, writer) == 0 then return end
+function commands.downgrade(entry)
+  local writer = call('HGET', 'zklock:places:' .. own, entry)
+  if not writer or call('ZREM', QUEUES, writer) == 0 then return end
   local path, ticket = parse(writer)
   local reader = string.gsub(writer, '(\1%d+ %x+) 0 ', '%1 -1 ', 1)
-  call('ZADD', LINE, '0', reader, '0', among(path, -1) .. ticket .. ' -1')
-  call('HSET', 'zklock:places:' .. own, place, reader)
+  call('ZADD', QUEUES, '0', reader, '0', shared_prefix(path, -1) .. ticket .. ' -1')
+  call('HSET', 'zklock:places:' .. own, entry, reader)
   pass_on(path, writer)
 end
 
-function errands.permits(path, permits)
+function commands.permits(path, permits)
   if permits then call('HSET', PERMITS, path, permits) else call('HDEL', PERMITS, path) end
 end
 
-function errands.paths()
+function commands.paths()
   local paths, is_listed = {}, {}
   for _, session in ipairs(call('HKEYS', SESSIONS)) do
     for _, member in ipairs(call('HVALS', 'zklock:places:' .. session)) do
@@ -81,13 +81,13 @@ function errands.paths()
   return paths
 end
 
-function errands.inspect(path)
+function commands.inspect(path)
   local entries, stored = {}, call('HGET', PERMITS, path)
-  for index, member in ipairs(line_of(path, '', '0', '1000')) do
+  for index, member in ipairs(queue_of(path, '', '0', '1000')) do
     local _, ticket, _, kind = parse(member)
     entries[index] = { tonumber(ticket), kind > 0 and stored or kind, describe(member) }
   end
   return entries
 end
 
-return errands[ARGV[2]](unpack(ARGV, 3))
+return commands[ARGV[2]](unpack(ARGV, 3))

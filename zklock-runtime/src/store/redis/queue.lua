@@ -10,17 +10,17 @@
 -- A path never contains these separator bytes, and a ticket has 16 digits. The kind is 0 for an
 -- exclusive lock, -1 for a reader, and the number of permits for a semaphore.
 
-local LINE, SERVER, SESSIONS, PERMITS = 'zklock:line', 'zklock:server', 'zklock:sessions', 'zklock:permits'
+local QUEUES, SERVER, SESSIONS, PERMITS = 'zklock:line', 'zklock:server', 'zklock:sessions', 'zklock:permits'
 -- Lua accesses locals faster than globals.
 local ARGV, call, byte, find, format, sub = ARGV, redis.call, string.byte, string.find, string.format, string.sub
 local own = ARGV[1]
 
 local function parse(member)
-  local path, ticket, session, kind, place = string.match(member, '^([^\1]*)\1(%d+) (%x+) (%-?%d+) (%d+) ')
-  return path, ticket, session, tonumber(kind), place
+  local path, ticket, session, kind, entry = string.match(member, '^([^\1]*)\1(%d+) (%x+) (%-?%d+) (%d+) ')
+  return path, ticket, session, tonumber(kind), entry
 end
 
-local function among(path, kind)
+local function shared_prefix(path, kind)
   return path .. (kind < 0 and '\2' or '\3')
 end
 
@@ -38,14 +38,14 @@ end
 
 -- Counting the members of a queue costs half as much as listing them, and most queues are empty.
 local function is_empty(path)
-  return call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '(' .. path .. '\2') == 0
+  return call('ZLEXCOUNT', QUEUES, '(' .. path .. '\1', '(' .. path .. '\2') == 0
 end
 
 -- Returns the set of paths that have entries, or nil if the sorted set has more than `most`
 -- members. Listing a small set once is cheaper than counting each queue.
 local function all_paths(most)
-  if call('ZCARD', LINE) > most then return nil end
-  local members, paths = call('ZRANGE', LINE, '0', '-1'), {}
+  if call('ZCARD', QUEUES) > most then return nil end
+  local members, paths = call('ZRANGE', QUEUES, '0', '-1'), {}
   for index = 1, #members do
     local at = find(members[index], '\1', 1, true)
     if at then paths[sub(members[index], 1, at - 1)] = true end
@@ -53,8 +53,8 @@ local function all_paths(most)
   return paths
 end
 
-local function line_of(path, after, skip, count)
-  return call('ZRANGEBYLEX', LINE, '(' .. path .. '\1' .. after, '(' .. path .. '\2', 'LIMIT', skip, count)
+local function queue_of(path, after, skip, count)
+  return call('ZRANGEBYLEX', QUEUES, '(' .. path .. '\1' .. after, '(' .. path .. '\2', 'LIMIT', skip, count)
 end
 
 -- Returns the identity of the entry's process and the name of its function.
@@ -66,11 +66,11 @@ end
 -- Tells the sessions of these entries to check their status. The calling session is skipped,
 -- because it checks its entries anyway.
 local function wake(members)
-  local told = { [own] = true }
+  local notified = { [own] = true }
   for _, member in ipairs(members) do
     local _, _, session = parse(member)
-    if not told[session] then
-      told[session] = true
+    if not notified[session] then
+      notified[session] = true
       call('PUBLISH', 'zklock:' .. session, '')
     end
   end
@@ -79,24 +79,24 @@ end
 -- Notifies the entries that may get the lock now that `member` has been removed. The queue must not
 -- be empty. Readers and permits that get no notification find out by polling.
 local function pass_on(path, member)
-  local first = line_of(path, '', '0', '1')[1]
+  local first = queue_of(path, '', '0', '1')[1]
   local _, gone, _, gone_kind = parse(member)
-  local _, ticket, session, kind, place = parse(first)
+  local _, ticket, session, kind, entry = parse(first)
   if kind == 0 then
     if session ~= own and tonumber(ticket) > tonumber(gone) then
-      call('PUBLISH', 'zklock:' .. session, place .. ' ' .. ticket)
+      call('PUBLISH', 'zklock:' .. session, entry .. ' ' .. ticket)
     end
   elseif kind * gone_kind <= 0 then
-    wake(line_of(path, gone, '0', '100'))
+    wake(queue_of(path, gone, '0', '100'))
   elseif kind > 0 then
-    wake(line_of(path, '', (call('HGET', PERMITS, path) or kind) - 1, '1'))
+    wake(queue_of(path, '', (call('HGET', PERMITS, path) or kind) - 1, '1'))
   end
 end
 
 -- Removes up to 1000 entries of one session. Returns the set of paths whose queues are now empty.
-local function remove(session, places)
+local function remove(session, entry_ids)
   local key, members, count, gone, free = 'zklock:places:' .. session, {}, 0, {}, {}
-  for _, member in ipairs(call('HMGET', key, unpack(places))) do
+  for _, member in ipairs(call('HMGET', key, unpack(entry_ids))) do
     if member then
       local at = find(member, '\1', 1, true)
       local path = sub(member, 1, at - 1)
@@ -107,14 +107,14 @@ local function remove(session, places)
       if byte(member, at + 51) ~= 48 then
         local _, ticket, _, kind = parse(member)
         count = count + 1
-        members[count] = among(path, kind) .. ticket .. ' ' .. kind
+        members[count] = shared_prefix(path, kind) .. ticket .. ' ' .. kind
       end
       gone[path] = gone[path] or member
     end
   end
   if count == 0 then return free end
-  call('HDEL', key, unpack(places))
-  call('ZREM', LINE, unpack(members))
+  call('HDEL', key, unpack(entry_ids))
+  call('ZREM', QUEUES, unpack(members))
   local wanted = count > 8 and all_paths(2 * count)
   for path, first in pairs(gone) do
     if wanted and not wanted[path] or is_empty(path) then free[path] = true else pass_on(path, first) end
@@ -123,6 +123,6 @@ local function remove(session, places)
 end
 
 -- Calls `each` with chunks of 1000 items, because `unpack` can return only a few thousand values.
-local function in_parts(list, each)
+local function in_chunks(list, each)
   for from = 1, #list, 1000 do each({ unpack(list, from, math.min(from + 999, #list)) }) end
 end

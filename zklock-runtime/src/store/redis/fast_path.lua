@@ -4,25 +4,25 @@
 -- arguments. Any other batch falls through to them before anything is written.
 
 do
-  local ARGV, call, match, LINE, SERVER = ARGV, redis.call, string.match, 'zklock:line', 'zklock:server'
+  local ARGV, call, match, QUEUES, SERVER = ARGV, redis.call, string.match, 'zklock:line', 'zklock:server'
   local own, leave, path = ARGV[1], ARGV[4] == '1' and ARGV[6], ARGV[5] == '1' and ARGV[#ARGV - 4]
-  local places = 'zklock:places:' .. own
+  local entries_key = 'zklock:places:' .. own
   local is_single = ARGV[3] == '0' and #ARGV == (leave and 6 or 5) + (path and 5 or 0)
     and (path and ARGV[#ARGV - 2] == '0' or leave and not path and ARGV[2] == '0')
 
-  local member, left, follower, ticket, session, place
+  local member, left, follower, ticket, session, entry
   if is_single and leave then
-    member = call('HGET', places, leave)
+    member = call('HGET', entries_key, leave)
     left = member and match(member, '^([^\1]*)\1%d+ %x+ 0 ')
-    local line = left and call('ZRANGEBYLEX', LINE, '(' .. left .. '\1', '(' .. left .. '\2', 'LIMIT', '0', '2')
-    follower = line and line[2]
-    if follower then ticket, session, place = match(follower, '\1(%d+) (%x+) 0 (%d+) ') end
-    is_single = line and line[1] == member and (ticket or not follower)
+    local queue = left and call('ZRANGEBYLEX', QUEUES, '(' .. left .. '\1', '(' .. left .. '\2', 'LIMIT', '0', '2')
+    follower = queue and queue[2]
+    if follower then ticket, session, entry = match(follower, '\1(%d+) (%x+) 0 (%d+) ') end
+    is_single = queue and queue[1] == member and (ticket or not follower)
   end
 
   local last = 0
   if is_single and path then
-    local is_free = path == left and not follower or call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '(' .. path .. '\2') == 0
+    local is_free = path == left and not follower or call('ZLEXCOUNT', QUEUES, '(' .. path .. '\1', '(' .. path .. '\2') == 0
     local state = is_free and call('HMGET', SERVER, 'beat:' .. own, 'ticket')
     local time = state and state[1] and state[1] + 0 < ARGV[2] + 0 and call('TIME')
     -- The current time becomes the ticket. If the clock is behind the last ticket, the general path
@@ -33,16 +33,16 @@ do
     if is_single then
       local new = path .. '\1' .. number .. ' ' .. own .. ' 0 ' .. ARGV[#ARGV - 3] .. ' ' .. ARGV[#ARGV]
       call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, number, 'ticket', number)
-      call('ZADD', LINE, '0', new)
-      call('HSET', places, ARGV[#ARGV - 3], new)
+      call('ZADD', QUEUES, '0', new)
+      call('HSET', entries_key, ARGV[#ARGV - 3], new)
     end
   end
 
   if is_single then
     if leave then
-      call('HDEL', places, leave)
-      call('ZREM', LINE, member)
-      if follower and session ~= own then call('PUBLISH', 'zklock:' .. session, place .. ' ' .. ticket) end
+      call('HDEL', entries_key, leave)
+      call('ZREM', QUEUES, member)
+      if follower and session ~= own then call('PUBLISH', 'zklock:' .. session, entry .. ' ' .. ticket) end
     end
     return last
   end

@@ -15,14 +15,14 @@ use crate::{
     path::LockPath,
     store::sql::{
         kinds::{self, KIND, Rule},
-        server::{Amendment, Beat, Exchange, Session},
+        server::{Amendment, Batch, Heartbeat, Session},
     },
 };
 
 pub(super) const ALIVE: i64 = 1;
-pub(super) const STANDING: i64 = 2;
-pub(super) const PLACE: i64 = 3;
-pub(super) const BEAT: i64 = 4;
+pub(super) const STATUS: i64 = 2;
+pub(super) const ENTRY: i64 = 3;
+pub(super) const HEARTBEAT: i64 = 4;
 pub(super) const VERSION: i64 = 5;
 
 pub(super) type Text = Query<'static, Sqlite, SqliteArguments>;
@@ -31,21 +31,17 @@ pub(super) type Text = Query<'static, Sqlite, SqliteArguments>;
 const BEGIN: &str = "BEGIN IMMEDIATE; ";
 
 /// Advances the heartbeat counter. In every statement of a batch, `$1` is the session id.
-const HEARTBEAT: &str = "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 RETURNING 1; ";
+const SET_HEARTBEAT: &str = "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 RETURNING 1; ";
 
 const LEAVE: &str =
     "DELETE FROM zklock_line WHERE session = $1 AND place IN (SELECT value FROM json_each($3)); ";
 
-const JOIN: &str = "INSERT INTO zklock_line (path, ticket, session, place, function, kind) \
-     SELECT json_extract(new.value, '$[0]'), ticket + 1 + new.key, $1, json_extract(new.value, '$[1]'), \
-     json_extract(new.value, '$[2]'), json_extract(new.value, '$[3]') FROM json_each($4) new, zklock_server \
-     WHERE EXISTS (SELECT 1 FROM zklock_session WHERE id = $1 AND beat = $2); \
-     UPDATE zklock_server SET ticket = ticket + json_array_length($4); ";
+const JOIN: &str = include_str!("join.sql");
 
 /// Queries the status of entries. A single statement reads all statuses, so it sees a consistent
 /// state even outside a transaction. The file's `data_version` is read first, so that polling
 /// detects every later change.
-fn look(Rule { waits_for, disagrees }: &Rule) -> String {
+fn check(Rule { waits_for, disagrees }: &Rule) -> String {
     format!(
         "SELECT 5, data_version FROM pragma_data_version; SELECT 2, l.place, l.ticket, \
          {waits_for}, \
@@ -67,38 +63,38 @@ fn refuse(Rule { waits_for, disagrees }: &Rule) -> String {
     )
 }
 
-const ALL: &str = "SELECT 3, place FROM zklock_line WHERE session = $1 AND place >= $7; \
+const RECONCILE: &str = "SELECT 3, place FROM zklock_line WHERE session = $1 AND place >= $7; \
      SELECT 4, id, beat, lease, process FROM zklock_session; ";
 
 const COMMIT: &str = "COMMIT";
 
-pub(super) fn exchange(session: Uuid, exchange: &Exchange) -> Text {
-    let Exchange { beat, leaves, joins, looks, census } = exchange;
-    let standing: Vec<i64> =
-        joins.iter().map(|join| join.place).chain(looks.iter().map(|look| look.place)).collect();
-    let (once, permits, rule) = (kinds::tries(joins), kinds::permits(joins), Rule::of(exchange));
+pub(super) fn batch(session: Uuid, batch: &Batch) -> Text {
+    let Batch { heartbeat, leaves, joins, checks, reconcile } = batch;
+    let checked: Vec<i64> =
+        joins.iter().map(|join| join.entry).chain(checks.iter().map(|check| check.entry)).collect();
+    let (once, permits, rule) = (kinds::tries(joins), kinds::permits(joins), Rule::of(batch));
     let joins: Vec<_> =
-        joins.iter().map(|join| (join.path.as_str(), join.place, join.function, join.kind.code())).collect();
-    let writes = beat.is_some() || !leaves.is_empty();
+        joins.iter().map(|join| (join.path.as_str(), join.entry, join.function, join.kind.code())).collect();
+    let writes = heartbeat.is_some() || !leaves.is_empty();
     let parts = [
         (writes, BEGIN),
-        (beat.is_some(), HEARTBEAT),
+        (heartbeat.is_some(), SET_HEARTBEAT),
         (!leaves.is_empty(), LEAVE),
-        (beat.is_some() && !joins.is_empty(), JOIN),
-        (!standing.is_empty(), &look(&rule)),
+        (heartbeat.is_some() && !joins.is_empty(), JOIN),
+        (!checked.is_empty(), &check(&rule)),
         (!once.is_empty() || !permits.is_empty(), &refuse(&rule)),
-        (census.is_some(), ALL),
+        (reconcile.is_some(), RECONCILE),
         (writes, COMMIT),
     ];
     let text: String = parts.iter().filter(|(is_asked, _)| *is_asked).map(|(_, text)| *text).collect();
     query(AssertSqlSafe(text))
         .bind(session.to_string())
-        .bind(*beat)
+        .bind(*heartbeat)
         .bind(json(leaves))
         .bind(json(&joins))
-        .bind(json(&standing))
+        .bind(json(&checked))
         .bind(json(&once))
-        .bind(*census)
+        .bind(*reconcile)
         .bind(json(&permits))
 }
 
@@ -117,14 +113,7 @@ fn json(items: &[impl Serialize]) -> Cow<'static, str> {
 /// higher than `last`, the highest run known from the fence table, and at least the current Unix
 /// time.
 pub(super) fn begin_run(new: Uuid, last: i64) -> Text {
-    query(
-        "PRAGMA synchronous = FULL; BEGIN IMMEDIATE; \
-         INSERT INTO zklock_server (only_row, ensemble, run, ticket) VALUES (1, $1, $2, 0) ON CONFLICT DO NOTHING; \
-         UPDATE zklock_server SET run = max(run + 1, CAST(strftime('%s', 'now') AS integer)); \
-         SELECT ensemble FROM zklock_server; COMMIT; PRAGMA synchronous = NORMAL",
-    )
-    .bind(new.to_string())
-    .bind(last)
+    query(include_str!("begin_run.sql").trim_ascii_end()).bind(new.to_string()).bind(last)
 }
 
 /// Selects a number that changes whenever another connection writes to the file.
@@ -141,7 +130,7 @@ pub(super) fn open(session: &Session) -> Text {
         .bind(process::own())
 }
 
-pub(super) fn bury(dead: &[Beat]) -> Text {
+pub(super) fn expire_sessions(dead: &[Heartbeat]) -> Text {
     let dead: Vec<_> = dead.iter().map(|dead| (dead.session.to_string(), dead.number)).collect();
     query(
         "DELETE FROM zklock_session AS s WHERE EXISTS (SELECT 1 FROM json_each($1) dead \
@@ -156,10 +145,10 @@ pub(super) fn close(session: Uuid) -> Text {
 
 pub(super) fn amend(session: Uuid, amendment: &Amendment) -> Text {
     match amendment {
-        Amendment::Downgrade { place } => {
+        Amendment::Downgrade { entry } => {
             query("UPDATE zklock_line SET kind = -1 WHERE session = $1 AND place = $2")
                 .bind(session.to_string())
-                .bind(*place)
+                .bind(*entry)
         }
         Amendment::Permits { path, permits: Some(permits) } => {
             query("REPLACE INTO zklock_permits VALUES ($1, $2)").bind(path.as_str().to_owned()).bind(*permits)

@@ -3,56 +3,58 @@
 
 use std::time::Duration;
 
-use super::{Grant, Granted, Leaving, Lines, Place, Stage};
+use super::{Entry, Grant, Granted, Leaving, QueueState, Stage};
 use crate::{background::clock::Tick, kind::Kind, path::LockPath};
 
 /// The longest time for which an unfair lock passes between local tasks before other processes get
 /// their turn. `MAX_HANDOVERS` limits the number of those handovers.
-pub(super) const STAY: Duration = Duration::from_millis(20);
-const STAYS: u32 = 1024;
+pub(super) const TIME_SLICE: Duration = Duration::from_millis(20);
+const MAX_HANDOVERS: u32 = 1024;
 
 /// If this many local entries directly follow the holder, handovers keep the path busy for long
 /// enough that updates to the server can be delayed.
-pub(super) const RESERVE: usize = 4;
+pub(super) const BACKLOG: usize = 4;
 
 /// If more additions and removals than this are pending, the batch is sent without delay.
-const MOST_GATHERED: usize = 64;
+const MAX_GATHERED: usize = 64;
 
-impl<W, H, D> Lines<W, H, D> {
+impl<W, H, D> QueueState<W, H, D> {
     /// Releases the lock that an entry holds. If `may_pass` is set, the next local waiter may get
     /// the lock without a round trip to the server.
     ///
     /// Dropping `done` reports that the release is complete. It is returned if that is already the
     /// case, and otherwise kept until the server has removed the entry.
-    #[must_use = "it must not be dropped with anything locked"]
+    #[must_use = "drop the value only after unlocking the state mutex"]
     pub(crate) fn released(
         &mut self,
         now: Tick,
-        number: i64,
+        entry_id: i64,
         done: D,
         may_pass: bool,
         mut grant: impl Grant<W, H>,
     ) -> Option<D> {
-        let Some(place) = self.places.get(&number) else { return Some(done) };
-        let Stage::Held { ticket, grant: last, first, .. } = place.stage else { return Some(done) };
+        let Some(entry) = self.entries.get(&entry_id) else { return Some(done) };
+        let Stage::Held { ticket, grant: last, first, .. } = entry.stage else { return Some(done) };
         let next = Granted { handover: last.handover.saturating_add(1), ..last };
         // A reader or permit cannot hand over, because other holders may remain and only the server
         // knows about them. When the handover counter is exhausted, the server must issue a new
         // token.
-        let may_pass = may_pass && !place.kind.is_shared() && next.handover > last.handover;
-        let may_stay =
-            may_pass && place.kind == Kind::Unfair && last.handover < STAYS && now.since(first) < STAY;
-        if may_stay && self.pass_to(number, ticket, next, first, &mut grant) {
+        let may_pass = may_pass && !entry.kind.is_shared() && next.handover > last.handover;
+        let may_stay = may_pass
+            && entry.kind == Kind::Unfair
+            && last.handover < MAX_HANDOVERS
+            && now.since(first) < TIME_SLICE;
+        if may_stay && self.pass_to(entry_id, ticket, next, first, &mut grant) {
             return Some(done);
         }
-        let Some(place) = self.remove(number) else { return Some(done) };
-        let path = place.path.clone();
-        if !place.waiters.is_empty() {
-            self.add(Place { stage: Stage::Joining, ..place });
+        let Some(entry) = self.remove(entry_id) else { return Some(done) };
+        let path = entry.path.clone();
+        if !entry.waiters.is_empty() {
+            self.add(Entry { stage: Stage::Joining, ..entry });
         }
         let is_passed = may_pass && self.pass_on(&path, ticket, next, now, &mut grant);
         let (done, gone) = if is_passed { (None, Some(done)) } else { (Some(done), None) };
-        self.leaving.insert(number, Leaving { path: Some(path), done });
+        self.leaving.insert(entry_id, Leaving { path: Some(path), done });
         gone
     }
 
@@ -60,39 +62,39 @@ impl<W, H, D> Lines<W, H, D> {
     /// the case if all pending work concerns paths that are being handed over between local tasks.
     pub(crate) fn may_gather(&self) -> bool {
         let joins =
-            |number| self.places.get(number).is_some_and(|new| !new.once && self.has_reserve(&new.path));
+            |entry_id| self.entries.get(entry_id).is_some_and(|new| !new.once && self.has_backlog(&new.path));
         let leaves = |leaving: &Leaving<D>| {
-            leaving.done.is_none() && leaving.path.as_ref().is_some_and(|path| self.has_reserve(path))
+            leaving.done.is_none() && leaving.path.as_ref().is_some_and(|path| self.has_backlog(path))
         };
-        self.to_look == 0
+        self.to_check == 0
             && self.admitting.is_empty()
-            && self.new.len() + self.leaving.len() <= MOST_GATHERED
+            && self.new.len() + self.leaving.len() <= MAX_GATHERED
             && self.new.iter().all(joins)
             && self.leaving.values().all(leaves)
     }
 
     /// Returns whether a local entry holds the path exclusively and [`BACKLOG`] more local entries
     /// follow it, with no entry of another process in between.
-    fn has_reserve(&self, path: &LockPath) -> bool {
-        let (Some(ours), Some(holder)) = (self.paths.get(path), self.holder(path)) else { return false };
+    fn has_backlog(&self, path: &LockPath) -> bool {
+        let (Some(local), Some(holder)) = (self.paths.get(path), self.holder(path)) else { return false };
         let Stage::Held { ticket, .. } = holder.stage else { return false };
-        let follow = |before, number| match self.places.get(number)? {
-            Place { kind, stage: Stage::InLine { ticket, ahead, .. }, .. } if !kind.is_shared() => {
+        let follow = |before, entry_id| match self.entries.get(entry_id)? {
+            Entry { kind, stage: Stage::Queued { ticket, ahead, .. }, .. } if !kind.is_shared() => {
                 (*ahead == Some(before)).then_some(*ticket)
             }
             _ => None,
         };
         !holder.kind.is_shared()
-            && ours.waiting.len() >= RESERVE
-            && ours.waiting.iter().take(RESERVE).try_fold(ticket, follow).is_some()
+            && local.waiting.len() >= BACKLOG
+            && local.waiting.iter().take(BACKLOG).try_fold(ticket, follow).is_some()
     }
 
     /// Turns the writer that holds this entry into a reader.
-    pub(crate) fn downgrade(&mut self, number: i64) {
-        let Some(place) = self.places.get_mut(&number) else { return };
-        place.kind = Kind::Read;
-        let path = place.path.clone();
-        self.note(&path);
+    pub(crate) fn downgrade(&mut self, entry_id: i64) {
+        let Some(entry) = self.entries.get_mut(&entry_id) else { return };
+        entry.kind = Kind::Read;
+        let path = entry.path.clone();
+        self.update_behind(&path);
     }
 
     /// Hands the lock to the entry directly behind `ticket`, if that entry belongs to this process.
@@ -106,17 +108,17 @@ impl<W, H, D> Lines<W, H, D> {
         now: Tick,
         grant: &mut impl Grant<W, H>,
     ) -> bool {
-        while let Some((number, place)) = self.first(path) {
-            let Stage::InLine { ticket: own, ahead: Some(ahead), .. } = place.stage else { return false };
+        while let Some((entry_id, entry)) = self.first(path) {
+            let Stage::Queued { ticket: own, ahead: Some(ahead), .. } = entry.stage else { return false };
             if ahead != ticket {
                 return false;
             }
-            if self.pass_to(number, own, Granted { place: number, ..next }, now, grant) {
+            if self.pass_to(entry_id, own, Granted { entry: entry_id, ..next }, now, grant) {
                 return true;
             }
             // All waiters of this entry have left. Remove it, which puts the next entry directly
             // behind `ticket`.
-            self.leave(number);
+            self.leave(entry_id);
         }
         false
     }
@@ -125,23 +127,23 @@ impl<W, H, D> Lines<W, H, D> {
     /// there was one. `first` is the time when the entry first got the lock.
     pub(super) fn pass_to(
         &mut self,
-        number: i64,
+        entry_id: i64,
         ticket: i64,
         granted: Granted,
         first: Tick,
         grant: &mut impl Grant<W, H>,
     ) -> bool {
-        let Some(place) = self.places.get_mut(&number) else { return false };
-        while let Some((id, waiter)) = place.waiters.pop_front() {
+        let Some(entry) = self.entries.get_mut(&entry_id) else { return false };
+        while let Some((id, waiter)) = entry.waiters.pop_front() {
             self.waiting.remove(&id);
-            if let Some(hold) = grant(&place.path, granted, waiter) {
-                place.stage = Stage::Held { ticket, grant: granted, first, hold };
-                let path = place.path.clone();
-                if let Some(ours) = self.paths.get_mut(&path) {
-                    ours.waiting.remove(&number);
-                    ours.held.insert(number);
+            if let Some(hold) = grant(&entry.path, granted, waiter) {
+                entry.stage = Stage::Held { ticket, grant: granted, first, hold };
+                let path = entry.path.clone();
+                if let Some(local) = self.paths.get_mut(&path) {
+                    local.waiting.remove(&entry_id);
+                    local.held.insert(entry_id);
                 }
-                self.note(&path);
+                self.update_behind(&path);
                 return true;
             }
         }

@@ -6,23 +6,23 @@ use std::{
     ops::Bound,
 };
 
-use super::{Grant, Granted, Leaving, Lines, Place, Stage};
+use super::{Entry, Grant, Granted, Leaving, QueueState, Stage};
 use crate::{
     background::clock::Tick,
     path::LockPath,
-    store::queue::server::{Answer, Exchange, Join, Look, Standing, Turn},
+    store::queue::server::{Batch, Check, Join, Reply, Status, Turn},
 };
 
 /// The maximum number of entries that one batch removes.
-const MOST_LEAVES: usize = 300;
+const MAX_LEAVES: usize = 300;
 
 /// The maximum number of waiting paths that one batch checks. The transaction takes a database lock
 /// for each free path, and a server has room for only a few thousand locks across all its clients.
-pub(super) const MOST_LOOKS: usize = 300;
+pub(super) const MAX_CHECKS: usize = 300;
 
 /// The maximum number of readers or permits that one batch admits to a path. A database reads the
 /// queue once for each of them, and heartbeats have to wait meanwhile.
-const MOST_ADMITTED: usize = 64;
+const MAX_ADMITTED: usize = 64;
 
 /// The work that the caller must do after applying a reply, once it has unlocked the state mutex.
 #[derive(Debug)]
@@ -45,45 +45,45 @@ pub(crate) enum Refusal {
     Disagrees(u32),
 }
 
-impl<W, H, D> Lines<W, H, D> {
+impl<W, H, D> QueueState<W, H, D> {
     /// Builds the next batch, with at most `joins` new entries. If `checks` is set, all waiting
     /// paths are checked, spread over several batches if necessary. If `reconcile` is set, the
     /// batch requests a reconciliation.
-    pub(crate) fn exchange(&mut self, joins: usize, looks: bool, census: bool) -> Exchange {
-        let census = (census || self.is_in_doubt).then_some(self.oldest);
-        let mut exchange = Exchange { census, ..Exchange::default() };
+    pub(crate) fn next_batch(&mut self, joins: usize, checks: bool, reconcile: bool) -> Batch {
+        let reconcile = (reconcile || self.needs_reconciliation).then_some(self.oldest);
+        let mut batch = Batch { reconcile, ..Batch::default() };
         for _ in 0..joins {
-            let Some(place) = self.new.pop_first() else { break };
-            let Some(&Place { ref path, kind, function, once, .. }) = self.places.get(&place) else {
+            let Some(entry) = self.new.pop_first() else { break };
+            let Some(&Entry { ref path, kind, function, once, .. }) = self.entries.get(&entry) else {
                 continue;
             };
-            exchange.joins.push(Join { path: path.clone(), place, kind, function, once });
-            self.asked.insert(place);
+            batch.joins.push(Join { path: path.clone(), entry, kind, function, once });
+            self.asked.insert(entry);
         }
-        exchange.leaves = self.leaving.keys().take(MOST_LEAVES).copied().collect();
-        for (path, count) in self.paths_to_look_at(looks) {
-            let waiting = self.paths.get(&path).into_iter().flat_map(|ours| &ours.waiting);
-            for &place in waiting.take(count) {
-                if let Some(&Place { kind, stage: Stage::InLine { .. }, .. }) = self.places.get(&place) {
-                    exchange.looks.push(Look { path: path.clone(), kind, place });
+        batch.leaves = self.leaving.keys().take(MAX_LEAVES).copied().collect();
+        for (path, count) in self.paths_to_check(checks) {
+            let waiting = self.paths.get(&path).into_iter().flat_map(|local| &local.waiting);
+            for &entry in waiting.take(count) {
+                if let Some(&Entry { kind, stage: Stage::Queued { .. }, .. }) = self.entries.get(&entry) {
+                    batch.checks.push(Check { path: path.clone(), kind, entry });
                 }
             }
         }
-        exchange
+        batch
     }
 
     /// Selects the paths to check in the next batch, each with the number of its waiting entries to
     /// check.
-    fn paths_to_look_at(&mut self, all: bool) -> BTreeMap<LockPath, usize> {
-        let leaving = self.leaving.values().take(MOST_LEAVES);
+    fn paths_to_check(&mut self, all: bool) -> BTreeMap<LockPath, usize> {
+        let leaving = self.leaving.values().take(MAX_LEAVES);
         if all || leaving.clone().any(|leaving| leaving.path.is_none()) {
-            self.to_look = self.behind.len();
+            self.to_check = self.behind.len();
         }
-        let after = self.looked_at.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let after = self.last_checked.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let in_turn = self.behind.range::<LockPath, _>((after, Bound::Unbounded)).chain(&self.behind);
-        let in_turn: Vec<_> = in_turn.take(self.to_look.min(self.behind.len()).min(MOST_LOOKS)).collect();
-        self.to_look = if in_turn.len() < MOST_LOOKS { 0 } else { self.to_look - in_turn.len() };
-        self.looked_at = in_turn.last().copied().cloned().or(self.looked_at.take());
+        let in_turn: Vec<_> = in_turn.take(self.to_check.min(self.behind.len()).min(MAX_CHECKS)).collect();
+        self.to_check = if in_turn.len() < MAX_CHECKS { 0 } else { self.to_check - in_turn.len() };
+        self.last_checked = in_turn.last().copied().cloned().or(self.last_checked.take());
         let mut paths = mem::take(&mut self.admitting);
         // Also check the paths from which this batch removes an entry, because the next entry may
         // now get the lock.
@@ -97,94 +97,102 @@ impl<W, H, D> Lines<W, H, D> {
     /// Handles a batch whose outcome is unknown. Its new entries are sent again under new ids. If
     /// the server did add the old ids, the next reconciliation reports them as unknown and they are
     /// removed.
-    pub(crate) fn unanswered(&mut self) {
-        self.is_in_doubt = true;
+    pub(crate) fn on_no_reply(&mut self) {
+        self.needs_reconciliation = true;
         // Reconcile all ids, because a server that lost its latest writes may have old entries
         // again.
         self.oldest = 0;
         let mut again = mem::take(&mut self.asked);
         again.append(&mut self.new);
-        self.ask_again(again);
+        self.requeue(again);
     }
 
     /// Applies the server's reply to `batch`, and calls `grant` for each waiter that gets the lock.
-    pub(crate) fn answered(
+    pub(crate) fn on_reply(
         &mut self,
         now: Tick,
-        exchange: &Exchange,
-        answer: Answer,
+        batch: &Batch,
+        reply: Reply,
         mut grant: impl Grant<W, H>,
     ) -> Outcome<W, H, D> {
-        let left = exchange.leaves.iter().filter_map(|number| self.leaving.remove(number)?.done).collect();
+        let left = batch.leaves.iter().filter_map(|entry_id| self.leaving.remove(entry_id)?.done).collect();
         let mut outcome = Outcome { left, refused: Vec::new(), lost: Vec::new(), has_turn: false };
         let mut missing = mem::take(&mut self.asked);
-        missing.extend(exchange.looks.iter().map(|look| look.place));
-        for standing in answer.standings {
-            missing.remove(&standing.place);
-            self.stands(now, standing, &mut outcome, &mut grant);
+        missing.extend(batch.checks.iter().map(|check| check.entry));
+        for status in reply.statuses {
+            missing.remove(&status.entry);
+            self.apply_status(now, status, &mut outcome, &mut grant);
         }
-        if exchange.census.is_some() {
-            self.compare(&answer.places.into_iter().collect(), &mut missing);
+        if batch.reconcile.is_some() {
+            self.compare(&reply.entries.into_iter().collect(), &mut missing);
         }
-        outcome.lost = self.ask_again(missing);
+        outcome.lost = self.requeue(missing);
         outcome
     }
 
-    fn stands(
+    fn apply_status(
         &mut self,
         now: Tick,
-        standing: Standing,
+        status: Status,
         outcome: &mut Outcome<W, H, D>,
         grant: &mut impl Grant<W, H>,
     ) {
-        let Standing { place: number, ticket, turn } = standing;
+        let Status { entry: entry_id, ticket, turn } = status;
         // If the entry is unknown, its waiter left while the batch was in flight, and its removal
         // is already scheduled.
-        let Some(place) = self.places.get_mut(&number) else { return };
-        if matches!(place.stage, Stage::Held { .. }) {
+        let Some(entry) = self.entries.get_mut(&entry_id) else { return };
+        if matches!(entry.stage, Stage::Held { .. }) {
             // The entry received the lock by an in-memory handover while the reply was in flight.
             return;
         }
-        let path = place.path.clone();
+        let path = entry.path.clone();
         let (ahead, holder) = match turn {
             Turn::Granted(token) => {
-                let has_waited = matches!(place.stage, Stage::InLine { .. });
+                let has_waited = matches!(entry.stage, Stage::Queued { .. });
                 outcome.has_turn |= has_waited;
-                if has_waited && place.kind.is_shared() {
+                if has_waited && entry.kind.is_shared() {
                     let next = self.admitting.entry(path).or_default();
-                    *next = (*next + 4).min(MOST_ADMITTED);
+                    *next = (*next + 4).min(MAX_ADMITTED);
                 }
-                if !self.pass_to(number, ticket, Granted { place: number, token, handover: 0 }, now, grant) {
-                    self.leave(number);
+                if !self.pass_to(
+                    entry_id,
+                    ticket,
+                    Granted { entry: entry_id, token, handover: 0 },
+                    now,
+                    grant,
+                ) {
+                    self.leave(entry_id);
                 }
                 return;
             }
-            Turn::Disagrees(theirs) => return self.refuse(number, &Refusal::Disagrees(theirs), outcome),
+            Turn::Disagrees(theirs) => return self.refuse(entry_id, &Refusal::Disagrees(theirs), outcome),
             Turn::Blocked => (None, "a transaction".to_owned()),
             Turn::Behind { ahead, holder } => (Some(ahead), holder),
         };
-        if place.once {
-            return self.refuse(number, &Refusal::Busy(holder), outcome);
+        if entry.once {
+            return self.refuse(entry_id, &Refusal::Busy(holder), outcome);
         }
-        place.stage = Stage::InLine { ticket, ahead, holder };
-        self.note(&path);
+        entry.stage = Stage::Queued { ticket, ahead, holder };
+        self.update_behind(&path);
     }
 
-    fn refuse(&mut self, number: i64, refusal: &Refusal, outcome: &mut Outcome<W, H, D>) {
-        outcome.refused.extend(self.take_waiters(number).into_iter().map(|waiter| (waiter, refusal.clone())));
-        self.leave(number);
+    fn refuse(&mut self, entry_id: i64, refusal: &Refusal, outcome: &mut Outcome<W, H, D>) {
+        outcome
+            .refused
+            .extend(self.take_waiters(entry_id).into_iter().map(|waiter| (waiter, refusal.clone())));
+        self.leave(entry_id);
     }
 
     /// Compares the entries on the server with the local ones. Entries that only the server has are
     /// scheduled for removal, and entries that the server lacks are added to `missing`.
     fn compare(&mut self, there: &HashSet<i64>, missing: &mut BTreeSet<i64>) {
-        self.is_in_doubt = false;
-        for unknown in there.iter().filter(|number| !self.places.contains_key(number)) {
+        self.needs_reconciliation = false;
+        for unknown in there.iter().filter(|entry_id| !self.entries.contains_key(entry_id)) {
             self.leaving.entry(*unknown).or_insert(Leaving { path: None, done: None });
         }
-        let known = self.places.iter().filter(|(_, place)| !matches!(place.stage, Stage::Joining));
-        missing.extend(known.map(|(number, _)| *number).filter(|number| !there.contains(number)));
-        let first = self.places.keys().next().into_iter().chain(self.leaving.keys().next()).min();
-        self.oldest = first.copied().unwrap_or(self.last_place);
+        let known = self.entries.iter().filter(|(_, entry)| !matches!(entry.stage, Stage::Joining));
+        missing.extend(known.map(|(entry_id, _)| *entry_id).filter(|entry_id| !there.contains(entry_id)));
+        let first = self.entries.keys().next().into_iter().chain(self.leaving.keys().next()).min();
+        self.oldest = first.copied().unwrap_or(self.last_entry);
     }
 }

@@ -11,16 +11,16 @@
 -- grant, the ticket ahead for a waiting entry, and the negated number of permits of the queue for
 -- an entry that declares another number.
 
-local beat, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[5])
-local PLACES = 'zklock:places:' .. own
-local standings, places, beats = {}, {}, {}
+local heartbeat, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local ENTRIES = 'zklock:places:' .. own
+local statuses, entry_ids, heartbeats = {}, {}, {}
 
 local state = call('HMGET', SERVER, 'beat:' .. own, 'ticket')
 -- Ignore the batch if the session is gone or a later batch has overtaken this one.
-if not state[1] or beat > 0 and tonumber(state[1]) >= beat then return nil end
+if not state[1] or heartbeat > 0 and tonumber(state[1]) >= heartbeat then return nil end
 if ARGV[3] == '1' and call('HEXISTS', SESSIONS, own) == 0 then return nil end
 local ticket = 0
-if beat > 0 then
+if heartbeat > 0 then
   -- When memory is full, Redis rejects a script whose first write adds data. Start with a delete
   -- unless the batch has joins, so that heartbeats still succeed while new entries are rejected.
   if joins == 0 then call('HDEL', SERVER, 'heard:' .. own) end
@@ -34,26 +34,26 @@ local free = leaves > 0 and remove(own, { unpack(ARGV, 6, 5 + leaves) }) or {}
 
 -- New entries are buffered and written together. The buffer is flushed early if a join has to see
 -- an earlier entry on the same path.
-local new, news, owned, owns, is_new, holders = {}, 0, {}, 0, {}, {}
+local new, new_count, owned, owned_count, is_new, holders = {}, 0, {}, 0, {}, {}
 local function write()
-  if news == 0 then return end
-  call('ZADD', LINE, unpack(new))
-  call('HSET', PLACES, unpack(owned))
-  new, news, owned, owns, is_new = {}, 0, {}, 0, {}
+  if new_count == 0 then return end
+  call('ZADD', QUEUES, unpack(new))
+  call('HSET', ENTRIES, unpack(owned))
+  new, new_count, owned, owned_count, is_new = {}, 0, {}, 0, {}
 end
 
 local function last_before(prefix, number)
-  return call('ZREVRANGEBYLEX', LINE, '(' .. prefix .. number, '(' .. prefix, 'LIMIT', '0', '1')[1]
+  return call('ZREVRANGEBYLEX', QUEUES, '(' .. prefix .. number, '(' .. prefix, 'LIMIT', '0', '1')[1]
 end
 
 -- Describes the first entry of a path. If the other keys of that entry were deleted, no cleanup
 -- would ever find it, so it is removed here and the next check gets past it.
 local function holder_of(path)
-  local first = line_of(path, '', '0', '1')[1]
-  local _, number, session, kind, place = parse(first)
-  if call('HEXISTS', 'zklock:places:' .. session, place) == 0 or call('HEXISTS', SESSIONS, session) == 0 then
-    call('ZREM', LINE, first, among(path, kind) .. number .. ' ' .. kind)
-    call('HDEL', 'zklock:places:' .. session, place)
+  local first = queue_of(path, '', '0', '1')[1]
+  local _, number, session, kind, entry = parse(first)
+  if call('HEXISTS', 'zklock:places:' .. session, entry) == 0 or call('HEXISTS', SESSIONS, session) == 0 then
+    call('ZREM', QUEUES, first, shared_prefix(path, kind) .. number .. ' ' .. kind)
+    call('HDEL', 'zklock:places:' .. session, entry)
   end
   return table.concat({ describe(first) }, ' in ')
 end
@@ -62,21 +62,21 @@ local function judge(path, number, kind, is_joining)
   local before = last_before(path .. '\1', number)
   if not before then return 0 end
   if kind ~= 0 then
-    local alike, stored = among(path, kind), kind > 0 and call('HGET', PERMITS, path)
+    local alike, stored = shared_prefix(path, kind), kind > 0 and call('HGET', PERMITS, path)
     local other = is_joining and kind > 0 and not stored and last_before(alike, number)
     local theirs = other and tonumber(string.sub(other, #alike + 18))
     if theirs and theirs ~= kind then return -theirs end
-    local ahead = call('ZLEXCOUNT', LINE, '(' .. path .. '\1', '[' .. before)
-    local all_share = ahead == call('ZLEXCOUNT', LINE, '(' .. alike, '(' .. alike .. number)
+    local ahead = call('ZLEXCOUNT', QUEUES, '(' .. path .. '\1', '[' .. before)
+    local all_share = ahead == call('ZLEXCOUNT', QUEUES, '(' .. alike, '(' .. alike .. number)
     if all_share and (kind < 0 or ahead < tonumber(stored or kind)) then return 0 end
   end
   holders[path] = holders[path] or holder_of(path)
   return tonumber(string.sub(before, #path + 2, #path + 17)), holders[path]
 end
 
-local looks = 6 + leaves + 5 * joins
-for at = 6 + leaves, looks - 1, 5 do
-  local path, place, kind = ARGV[at], ARGV[at + 1], ARGV[at + 2] == '0' and 0 or tonumber(ARGV[at + 2])
+local first_check = 6 + leaves + 5 * joins
+for at = 6 + leaves, first_check - 1, 5 do
+  local path, entry, kind = ARGV[at], ARGV[at + 1], ARGV[at + 2] == '0' and 0 or tonumber(ARGV[at + 2])
   if is_new[path] then write() end
   ticket = ticket + 1
   local number = digits(ticket)
@@ -87,37 +87,37 @@ for at = 6 + leaves, looks - 1, 5 do
     verdict, holder = judge(path, number, kind, true)
   end
   if verdict == 0 or verdict > 0 and ARGV[at + 3] == '0' then
-    local member = path .. '\1' .. number .. ' ' .. own .. ' ' .. ARGV[at + 2] .. ' ' .. place .. ' ' .. ARGV[at + 4]
-    new[news + 1], new[news + 2], news = '0', member, news + 2
-    owned[owns + 1], owned[owns + 2], owns = place, member, owns + 2
-    if kind ~= 0 then new[news + 1], new[news + 2], news = '0', among(path, kind) .. number .. ' ' .. kind, news + 2 end
+    local member = path .. '\1' .. number .. ' ' .. own .. ' ' .. ARGV[at + 2] .. ' ' .. entry .. ' ' .. ARGV[at + 4]
+    new[new_count + 1], new[new_count + 2], new_count = '0', member, new_count + 2
+    owned[owned_count + 1], owned[owned_count + 2], owned_count = entry, member, owned_count + 2
+    if kind ~= 0 then new[new_count + 1], new[new_count + 2], new_count = '0', shared_prefix(path, kind) .. number .. ' ' .. kind, new_count + 2 end
     is_new[path] = true
   end
-  if verdict ~= 0 then standings[#standings + 1] = { tonumber(place), ticket, verdict, holder or '' } end
+  if verdict ~= 0 then statuses[#statuses + 1] = { tonumber(entry), ticket, verdict, holder or '' } end
 end
 write()
 
-for at = looks, #ARGV do
-  local member = call('HGET', PLACES, ARGV[at])
-  if member and call('ZSCORE', LINE, member) then
+for at = first_check, #ARGV do
+  local member = call('HGET', ENTRIES, ARGV[at])
+  if member and call('ZSCORE', QUEUES, member) then
     local path, number, _, kind = parse(member)
     local verdict, holder = judge(path, number, kind, false)
-    standings[#standings + 1] = { tonumber(ARGV[at]), tonumber(number), verdict, holder or '' }
+    statuses[#statuses + 1] = { tonumber(ARGV[at]), tonumber(number), verdict, holder or '' }
   end
 end
 
 if ARGV[3] == '1' then
-  in_parts(call('HKEYS', PLACES), function(part)
-    for index, score in ipairs(call('ZMSCORE', LINE, unpack(call('HMGET', PLACES, unpack(part))))) do
+  in_chunks(call('HKEYS', ENTRIES), function(part)
+    for index, score in ipairs(call('ZMSCORE', QUEUES, unpack(call('HMGET', ENTRIES, unpack(part))))) do
       -- An entry that was deleted from the queue by hand is removed from the session's index too.
-      if score then places[#places + 1] = tonumber(part[index]) else remove(own, { part[index] }) end
+      if score then entry_ids[#entry_ids + 1] = tonumber(part[index]) else remove(own, { part[index] }) end
     end
   end)
   local sessions = call('HGETALL', SESSIONS)
   for at = 1, #sessions, 2 do
-    beats[#beats + 1] = { sessions[at], call('HGET', SERVER, 'beat:' .. sessions[at]) or '0', string.match(sessions[at + 1], '%d+') }
+    heartbeats[#heartbeats + 1] = { sessions[at], call('HGET', SERVER, 'beat:' .. sessions[at]) or '0', string.match(sessions[at + 1], '%d+') }
   end
 end
 
-if #standings + #places + #beats == 0 then return ticket end
-return { ticket, standings, places, beats }
+if #statuses + #entry_ids + #heartbeats == 0 then return ticket end
+return { ticket, statuses, entry_ids, heartbeats }

@@ -13,16 +13,16 @@ use crate::{
     path::LockPath,
     store::sql::{
         kinds::KIND,
-        server::{Amendment, Beat, Session},
+        server::{Amendment, Heartbeat, Session},
         text::list,
     },
 };
 
 pub(super) const NOTHING: i32 = 0;
 pub(super) const ALIVE: i32 = 1;
-pub(super) const STANDING: i32 = 2;
-pub(super) const PLACE: i32 = 3;
-pub(super) const BEAT: i32 = 4;
+pub(super) const STATUS: i32 = 2;
+pub(super) const ENTRY: i32 = 3;
+pub(super) const HEARTBEAT: i32 = 4;
 pub(super) const REMOVED: i32 = 5;
 
 /// The server's start time in microseconds. It changes with every restart, and differs between the
@@ -121,9 +121,10 @@ pub(super) fn wake_next(gone: &str, own: Option<&str>) -> String {
 /// Deletes dead sessions and their entries. A session that is writing a heartbeat has its row
 /// locked and is skipped. Adding an entry requires a heartbeat, so this statement sees every entry
 /// of the sessions that it deletes.
-pub(super) fn bury(text: &mut String, dead: &[Beat]) {
-    let dead =
-        list(dead, |text, Beat { session, number, .. }| write!(text, "('{session}'::uuid, {number}::int8)"));
+pub(super) fn expire_sessions(text: &mut String, dead: &[Heartbeat]) {
+    let dead = list(dead, |text, Heartbeat { session, number, .. }| {
+        write!(text, "('{session}'::uuid, {number}::int8)")
+    });
     let gone = format!(
         "WITH dead AS (SELECT id FROM zklock_session WHERE (id, beat) IN ({dead}) FOR UPDATE SKIP LOCKED), \
          ended AS (DELETE FROM zklock_session s USING dead WHERE s.id = dead.id), \
@@ -142,8 +143,8 @@ pub(super) fn close(text: &mut String, session: Uuid) {
 
 pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
     let _ = match amendment {
-        Amendment::Downgrade { place } => {
-            write!(text, "UPDATE zklock_line SET kind = -1 WHERE session = '{session}' AND place = {place}; ")
+        Amendment::Downgrade { entry } => {
+            write!(text, "UPDATE zklock_line SET kind = -1 WHERE session = '{session}' AND place = {entry}; ")
         }
         Amendment::Permits { path, permits: Some(permits) } => write!(
             text,

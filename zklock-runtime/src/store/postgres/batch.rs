@@ -11,59 +11,59 @@ use uuid::Uuid;
 use super::{
     Keys,
     prepared::Statement,
-    text::{ALIVE, BEAT, NOTHING, PLACE, Quoted, REMOVED, STANDING, run, wake_next},
+    statements::{ALIVE, ENTRY, HEARTBEAT, NOTHING, Quoted, REMOVED, STATUS, run, wake_next},
 };
 use crate::{
     path::LockPath,
     store::sql::{
         kinds::{self, Rule},
-        server::{Exchange, Join},
+        server::{Batch, Join},
         text::{list, numbers},
     },
 };
 
 /// Matches the rows of the entry ids in `$2`, skipping rows that another transaction has locked.
-const OURS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line WHERE session = $1 AND place = v.place \
+const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line WHERE session = $1 AND place = v.place \
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
-pub(super) fn statements(session: Uuid, exchange: &Exchange) -> Vec<Statement> {
-    let Exchange { beat, leaves, joins, looks, census } = exchange;
+pub(super) fn statements(session: Uuid, batch: &Batch) -> Vec<Statement> {
+    let Batch { heartbeat, leaves, joins, checks, reconcile } = batch;
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
     let mut all = Vec::new();
-    if let Some(beat) = beat {
+    if let Some(heartbeat) = heartbeat {
         let text =
             format!("UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 RETURNING {ALIVE}");
-        all.push(with("beat", text, beat.to_string()));
+        all.push(with("beat", text, heartbeat.to_string()));
     }
     if !leaves.is_empty() {
         let gone =
-            format!("WITH gone AS (DELETE FROM zklock_line l WHERE {OURS} RETURNING path, ticket, kind)");
+            format!("WITH gone AS (DELETE FROM zklock_line l WHERE {OWN_ROWS} RETURNING path, ticket, kind)");
         all.push(with("leave", wake_next(&gone, Some("$1")), array(leaves.iter().copied())));
     }
-    if let Some(beat) = beat
+    if let Some(heartbeat) = heartbeat
         && !joins.is_empty()
     {
-        all.extend([take_turns(joins), join(&session, *beat, joins)]);
+        all.extend([serialize_joins(joins), join(&session, *heartbeat, joins)]);
     }
-    let standing = joins.iter().map(|join| (join.place, &join.path));
-    let standing: Vec<_> = standing.chain(looks.iter().map(|look| (look.place, &look.path))).collect();
-    let rule = Rule::of(exchange);
-    if !standing.is_empty() {
-        all.push(without_tries(look(&session, &standing, &rule), kinds::tries(joins)));
+    let checked = joins.iter().map(|join| (join.entry, &join.path));
+    let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
+    let rule = Rule::of(batch);
+    if !checked.is_empty() {
+        all.push(without_tries(check(&session, &checked, &rule), kinds::tries(joins)));
     }
     let permits = kinds::permits(joins);
     if !permits.is_empty() {
         let text = format!(
-            "DELETE FROM zklock_line l WHERE {OURS} AND {} IS NOT NULL RETURNING {REMOVED}, place",
+            "DELETE FROM zklock_line l WHERE {OWN_ROWS} AND {} IS NOT NULL RETURNING {REMOVED}, place",
             rule.disagrees
         );
         all.push(with("refuse", text, array(permits)));
     }
-    if let Some(oldest) = census {
-        let text = format!("SELECT {PLACE}, place FROM zklock_line WHERE session = $1 AND place >= $2");
+    if let Some(oldest) = reconcile {
+        let text = format!("SELECT {ENTRY}, place FROM zklock_line WHERE session = $1 AND place >= $2");
         all.push(with("places", text, oldest.to_string()));
-        let text = format!("SELECT {BEAT}, id::text, beat, lease FROM zklock_session");
+        let text = format!("SELECT {HEARTBEAT}, id::text, beat, lease FROM zklock_session");
         all.push(Statement { label: "beats", text, values: Vec::new() });
     }
     all
@@ -71,7 +71,7 @@ pub(super) fn statements(session: Uuid, exchange: &Exchange) -> Vec<Statement> {
 
 /// Serializes the transactions that join the same path, so that tickets are committed in order.
 /// Every process takes these advisory locks in sorted order, which prevents deadlocks.
-fn take_turns(joins: &[Join]) -> Statement {
+fn serialize_joins(joins: &[Join]) -> Statement {
     let mut keys: Vec<i64> = joins.iter().map(|join| Keys::of(&join.path).joining).collect();
     keys.sort_unstable();
     keys.dedup();
@@ -82,20 +82,16 @@ fn take_turns(joins: &[Join]) -> Statement {
 /// Inserts the new entries. Each ticket is higher than the existing tickets of its path even if the
 /// sequence was reset, as happens after a move by logical replication, which does not copy
 /// sequences.
-fn join(session: &str, beat: i64, joins: &[Join]) -> Statement {
-    let text = "INSERT INTO zklock_line (path, ticket, session, place, kind, function) \
-         SELECT path, greatest(nextval('zklock_ticket'), nth + coalesce((SELECT ticket FROM zklock_line l \
-         WHERE l.path = v.path ORDER BY ticket DESC LIMIT 1), 0)), $1::uuid, place, kind, function \
-         FROM unnest($3::text[], $4::int8[], $5::int8[], $6::text[]) WITH ORDINALITY v(path, place, kind, function, nth) \
-         WHERE EXISTS (SELECT FROM zklock_session WHERE id = $1 AND beat = $2) ORDER BY nth";
+fn join(session: &str, heartbeat: i64, joins: &[Join]) -> Statement {
+    let text = include_str!("join.sql").trim_ascii_end();
     let texts = |of: fn(&Join) -> &str| {
         format!("ARRAY[{}]", list(joins, |text, join| write!(text, "{}", Quoted(of(join)))))
     };
     let values = vec![
         session.to_owned(),
-        beat.to_string(),
+        heartbeat.to_string(),
         texts(|join| join.path.as_str()),
-        array(joins.iter().map(|join| join.place)),
+        array(joins.iter().map(|join| join.entry)),
         array(joins.iter().map(|join| join.kind.code())),
         texts(|join| join.function),
     ];
@@ -108,10 +104,10 @@ fn join(session: &str, beat: i64, joins: &[Join]) -> Statement {
 /// To test for that, the statement tries the path's advisory lock and keeps it until this
 /// transaction ends. A transaction that gets the advisory lock afterwards is therefore sure to see
 /// the entry in the queue.
-fn look(session: &str, standing: &[(i64, &LockPath)], rule: &Rule) -> Statement {
+fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule) -> Statement {
     let Rule { waits_for, disagrees } = rule;
     let text = format!(
-        "SELECT {STANDING}, l.place, l.ticket, l.ahead, \
+        "SELECT {STATUS}, l.place, l.ticket, l.ahead, \
          CASE WHEN l.ahead IS NOT NULL THEN (SELECT (SELECT identity FROM zklock_session WHERE id = f.session) \
          || ' in ' || f.function FROM zklock_line f WHERE f.path = l.path ORDER BY f.ticket LIMIT 1) END, \
          CASE WHEN l.ahead IS NULL THEN CASE WHEN pg_try_advisory_xact_lock_shared(v.key) \
@@ -121,24 +117,24 @@ fn look(session: &str, standing: &[(i64, &LockPath)], rule: &Rule) -> Statement 
          FROM zklock_line l WHERE session = $1 AND place = v.place OFFSET 0) l",
         run = run()
     );
-    let places = array(standing.iter().map(|(place, _)| *place));
-    let keys = array(standing.iter().map(|(_, path)| Keys::of(path).held));
-    Statement { label: "look", text, values: vec![session.to_owned(), places, keys] }
+    let entries = array(checked.iter().map(|(entry, _)| *entry));
+    let keys = array(checked.iter().map(|(_, path)| Keys::of(path).held));
+    Statement { label: "look", text, values: vec![session.to_owned(), entries, keys] }
 }
 
 /// Extends `check` so that it deletes the try-once entries that it does not grant, before other
 /// transactions can see them. Otherwise a concurrent attempt at a transaction lock could see such
 /// an entry and give up too, and neither caller would get the lock.
-fn without_tries(mut look: Statement, tries: Vec<i64>) -> Statement {
+fn without_tries(mut check: Statement, tries: Vec<i64>) -> Statement {
     if !tries.is_empty() {
-        look.text = format!(
+        check.text = format!(
             "WITH standing AS ({}), gone AS (DELETE FROM zklock_line WHERE ctid = ANY (ARRAY(\
              SELECT s.row FROM standing s WHERE number IS NULL AND place = ANY ($4::int8[])))) SELECT * FROM standing",
-            look.text
+            check.text
         );
-        look.values.push(array(tries));
+        check.values.push(array(tries));
     }
-    look
+    check
 }
 
 fn array(items: impl IntoIterator<Item = i64>) -> String {

@@ -9,23 +9,22 @@ use redis::{
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use super::wire::Wire;
+use super::{
+    statements::{ADMIN, BATCH, script},
+    wire::Wire,
+};
 
-const EXCHANGE: &str =
-    concat!(include_str!("single.lua"), include_str!("line.lua"), include_str!("exchange.lua"));
-const ERRANDS: &str = concat!(include_str!("line.lua"), include_str!("errands.lua"));
-
-pub(super) struct Link {
+pub(super) struct Connection {
     wire: Wire,
     connection: MultiplexedConnection,
     pushes: mpsc::UnboundedReceiver<PushInfo>,
     /// The session whose wakeups the connection is subscribed to, and the name of its channel.
     listens_for: Option<(Uuid, String)>,
     /// The SHA-1 digest under which the server has cached the [`BATCH`] script.
-    exchange: String,
+    batch_digest: String,
 }
 
-impl Link {
+impl Connection {
     pub(super) async fn open(address: &ConnectionInfo) -> RedisResult<Self> {
         if matches!(address.addr(), ConnectionAddr::TcpTls { .. }) {
             // rustls can panic if no crypto provider is installed. This call does not replace a
@@ -41,8 +40,8 @@ impl Link {
             .set_connection_timeout(None)
             .set_response_timeout(None);
         let (mut wire, mut connection) = Wire::open(address, config).await?;
-        let exchange = wire.carry(load(&mut connection)).await?;
-        Ok(Self { wire, connection, pushes, listens_for: None, exchange })
+        let batch_digest = wire.carry(load(&mut connection)).await?;
+        Ok(Self { wire, connection, pushes, listens_for: None, batch_digest })
     }
 
     pub(super) async fn info(&mut self) -> RedisResult<InfoDict> {
@@ -77,13 +76,13 @@ impl Link {
         }
     }
 
-    pub(super) async fn exchange(
+    pub(super) async fn send_batch(
         &mut self,
         session: Uuid,
         arguments: impl FnOnce(&mut Cmd),
     ) -> RedisResult<Value> {
         self.listen(session).await?;
-        let mut command = script("EVALSHA", &self.exchange, session);
+        let mut command = script("EVALSHA", &self.batch_digest, session);
         arguments(&mut command);
         match self.wire.carry(command.query_async(&mut self.connection)).await {
             // The server's script cache was flushed and the batch did not run, so load the script
@@ -92,31 +91,22 @@ impl Link {
                 self.wire.carry(load(&mut self.connection)).await?;
                 self.wire.carry(command.query_async(&mut self.connection)).await
             }
-            answer => answer,
+            reply => reply,
         }
     }
 
     /// Runs a command of `admin.lua`. These commands are rare, so the script is sent in full each
     /// time.
-    pub(super) async fn errand<T: FromRedisValue>(
+    pub(super) async fn run_admin<T: FromRedisValue>(
         &mut self,
         session: Uuid,
         arguments: impl ToRedisArgs,
     ) -> RedisResult<T> {
-        let mut command = script("EVAL", ERRANDS, session);
+        let mut command = script("EVAL", ADMIN, session);
         self.wire.carry(command.arg(arguments).query_async(&mut self.connection)).await
     }
 }
 
 async fn load(connection: &mut MultiplexedConnection) -> RedisResult<String> {
-    cmd("SCRIPT").arg("LOAD").arg(EXCHANGE).query_async(connection).await
-}
-
-fn script(verb: &str, script: &str, session: Uuid) -> Cmd {
-    let mut command = Cmd::with_capacity(16, 256);
-    // Declaring a key makes the server check this user's key permissions before the script starts.
-    command
-        .arg((verb, script, 1, "zklock:line"))
-        .arg(&*session.simple().encode_lower(&mut Uuid::encode_buffer()));
-    command
+    cmd("SCRIPT").arg("LOAD").arg(BATCH).query_async(connection).await
 }

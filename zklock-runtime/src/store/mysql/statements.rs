@@ -13,16 +13,16 @@ use crate::{
     path::LockPath,
     store::sql::{
         kinds::{KIND, Rule},
-        server::{Amendment, Beat, Exchange, Join, Session},
+        server::{Amendment, Batch, Heartbeat, Join, Session},
         text::{list, numbers},
     },
 };
 
 pub(super) const NOTHING: i64 = 0;
 pub(super) const ALIVE: i64 = 1;
-pub(super) const STANDING: i64 = 2;
-pub(super) const PLACE: i64 = 3;
-pub(super) const BEAT: i64 = 4;
+pub(super) const STATUS: i64 = 2;
+pub(super) const ENTRY: i64 = 3;
+pub(super) const HEARTBEAT: i64 = 4;
 pub(super) const RUN: i64 = 5;
 pub(super) const PATH: i64 = 6;
 pub(super) const FREE_PATH: i64 = 7;
@@ -67,20 +67,20 @@ pub(super) fn open(text: &mut String, session: &Session) {
         "INSERT INTO zklock_session (id, beat, lease, identity) VALUES ({}, 0, {}, {}); ",
         Hex(id.as_bytes()),
         lease.as_millis(),
-        Words(identity)
+        Utf8(identity)
     );
 }
 
 /// Writes the statements of a batch. It removes `leaves` instead of the batch's own list, so that a
 /// retry can omit entries whose rows are locked.
-pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange, leaves: &[i64]) {
-    let Exchange { beat, joins, looks, census, .. } = exchange;
+pub(super) fn batch(text: &mut String, session: Uuid, batch: &Batch, leaves: &[i64]) {
+    let Batch { heartbeat, joins, checks, reconcile, .. } = batch;
     let id = Hex(session.as_bytes());
-    if let Some(beat) = beat {
+    if let Some(heartbeat) = heartbeat {
         let _ = write!(
             text,
-            "UPDATE zklock_session SET beat = {beat} WHERE id = {id} AND beat < {beat}; \
-             SELECT {ALIVE} FROM zklock_session WHERE id = {id} AND beat = {beat}; "
+            "UPDATE zklock_session SET beat = {heartbeat} WHERE id = {id} AND beat < {heartbeat}; \
+             SELECT {ALIVE} FROM zklock_session WHERE id = {id} AND beat = {heartbeat}; "
         );
     }
     if !leaves.is_empty() {
@@ -88,27 +88,27 @@ pub(super) fn exchange(text: &mut String, session: Uuid, exchange: &Exchange, le
         // immediately, whereas the DELETE would wait.
         let _ = write!(
             text,
-            "SELECT {NOTHING}, COUNT(*) FROM {PLACES} WHERE session = {id} AND place IN ({leaves}) FOR UPDATE NOWAIT; ",
+            "SELECT {NOTHING}, COUNT(*) FROM {ENTRIES} WHERE session = {id} AND place IN ({leaves}) FOR UPDATE NOWAIT; ",
             leaves = numbers(leaves)
         );
         leave(text, session, leaves);
     }
-    if let Some(beat) = beat
+    if let Some(heartbeat) = heartbeat
         && !joins.is_empty()
     {
-        join(text, session, *beat, joins);
+        join(text, session, *heartbeat, joins);
     }
-    let standing = joins.iter().map(|join| (join.place, &join.path));
-    let standing: Vec<_> = standing.chain(looks.iter().map(|look| (look.place, &look.path))).collect();
-    let rule = Rule::of(exchange);
-    if !standing.is_empty() {
-        look(text, session, &standing, &rule);
+    let checked = joins.iter().map(|join| (join.entry, &join.path));
+    let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
+    let rule = Rule::of(batch);
+    if !checked.is_empty() {
+        check(text, session, &checked, &rule);
     }
-    if let Some(oldest) = census {
+    if let Some(oldest) = reconcile {
         let _ = write!(
             text,
-            "SELECT {PLACE}, place FROM zklock_line WHERE session = {id} AND place >= {oldest}; \
-             SELECT {BEAT}, id, beat, lease FROM zklock_session; "
+            "SELECT {ENTRY}, place FROM zklock_line WHERE session = {id} AND place >= {oldest}; \
+             SELECT {HEARTBEAT}, id, beat, lease FROM zklock_session; "
         );
     }
 }
@@ -120,19 +120,19 @@ const PROBE: &str = "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */ SKIP LOCKE
 
 /// Forces a lookup by entry id. The optimizer would otherwise scan a small table in full and wait
 /// for rows that other sessions have locked.
-const PLACES: &str = "zklock_line l FORCE INDEX (place)";
+const ENTRIES: &str = "zklock_line l FORCE INDEX (place)";
 
-pub(super) fn leave(text: &mut String, session: Uuid, places: &[i64]) {
-    let (id, places) = (Hex(session.as_bytes()), numbers(places));
-    let _ = write!(text, "DELETE l FROM {PLACES} WHERE session = {id} AND place IN ({places}); ");
+pub(super) fn leave(text: &mut String, session: Uuid, entries: &[i64]) {
+    let (id, entries) = (Hex(session.as_bytes()), numbers(entries));
+    let _ = write!(text, "DELETE l FROM {ENTRIES} WHERE session = {id} AND place IN ({entries}); ");
 }
 
 /// Selects those of `entries` whose rows no other transaction has locked.
-pub(super) fn free(text: &mut String, session: Uuid, places: &[i64]) {
-    let (id, places) = (Hex(session.as_bytes()), numbers(places));
+pub(super) fn unlocked(text: &mut String, session: Uuid, entries: &[i64]) {
+    let (id, entries) = (Hex(session.as_bytes()), numbers(entries));
     let _ = write!(
         text,
-        "SELECT {PLACE}, place FROM {PLACES} WHERE session = {id} AND place IN ({places}) FOR UPDATE SKIP LOCKED; "
+        "SELECT {ENTRY}, place FROM {ENTRIES} WHERE session = {id} AND place IN ({entries}) FOR UPDATE SKIP LOCKED; "
     );
 }
 
@@ -142,7 +142,7 @@ pub(super) fn free(text: &mut String, session: Uuid, places: &[i64]) {
 ///
 /// Many paths share one row, so no row has to be created and deleted per path. Every process
 /// updates the rows in sorted order, which prevents deadlocks.
-fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
+fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
     let mut buckets: Vec<u16> = joins.iter().map(|join| bucket(&join.path)).collect();
     buckets.sort_unstable();
     buckets.dedup();
@@ -157,13 +157,13 @@ fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
         let _ = write!(
             text,
             "{}SELECT {}, t.last - {}, s.id, {}, {}, {} FROM zklock_ticket t JOIN zklock_session s \
-             WHERE t.bucket = {} AND s.id = {} AND s.beat = {beat}",
+             WHERE t.bucket = {} AND s.id = {} AND s.beat = {heartbeat}",
             if index == 0 { "" } else { " UNION ALL " },
             Hex(join.path.as_str().as_bytes()),
             count - 1 - index,
-            join.place,
+            join.entry,
             join.kind.code(),
-            Words(join.function),
+            Utf8(join.function),
             bucket(&join.path),
             Hex(session.as_bytes()),
         );
@@ -178,31 +178,31 @@ fn join(text: &mut String, session: Uuid, beat: i64, joins: &[Join]) {
 /// Tokens come from `UUID_SHORT()`, which keeps increasing while the server runs and is not
 /// affected by rollbacks. Its low 24 bits are the token's number, and its high bits identify the
 /// start of the server.
-fn look(text: &mut String, session: Uuid, standing: &[(i64, &LockPath)], rule: &Rule) {
+fn check(text: &mut String, session: Uuid, checked: &[(i64, &LockPath)], rule: &Rule) {
     let Rule { waits_for, disagrees } = rule;
     let _ = write!(
         text,
         "SELECT {RUN}, run, started FROM zklock_server WHERE server = {SERVER}; \
-         SELECT {STANDING}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
+         SELECT {STATUS}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
          theirs FROM (\
          SELECT l.place, l.ticket, l.path, {waits_for} ahead, {disagrees} theirs, \
          (SELECT CONCAT((SELECT identity FROM zklock_session WHERE id = f.session), ' in ', f.caller) FROM zklock_line f \
          WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1) holder \
-         FROM {PLACES} WHERE l.session = {} AND l.place IN ({places})) standing; \
+         FROM {ENTRIES} WHERE l.session = {} AND l.place IN ({entries})) standing; \
          SELECT {PATH}, path FROM zklock_path WHERE path IN ({paths}); \
          SELECT {FREE_PATH}, path FROM zklock_path FORCE INDEX (PRIMARY) WHERE path IN ({paths}) {PROBE}; ",
         Hex(session.as_bytes()),
         deciding = deciding(&"(SELECT ensemble FROM zklock_server)", &"path"),
-        places = list(standing, |text, (place, _)| write!(text, "{place}")),
-        paths = list(standing, |text, (_, path)| write!(text, "{}", Hex(path.as_str().as_bytes()))),
+        entries = list(checked, |text, (entry, _)| write!(text, "{entry}")),
+        paths = list(checked, |text, (_, path)| write!(text, "{}", Hex(path.as_str().as_bytes()))),
     );
 }
 
 /// Deletes dead sessions, and their entries by cascade. A session that is writing a heartbeat has
 /// its row locked and is skipped. Adding an entry requires a heartbeat, so the delete sees every
 /// entry of the session.
-pub(super) fn bury(text: &mut String, dead: &[Beat]) {
-    for Beat { session, number, .. } in dead {
+pub(super) fn expire_sessions(text: &mut String, dead: &[Heartbeat]) {
+    for Heartbeat { session, number, .. } in dead {
         let id = Hex(session.as_bytes());
         let _ = write!(
             text,
@@ -219,9 +219,9 @@ pub(super) fn close(text: &mut String, session: Uuid) {
 
 pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
     let _ = match amendment {
-        Amendment::Downgrade { place } => {
+        Amendment::Downgrade { entry } => {
             let id = Hex(session.as_bytes());
-            write!(text, "UPDATE {PLACES} SET kind = -1 WHERE session = {id} AND place = {place}; ")
+            write!(text, "UPDATE {ENTRIES} SET kind = -1 WHERE session = {id} AND place = {entry}; ")
         }
         Amendment::Permits { path, permits: Some(permits) } => write!(
             text,
@@ -279,9 +279,9 @@ impl std::fmt::Display for Hex<'_> {
 
 /// Formats text as a literal that does not depend on the SQL mode or the connection's character
 /// set. It truncates the text to 255 characters, which is the width of the columns.
-struct Words<'a>(&'a str);
+struct Utf8<'a>(&'a str);
 
-impl std::fmt::Display for Words<'_> {
+impl std::fmt::Display for Utf8<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let end = self.0.char_indices().nth(255).map_or(self.0.len(), |(end, _)| end);
         write!(f, "CONVERT({} USING utf8mb4)", Hex(&self.0.as_bytes()[..end]))

@@ -1,0 +1,21 @@
+//! Creates the MySQL store from a pool or from connection options.
+
+use std::sync::Arc;
+
+use sqlx::{MySql as Db, MySqlPool, mysql::MySqlConnectOptions};
+
+use super::{MySql, TABLES};
+use crate::store::sql::home::{Connect, Home, Options};
+
+impl Home for Db {
+    const LOCK_TABLES: &'static str = TABLES;
+
+    fn connect(pool: MySqlPool) -> Connect {
+        Connect::to(|migrate| MySql { options: Options::OfPool(pool), migrate })
+    }
+}
+
+/// Returns the store for a database that was given by URL instead of by pool.
+pub(in crate::store) fn connect(options: MySqlConnectOptions) -> Connect {
+    Connect::to(|migrate| MySql { options: Options::Own(Arc::new(options)), migrate })
+}

@@ -1,0 +1,127 @@
+//! Session expiry: detects dead processes, and ends this process's holds when its own lease runs
+//! out.
+
+use std::{collections::HashMap, time::Duration};
+
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use super::{
+    server::{Heartbeat, valid_for},
+    shared::Shared,
+};
+use crate::{background::clock::Tick, error::LostReason};
+
+/// Records the heartbeat counter of every other session and the time when that value was first
+/// seen.
+///
+/// Expiry depends only on how long a counter stays unchanged by this process's clock. A wrong clock
+/// on the server or on another machine therefore cannot make a live process appear dead.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    seen: HashMap<Uuid, (i64, Tick)>,
+}
+
+impl Liveness {
+    /// Records the heartbeats that the server read at some time between `asked` and `replied`.
+    /// Returns those that have not changed for their whole session timeout.
+    pub(super) fn observe(
+        &mut self,
+        heartbeats: Vec<Heartbeat>,
+        own: Uuid,
+        asked: Tick,
+        replied: Tick,
+    ) -> Vec<Heartbeat> {
+        let mut last = std::mem::take(&mut self.seen);
+        let mut dead = Vec::new();
+        for heartbeat in heartbeats.into_iter().filter(|heartbeat| heartbeat.session != own) {
+            let since = match last.remove(&heartbeat.session) {
+                Some((number, since)) if number == heartbeat.number => since,
+                // The server may have read this new value as late as `replied`, so count from then.
+                _ => replied,
+            };
+            self.seen.insert(heartbeat.session, (heartbeat.number, since));
+            // The server read the value again no earlier than `asked`, so it has been unchanged at
+            // least until then.
+            if asked.since(since) >= heartbeat.lease {
+                dead.push(heartbeat);
+            }
+        }
+        dead
+    }
+
+    /// Restarts every session's timeout. This is needed after an outage, during which no process
+    /// could send heartbeats.
+    pub(super) fn forget(&mut self) {
+        self.seen.clear();
+    }
+}
+
+/// Ends all holds when the lease runs out. It runs beside the driver, so a stalled connection
+/// cannot delay it.
+pub(super) async fn watch_lease(shared: &Shared, session_timeout: Duration) {
+    let mut has_lapsed = false;
+    loop {
+        let lease = shared.lease();
+        if lease.verdict(Tick::now()).is_none() {
+            has_lapsed = false;
+            // Wake up at least once a second, because timers do not advance while the machine is
+            // suspended.
+            sleep(lease.valid_until().remaining().min(Duration::from_secs(1))).await;
+            continue;
+        }
+        if !has_lapsed {
+            shared.revoke(LostReason::Unconfirmed);
+        }
+        has_lapsed = true;
+        if lease.valid_until().elapsed() >= session_timeout.saturating_sub(valid_for(session_timeout)) {
+            shared.end_releases();
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Tick {
+        Tick::from_nanos(1) + Duration::from_secs(seconds)
+    }
+
+    fn heartbeat(session: Uuid, number: i64) -> Heartbeat {
+        Heartbeat { session, number, lease: Duration::from_secs(10) }
+    }
+
+    #[test]
+    fn a_session_without_heartbeats_for_its_timeout_is_dead() {
+        let (own, [living, dead]) = (Uuid::new_v4(), [Uuid::new_v4(), Uuid::new_v4()]);
+        let mut liveness = Liveness::default();
+        let mut observe = |number, asked, replied| {
+            liveness.observe(
+                vec![heartbeat(own, 1), heartbeat(living, number), heartbeat(dead, 7)],
+                own,
+                at(asked),
+                at(replied),
+            )
+        };
+        assert_eq!(observe(1, 0, 3), []);
+        assert_eq!(observe(2, 9, 9), []);
+        // The counter was first requested more than ten seconds ago, but it is known to be
+        // unchanged only from second 3 to second 12.
+        assert_eq!(observe(3, 12, 20), []);
+        assert_eq!(observe(4, 13, 13), [heartbeat(dead, 7)]);
+    }
+
+    #[test]
+    fn a_new_heartbeat_restarts_the_timeout() {
+        let (own, other) = (Uuid::new_v4(), Uuid::new_v4());
+        let mut liveness = Liveness::default();
+        assert_eq!(liveness.observe(vec![heartbeat(other, 1)], own, at(0), at(0)), []);
+        assert_eq!(liveness.observe(vec![heartbeat(other, 2)], own, at(11), at(11)), []);
+        assert_eq!(liveness.observe(vec![heartbeat(other, 2)], own, at(20), at(20)), []);
+        liveness.forget();
+        assert_eq!(liveness.observe(vec![heartbeat(other, 2)], own, at(22), at(22)), []);
+        assert_eq!(liveness.observe(vec![heartbeat(other, 2)], own, at(32), at(32)), [heartbeat(other, 2)]);
+    }
+}

@@ -1,0 +1,363 @@
+//! The state that the callers, the holds and the driver of one process share.
+
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+use std::collections::HashMap;
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
+
+use tokio::sync::{Notify, oneshot};
+use uuid::Uuid;
+
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+use super::reservation::Reserved;
+use super::{
+    relay::Relay,
+    server::{Amendment, Batch, Reply, Turn},
+    state::{self, QueueState, Refusal},
+    waiters::Waiter,
+};
+use crate::{
+    background::clock::Tick,
+    error::{Cause, Error, LostReason},
+    hold::{Done, Hold, Lease},
+    kind::other_permits,
+    path::LockPath,
+    store::QueueEntry,
+    token::Ensemble,
+};
+
+/// How long a call that tries only once waits for the server's reply. A waiter that times out after
+/// the server has been silent this long gets `Unavailable` instead of `Busy`.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    state: Mutex<State>,
+    /// Wakes the driver when there is something to send to the server.
+    pub(super) work: Notify,
+    /// Lets a releasing task send the release from its own thread, if the driver runs inside this
+    /// relay.
+    pub(super) relay: Relay,
+    pub(super) identity: Arc<str>,
+    server: String,
+}
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) queues: QueueState<Waiter, Holder, Done>,
+    admin_requests: VecDeque<AdminRequest>,
+    pub(super) lease: Arc<Lease>,
+    pub(super) ensemble: Ensemble,
+    pub(super) last_reply: Tick,
+    pub(super) last_error: Option<Error>,
+    pub(super) is_closed: bool,
+    /// The id of the current session. A transaction looks for this row to verify that it runs in
+    /// the database that stores the locks.
+    pub(super) session: Uuid,
+    /// The paths on which a transaction of this process holds or attempts a transaction lock.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(super) reservations: HashMap<LockPath, Reserved>,
+    /// Whether transaction locks are disabled for the current session.
+    pub(super) is_unfit: bool,
+    /// Whether a transaction lock has ended on a path with local waiters, whose status the driver
+    /// must now check.
+    pub(super) has_freed: bool,
+}
+
+/// A request that does not acquire a lock, together with the channel for its reply.
+#[derive(Debug)]
+pub(super) struct AdminRequest {
+    pub(super) command: AdminCommand,
+    pub(super) reply: oneshot::Sender<Result<Vec<QueueEntry>, Error>>,
+}
+
+#[derive(Debug)]
+pub(super) enum AdminCommand {
+    Inspect(LockPath),
+    /// Applies an amendment. The reply is an empty list.
+    Amend(Amendment),
+}
+
+/// A weak reference from a queue entry to its hold. Never upgrade it while the state mutex is
+/// locked, because dropping the last reference to a hold locks that mutex again.
+#[derive(Clone, Debug)]
+pub(super) struct Holder {
+    pub(super) hold: Weak<Hold>,
+    pub(super) function: &'static str,
+}
+
+impl Shared {
+    pub(super) fn new(
+        identity: Arc<str>,
+        server: String,
+        session: Uuid,
+        lease: Arc<Lease>,
+        ensemble: Ensemble,
+    ) -> Arc<Self> {
+        let state = State {
+            queues: QueueState::new(),
+            admin_requests: VecDeque::new(),
+            lease,
+            ensemble,
+            last_reply: Tick::now(),
+            last_error: None,
+            is_closed: false,
+            session,
+            #[cfg(any(feature = "postgres", feature = "mysql"))]
+            reservations: HashMap::new(),
+            is_unfit: false,
+            has_freed: false,
+        };
+        Arc::new(Self {
+            state: Mutex::new(state),
+            work: Notify::new(),
+            relay: Relay::default(),
+            identity,
+            server,
+        })
+    }
+
+    pub(super) fn server(&self) -> &str {
+        &self.server
+    }
+
+    pub(super) fn ask(&self, command: AdminCommand) -> oneshot::Receiver<Result<Vec<QueueEntry>, Error>> {
+        let (reply, replied) = oneshot::channel();
+        let mut state = self.lock();
+        if state.is_closed {
+            let _ = reply.send(Err(Error::Closed));
+            return replied;
+        }
+        state.admin_requests.push_back(AdminRequest { command, reply });
+        drop(state);
+        self.work.notify_one();
+        replied
+    }
+
+    pub(super) fn next_admin_request(&self) -> Option<AdminRequest> {
+        self.lock().admin_requests.pop_front()
+    }
+
+    pub(super) fn last_reply(&self) -> Tick {
+        self.lock().last_reply
+    }
+
+    pub(super) fn unavailable(&self, waited: Duration) -> Error {
+        self.lock().unavailable(&self.server, waited)
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(super) fn ensemble(&self) -> Result<Ensemble, Error> {
+        let state = self.lock();
+        if state.is_closed { Err(Error::Closed) } else { Ok(state.ensemble) }
+    }
+
+    pub(super) fn leaving(&self) -> usize {
+        self.lock().queues.leaving()
+    }
+
+    /// Returns whether an entry at the front of its queue waits for a transaction lock.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.lock().queues.is_blocked()
+    }
+
+    /// Returns whether a transaction lock with local waiters has ended since the last call, and
+    /// clears that flag.
+    pub(super) fn take_freed(&self) -> bool {
+        std::mem::take(&mut self.lock().has_freed)
+    }
+
+    /// Returns when the next batch is due: immediately, never, or at `gathered` if all pending work
+    /// can be delayed.
+    pub(super) fn next_batch_due(&self, gathered: Tick) -> Tick {
+        let state = self.lock();
+        let may_wait = !state.has_freed && state.admin_requests.is_empty();
+        match (may_wait, state.queues.has_pending_work()) {
+            (true, false) => Tick::NEVER,
+            (true, true) if state.queues.may_gather() => gathered,
+            _ => Tick::from_nanos(0),
+        }
+    }
+
+    pub(super) fn has_waiting_sharer(&self) -> bool {
+        self.lock().queues.has_waiting_sharer()
+    }
+
+    /// Returns whether any entry of this process waits for another process or for a transaction
+    /// lock.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.lock().queues.is_waiting()
+    }
+
+    /// Returns whether this process has any queue entries, including those that are still being
+    /// added or removed.
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.lock().queues.is_empty()
+    }
+
+    /// See [`QueueState::next_batch`].
+    pub(super) fn next_batch(&self, joins: usize, checks: bool, reconcile: bool) -> Batch {
+        self.lock().queues.next_batch(joins, checks, reconcile)
+    }
+
+    /// Applies a reply. Returns true if it granted the lock to an entry that had been waiting.
+    pub(super) fn on_reply(self: &Arc<Self>, batch: &Batch, mut reply: Reply) -> bool {
+        let mut untaken = Vec::new();
+        let now = Tick::now();
+        let mut state = self.lock();
+        state.last_reply = now;
+        state.last_error = None;
+        let State { queues, lease, ensemble, .. } = &mut *state;
+        if lease.verdict(now).is_some() {
+            // The lease ran out before this reply arrived, so granting a lock would be unsafe. Keep
+            // the entries waiting; a later reply reports their grants again.
+            for status in &mut reply.statuses {
+                if let Turn::Granted(_) = status.turn {
+                    status.turn = Turn::Blocked;
+                }
+            }
+        }
+        let grant = self.grant(lease, *ensemble, &batch.joins, &mut untaken);
+        let outcome = queues.on_reply(now, batch, reply, grant);
+        drop(state);
+        let state::Outcome { left, refused, lost, has_turn } = outcome;
+        drop((left, untaken));
+        for (Waiter { request, turn }, refusal) in refused {
+            let error = match refusal {
+                Refusal::Busy(holder) => {
+                    Error::Busy { path: request.path.clone(), waited: Duration::ZERO, holder: Some(holder) }
+                }
+                Refusal::Disagrees(theirs) => other_permits(&request.path, theirs),
+            };
+            let _ = turn.send(Err(error));
+        }
+        end_holds(&lost, LostReason::NodeGone);
+        has_turn
+    }
+
+    /// Records that the batch in flight got no reply, so that its outcome is unknown.
+    pub(super) fn on_no_reply(&self) {
+        self.lock().queues.on_no_reply();
+    }
+
+    /// Handles a batch that the server rejected. If the batch added exactly one entry, the waiters
+    /// of that entry get `error`. All other pending entries are sent again.
+    pub(super) fn refused(&self, batch: &Batch, error: &Error) {
+        let mut state = self.lock();
+        let dismissed = match &batch.joins[..] {
+            [join] => state.queues.take_waiters(join.entry),
+            _ => Vec::new(),
+        };
+        state.queues.on_no_reply();
+        drop(state);
+        for Waiter { turn, .. } in dismissed {
+            let _ = turn.send(Err(error.clone()));
+        }
+    }
+
+    /// Records that the connection was lost, or that reconnecting failed.
+    pub(super) fn on_disconnect(&self, error: Error) {
+        let mut state = self.lock();
+        state.lease.connected(false);
+        state.last_error = Some(error);
+    }
+
+    pub(super) fn lease(&self) -> Arc<Lease> {
+        self.lock().lease.clone()
+    }
+
+    /// Replaces an expired session with a new one. All holds end, and all waiters queue again.
+    pub(super) fn start_new_session(&self, session: Uuid, lease: Arc<Lease>, ensemble: Ensemble) {
+        let mut state = self.lock();
+        state.lease.end();
+        state.lease = lease;
+        state.session = session;
+        state.is_unfit = false;
+        state.ensemble = ensemble;
+        let (mut holds, left) = state.queues.start_new_session();
+        holds.extend(state.holds_of_transactions());
+        drop(state);
+        end_holds(&holds, LostReason::SessionExpired);
+        drop(left);
+    }
+
+    /// Ends all holds of this process, although the session may still exist on the server.
+    pub(super) fn revoke(&self, reason: LostReason) {
+        let state = self.lock();
+        let holds: Vec<_> = state.queues.holds().cloned().chain(state.holds_of_transactions()).collect();
+        drop(state);
+        end_holds(&holds, reason);
+    }
+
+    /// Completes all pending releases without the server's confirmation. It is called once the
+    /// session timeout has passed, because other processes can then remove the entries themselves.
+    pub(super) fn end_releases(&self) {
+        let done = self.lock().queues.take_done();
+        drop(done);
+    }
+
+    pub(super) fn close(&self) {
+        let mut state = self.lock();
+        state.is_closed = true;
+        let waiters = state.queues.dismiss();
+        let admin_requests = std::mem::take(&mut state.admin_requests);
+        drop(state);
+        drop(waiters);
+        for admin_request in admin_requests {
+            let _ = admin_request.reply.send(Err(Error::Closed));
+        }
+        self.work.notify_one();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    /// Ends the remaining holds and completes all pending releases after the driver has stopped.
+    pub(super) fn end(&self) {
+        let mut state = self.lock();
+        state.lease.end();
+        let (holds, left) = state.queues.start_new_session();
+        drop(state);
+        end_holds(&holds, LostReason::Closed);
+        drop(left);
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Ends the holds. The state mutex must not be locked, because ending a hold calls the wakers of
+/// other tasks.
+fn end_holds(holds: &[Holder], reason: LostReason) {
+    for hold in holds.iter().filter_map(|holder| holder.hold.upgrade()) {
+        hold.end(reason);
+    }
+}
+
+impl State {
+    /// Returns the holds of transaction locks, which have no queue entry.
+    fn holds_of_transactions(&self) -> Vec<Holder> {
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        return self.reservations.values().filter_map(|reserved| reserved.holder.clone()).collect();
+        #[cfg(not(any(feature = "postgres", feature = "mysql")))]
+        Vec::new()
+    }
+
+    pub(super) fn unavailable(&self, server: &str, waited: Duration) -> Error {
+        let source = match &self.last_error {
+            Some(Error::Unavailable { source, .. }) => source.clone(),
+            last_error => last_error.clone().map(Cause::new),
+        };
+        Error::Unavailable { servers: server.to_owned(), waited, source }
+    }
+
+    pub(super) fn holder(&self, identity: &str, path: &LockPath) -> Option<String> {
+        let own = self.queues.hold(path);
+        own.map(|hold| format!("{identity} in {}", hold.function)).or_else(|| self.queues.other_holder(path))
+    }
+}

@@ -1,0 +1,225 @@
+//! The callers' side of the shared state: waiting for a lock, receiving its hold and releasing it.
+
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+use std::sync::Weak;
+use std::{sync::Arc, time::Duration};
+
+use tokio::sync::oneshot;
+
+use super::{
+    server::{Amendment, Join},
+    shared::{AdminCommand, Holder, REPLY_TIMEOUT, Shared, State},
+    state::{self, Granted},
+};
+use crate::{
+    background::clock::Tick,
+    error::Error,
+    hold::{Contender, Done, Grant, Hold, Lease},
+    path::LockPath,
+    store::{BoxFuture, Request, attempt::attempt},
+    token::Ensemble,
+};
+
+impl Shared {
+    /// Adds a waiter to the queue. If `once` is set, the waiter tries once and does not wait behind
+    /// other entries.
+    pub(super) fn wait(self: &Arc<Self>, request: Request, once: bool) -> Result<Waiting, Error> {
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        if !once {
+            let earlier = self
+                .lock()
+                .reservations
+                .get_mut(&request.path)
+                .map(|reserved| std::mem::take(&mut reserved.standby));
+            if let Some(earlier) = earlier.as_ref().and_then(Weak::upgrade) {
+                earlier.join();
+            }
+        }
+        let request = Arc::new(request);
+        let asked = Tick::now();
+        let mut state = self.lock();
+        if state.is_closed {
+            return Err(Error::Closed);
+        }
+        let path = &request.path;
+        if once && !request.options.kind.is_shared() && state.queues.is_wanted(path) {
+            let holder = state.holder(&self.identity, path);
+            return Err(Error::Busy { path: path.clone(), waited: Duration::ZERO, holder });
+        }
+        let (sender, turn) = oneshot::channel();
+        let waiter = Waiter { request: request.clone(), turn: sender };
+        let options = request.options;
+        let id = state.queues.wait(path, options.kind, once, options.function, waiter);
+        drop(state);
+        self.work.notify_one();
+        Ok(Waiting { shared: self.clone(), request, asked, once, id, turn: Some(turn) })
+    }
+
+    /// Returns a function that creates a hold and sends it to a waiter. A hold whose waiter has
+    /// just left is pushed to `untaken`, because dropping it here would lock the state mutex again.
+    /// `joins` lists the entries that the current batch added, which therefore did not have to
+    /// wait.
+    pub(super) fn grant<'a>(
+        self: &'a Arc<Self>,
+        lease: &'a Arc<Lease>,
+        ensemble: Ensemble,
+        joins: &'a [Join],
+        untaken: &'a mut Vec<Arc<Hold>>,
+    ) -> impl state::Grant<Waiter, Holder> + 'a {
+        move |path: &LockPath, granted: Granted, waiter: Waiter| {
+            let Waiter { request, turn } = waiter;
+            if turn.is_closed() {
+                return None;
+            }
+            let grant = Grant {
+                path: path.clone(),
+                options: request.options,
+                token: granted.token.fencing(ensemble, granted.handover),
+                attempt: attempt(),
+                lease: lease.clone(),
+            };
+            let entry_id = granted.entry;
+            let has_waited = joins.first().is_none_or(|first| entry_id < first.entry);
+            let hold = Hold::new(grant, Box::new(HeldEntry { shared: self.clone(), entry_id, has_waited }));
+            request.granted(&hold);
+            let noted = Holder { hold: Arc::downgrade(&hold), function: request.options.function };
+            if let Err(Ok(hold)) = turn.send(Ok(hold)) {
+                untaken.push(hold);
+            }
+            Some(noted)
+        }
+    }
+
+    fn release(self: &Arc<Self>, entry_id: i64, has_waited: bool, done: Done) {
+        let mut untaken = Vec::new();
+        let now = Tick::now();
+        let mut state = self.lock();
+        let State { queues, lease, ensemble, .. } = &mut *state;
+        let may_pass = lease.verdict(now).is_none();
+        let grant = self.grant(lease, *ensemble, &[], &mut untaken);
+        let done = queues.released(now, entry_id, done, may_pass, grant);
+        drop(state);
+        if has_waited {
+            // This holder had to wait, so the path is contended. Send the release right away,
+            // because another waiter probably needs it.
+            self.relay.step(|| self.work.notify_one());
+        } else {
+            // Leave the release to the driver, which may combine it with the caller's next request.
+            self.work.notify_one();
+        }
+        drop((done, untaken));
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) request: Arc<Request>,
+    pub(super) turn: oneshot::Sender<Result<Arc<Hold>, Error>>,
+}
+
+/// A caller's wait for a lock. Dropping it removes the caller from the queue.
+pub(super) struct Waiting {
+    shared: Arc<Shared>,
+    request: Arc<Request>,
+    asked: Tick,
+    once: bool,
+    id: u64,
+    /// Receives the grant or the error. It is `None` once the result has been taken.
+    turn: Option<oneshot::Receiver<Result<Arc<Hold>, Error>>>,
+}
+
+impl Waiting {
+    /// Waits for the grant. This method is cancel safe.
+    pub(super) async fn turn(&mut self) -> Result<Arc<Hold>, Error> {
+        let Some(turn) = &mut self.turn else { return std::future::pending().await };
+        let received = turn.await;
+        self.turn = None;
+        received.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Leaves the queue because the deadline has passed. Returns the hold if it was granted at the
+    /// last moment.
+    pub(super) fn on_timeout(mut self) -> Result<Arc<Hold>, Error> {
+        let (received, error) = self.give_up();
+        received.unwrap_or(Err(error))
+    }
+
+    fn give_up(&mut self) -> (Option<Result<Arc<Hold>, Error>>, Error) {
+        let Some(mut turn) = self.turn.take() else { return (None, Error::Closed) };
+        let (path, waited) = (self.request.path.clone(), self.asked.elapsed());
+        let mut state = self.shared.lock();
+        turn.close();
+        if let Ok(received) = turn.try_recv() {
+            return (Some(received), Error::Closed);
+        }
+        // A call that tries only once gets `Busy` from the server's reply. If it times out here, no
+        // reply arrived, so the lock is not known to be held.
+        let is_silent = self.once || state.last_reply < self.asked && waited >= REPLY_TIMEOUT;
+        let error = if !state.queues.is_queued(self.id) && (is_silent || state.last_error.is_some()) {
+            state.unavailable(self.shared.server(), waited)
+        } else {
+            Error::Busy { path, waited, holder: state.holder(&self.shared.identity, &self.request.path) }
+        };
+        state.queues.give_up(self.id);
+        drop(state);
+        self.shared.work.notify_one();
+        (None, error)
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        // If the lock was granted in the meantime, dropping the hold releases it.
+        drop(self.give_up());
+    }
+}
+
+/// The handle through which a hold releases or downgrades its queue entry.
+#[derive(Debug)]
+struct HeldEntry {
+    shared: Arc<Shared>,
+    entry_id: i64,
+    has_waited: bool,
+}
+
+impl Contender for HeldEntry {
+    fn release(self: Box<Self>, done: Done) {
+        self.shared.release(self.entry_id, self.has_waited, done);
+    }
+
+    fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {
+        let (shared, entry) = (self.shared.clone(), self.entry_id);
+        Box::pin(async move {
+            shared.lock().queues.downgrade(entry);
+            let reply = shared.ask(AdminCommand::Amend(Amendment::Downgrade { entry })).await;
+            reply.unwrap_or(Err(Error::Closed)).map(drop)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::{
+        options::LockOptions,
+        store::queue::server::{Batch, Reply},
+    };
+
+    #[tokio::test]
+    async fn g03_one_try_is_busy_only_where_the_server_says_so() {
+        let lease = Lease::unlimited();
+        let shared =
+            Shared::new("a tester".into(), "a server".to_owned(), Uuid::nil(), lease, Ensemble::MEMORY);
+        let path = LockPath::new("/a").unwrap();
+        let options =
+            LockOptions { kind: crate::kind::Kind::Fair, timeout: None, wait: None, function: "test" };
+        let request = Request { path, options, wait_until: Tick::now(), overseer: None };
+        let waiting = shared.wait(request, true).unwrap();
+        // The server replies to another batch, which says nothing about this waiter.
+        shared.on_reply(&Batch::default(), Reply::default());
+        let outcome = waiting.on_timeout();
+        assert!(matches!(outcome, Err(Error::Unavailable { .. })), "{outcome:?}");
+    }
+}

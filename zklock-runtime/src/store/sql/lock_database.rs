@@ -1,0 +1,23 @@
+//! The databases that can store locks.
+
+use crate::{store::sql::Home, transaction::Database};
+
+/// A database that can store locks: `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`. Each needs
+/// the cargo feature of the same name.
+///
+/// This trait is sealed and cannot be implemented outside zklock.
+pub trait LockDatabase: Database + Home {}
+
+impl<DB: Database + Home> LockDatabase for DB {}
+
+/// Returns the SQL that creates the lock tables in a database of type `DB`.
+///
+/// Use it if you manage the schema yourself and have disabled automatic table creation with
+/// [`LocksBuilder::migrate`](crate::LocksBuilder::migrate). The text has several statements, each
+/// of which ends with a semicolon.
+///
+/// `DB` is `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`. With SQLite, the tables belong in the
+/// separate lock file: `shop.db-locks` for the database `shop.db`.
+pub const fn lock_tables_sql<DB: LockDatabase>() -> &'static str {
+    DB::LOCK_TABLES
+}

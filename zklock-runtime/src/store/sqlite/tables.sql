@@ -1,0 +1,31 @@
+CREATE TABLE IF NOT EXISTS zklock_server (
+    only_row integer PRIMARY KEY CHECK (only_row = 1),
+    ensemble text NOT NULL,
+    run integer NOT NULL,
+    ticket integer NOT NULL
+);
+CREATE TABLE IF NOT EXISTS zklock_session (
+    id text NOT NULL PRIMARY KEY,
+    beat integer NOT NULL,
+    lease integer NOT NULL,
+    identity text NOT NULL,
+    process text NOT NULL DEFAULT ''
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS zklock_line (
+    path text NOT NULL,
+    ticket integer NOT NULL,
+    session text NOT NULL,
+    place integer NOT NULL,
+    kind integer NOT NULL DEFAULT 0,
+    function text NOT NULL,
+    since integer NOT NULL DEFAULT (CAST((julianday('now') - 2440587.5) * 86400000 AS integer)),
+    PRIMARY KEY (path, ticket),
+    UNIQUE (session, place)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS zklock_permits (
+    path text NOT NULL PRIMARY KEY,
+    permits integer NOT NULL
+) WITHOUT ROWID;
+CREATE TRIGGER IF NOT EXISTS zklock_session_ends AFTER DELETE ON zklock_session BEGIN
+    DELETE FROM zklock_line WHERE session = old.id;
+END;
