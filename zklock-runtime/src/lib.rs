@@ -47,6 +47,8 @@ pub use api::builder::LocksBuilder;
 pub use api::leader::Term;
 pub use api::lock::Lock;
 #[cfg(feature = "sqlx")]
+pub use api::lock_database::{LockDatabase, lock_tables_sql};
+#[cfg(feature = "sqlx")]
 pub use api::once::OnceCall;
 pub use api::outcome::{Commits, FromLockError};
 pub use api::resume::{Resume, ResumeToken};
@@ -56,8 +58,6 @@ pub use handle::guard::Guard;
 pub use handle::locks::Locks;
 pub use observe::{HeldLock, HoldPhase, Snapshot, WaitingLock};
 pub use path::LockPath;
-#[cfg(feature = "sqlx")]
-pub use store::sql::{LockDatabase, lock_tables_sql};
 #[cfg(feature = "zookeeper")]
 pub use store::zookeeper::Acl;
 pub use store::{Deletes, QueueEntry};

@@ -18,6 +18,8 @@ pub(crate) mod fences;
 pub(crate) mod leader;
 pub(crate) mod lock;
 #[cfg(feature = "sqlx")]
+pub(crate) mod lock_database;
+#[cfg(feature = "sqlx")]
 pub(crate) mod once;
 pub(crate) mod outcome;
 pub(crate) mod resume;

@@ -17,9 +17,9 @@ use std::{
 };
 
 #[cfg(feature = "sqlx")]
-use crate::store::queue::Connect;
+use crate::api::lock_database::LockDatabase;
 #[cfg(feature = "sqlx")]
-use crate::store::sql::LockDatabase;
+use crate::store::queue::Connect;
 #[cfg(feature = "zookeeper")]
 use crate::store::zookeeper::Acl;
 use crate::{

@@ -8,13 +8,11 @@
 mod address;
 pub(super) mod home;
 pub(super) mod kinds;
-mod lock_database;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod text;
 
 pub(crate) use self::address::at_address;
 pub(crate) use self::home::Home;
-pub use self::lock_database::{LockDatabase, lock_tables_sql};
 #[cfg(feature = "mysql")]
 pub(crate) use self::text::numbers;
 pub(super) use super::queue::server;
