@@ -1,4 +1,7 @@
-//! Connections among the arguments of a function that does not join their transactions.
+//! Handles a function that is not `transactional` but takes a database connection as an argument.
+//!
+//! If an outer `#[zk_lock]` call has a transaction open on that connection, the function's writes
+//! commit with that transaction. Its lock must therefore be held until the transaction ends.
 
 use std::{future::ready, sync::Arc};
 
@@ -14,13 +17,13 @@ use crate::{
     transaction::{self, Database},
 };
 
-/// An argument that may be a connection: `(&Argument(&*tx)).keep(&call)` finds out by its type, which the macro only knows
-/// by name.
+/// Wraps an argument that may be a connection. The macro cannot see types, so it emits
+/// `(&Argument(&*tx)).keep(&call)`, and method resolution picks [`Connection`] or [`AnythingElse`].
 #[derive(Debug)]
 pub struct Argument<'a, T: ?Sized>(pub &'a T);
 
-/// Keeps the lock of a call until the transaction has ended that it works in, on whatever way the call ends: what it has
-/// written there is not committed before.
+/// Passes a call's lock to the outer transaction when dropped, however the call ends. The call's
+/// writes are not committed until that transaction is, so the lock must be held until then.
 #[must_use]
 pub struct Kept {
     frame: Arc<Frame>,
@@ -28,15 +31,17 @@ pub struct Kept {
     guard: Option<Guard>,
 }
 
-/// What is one.
+/// Implemented for an [`Argument`] that is a connection or a transaction.
 pub trait Connection {
-    /// Keeps the lock, if a transaction is open there that `#[zk_lock]` has begun.
+    /// Returns a guard that keeps the lock, if `#[zk_lock]` has a transaction open on this
+    /// connection.
     fn keep(&self, call: &Call) -> Option<Kept>;
 }
 
-/// What is none. Looked at last, since it is for a reference to an [`Argument`].
+/// The fallback for an argument that is not a connection. It is implemented for a reference to
+/// [`Argument`], so method resolution tries [`Connection`] first.
 pub trait AnythingElse {
-    /// There is no reason to keep the lock.
+    /// Does nothing, because the argument is not a connection.
     fn keep(&self, _: &Call) -> Nothing {
         Nothing
     }
@@ -44,7 +49,8 @@ pub trait AnythingElse {
 
 impl<T: ?Sized> AnythingElse for &Argument<'_, T> {}
 
-/// What is left of any other argument: it takes no room in the future of a call.
+/// The result of `keep` for an argument that is not a connection. It is zero-sized, so it does not
+/// enlarge the call's future.
 #[derive(Debug)]
 pub struct Nothing;
 
@@ -73,7 +79,8 @@ fn keep<DB: Database>(call: &Call, connection: &DB::Connection) -> Option<Kept> 
     let connection = transaction::connection_id::<DB>(connection);
     call.frame.with_transaction_on(connection, |_, _| ())?;
     let hold = call.guard.hold();
-    // The call's own guard goes when it returns; this one is of the same grant.
+    // The call's own guard is dropped when the call returns, so create a second guard on the same
+    // grant.
     let options = LockOptions { kind: hold.kind(), timeout: None, wait: None, function: hold.function() };
     let guard = Guard::new(Hold::nested(hold, options), call.guard.locks().clone(), Span::none());
     Some(Kept { frame: call.frame.clone(), connection, guard: Some(guard) })
@@ -97,13 +104,15 @@ impl std::fmt::Debug for Kept {
     }
 }
 
-/// An argument that may be in a transaction which shows what was there before the lock: `Snapshot(&mut *tx).watch(&call)`.
+/// Wraps an argument that may be a MySQL connection whose snapshot is older than the lock. The
+/// macro emits `Snapshot(&mut *tx).watch(&call)`.
 #[derive(Debug)]
 pub struct Snapshot<'a, T: ?Sized>(pub &'a mut T);
 
-/// Any argument but those of MariaDB and MySQL, whose own method is found first.
+/// The fallback `watch` for other argument types. MySQL connections have an inherent method, which
+/// takes precedence.
 pub trait Unwatched: Sized {
-    /// There is nothing to be done.
+    /// Does nothing, because the argument is not a MySQL connection.
     fn watch(self, _: &Call) -> std::future::Ready<Result<(), Error>> {
         ready(Ok(()))
     }
@@ -113,7 +122,8 @@ impl<T: ?Sized> Unwatched for Snapshot<'_, T> {}
 
 #[cfg(feature = "mysql")]
 impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
-    /// Keeps a transaction of `#[zk_lock]` from committing what it writes by a stale read.
+    /// Makes the outer `#[zk_lock]` transaction fail if it goes on to read from a snapshot older
+    /// than this call's lock.
     pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
         Box::pin(async move {
             let connection = transaction::connection_id::<sqlx::MySql>(self.0);
@@ -129,7 +139,7 @@ impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
 
 #[cfg(feature = "mysql")]
 impl<'a> Snapshot<'a, sqlx::MySqlTransaction<'_>> {
-    /// As for its connection.
+    /// Calls `watch` on the transaction's connection.
     pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
         Snapshot(&mut **self.0).watch(call)
     }

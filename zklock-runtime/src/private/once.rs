@@ -1,4 +1,5 @@
-//! The part of an expansion that makes a call happen once: name its effect, begin, give the first answer again or note this one.
+//! The functions that the macro calls for `once`. They build the idempotency key, claim it, and
+//! then return the stored result or store a new one.
 
 use std::{
     fmt::{self, Display},
@@ -13,10 +14,11 @@ pub use crate::transaction::{Once, OnceSpec, Replay};
 use crate::{
     error::{Cause, Error},
     path::{LockPath, list::Paths},
-    transaction::{Database, NOTHING, Record, State, Tx, TxParam, TxSpec, Unkept, keep, replay},
+    transaction::{Database, NOTHING, NotStorable, Record, State, Tx, TxParam, TxSpec, keep, replay},
 };
 
-/// Names the effect of one call. `key` and `same` hold one value for each `Part::Value`.
+/// Builds the idempotency key of a call. `key` and `same` have one value for each `Part::Value` of
+/// the corresponding template in `spec`.
 pub fn once(
     spec: &'static OnceSpec,
     path: Result<LockPath, Error>,
@@ -27,7 +29,7 @@ pub fn once(
     Once::new(spec, path.clone(), path.as_str(), key, same).map(Arc::new)
 }
 
-/// The same for a call that locks several paths.
+/// Builds the idempotency key of a call that locks several paths.
 pub fn once_all(
     spec: &'static OnceSpec,
     paths: &Result<Paths, Error>,
@@ -38,18 +40,20 @@ pub fn once_all(
     Once::new(spec, paths.first().clone(), &paths.name(), key, same).map(Arc::new)
 }
 
-/// What to lock. A key that cannot be one is told before anything is.
+/// Returns the path to lock, or the error of an invalid key, so that the call fails before it
+/// acquires the lock.
 pub fn path_of(once: &Result<Arc<Once>, Error>) -> Result<LockPath, Error> {
     once.as_ref().map(|once| once.path.clone()).map_err(Clone::clone)
 }
 
-/// The same for several paths.
+/// Returns the paths to lock, or the error of an invalid key, so that the call fails before it
+/// acquires any lock.
 pub fn paths_of(once: &Result<Arc<Once>, Error>, paths: Result<Paths, Error>) -> Result<Paths, Error> {
     once.as_ref().map_err(Clone::clone)?;
     paths
 }
 
-/// Begins the transaction of a call, and claims its key.
+/// Begins the transaction of a call, and claims its idempotency key.
 pub fn begin_once<'f, 'a: 'f, T, S>(
     call: &'f Call,
     spec: &'static TxSpec,
@@ -66,9 +70,10 @@ where
     }
 }
 
-/// How answers are kept and given again. The one place that asks for `Replay`: where it is missing, there is one message.
+/// The functions that serialize and deserialize a result of type `R`. Only [`answers`] requires `R:
+/// Replay`, so a missing impl causes a single compiler error.
 pub struct Answers<R> {
-    keep: fn(&R) -> Result<String, Unkept>,
+    keep: fn(&R) -> Result<String, NotStorable>,
     replay: fn(&Record) -> Result<R, serde_json::Error>,
 }
 
@@ -78,12 +83,13 @@ impl<R> fmt::Debug for Answers<R> {
     }
 }
 
-/// Those of the function's return type.
+/// Returns the serialization functions for the return type `R`.
 pub fn answers<R: Replay>() -> Answers<R> {
     Answers { keep: keep::<R>, replay: replay::<R> }
 }
 
-/// The answer of an earlier call. `None` for the first, whose body is to run.
+/// Returns the stored result if the key has been used before. Returns `None` if this is the first
+/// call, whose body should run.
 pub fn earlier<R, DB: Database>(
     call: &Call,
     tx: &mut Tx<'_, DB>,
@@ -97,15 +103,15 @@ pub fn earlier<R, DB: Database>(
             return None;
         }
         State::Nested => return Some(Err(nested(&claim.once))),
-        // Asked once for each call.
+        // Unreachable, because this function is called once per call, before a result is stored.
         State::Ends(_) | State::Over => return None,
     };
     let (once, path) = (&claim.once, call.guard.path());
     let reused = |reason| Error::KeyReused { path: path.clone(), key: once.key.clone(), reason };
     if record.function != once.function {
         return Some(Err(reused(format!(
-            "`{}` has used it, and this is `{}` (if that is its new name: UPDATE zklock_once SET function_name = '{}' WHERE \
-             function_name = '{}')",
+            "`{}` has used it, and this is `{}` (if the function was renamed, run: UPDATE zklock_once SET \
+             function_name = '{}' WHERE function_name = '{}')",
             record.function,
             once.function,
             once.function.replace('\'', "''"),
@@ -120,16 +126,16 @@ pub fn earlier<R, DB: Database>(
     if record.path != path.as_str() {
         tracing::warn!(
             target: "zklock", %path, first = record.path, key = once.key, function = once.function,
-            "a repeat that comes by way of another path gets the first answer; if these are to be two effects, put into the \
-             key what tells them apart"
+            "a `once` key that was first used under another path is returning its stored result; if these \
+             are meant to be separate calls, add the value that distinguishes them to the key"
         );
     }
     if DB::COMMITS_BY_DDL && record.answer.is_none() {
         return Some(Err(Error::TransactionEnded {
             path: path.clone(),
             source: Cause::new(format!(
-                "the first call for the `once` key {:?} did not come to its end; when its work is put right, delete its row from \
-                 `zklock_once`",
+                "the first call with the `once` key {:?} was partly committed and did not finish; repair \
+                 its data, then delete its row from `zklock_once`",
                 once.key
             )),
         }));
@@ -138,8 +144,8 @@ pub fn earlier<R, DB: Database>(
         Ok(value) => Ok(Verdict { value, end: End::Repeat }),
         Err(error) => Err(Error::Config {
             reason: format!(
-                "the answer that is kept for the `once` key {:?} of lock \"{path}\" cannot be read as what `{}` returns now: \
-                 {error}",
+                "the stored result for the `once` key {:?} of lock \"{path}\" cannot be read as the \
+                 current return type of `{}`; keep that type compatible with stored results: {error}",
                 once.key, once.function
             ),
         }),
@@ -149,14 +155,14 @@ pub fn earlier<R, DB: Database>(
 fn nested(once: &Once) -> Error {
     Error::Config {
         reason: format!(
-            "the call of `{}` under lock \"{}\" with the `once` key {:?} is inside of itself: it would be a repeat of what has no \
-             answer yet",
+            "`{}` was called inside of itself under lock \"{}\" with the same `once` key {:?}; the outer \
+             call has no result to repeat yet, so give the inner call another key",
             once.function, once.path, once.key
         ),
     }
 }
 
-/// Adds the answer to the record, if the transaction is to be committed.
+/// Stores the body's result in the `once` record, if the transaction is going to commit.
 pub async fn note<R, DB: Database>(
     call: &Call,
     tx: &mut Tx<'_, DB>,
@@ -172,7 +178,8 @@ pub async fn note<R, DB: Database>(
     claim.state = State::Over;
     let answer = (answers.keep)(&value).map_err(|why| Error::Config {
         reason: format!(
-            "what `{}` has returned under lock \"{}\" cannot be kept for `once`, so nothing was committed: {why}",
+            "the result of `{}` under lock \"{}\" cannot be stored for `once`, so nothing was committed: \
+             {why}",
             once.function, once.path
         ),
     })?;
@@ -182,7 +189,7 @@ pub async fn note<R, DB: Database>(
         let hold = call.guard.hold();
         let noted = tokio::select! {
             biased;
-            noted = tx.note(&table, &once, &answer) => noted?,
+            noted = tx.store_result(&table, &once, &answer) => noted?,
             reason = hold.ended() => return Err(hold.error(reason)),
         };
         noted.map_err(|error| Error::NotCommitted {

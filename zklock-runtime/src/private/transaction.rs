@@ -1,9 +1,11 @@
-//! The transactional part of an expansion: begin, open, run, close, finish.
+//! The functions that the macro calls for `transactional`, in this order: `begin`, `open`, `param`,
+//! `close` and `finish`.
+
+mod nesting;
 
 use std::sync::Arc;
 
-use sqlx::Pool;
-
+use self::nesting::{UNSEEN, check_joining, check_nesting, nesting_error};
 use super::{Boxed, Call, Interrupted, end};
 pub use crate::transaction::{Isolation, Source as Connections, Tx, TxParam, TxSpec};
 use crate::{
@@ -11,10 +13,11 @@ use crate::{
     error::{Cause, Error},
     handle::guard::Guard,
     observe,
-    transaction::{self, Database, Lent, Once, Origin, Outer, Running, Whose},
+    transaction::{self, Database, Once, Origin, Outer, OuterOwner, Running, WeakTestTransaction},
 };
 
-/// A bare `transactional`: the pool that the `Locks` was given for the type of database.
+/// The source for `transactional` without `pool = ..`: the pool that the `Locks` has for the
+/// database type.
 #[derive(Clone, Copy, Debug)]
 pub struct Installed;
 
@@ -37,7 +40,8 @@ where
     begin_with::<T::Database, S>(call, *spec, source, None)
 }
 
-/// `once`: what to claim in it, for a call that happens once.
+/// Begins or joins the transaction of a call, and claims the idempotency key `once` if there is
+/// one.
 pub(crate) fn begin_with<'f, 'a: 'f, DB, S>(
     call: &'f Call,
     spec: TxSpec,
@@ -48,7 +52,8 @@ where
     DB: Database,
     S: Connections<'a, DB>,
 {
-    // The body comes after the answers of a database.
+    // Tell the call chain that the body does not start immediately, because BEGIN waits for the
+    // database.
     call.frame.takes_time();
     let origin = origin(call, spec, source);
     Box::pin(async move {
@@ -57,26 +62,26 @@ where
         let hold = call.guard.hold();
         let fence = locks.databases().fence();
         if let Origin::Pool(pool) = &origin
-            && let Some(lent) = locks.databases().lent(pool)
+            && let Some(test_transaction) = locks.databases().test_transaction(pool)
         {
-            return Box::pin(begin_lent(call, spec, lent, once)).await;
+            return Box::pin(begin_in_test(call, spec, test_transaction, once)).await;
         }
         let mut joined_in = None;
         let begun = match origin {
-            Origin::Outer(outer) if is_lent::<DB>(call, outer) => {
-                Tx::join(Outer::Given(outer), hold, UNFENCED, fence, Whose::Lent, once)
+            Origin::Outer(outer) if is_test_transaction::<DB>(call, outer) => {
+                Tx::join(Outer::Given(outer), hold, UNFENCED, fence, OuterOwner::Test, once)
             }
             Origin::Outer(outer) => {
-                let whose = whose::<DB>(call, transaction::connection_id::<DB>(outer)).await;
-                if let Whose::Ours(pool) | Whose::ByHand(Some(pool)) = &whose {
+                let outer_owner = outer_owner::<DB>(call, transaction::connection_id::<DB>(outer)).await;
+                if let OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) = &outer_owner {
                     joined_in = Some(pool.clone());
                 }
-                Tx::join(Outer::Given(outer), hold, spec, fence, whose, once)
+                Tx::join(Outer::Given(outer), hold, spec, fence, outer_owner, once)
             }
             origin => Tx::begin_once(origin, hold, spec, locks.background(), fence, locks.grace(), once),
         };
         let mut tx = begun.await.map_err(before_the_body)?;
-        if let Some(nested) = nested(call, spec, &tx) {
+        if let Some(nested) = nesting_error(call, spec, &tx) {
             tx.rollback().await;
             return Err(nested);
         }
@@ -94,19 +99,21 @@ where
     })
 }
 
-/// How calls run in a test's transaction. A fence row would stay locked until the test ends, and block other tests.
+/// The options for calls in a `TestTransaction`. They are unfenced, because a fence row would stay
+/// locked until the test ends and block other tests.
 const UNFENCED: TxSpec = TxSpec { isolation: None, unfenced: true, requires_new: false };
 
-/// Begins in a savepoint of a test's transaction. The calls inside see it as a transaction of this call's own.
-async fn begin_lent<'a, DB: Database>(
+/// Begins a savepoint in a `TestTransaction`. Inner calls treat the savepoint as this call's own
+/// transaction.
+async fn begin_in_test<'a, DB: Database>(
     call: &Call,
     spec: TxSpec,
-    lent: Arc<Lent<DB>>,
+    test_transaction: Arc<WeakTestTransaction<DB>>,
     once: Option<Arc<Once>>,
 ) -> Result<Tx<'a, DB>, Error> {
     let (hold, fence) = (call.guard.hold(), call.guard.locks().databases().fence());
     let around = call.frame.find_transaction(|_, open| {
-        std::ptr::addr_eq(Arc::as_ptr(&open.running), Arc::as_ptr(&lent)).then_some(open.function)
+        std::ptr::addr_eq(Arc::as_ptr(&open.running), Arc::as_ptr(&test_transaction)).then_some(open.function)
     });
     if let Some(outer) = around {
         let reason = if spec.requires_new {
@@ -116,44 +123,54 @@ async fn begin_lent<'a, DB: Database>(
         };
         return Err(Error::NestedTransaction { path: hold.path().clone(), outer, reason });
     }
-    let outer = lent.borrow(hold).await.map_err(before_the_body)?;
+    let outer = test_transaction.borrow(hold).await.map_err(before_the_body)?;
     let connection = transaction::connection_id::<DB>(&outer);
-    let tx = Tx::join(outer, hold, UNFENCED, fence, Whose::Lent, once).await.map_err(before_the_body)?;
+    let tx = Tx::join(outer, hold, UNFENCED, fence, OuterOwner::Test, once).await.map_err(before_the_body)?;
     let (function, joined, inside) = (hold.function(), Vec::new(), call.frame.inside());
-    call.frame.set_transaction(OpenTransaction { running: lent, connection, function, joined, inside });
+    call.frame.set_transaction(OpenTransaction {
+        running: test_transaction,
+        connection,
+        function,
+        joined,
+        inside,
+    });
     Ok(tx)
 }
 
-fn is_lent<DB: Database>(call: &Call, connection: &DB::Connection) -> bool {
+fn is_test_transaction<DB: Database>(call: &Call, connection: &DB::Connection) -> bool {
     let connection = transaction::connection_id::<DB>(connection);
-    call.frame.with_transaction_on(connection, |_, open| open.running.is::<Lent<DB>>()) == Some(true)
+    call.frame.with_transaction_on(connection, |_, open| open.running.is::<WeakTestTransaction<DB>>())
+        == Some(true)
 }
 
-/// Who has begun the transaction that is joined. Sees to what cannot be done inside of it.
-async fn whose<DB: Database>(call: &Call, outer: usize) -> Whose<DB> {
+/// Finds out who began the transaction on the connection `outer`. If necessary, also creates the
+/// fence table on a separate connection.
+async fn outer_owner<DB: Database>(call: &Call, outer: usize) -> OuterOwner<DB> {
     let databases = call.guard.locks().databases();
     let own = call.frame.with_transaction_on(outer, |_, open| {
         open.running.downcast_ref::<Running<DB>>().map(|running| running.pool().clone())
     });
     if let Some(pool) = own.flatten() {
-        return Whose::Ours(pool);
+        return OuterOwner::Ours(pool);
     }
     let installed = databases.pool::<DB>();
-    // Where the table would commit that transaction, it is created beside it.
-    if let Some(pool) = installed.as_ref().filter(|_| !DB::CREATES_WITHIN) {
+    // On MySQL, `CREATE TABLE` would commit the outer transaction, so use a separate connection.
+    if let Some(pool) = installed.as_ref().filter(|_| !DB::TRANSACTIONAL_DDL) {
         databases.fence().create_table(pool).await;
     }
-    Whose::ByHand(installed)
+    OuterOwner::Manual(installed)
 }
 
-/// What is said of a call whose body never ran: there was nothing to stop.
+/// Adjusts an error that occurred before the body started. An overrun becomes a database error,
+/// because the time was spent waiting for the database. Other errors are marked as rolled back.
 pub(super) fn before_the_body(error: Error) -> Error {
     match error {
         Error::Overrun { path, held, .. } => Error::Database {
             path,
             source: Cause::new(format!(
-                "no connection of the pool, no answer to BEGIN or no way past an older transaction of the same path \
-                 within the {held:.1?} that the lock may be held; enlarge the pool or allow a longer `timeout`"
+                "the transaction did not start within the {held:.1?} that the lock may be held: the pool \
+                 had no free connection, BEGIN got no reply, or an older transaction on the same path was \
+                 still open; enlarge the pool or allow a longer `timeout`"
             )),
         },
         error => error.with_rolled_back(true),
@@ -168,8 +185,9 @@ fn origin<'a, DB: Database>(
     let origin = match source.origin() {
         Origin::Installed => {
             call.guard.locks().databases().pool().map(Origin::Pool).ok_or(Error::NotInstalled {
-                what: "this `Locks` has no pool for the type of database of the `#[tx]` parameter: give it one with \
-                       `Locks::builder(..).pool(pool)`, or name one with `transactional(pool = ..)`",
+                what: "this `Locks` has no pool for the database type of the `#[tx]` parameter: install \
+                       one with `Locks::builder(..).pool(pool)`, or name one with `transactional(pool = \
+                       ..)`",
             })?
         }
         origin => origin,
@@ -182,65 +200,12 @@ fn origin<'a, DB: Database>(
     Ok(origin)
 }
 
-/// A second transaction of the same call chain in the same database would not see what the first has written, and might
-/// wait for it.
-fn check_nesting<DB: Database>(call: &Call, spec: TxSpec, pool: &Pool<DB>) -> Result<(), Error> {
-    let hold = call.guard.hold();
-    let options = pool.connect_options();
-    let refused = call.frame.find_transaction(|outer, open| {
-        let around = open.running.downcast_ref::<Running<DB>>()?;
-        if !around.is_in_the_place_of(&options) {
-            return None;
-        }
-        let reason = if !spec.requires_new {
-            UNSEEN
-        } else if DB::ONE_WRITER {
-            "this database has one writer at a time, so it would wait for the outer one"
-        } else if outer.shares_path_with(hold) && !spec.unfenced {
-            "on the same path it would wait for the fence row that the outer one has raised"
-        } else {
-            return None;
-        };
-        Some(Error::NestedTransaction { path: hold.path().clone(), outer: open.function, reason })
-    });
-    refused.map_or(Ok(()), Err)
-}
-
-const UNSEEN: &str =
-    "it would not see what that one has written (if that is meant, write `transactional(requires_new)`)";
-
-/// The same once the server has said which database the transaction is in: one may be reached under several names.
-fn nested<DB: Database>(call: &Call, spec: TxSpec, tx: &Tx<'_, DB>) -> Option<Error> {
-    let running = tx.running().filter(|_| !spec.requires_new)?;
-    call.frame.find_transaction(|_, open| {
-        let around = open.running.downcast_ref::<Running<DB>>()?;
-        DB::is_same_database(&around.mark, &running.mark).then(|| Error::NestedTransaction {
-            path: call.guard.path().clone(),
-            outer: open.function,
-            reason: UNSEEN,
-        })
-    })
-}
-
-/// The lock of a call that joins is kept until the outer transaction has ended, if that is one of ours. If not, only the
-/// fence row is there to keep the next holder's transaction waiting.
-fn check_joining<DB: Database>(call: &Call, connection: &DB::Connection) -> Result<(), Error> {
-    let connection = transaction::connection_id::<DB>(connection);
-    call.frame.with_transaction_on(connection, |_, _| ()).ok_or_else(|| Error::Config {
-        reason: format!(
-            "lock \"{}\" would be free before the transaction that it joins is committed: that one was not begun by \
-             `#[zk_lock]`, so `unfenced` cannot be used with it",
-            call.guard.path()
-        ),
-    })
-}
-
-/// What the body works with.
+/// Creates the slot from which the body's `#[tx]` parameter is borrowed.
 pub fn open<'t, T: TxParam>(tx: &'t mut Tx<'_, T::Database>) -> Boxed<'t, Result<T::Slot<'t>, Error>> {
     transaction::open::<T>(tx)
 }
 
-/// Lends it to the body.
+/// Borrows the body's `#[tx]` parameter from the slot.
 pub fn param<'s, 't, T: TxParam>(slot: &'s mut T::Slot<'t>) -> &'s mut T::Param<'t>
 where
     't: 's,
@@ -248,25 +213,26 @@ where
     transaction::param::<T>(slot)
 }
 
-/// What a body came to, and whether that commits.
+/// A body's return value, together with the decision to commit or roll back.
 #[derive(Debug)]
 pub struct Verdict<R> {
     pub(super) value: R,
     pub(super) end: End,
 }
 
-/// How a transaction is to end.
+/// How a transaction should end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Commit,
-    /// The same with a record of it, so that the call may always be repeated.
+    /// Commit a transaction that has a `once` record, which makes the call safe to retry.
     CommitOnce,
     RollBack,
-    /// Nothing was done: an earlier call has given the answer.
+    /// Roll back, because the body did not run and the value is the stored result of an earlier
+    /// call.
     Repeat,
 }
 
-/// Ends the body's part of the transaction.
+/// Decides whether to commit, and closes the slot of the `#[tx]` parameter.
 pub async fn close<'t, T, R>(
     call: &Call,
     slot: T::Slot<'t>,
@@ -286,7 +252,8 @@ where
     Ok(verdict)
 }
 
-/// What is to become of the transaction of a body that came to its end.
+/// Decides from the body's `output` whether its transaction should commit. Fails if the body was
+/// interrupted.
 pub(crate) fn judge<R>(
     call: &Call,
     output: Result<R, Interrupted>,
@@ -297,7 +264,7 @@ pub(crate) fn judge<R>(
     Ok(Verdict { value, end })
 }
 
-/// Commits or rolls back, then gives the lock back.
+/// Commits or rolls back, and then releases the lock.
 pub async fn finish<R, DB: Database>(
     call: Call,
     mut tx: Tx<'_, DB>,
@@ -308,14 +275,16 @@ pub async fn finish<R, DB: Database>(
         Ok(Verdict { value, end: End::CommitOnce }) => {
             return commit(call, tx).await.map(|()| value).map_err(Error::of_once);
         }
-        Ok(Verdict { value, end: End::RollBack }) => match tx.misled().await {
-            // Not the body's own error: that may come of what it should not have seen.
+        Ok(Verdict { value, end: End::RollBack }) => match tx.stale_read_error().await {
+            // Report the stale read instead of the body's error, which the stale data may have
+            // caused.
             Some(error) => (Err(error), ""),
             None => (Ok(value), "rolled back"),
         },
         Ok(Verdict { value, end: End::Repeat }) => {
-            // It has read the record alone, as it is now. Asked all the same, since that ends the watch.
-            drop(tx.misled().await);
+            // A repeat reads only the current `once` record, so the result is ignored. The check
+            // still runs, because it turns MySQL's statement profiling off again.
+            drop(tx.stale_read_error().await);
             (Ok(value), "repeated")
         }
         Err(error) => (Err(error), ""),
@@ -332,17 +301,19 @@ pub async fn finish<R, DB: Database>(
                 observe::outcome(call.guard.span(), outcome);
                 Ok(value)
             }
-            // The body's own error stays what it is: with some it says just that, as after a deadlock on MySQL.
+            // The rollback could not be confirmed. Still return the body's own error, because it
+            // often explains why, for example a deadlock on MySQL.
             Ok(()) => {
                 tracing::warn!(
                     target: "zklock", path = %call.guard.path(), function = call.guard.hold().function(),
-                    "the transaction of a body that failed had ended before it was rolled back, or its end is not known: what \
-                     the body did after that may stand"
+                    "the body failed, and the rollback of its transaction could not be confirmed; some \
+                     writes may have been committed, so check the data before retrying"
                 );
                 observe::outcome(call.guard.span(), "unknown");
                 Ok(value)
             }
-            // The body's own error may be no more than how it came to notice.
+            // Report the lost lock instead of the body's error, which may only be a symptom of the
+            // loss.
             Err(reason) => {
                 let error = call.guard.hold().error(reason).with_rolled_back(is_undone);
                 Err(Box::pin(failed(call, error)).await)
@@ -352,7 +323,8 @@ pub async fn finish<R, DB: Database>(
     }
 }
 
-/// Ends a call whose own transaction has come to nothing, if that is what `error` says.
+/// Ends a failed call. Adds a warning to `error` if inner calls may have committed transactions of
+/// their own.
 async fn failed(call: Call, error: Error) -> Error {
     let error = if call.frame.may_stand() { error.with_more_standing() } else { error };
     end(call, error).await
@@ -365,7 +337,8 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
             joining.outcome = "joined";
             return Ok(());
         };
-        // What was done may have joined all the same: with the lock that is over, the outer transaction is not committed.
+        // The savepoint may have been released anyway. Let `joining` pass the ended hold to the
+        // outer transaction, which then refuses to commit.
         if matches!(error, Error::Overrun { rolled_back: false, .. } | Error::Lost { rolled_back: false, .. })
         {
             joining.outcome = error.kind();
@@ -379,8 +352,8 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     let open = call.frame.take_transaction();
     let joined = open.iter().flat_map(|open| &open.joined).map(Guard::hold);
     let hold = call.guard.hold();
-    let refused = if tx.running().is_some_and(|running| running.behind.get().is_some())
-        && let Some(error) = Box::pin(tx.misled()).await
+    let refused = if tx.running().is_some_and(|running| running.stale_since.get().is_some())
+        && let Some(error) = Box::pin(tx.stale_read_error()).await
     {
         Some(error)
     } else if hold.is_disconnected() || joined.clone().any(|hold| hold.is_disconnected()) {
@@ -388,7 +361,8 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     } else {
         None
     };
-    // What joined is a part of this commit: from here on nobody can take those locks either.
+    // This COMMIT also covers the work of the joined calls, so mark their holds as committing too.
+    // From then on the reaper cannot end them.
     let lost = refused.or_else(|| {
         joined
             .map(|hold| hold.start_joined_commit().map_err(|reason| hold.error(reason)))
@@ -411,11 +385,13 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     Err(Box::pin(failed(call, error)).await)
 }
 
-/// A call that becomes a part of the outer transaction, or may have: also when it is dropped on the way.
+/// Passes a joined call's lock to the outer transaction when dropped, including when the call is
+/// cancelled while releasing its savepoint.
 ///
-/// What was written under the lock is not committed before the outer transaction is: the lock stays until then.
+/// The call's writes are not committed until the outer transaction is, so the lock must be held
+/// until then.
 struct Joining {
-    /// `None` once it is known that nothing has joined.
+    /// `None` if the call's work is known not to be part of the outer transaction.
     call: Option<Call>,
     connection: Option<usize>,
     outcome: &'static str,
@@ -433,12 +409,13 @@ impl Drop for Joining {
                 open.joined.push(guard);
             }
         });
-        // An outer transaction that is not zklock's: its fence row keeps the next holder's transaction waiting.
+        // The guard is still here if zklock did not begin the outer transaction. Release the lock;
+        // the locked fence row makes the next holder's transaction wait.
         drop(guard);
     }
 }
 
-/// Gives the lock back after a BEGIN that failed.
+/// Releases the lock after `begin` has failed, and returns the error.
 pub async fn abandon<R>(call: Call, error: Error) -> Result<R, Error> {
     Err(Box::pin(end(call, error)).await)
 }

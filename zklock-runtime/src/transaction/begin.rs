@@ -1,3 +1,6 @@
+//! Begins a call's own transaction: takes a connection, runs BEGIN, advances the fence rows and
+//! claims the `once` key.
+
 use std::{future::Future, io, pin::pin, sync::Arc, time::Duration};
 
 use sqlx::{ConnectOptions, Pool, pool::PoolConnection};
@@ -6,13 +9,14 @@ use uuid::Uuid;
 
 use super::{
     Tx, TxSpec,
-    database::{Database, Limits},
+    abort::Running,
+    database::{Database, Driver, Limits},
     fence::{CLOSED, Fence, NotReady, Row, Stored},
     once::{self, Claim, Once},
+    rollback,
+    run_to_completion::RunToCompletion,
     session::{self, Phase, Session},
-    stop::Running,
     tables::{Needs, pool_id},
-    unbroken::Unbroken,
 };
 use crate::{
     background::thread::Background,
@@ -20,13 +24,15 @@ use crate::{
     hold::Hold,
 };
 
-/// How long a connection is still waited for that nobody wants any more.
+/// How long a pending `pool.acquire()` is kept running after its caller has gone away.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long a database may take to answer that is asked whether it is there.
-const PROBE: Duration = Duration::from_millis(500);
+/// The time limit for the test connection that checks whether the database is reachable.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Begins, and goes on with that when the caller goes away: a connection on which BEGIN was cut short would give its
-/// next borrower a transaction that nobody ends.
+/// Takes a connection from `pool`, begins a transaction and advances the fence rows.
+///
+/// The work continues if the caller is dropped. If BEGIN were cancelled halfway, the connection
+/// could return to the pool with an open transaction that nothing would end.
 pub(crate) async fn begin<'a, DB: Database>(
     pool: Pool<DB>,
     hold: &Arc<Hold>,
@@ -37,11 +43,11 @@ pub(crate) async fn begin<'a, DB: Database>(
     once: Option<Arc<Once>>,
 ) -> Result<Tx<'a, DB>, Error> {
     let Ok(runtime) = Handle::try_current() else {
-        return Err(failed(hold, "a transaction needs a Tokio runtime, and there is none here"));
+        return Err(failed(hold, "a transaction needs a Tokio runtime; call this function from within one"));
     };
     let (hold, background, fence) = (hold.clone(), background.clone(), fence.clone());
     let work = Begin { pool, hold: hold.clone(), spec, background, fence, grace, once };
-    let begun = Unbroken::new(runtime, |reply| work.run(reply)).await;
+    let begun = RunToCompletion::new(runtime, |reply| work.run(reply)).await;
     begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
 }
 
@@ -52,30 +58,30 @@ struct Begin<DB: Database> {
     background: Arc<Background>,
     fence: Arc<Fence>,
     grace: Duration,
-    /// For a call that happens once.
+    /// The idempotency key to claim, if the call has `once`.
     once: Option<Arc<Once>>,
 }
 
-/// A transaction that has taken its lock by itself, and raised its fence row.
-pub(super) struct Begun<DB: Database> {
+/// An open transaction that has already acquired a transaction lock and advanced its fence row.
+#[derive(Debug)]
+pub struct Begun<DB: Driver> {
     pub(super) connection: PoolConnection<DB>,
     pub(super) writer: Uuid,
-    pub(super) mark: DB::Mark,
-    /// It has inserted the record of `once`.
+    pub(super) identity: DB::Identity,
+    /// Whether the transaction has also inserted the `once` record.
     pub(super) is_claimed: bool,
 }
 
-/// What the caller gets. That it rolls back when it is dropped counts on the way too.
+/// The channel that carries the new transaction to the caller. If the caller is gone, the `Tx` is
+/// dropped in the channel and rolls back.
 type Reply<DB> = Sender<Result<Tx<'static, DB>, Error>>;
 
 impl<DB: Database> Begin<DB> {
     async fn run(self, mut reply: Reply<DB>) {
-        #[cfg(any(feature = "postgres", feature = "mysql"))]
-        let begun = self.hold.take_connection::<Begun<DB>>();
-        #[cfg(not(any(feature = "postgres", feature = "mysql")))]
-        let begun: Option<Begun<DB>> = None;
+        let begun = DB::take_parked(self.hold.attempt());
         let is_claimed = begun.as_ref().map(|begun| begun.is_claimed);
-        let (taken, marked) = begun.map(|begun| (begun.connection, (begun.writer, begun.mark))).unzip();
+        let (taken, identified) =
+            begun.map(|begun| (begun.connection, (begun.writer, begun.identity))).unzip();
         let mut acquire = pin!(async {
             match taken {
                 Some(connection) => Ok(connection),
@@ -104,14 +110,14 @@ impl<DB: Database> Begin<DB> {
                 return;
             }
         };
-        // A transaction that has taken its lock has used them already.
+        // A transaction that acquired its own lock has already located the tables.
         let names = if is_claimed.is_some() {
             Ok(self.fence.tables.of(&self.pool))
         } else {
             let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
             tokio::select! {
                 biased;
-                names = self.fence.tables.locate(&mut *connection, &self.pool, needs) => names.map_err(|error| self.judge(error)),
+                names = self.fence.tables.locate(&mut *connection, &self.pool, needs) => names.map_err(|error| self.to_error(error)),
                 reason = &mut over => Err(self.hold.error(reason)),
             }
         };
@@ -124,11 +130,11 @@ impl<DB: Database> Begin<DB> {
             }
         };
         let table = (!self.spec.unfenced).then(|| names.fence.clone());
-        let running = Running::new(&self.pool, &self.hold, &self.background, table, marked);
+        let running = Running::new(&self.pool, &self.hold, &self.background, table, identified);
         let mut session = Box::new(Session::new(connection, running, &self.hold, self.grace));
         let start = async {
             match is_claimed {
-                Some(is_claimed) => self.go_on(&mut session, &names.once, is_claimed).await,
+                Some(is_claimed) => self.continue_begun(&mut session, &names.once, is_claimed).await,
                 None => self.start(&mut session, &names.once).await,
             }
         };
@@ -136,9 +142,10 @@ impl<DB: Database> Begin<DB> {
             biased;
             begun = start => begun,
             reason = over => {
-                // Whoever waits need not wait for the clean-up, which the lock waits for.
+                // Reply first, so that the caller does not wait for the rollback. The lock is still
+                // held until the rollback has finished.
                 let _ = reply.send(Err(self.hold.error(reason)));
-                return session::clean_up(session).await;
+                return rollback::clean_up(session).await;
             }
         };
         match begun {
@@ -149,32 +156,35 @@ impl<DB: Database> Begin<DB> {
                 let _ = reply.send(Ok(Tx::own(session)));
             }
             Err(error) => {
-                session::clean_up(session).await;
+                rollback::clean_up(session).await;
                 let _ = reply.send(Err(error));
             }
         }
     }
 
-    /// Why the pool has no connection, if it is not that all are in use: while the database is down, a pool tries on and says
-    /// nothing but that it takes long.
+    /// Returns the connection error if the database is unreachable, or `None` if the pool is merely
+    /// exhausted. The pool cannot tell these cases apart: while the database is down, it keeps
+    /// retrying and only reports a timeout.
     async fn unreachable(&self) -> Option<sqlx::Error> {
         if DB::IN_PROCESS {
             return None;
         }
-        match tokio::time::timeout(PROBE, self.pool.connect_options().connect()).await {
+        match tokio::time::timeout(PROBE_TIMEOUT, self.pool.connect_options().connect()).await {
             Ok(Ok(connection)) => {
                 drop(connection);
                 None
             }
             Ok(Err(error)) => Some(error),
-            Err(_) => {
-                Some(sqlx::Error::Io(io::Error::new(io::ErrorKind::TimedOut, "the database does not answer")))
-            }
+            Err(_) => Some(sqlx::Error::Io(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the database did not respond to a connection attempt",
+            ))),
         }
     }
 
-    /// Goes on with the transaction that has taken the lock. It is never begun again: the lock would be gone.
-    async fn go_on(
+    /// Continues a transaction that acquired its own lock. Unlike `start`, this never rolls back
+    /// and retries, because a rollback would release the lock.
+    async fn continue_begun(
         &self,
         session: &mut Session<DB>,
         records: &Arc<str>,
@@ -190,13 +200,13 @@ impl<DB: Database> Begin<DB> {
             let claim = once::claim::<DB>(connection, None, None, records, once).await;
             claim
                 .and_then(|claim| claim.ok_or(sqlx::Error::RowNotFound))
-                .map_err(|error| self.judge(error))?
+                .map_err(|error| self.to_error(error))?
         };
         session.claim = Some(claim);
         Ok(())
     }
 
-    /// BEGIN and the first statement.
+    /// Runs BEGIN and the first statements, and retries after a conflict or a missing table or row.
     async fn start(&self, session: &mut Session<DB>, records: &Arc<str>) -> Result<(), Error> {
         let running = session.running().clone();
         if DB::ONE_WRITER {
@@ -205,7 +215,7 @@ impl<DB: Database> Begin<DB> {
         let mut changed = 0;
         let mut conflicts = 0;
         loop {
-            // The lock may have gone while the connection was waited for.
+            // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
             session.enter(Phase::Busy);
             for row in running.rows() {
@@ -213,16 +223,18 @@ impl<DB: Database> Begin<DB> {
                 ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
                 self.hold.check().map_err(|reason| self.hold.error(reason))?;
             }
-            let began = DB::begin(session.connection()?, &running.mark, self.limits()).await;
-            began.map_err(|error| self.judge(error))?;
+            let began = DB::begin(session.connection()?, &running.identity, self.limits()).await;
+            began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
             match self.first_statements(session, &running, records).await {
                 Ok(None) => return Ok(()),
                 Ok(Some((hold, row))) => {
-                    // Two looks that contradict the refusal are taken for what they may be, and not for ever.
+                    // The fence row was not advanced, so read it to learn why. If the row is
+                    // missing or would accept our token now, it changed in between: retry, at most
+                    // 3 times.
                     changed += 1;
                     self.undo(session).await?;
-                    let stored = DB::look(session.connection()?, &row.table, &row.key).await;
+                    let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
                     let stored = stored.map_err(|error| failed(&self.hold, error))?;
                     if stored.is_none() {
                         self.fence.forget(&self.pool, row);
@@ -234,30 +246,33 @@ impl<DB: Database> Begin<DB> {
                     self.undo(session).await?;
                     self.create_once_table(session, records).await?;
                 }
-                // Dropped since it was last seen.
+                // The fence table was dropped after `prepare` saw it. Forget its rows, so that the
+                // next iteration creates them again.
                 Err(error) if DB::is_missing_table(&error) && running.row.is_some() && changed < 3 => {
                     changed += 1;
                     self.undo(session).await?;
                     running.rows().for_each(|row| self.fence.forget(&self.pool, row));
                 }
-                // Of two that want the row at the strict levels of isolation, one is told to try again.
-                Err(error) if DB::is_conflict(&error) && conflicts < CONFLICTS => {
+                // At REPEATABLE READ and SERIALIZABLE, the database fails one of two transactions
+                // that write the same row. The body has not run yet, so it is safe to retry.
+                Err(error) if DB::is_conflict(&error) && conflicts < MAX_CONFLICTS => {
                     self.undo(session).await?;
                     conflicts += 1;
                     let pause = pause(conflicts);
                     tracing::warn!(
                         target: "zklock", path = %self.hold.path(), %error, conflicts, ?pause,
-                        "the row of the fence, or of `once`, is in dispute; the transaction is begun again"
+                        "another transaction conflicted on the fence row or the `once` record; retrying \
+                         BEGIN"
                     );
                     tokio::time::sleep(pause).await;
                 }
-                Err(error) => return Err(self.judge(error)),
+                Err(error) => return Err(self.to_error(error)),
             }
         }
     }
 
-    /// Raises the fence rows, if there are some, and claims the key of a call that happens once. `Some` with the first row that is
-    /// not to be raised by us, and the hold on its path.
+    /// Advances the fence rows, if the transaction is fenced, and claims the `once` key, if there
+    /// is one. If a fence row rejects our token, returns that row and the hold on its path.
     async fn first_statements<'r>(
         &'r self,
         session: &mut Session<DB>,
@@ -265,59 +280,61 @@ impl<DB: Database> Begin<DB> {
         records: &Arc<str>,
     ) -> sqlx::Result<Option<(&'r Arc<Hold>, &'r Row)>> {
         let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
-        let mark = &running.mark;
+        let identity = &running.identity;
         let mut rows = self.hold.parts().iter().zip(running.rows());
         let first = rows.next();
         let row = first.map(|(_, row)| row);
-        let is_raised = if let Some(once) = &self.once {
-            let claim = once::claim::<DB>(connection, Some(mark), row, records, once).await?;
+        let is_advanced = if let Some(once) = &self.once {
+            let claim = once::claim::<DB>(connection, Some(identity), row, records, once).await?;
             let is_claimed = claim.is_some();
             session.claim = claim;
             is_claimed
         } else if let Some(row) = row {
-            DB::raise(connection, Some(mark), row).await?
+            DB::advance(connection, Some(identity), row).await?
         } else {
-            DB::identify(connection, mark).await?;
+            DB::identify(connection, identity).await?;
             true
         };
-        if !is_raised {
-            // Without a fence there is nothing that could refuse.
+        if !is_advanced {
+            // Only a fence row can reject the transaction, so `first` is always `Some` here.
             return first.map(Some).ok_or(sqlx::Error::RowNotFound);
         }
         for (hold, row) in rows {
             let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
-            if !DB::raise_another(connection, mark, row).await? {
+            if !DB::advance_another(connection, identity, row).await? {
                 return Ok(Some((hold, row)));
             }
         }
         Ok(None)
     }
 
-    /// Outside of a transaction.
+    /// Creates the `zklock_once` table. No transaction may be open on the session.
     async fn create_once_table(&self, session: &mut Session<DB>, table: &str) -> Result<(), Error> {
         if !self.fence.migrates() {
             return Err(once::no_table::<DB>(&self.hold, None));
         }
         match DB::create_once_table(session.connection()?, table).await {
             Err(error) if DB::is_forbidden(&error) => Err(once::no_table::<DB>(&self.hold, Some(&error))),
-            // Two that create it at once may both fail on the server's own catalogue: the next claim tells.
+            // Two processes that create the table concurrently can both fail on a conflict in the
+            // system catalog. The next claim shows whether the table exists.
             Ok(()) | Err(sqlx::Error::Database(_)) => Ok(()),
             Err(error) => Err(failed(&self.hold, error)),
         }
     }
 
-    /// Rolls back, with the connection kept for the next try.
+    /// Rolls back, and keeps the connection for the next attempt.
     async fn undo(&self, session: &mut Session<DB>) -> Result<(), Error> {
-        // Else the next try would take a repeat for a call inside of itself.
+        // Drop the claim. Otherwise the next attempt would find the key still in flight on this
+        // connection, and mistake a repeat for a nested call.
         session.claim = None;
         let running = session.running().clone();
         let connection = session.connection()?;
         let undone = async {
-            DB::let_run(connection).await?;
+            DB::clear_interrupt(connection).await?;
             DB::roll_back(connection).await
         };
         undone.await.map_err(|error| failed(&self.hold, error))?;
-        let restored = DB::restore(session.connection()?, &running.mark).await;
+        let restored = DB::restore(session.connection()?, &running.identity).await;
         restored.map_err(|error| failed(&self.hold, error))
     }
 
@@ -330,8 +347,9 @@ impl<DB: Database> Begin<DB> {
         }
     }
 
-    /// A statement that failed because the time was up is told as that.
-    fn judge(&self, error: sqlx::Error) -> Error {
+    /// Converts a failed statement's error. If the lock has timed out or was lost, that is the
+    /// likely cause, so it is reported instead.
+    fn to_error(&self, error: sqlx::Error) -> Error {
         match self.hold.check() {
             Ok(()) => failed(&self.hold, error),
             Err(reason) => self.hold.error(reason),
@@ -339,27 +357,42 @@ impl<DB: Database> Begin<DB> {
     }
 }
 
-/// Waits a moment longer for a connection that nobody wants any more: a pool that is left while it looks at an idle
-/// connection closes it, which is a waste, and the end of a database in memory.
+/// Keeps polling `acquire` for up to `LINGER` after its caller has gone away.
+///
+/// If `acquire` is dropped while the pool is testing an idle connection, the pool closes that
+/// connection. That wastes a connection, and it can destroy an in-memory SQLite database.
 pub(super) async fn linger(acquire: impl Future) {
     drop(tokio::time::timeout(LINGER, acquire).await);
 }
 
-/// How often a transaction is begun again that had to give way: some seconds.
-const CONFLICTS: u32 = 12;
+/// How many times BEGIN is retried after a serialization failure or deadlock. The pauses add up to
+/// a few seconds.
+const MAX_CONFLICTS: u32 = 12;
 
-/// Half of it by chance, so that two that gave way to each other do not meet again.
+/// Returns an exponential backoff with 50 % jitter, so that two conflicting transactions do not
+/// retry at the same moment.
 fn pause(conflicts: u32) -> Duration {
     let longest = 5_000_u64 << conflicts.min(7);
     let chance = u64::from(Uuid::new_v4().as_fields().0);
     Duration::from_micros(longest / 2 + chance % (longest / 2))
 }
 
-/// What a row that was not raised means. `Ok` when it is to be tried again.
-pub(crate) fn refused(hold: &Hold, row: &Row, stored: Option<&Stored>, enough: bool) -> Result<(), Error> {
+/// Decides what to do about a fence row that was not advanced, given its `stored` contents. Returns
+/// `Ok` if the caller should retry, and otherwise the error to report.
+pub(crate) fn refused(
+    hold: &Hold,
+    row: &Row,
+    stored: Option<&Stored>,
+    is_last_try: bool,
+) -> Result<(), Error> {
     let path = hold.path().clone();
     match stored {
-        None if enough => Err(failed(hold, "the fence row is deleted again and again")),
+        None if is_last_try => Err(failed(
+            hold,
+            "the fence row was deleted repeatedly while the \
+                                                 transaction was beginning; check what else deletes from \
+                                                 `zklock_fence`",
+        )),
         None => Ok(()),
         Some(stored) if stored.ensemble != row.ensemble => Err(Error::ForeignFence {
             path,
@@ -368,23 +401,23 @@ pub(crate) fn refused(hold: &Hold, row: &Row, stored: Option<&Stored>, enough: b
         }),
         Some(stored) if stored.token == CLOSED => Err(Error::ForeignFence {
             path,
-            theirs: "(the one that has adopted all rows)".to_owned(),
+            theirs: "(the ensemble that adopted all fence rows)".to_owned(),
             ours: hold.token().ensemble().to_string(),
         }),
-        Some(stored) if row.may_follow(stored) && !enough => Ok(()),
+        Some(stored) if row.may_follow(stored) && !is_last_try => Ok(()),
         Some(_) => Err(Error::Fenced { path }),
     }
 }
 
 pub(crate) fn not_ready<DB: Database>(hold: &Hold, error: NotReady) -> Error {
     match error {
-        // Not of the database's making, and no better the next time.
+        // A missing table is a configuration error, because retrying the call would not help.
         NotReady::NoTable(why) => {
             let why = why.map(|error| format!(" and may not be created ({error})")).unwrap_or_default();
             Error::Config {
                 reason: format!(
-                    "the table `zklock_fence` is missing{why}, so the transaction under lock \"{}\" was not begun; \
-                     create it once with: {}",
+                    "the table `zklock_fence` is missing{why}, so the transaction under lock \"{}\" did \
+                     not start; create it once with: {}",
                     hold.path(),
                     DB::FENCE_TABLE
                 ),

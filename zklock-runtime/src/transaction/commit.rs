@@ -1,3 +1,5 @@
+//! Checks that a transaction may commit, sends COMMIT, and reports the outcome.
+
 use std::{fmt, future::Future, pin::pin, sync::Arc, time::Duration};
 
 use sqlx_core::transaction::TransactionManager;
@@ -5,11 +7,12 @@ use tokio::sync::oneshot;
 
 use super::{
     database::{Database, GUARD, Verdict},
-    once::{Claim, Ending},
-    resolve,
-    session::{self, Phase, Session},
-    standing::{Standing, is_late, standing},
-    unbroken::Unbroken,
+    lost_commit,
+    once::{Claim, PendingResult},
+    rollback,
+    run_to_completion::RunToCompletion,
+    savepoint::{SavepointState, is_stale_reply, probe_savepoint},
+    session::{Phase, Session},
 };
 use crate::{
     background::{clock::Tick, thread::Background},
@@ -17,8 +20,11 @@ use crate::{
     hold::Hold,
 };
 
-/// Waits until the connections to the lock servers are back: no COMMIT starts before. Like a body that has more to do, it
-/// outlasts a short disconnect, and is stopped when a lock that the COMMIT needs is lost. Cancel-safe.
+/// Waits until every lock that the COMMIT depends on is connected to its store again. COMMIT must
+/// not start before that.
+///
+/// Like a running body, this wait survives a short disconnect, and fails when one of the locks is
+/// lost. It is cancel-safe.
 pub(crate) async fn reconnected(hold: &Arc<Hold>, background: &Background) -> Result<(), Error> {
     let needed = hold.under_commit();
     if let Some(error) = loss(&needed) {
@@ -26,60 +32,63 @@ pub(crate) async fn reconnected(hold: &Arc<Hold>, background: &Background) -> Re
     }
     tracing::warn!(
         target: "zklock", path = %hold.path(),
-        "disconnected from the lock server: the COMMIT waits until it is back, for as long as the lock is held"
+        "disconnected from the lock store; COMMIT waits until the connection is back or the lock is lost"
     );
     while needed.iter().any(|hold| hold.is_disconnected()) {
-        // Not past a limit: the database ends the transaction by itself soon after that.
+        // Wake up no later than the earliest deadline, because the database ends the transaction by
+        // itself soon after that.
         let limit = earliest(&needed);
-        background.sleep_until(limit.min(background.clock().now() + RECONNECTED)).await;
+        background.sleep_until(limit.min(background.clock().now() + RECONNECT_POLL_INTERVAL)).await;
         let loss = needed.iter().find_map(|hold| Some((hold, hold.loss()?)));
         if let Some((hold, reason)) = loss {
-            // The body has kept within the limit.
-            let is_late = reason == LostReason::Overrun;
-            return Err(hold.error(if is_late { LostReason::Disconnected } else { reason }));
+            // The body finished in time, so a missed deadline is the disconnect's fault and is not
+            // reported as an overrun.
+            let is_overrun = reason == LostReason::Overrun;
+            return Err(hold.error(if is_overrun { LostReason::Disconnected } else { reason }));
         }
     }
     Ok(())
 }
 
-/// How often it is looked whether a connection is back.
-const RECONNECTED: Duration = Duration::from_millis(5);
+/// How often `reconnected` checks whether the store's connection is back.
+const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Commits, and goes on with that when the caller goes away: from the moment that COMMIT is sent, only its answer
-/// counts.
+/// Commits the transaction. The work continues if the caller is dropped, because once COMMIT has
+/// been sent, only the database decides the outcome.
 pub(crate) async fn commit<DB: Database>(session: Box<Session<DB>>) -> Result<(), Error> {
     let hold = session.hold().clone();
     if let Err(reason) = hold.start_commit() {
-        let undone = session::roll_back(session).await;
+        let undone = rollback::roll_back(session).await;
         return Err(hold.error(reason).with_rolled_back(undone));
     }
     let runtime = session.handle().clone();
-    let answer = Unbroken::new(runtime, |reply| run(session, reply)).await;
-    answer.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
+    let response = RunToCompletion::new(runtime, |reply| run(session, reply)).await;
+    response.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
 }
 
 async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender<Result<(), Error>>) {
     let hold = session.hold().clone();
     let needed = hold.under_commit();
-    // One timer for both.
+    // The check before COMMIT and the COMMIT itself share this timer.
     let mut lapse = pin!(lapse(&needed));
     match check(&mut session, &needed, lapse.as_mut()).await {
         Ok(()) => {}
         Err(Failed::Known(error)) => {
-            let undone = session::roll_back(session).await;
+            let undone = rollback::roll_back(session).await;
             let _ = reply.send(Err(after_rollback::<DB>(error, undone)));
             return;
         }
         Err(Failed::Cut(source)) => {
-            // At depth zero the driver has rolled back the whole, as it does when a BEGIN inside is cut off: what the body
-            // wrote after that took effect by itself.
+            // A depth of zero means that sqlx has rolled back the whole transaction, which it does
+            // when a nested BEGIN is cancelled. Anything that the body wrote afterwards was
+            // autocommitted.
             let is_counted = session
                 .connection()
                 .is_ok_and(|connection| DB::TransactionManager::get_transaction_depth(connection) > 0);
             session.cut();
-            let verdict = resolve::resolve(session.running()).await;
+            let verdict = lost_commit::resolve(session.running()).await;
             let error = match verdict {
-                // Undone as a whole, and nothing can have followed it.
+                // The whole transaction was rolled back, and no statement can have run outside it.
                 Some(Verdict::NotCommitted) if is_counted && !DB::ENDS_SILENTLY => {
                     not_committed(&hold, source)
                 }
@@ -88,7 +97,8 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             if verdict.is_some() {
                 session.conclude();
             }
-            // First: this COMMIT must not keep from being stopped what the caller goes on with.
+            // Drop the session before replying. That marks this COMMIT as finished; while it counts
+            // as running, the reaper could not stop the caller's next work.
             drop(session);
             let _ = reply.send(Err(error));
             return;
@@ -102,12 +112,12 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             return;
         }
     };
-    let answer = tokio::select! {
+    let response = tokio::select! {
         biased;
-        answer = DB::TransactionManager::commit(connection) => answer.map_err(Cut::Failed),
+        response = DB::TransactionManager::commit(connection) => response.map_err(Cut::Failed),
         () = async { lapse.await; tokio::time::sleep(grace).await } => Err(Cut::Late),
     };
-    match answer {
+    match response {
         Ok(()) => {
             let reusable = session.conclude();
             let _ = reply.send(Ok(()));
@@ -116,7 +126,7 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             }
         }
         Err(Cut::Failed(error)) if DB::is_refusal(&error) => {
-            let undone = session::roll_back(session).await;
+            let undone = rollback::roll_back(session).await;
             let _ = reply.send(Err(after_rollback::<DB>(not_committed(&hold, error), undone)));
         }
         Err(cut) => {
@@ -124,9 +134,10 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
                 Cut::Failed(error) => Cause::new(error),
                 Cut::Late => Cause::new("the database did not answer in time"),
             };
-            // No further byte goes to the server: what it has decides.
+            // Close the connection, so that the outcome depends only on what the server has already
+            // received.
             session.cut();
-            let verdict = resolve::resolve(session.running()).await;
+            let verdict = lost_commit::resolve(session.running()).await;
             let path = hold.path().clone();
             let outcome = match verdict {
                 Some(Verdict::Committed) => Ok(()),
@@ -147,77 +158,83 @@ enum Cut {
     Late,
 }
 
-/// Why COMMIT is not sent.
+/// The reason why COMMIT was not sent.
 enum Failed {
     Known(Error),
-    /// The link, or the time, ended before it was known what the transaction had come to.
+    /// The connection failed or the time ran out, so the state of the transaction is unknown.
     Cut(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// Whether COMMIT may be sent: the transaction is the one that was begun, and each lock is held that it `needs`.
+/// Checks that COMMIT may be sent: the open transaction is still the one that zklock began, and
+/// every lock in `needs` is still held.
 async fn check<DB: Database>(
     session: &mut Session<DB>,
     needs: &[Arc<Hold>],
     lapse: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
     let hold = session.hold().clone();
-    let ending = session.claim.as_mut().and_then(Claim::ending);
+    let pending_result = session.claim.as_mut().and_then(Claim::pending_result);
     let connection = session.connection().map_err(Failed::Known)?;
     let checked = tokio::select! {
         biased;
-        checked = release::<DB>(connection, &hold, remaining(needs), ending.as_ref()) => checked,
+        checked = release::<DB>(connection, &hold, remaining(needs), pending_result.as_ref()) => checked,
         () = lapse => Err(Failed::Cut("the database did not answer in time".into())),
     };
     match checked {
         Ok(_) => session.enter(Phase::Certain),
-        // What may stand must be told, whatever became of the lock.
+        // Some writes may have been committed. The caller must learn that, even if the lock was
+        // lost too.
         Err(Failed::Known(error @ Error::TransactionEnded { .. })) => return Err(Failed::Known(error)),
         Err(_) => {}
     }
-    // Right before COMMIT, by the clock: the process may have been stopped for any time, and must then write no
-    // further.
+    // Check the leases against the clock as the last step before COMMIT. The process may have been
+    // paused for any length of time, and must not commit with an expired lock.
     if let Some(error) = loss(needs) {
         return Err(Failed::Known(error));
     }
     checked?.map_err(|error| Failed::Known(not_committed(&hold, error)))
 }
 
-/// The inner result tells whether `ending` was noted.
+/// Releases the guard savepoint, and stores the pending `once` result if there is one. The inner
+/// result is the outcome of storing that result.
 async fn release<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Hold,
     remaining: Option<Duration>,
-    ending: Option<&Ending>,
+    pending_result: Option<&PendingResult>,
 ) -> Result<sqlx::Result<()>, Failed> {
     if !DB::UNDOES_ALL && DB::TransactionManager::get_transaction_depth(connection) > 1 {
-        // The rollback needs our savepoint to find out whether tables keep something.
-        return Err(Failed::Known(not_committed(hold, Swallowed::Depth)));
+        // The body left a nested transaction open. Fail before releasing the guard savepoint,
+        // because the rollback needs it to detect writes to non-transactional tables.
+        return Err(Failed::Known(not_committed(hold, IgnoredFailure::Depth)));
     }
-    let noted = loop {
-        let released = match ending {
-            Some(ending) => DB::release_guard_and_note(connection, remaining, ending).await,
+    let stored = loop {
+        let released = match pending_result {
+            Some(pending_result) => DB::release_guard_and_store(connection, remaining, pending_result).await,
             None => DB::release_guard(connection, remaining).await.map(Ok),
         };
         let error = match released {
-            Ok(noted) => break noted,
-            Err(error) if is_late::<DB>(&error, GUARD) => continue,
+            Ok(stored) => break stored,
+            Err(error) if is_stale_reply::<DB>(&error, GUARD) => continue,
             Err(error) => error,
         };
-        return Err(match standing::<DB>(connection, GUARD, Some(&error)).await {
-            Standing::Intact => Failed::Known(undone::<DB>(connection, hold, Swallowed::Error(error)).await),
-            Standing::Gone => Failed::Known(ended(hold, error)),
-            Standing::Unknown => Failed::Cut(error.into()),
+        return Err(match probe_savepoint::<DB>(connection, GUARD, Some(&error)).await {
+            SavepointState::Intact => {
+                Failed::Known(undone::<DB>(connection, hold, IgnoredFailure::Error(error)).await)
+            }
+            SavepointState::Gone => Failed::Known(ended(hold, error)),
+            SavepointState::Unknown => Failed::Cut(error.into()),
         });
     };
-    // Only now has the driver seen to all that it was told before. At any other depth COMMIT would be a mere
-    // RELEASE, or nothing at all, and the driver would call it a success.
+    // sqlx has now run all queued rollbacks, so its depth is accurate. At any depth but 1, its
+    // `commit` would only release a savepoint or do nothing, and still report success.
     match DB::TransactionManager::get_transaction_depth(connection) {
-        1 => Ok(noted),
-        _ => Err(Failed::Known(not_committed(hold, Swallowed::Depth))),
+        1 => Ok(stored),
+        _ => Err(Failed::Known(not_committed(hold, IgnoredFailure::Depth))),
     }
 }
 
-/// The time until the earliest deadline, if there is one.
+/// Returns the time until the earliest deadline of `holds`, or `None` if none has a deadline.
 fn remaining(holds: &[Arc<Hold>]) -> Option<Duration> {
     holds.iter().filter_map(|hold| hold.remaining()).min()
 }
@@ -226,17 +243,18 @@ fn earliest(holds: &[Arc<Hold>]) -> Tick {
     holds.iter().map(|hold| hold.deadline()).min().unwrap_or(Tick::NEVER)
 }
 
-/// What to tell when one of the locks is not ours any more, by what the clocks say.
+/// Returns the error for the first of `holds` that has been lost or has passed its deadline.
 fn loss(holds: &[Arc<Hold>]) -> Option<Error> {
     holds.iter().find_map(|hold| hold.loss().map(|reason| hold.error(reason)))
 }
 
-/// Resolves when one of the locks is not ours any more. Nobody tells, since nobody can take a hold that commits.
+/// Resolves when one of `holds` is lost or passes its deadline. This has to poll, because the
+/// reaper does not end a committing hold and so sends no notification.
 async fn lapse(holds: &[Arc<Hold>]) {
-    const LOOK: Duration = Duration::from_millis(500);
+    const POLL_INTERVAL: Duration = Duration::from_millis(500);
     while loss(holds).is_none() {
-        let deadline = remaining(holds).unwrap_or(LOOK);
-        tokio::time::sleep(deadline.clamp(Duration::from_millis(1), LOOK)).await;
+        let deadline = remaining(holds).unwrap_or(POLL_INTERVAL);
+        tokio::time::sleep(deadline.clamp(Duration::from_millis(1), POLL_INTERVAL)).await;
     }
 }
 
@@ -247,12 +265,15 @@ pub(crate) fn not_committed(
     Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::new(source) }
 }
 
-/// Adds to an error what the rollback has shown. Where tables may be without transactions, not to commit is not enough.
+/// Records in `error` whether the rollback undid everything. On a database with non-transactional
+/// tables (MySQL), writes may persist without a commit, so an unconfirmed rollback adds a warning
+/// about that.
 pub(crate) fn after_rollback<DB: Database>(error: Error, is_undone: bool) -> Error {
     if is_undone || DB::UNDOES_ALL { error.with_rolled_back(is_undone) } else { error.with_more_standing() }
 }
 
-/// As [`not_committed`], right after a rollback to where the body began: with what that says has been left.
+/// Builds the [`not_committed`] error right after a rollback to the savepoint before the body. The
+/// error includes a warning if the server reports that some writes could not be undone.
 pub(crate) async fn undone<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Hold,
@@ -273,26 +294,30 @@ fn unknown(hold: &Hold, source: impl Into<Box<dyn std::error::Error + Send + Syn
     Error::CommitUnknown { path: hold.path().clone(), source: Cause::new(source) }
 }
 
-/// A body that returned as if all was well, in a transaction of which that is not true.
+/// The reason why a transaction cannot commit although its body returned success.
 #[derive(Debug)]
-pub(crate) enum Swallowed {
+pub(crate) enum IgnoredFailure {
     Error(sqlx::Error),
     Depth,
 }
 
-impl fmt::Display for Swallowed {
+impl fmt::Display for IgnoredFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Error(error) => write!(
                 f,
-                "a statement failed, its error was not passed on, and the database refuses what follows ({error})"
+                "a statement failed and the body ignored its error, so the database rejects the rest of \
+                 the transaction; return such errors from the body ({error})"
             ),
-            Self::Depth => f.write_str("a transaction begun inside of it was neither committed nor dropped"),
+            Self::Depth => f.write_str(
+                "the body began a nested transaction that was neither committed nor \
+                                        dropped",
+            ),
         }
     }
 }
 
-impl std::error::Error for Swallowed {
+impl std::error::Error for IgnoredFailure {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
             Self::Error(error) => Some(error),

@@ -1,3 +1,5 @@
+//! The `Driver` trait that each dialect implements, and helpers for sqlx's nested transactions.
+
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use sqlx::{Connection, Transaction};
@@ -6,57 +8,66 @@ use uuid::Uuid;
 
 use super::{
     Isolation,
+    begin::Begun,
     fence::{FenceTable, Row},
     once::Records,
     tables::Found,
 };
 
-/// The options that a pool of `DB` connects with.
+/// The connect options of a `DB` pool.
 pub(crate) type Options<DB> = <<DB as sqlx::Database>::Connection as Connection>::Options;
 
-/// Whether a statement may still run: asked from the database's own thread.
+/// A callback that returns whether a statement may keep running. SQLite calls it from its worker
+/// thread.
 pub(crate) type MayRun = Arc<dyn Fn() -> bool + Send + Sync>;
 
-/// The savepoint of ours that stands from BEGIN until right before COMMIT. That it can be released shows that the
-/// transaction is still the one that was begun.
+/// The name of the guard savepoint, which is set after BEGIN and released just before COMMIT. A
+/// successful release proves that neither the body nor the server ended the transaction in between.
 pub(crate) const GUARD: &str = "zklock_guard";
 
-/// A database that zklock can run a transaction on: `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, each with the feature
-/// `postgres`, `mysql` or `sqlite`. Nobody else can implement it.
+/// A database on which zklock can run a transaction: `sqlx::Postgres`, `sqlx::MySql` or
+/// `sqlx::Sqlite`, with the feature `postgres`, `mysql` or `sqlite`. This trait is sealed.
 pub trait Database: Driver + FenceTable + Records {}
 
 impl<DB: Driver + FenceTable + Records> Database for DB {}
 
-/// What each database does in its own way; all that they share stands elsewhere. Errors are the driver's own, for the
-/// caller to judge.
+/// The transaction operations that differ between databases. Methods return plain sqlx errors,
+/// which the shared code classifies with the `is_*` methods.
 pub trait Driver: sqlx::Database {
-    /// Finds one transaction again from another connection.
-    type Mark: fmt::Debug + Send + Sync + 'static;
+    /// The data needed to find a transaction from another connection, in order to abort it or look
+    /// up its outcome.
+    type Identity: fmt::Debug + Send + Sync + 'static;
 
     /// The SQL that creates the fence table.
     const FENCE_TABLE: &'static str;
 
-    /// Whether the driver's count of open levels is right at any time, or only after [`settle`](Self::settle).
-    const COUNTS_AT_ONCE: bool = true;
+    /// Whether sqlx's transaction depth is always accurate. If not, it is accurate only after
+    /// [`settle`](Self::settle).
+    const DEPTH_IS_CURRENT: bool = true;
 
-    /// Whether the database lives in this process: its driver itself undoes a BEGIN that nobody waits for, a stop from
-    /// outside only tells the connection's owner, and the last connection closed may be the end of the data.
+    /// Whether the database runs in this process, as SQLite does. In that case sqlx itself rolls
+    /// back a cancelled BEGIN, an abort can only signal the connection's owner, and closing the
+    /// last connection can destroy an in-memory database.
     const IN_PROCESS: bool = false;
 
-    /// Whether a statement that fails, or DDL, may end the transaction, so that those after it take effect one by one.
+    /// Whether a failed statement or DDL can end the transaction, so that later statements are
+    /// autocommitted.
     const ENDS_SILENTLY: bool = true;
 
-    /// Whether a table can be created in a transaction that goes on, and is undone with it.
-    const CREATES_WITHIN: bool = false;
+    /// Whether `CREATE TABLE` can run inside a transaction without committing it, and is rolled
+    /// back with it.
+    const TRANSACTIONAL_DDL: bool = false;
 
-    /// Whether there is one writing transaction at a time: a second one of the same task would wait for the first, which
-    /// waits for it.
+    /// Whether the database allows only one write transaction at a time. A nested second
+    /// transaction would then deadlock with the outer one.
     const ONE_WRITER: bool = false;
 
-    /// Whether a rollback undoes all that was written. Else [`has_undone_all`](Self::has_undone_all) tells.
+    /// Whether a rollback always undoes every write. If not, call
+    /// [`has_undone_all`](Self::has_undone_all) after the rollback.
     const UNDOES_ALL: bool = true;
 
-    /// Where our tables are along `search_path`, or along that of the connection. `None` where they have only their short names.
+    /// Finds the schemas of zklock's tables along `search_path`, or along the connection's own
+    /// search path if that is `None`. Returns `None` on databases that have no search path.
     fn find_tables(
         connection: &mut Self::Connection,
         search_path: Option<&str>,
@@ -65,211 +76,245 @@ pub trait Driver: sqlx::Database {
         async { Ok(None) }
     }
 
-    /// Whether the search path was set since the login.
-    fn looks_elsewhere(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<bool>> + Send {
+    /// Returns whether the connection's search path has been changed since login.
+    fn has_custom_search_path(
+        connection: &mut Self::Connection,
+    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
         let _ = connection;
         async { Ok(false) }
     }
 
-    /// A mark for a transaction that is about to begin.
-    fn mark(writer: Uuid, may_run: MayRun) -> Self::Mark;
+    /// Creates the identity of a transaction that is about to begin.
+    fn identity(writer: Uuid, may_run: MayRun) -> Self::Identity;
 
-    /// BEGIN with limits, isolation and our savepoint. When it fails, or is dropped, the connection is good for
-    /// nothing but to be closed.
+    /// Takes the open transaction that acquired the grant `attempt` as a transaction lock. Returns
+    /// `None` if the grant came from the queue, or if the transaction has already been taken.
+    fn take_parked(attempt: Uuid) -> Option<Begun<Self>> {
+        let _ = attempt;
+        None
+    }
+
+    /// Runs BEGIN, applies the time limits and isolation level, and sets the guard savepoint. If
+    /// this fails or is cancelled, the connection must be closed.
     fn begin(
         connection: &mut Self::Connection,
-        mark: &Self::Mark,
+        identity: &Self::Identity,
         limits: Limits,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// The first statement: raises the fence row. False when it is not to be raised by us. `None` for a mark in a
-    /// transaction that is not ours to find again.
-    fn raise(
+    /// Advances the fence row as the transaction's first statement. Returns `false` if the row is
+    /// missing or rejects our token. `identity` is `None` in a joined transaction, which zklock
+    /// never aborts from another connection.
+    fn advance(
         connection: &mut Self::Connection,
-        mark: Option<&Self::Mark>,
+        identity: Option<&Self::Identity>,
         row: &Row,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// The same for a further row of that transaction.
-    fn raise_another(
+    /// Advances an additional fence row, for a call that locks several paths. Returns `false` if
+    /// the row is missing or rejects our token.
+    fn advance_another(
         connection: &mut Self::Connection,
-        mark: &Self::Mark,
+        identity: &Self::Identity,
         row: &Row,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send {
-        Self::raise(connection, Some(mark), row)
+        Self::advance(connection, Some(identity), row)
     }
 
-    /// The same in a transaction of the caller's, which may have read before, and with what that one sees. `None` when the row
-    /// is not to be raised by us.
-    fn raise_within(
+    /// Advances the fence row in a joined transaction, and returns whether that transaction's
+    /// snapshot includes the previous holder's commit. Returns `None` if the row is missing or
+    /// rejects our token.
+    fn advance_joined(
         connection: &mut Self::Connection,
         row: &Row,
-    ) -> impl Future<Output = sqlx::Result<Option<Sight>>> + Send {
-        async { Ok(Self::raise(connection, None, row).await?.then_some(Sight::Current)) }
+    ) -> impl Future<Output = sqlx::Result<Option<Visibility>>> + Send {
+        async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
     }
 
-    /// Whether something was read since that may be older than the lock.
+    /// Returns whether the transaction may have read from its stale snapshot after the counters
+    /// `since` were taken.
     fn has_read(
         connection: &mut Self::Connection,
-        since: Reads,
+        since: ReadCounters,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send {
         let _ = (connection, since);
         async { Ok(false) }
     }
 
-    /// The first statement where there is no fence: notes what the mark needs.
+    /// Runs the first statement of an unfenced transaction, which only fills in `identity`.
     fn identify(
         connection: &mut Self::Connection,
-        mark: &Self::Mark,
+        identity: &Self::Identity,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Releases our savepoint, the step before COMMIT. Fails when the transaction is not the one that was begun.
+    /// Releases the guard savepoint, as the last step before COMMIT. Fails if the open transaction
+    /// is not the one that zklock began.
     ///
-    /// A round trip of its own: were COMMIT in the same message and its answer lost, a transaction that the body had
-    /// committed by itself would look just like one that we have committed.
+    /// This is a separate round trip. If COMMIT were in the same message and the reply were lost, a
+    /// COMMIT issued by the body would be indistinguishable from ours.
     fn release_guard(
         connection: &mut Self::Connection,
         remaining: Option<Duration>,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Returns to a savepoint, which also brings a transaction back that has failed since.
+    /// Runs `ROLLBACK TO SAVEPOINT`, which also recovers a transaction that failed after the
+    /// savepoint was set.
     fn return_to(
         connection: &mut Self::Connection,
         savepoint: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// There is no savepoint of this name, or no transaction that one could be in. With an empty name, whatever the name.
+    /// Returns whether `error` says that `savepoint` does not exist, or that no transaction is
+    /// open. An empty name matches any savepoint.
     fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool;
 
-    /// Tells a statement that runs in this process to stop, where there is such a thing.
-    fn interrupt(mark: &Self::Mark) {
-        let _ = mark;
+    /// Interrupts the running statement of an in-process database. Does nothing on other databases.
+    fn interrupt(identity: &Self::Identity) {
+        let _ = identity;
     }
 
-    /// From here on nothing is stopped that runs on the connection.
-    fn let_run(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
+    /// Removes the connection's interrupt handler, so that later statements such as ROLLBACK run to
+    /// completion.
+    fn clear_interrupt(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
         let _ = connection;
         async { Ok(()) }
     }
 
-    /// Ends the statement that runs in the transaction from a connection of its own, and not the transaction. What is
-    /// told so may come to an end by itself first: the connection is then good for its owner only.
-    fn cancel(options: &Options<Self>, mark: &Self::Mark) -> impl Future<Output = sqlx::Result<()>> + Send {
-        let _ = (options, mark);
+    /// Cancels the transaction's running statement from a separate connection, and leaves the
+    /// transaction open. The cancellation may arrive late and hit another statement, so the
+    /// transaction's connection must not return to the pool afterwards.
+    fn cancel(
+        options: &Options<Self>,
+        identity: &Self::Identity,
+    ) -> impl Future<Output = sqlx::Result<()>> + Send {
+        let _ = (options, identity);
         async { Ok(()) }
     }
 
-    /// Waits until all that was queued on the connection is done.
+    /// Waits until the connection has processed all queued commands.
     fn settle(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
         let _ = connection;
         async { Ok(()) }
     }
 
-    /// Whether the rollback that was the last statement has undone all that it was to undo: what tables without transactions
-    /// got stands.
+    /// Returns whether the rollback that just ran undid every write. Writes to non-transactional
+    /// tables cannot be undone.
     fn has_undone_all(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<bool>> + Send {
         let _ = connection;
         async { Ok(true) }
     }
 
-    /// The bare statement.
+    /// Sends a bare ROLLBACK, regardless of sqlx's transaction depth.
     fn plain_rollback(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Rolls back all levels, whatever state the connection is in. `Ok` means that nothing is open any more, and that the next
-    /// borrower of the connection gets the answers to what it asks.
+    /// Rolls back the transaction and all nested ones, in any state of the connection. `Ok`
+    /// means that no transaction is open and no unread reply is left for the connection's next
+    /// user.
     fn roll_back(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
         roll_back_all::<Self>(connection)
     }
 
-    /// Undoes what BEGIN changed in the session, once the transaction has ended.
+    /// Restores the session settings that `begin` changed. Call this after the transaction has
+    /// ended.
     fn restore(
         connection: &mut Self::Connection,
-        mark: &Self::Mark,
+        identity: &Self::Identity,
     ) -> impl Future<Output = sqlx::Result<()>> + Send {
-        let _ = (connection, mark);
+        let _ = (connection, identity);
         async { Ok(()) }
     }
 
-    /// A savepoint in the transaction of somebody else. Dropping the future does that transaction no harm.
+    /// Sets a savepoint in the caller's transaction. Cancelling this future does not affect that
+    /// transaction.
     fn savepoint(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send {
         Self::TransactionManager::begin(connection, None)
     }
 
-    /// Releases the driver's innermost savepoint, which has this name: what came after it is a part of what is around it.
+    /// Releases sqlx's innermost savepoint, named `savepoint`, which merges its work into the
+    /// enclosing transaction.
     ///
-    /// Whoever is dropped on the way has the driver roll back to it, though it may be gone: the next statement on the
-    /// connection would fail, or an older one of the same name be found. So, until [`tidy`](Self::tidy), another one stands
-    /// in its place, except where the driver itself sees to that.
+    /// If the caller is dropped during the release, sqlx queues a rollback to that savepoint. With
+    /// the savepoint gone, the rollback would fail the next statement, or hit an older savepoint of
+    /// the same name. So this method also sets a placeholder with the same name, which
+    /// [`pop_savepoint`](Self::pop_savepoint) removes. SQLite needs no placeholder, because its
+    /// driver handles this case.
     fn release(
         connection: &mut Self::Connection,
         savepoint: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Has the driver count a level less, and takes the savepoint away that nothing came after.
-    fn tidy(
+    /// Decrements sqlx's transaction depth and discards the innermost savepoint, after which
+    /// nothing was written.
+    fn pop_savepoint(
         connection: &mut Self::Connection,
         savepoint: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// The driver's own kind of transaction, nested in the one that is open. Dropping the future does no harm to those
-    /// around it, as far as the driver allows.
+    /// Begins a `sqlx::Transaction` nested in the open transaction. As far as sqlx allows,
+    /// cancelling this future does not affect the enclosing transactions.
     fn nested(
         connection: &mut Self::Connection,
     ) -> impl Future<Output = sqlx::Result<Transaction<'_, Self>>> + Send {
         Transaction::begin(connection, None)
     }
 
-    /// Ends the transaction from a connection of its own. True when its end is confirmed, or nothing can come of it any more:
-    /// to find nothing is no confirmation.
+    /// Aborts the transaction from a separate connection. Returns `true` if it is confirmed to have
+    /// ended, or can no longer have any effect. Failing to find the transaction is not a
+    /// confirmation.
     fn stop(
         options: &Options<Self>,
-        mark: &Self::Mark,
+        identity: &Self::Identity,
         row: Option<&Row>,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// Whether [`stop`](Self::stop) has found the transaction that was begun still open, and ended it with a rollback: nothing that
-    /// was done in it stands, though its owner was not there to say so.
-    fn is_undone(mark: &Self::Mark) -> bool {
-        let _ = mark;
+    /// Returns whether [`stop`](Self::stop) found the original transaction still open and rolled it
+    /// back. In that case none of its writes were committed, even though its own connection could
+    /// not confirm that.
+    fn is_undone(identity: &Self::Identity) -> bool {
+        let _ = identity;
         false
     }
 
-    /// Whether the transaction took effect, by a read that waits for its end. `None` when not even its end can be told.
+    /// Waits for the transaction to end, and looks up from a separate connection whether it
+    /// committed. Returns `None` if it is not even certain that the transaction has ended.
     fn resolve(
         options: &Options<Self>,
-        mark: &Self::Mark,
+        identity: &Self::Identity,
         row: &Row,
     ) -> impl Future<Output = sqlx::Result<Option<Verdict>>> + Send;
 
-    /// Whether both lead to one database by what they say. False when that cannot be told.
-    fn is_same_place(one: &Options<Self>, other: &Options<Self>) -> bool;
+    /// Returns whether two sets of connect options name the same database, judging by the options
+    /// alone. Returns `false` if in doubt.
+    fn is_same_address(one: &Options<Self>, other: &Options<Self>) -> bool;
 
-    /// Whether the servers have said that both transactions are in one database. False when they have not been asked.
-    fn is_same_database(one: &Self::Mark, other: &Self::Mark) -> bool {
+    /// Returns whether two transactions run in the same database, according to what their servers
+    /// reported. Returns `false` if either has no report yet.
+    fn is_same_database(one: &Self::Identity, other: &Self::Identity) -> bool {
         let _ = (one, other);
         false
     }
 
-    /// The answer to COMMIT says that nothing was committed.
+    /// Returns whether this error from COMMIT proves that nothing was committed.
     fn is_refusal(error: &sqlx::Error) -> bool;
 
-    /// The database chose this transaction to give way: the same may be tried again.
+    /// Returns whether the error is a deadlock or serialization failure, after which the
+    /// transaction may be retried.
     fn is_conflict(error: &sqlx::Error) -> bool;
 
-    /// The fence table does not exist.
+    /// Returns whether the error says that the fence table does not exist.
     fn is_missing_table(error: &sqlx::Error) -> bool;
 
-    /// We may not create the fence table, and trying again does not help. A server that only reads just now is not meant:
-    /// another one may take its place.
+    /// Returns whether the error says that this user may not create tables, so that retrying is
+    /// pointless. A temporarily read-only server does not count, because a failover may replace it.
     fn is_forbidden(error: &sqlx::Error) -> bool;
 }
 
-/// What BEGIN sets.
+/// The settings that BEGIN applies to a transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The time that the hold has left, if it is limited.
+    /// The time until the hold's deadline, or `None` if it has no deadline.
     pub(crate) remaining: Option<Duration>,
-    /// How much longer the reaper may take to roll back.
+    /// The extra time after the deadline that the reaper has for rolling back.
     #[cfg_attr(
         not(any(feature = "postgres", feature = "mysql")),
         expect(dead_code, reason = "SQLite has no limit of its own")
@@ -280,7 +325,7 @@ pub struct Limits {
         expect(dead_code, reason = "SQLite knows one")
     )]
     pub(crate) isolation: Option<Isolation>,
-    /// Whether the fence row is raised next.
+    /// Whether the next statement advances a fence row.
     #[cfg_attr(
         not(feature = "postgres"),
         expect(dead_code, reason = "only PostgreSQL marks a transaction in BEGIN")
@@ -289,13 +334,15 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Rounded up: the database must not be quicker than the reaper, who gives the better error.
+    /// Returns the remaining time in milliseconds. It is rounded up so that the reaper, which
+    /// reports a clearer error, acts before the database's own timeout.
     pub(crate) fn millis(&self) -> Option<u64> {
         self.remaining.map(rounded_up)
     }
 
-    /// The same for limits that end the connection. Whoever rolls back on it must be done before: else nobody can say any more
-    /// what became of the transaction.
+    /// Returns the remaining time plus the grace period in milliseconds, for timeouts that close
+    /// the connection. Our own rollback must finish before such a timeout fires, because the
+    /// outcome cannot be confirmed on a closed connection.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn last_millis(&self) -> Option<u64> {
         self.remaining.map(|remaining| rounded_up(remaining.saturating_add(self.grace)))
@@ -306,32 +353,34 @@ fn rounded_up(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
-/// What a transaction of the caller's shows to a call that has joined it.
+/// How recent the snapshot of a joined transaction is, compared with the lock that the joining call
+/// acquired.
 #[derive(Clone, Copy, Debug)]
-pub enum Sight {
-    /// All that was committed under the lock, or the database refuses what is written by anything older.
+pub enum Visibility {
+    /// The snapshot includes everything committed under the lock, or the database itself rejects
+    /// writes based on older data.
     Current,
-    /// What was there before the last holder committed.
-    Behind(Reads),
+    /// The snapshot was taken before the previous holder committed.
+    Stale(ReadCounters),
 }
 
-/// How much was read on a connection up to a moment.
+/// A connection's read counters at one moment, used to detect later reads from a stale snapshot.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "the others have no need to count"))]
-pub struct Reads {
+pub struct ReadCounters {
     pub(crate) selects: u64,
-    /// The number of the last statement.
+    /// The id of the most recent statement in `SHOW PROFILES`.
     pub(crate) last: u32,
 }
 
-/// What became of a transaction.
+/// The outcome of a transaction whose COMMIT got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It took effect.
+    /// The transaction was committed.
     Committed,
-    /// It did not, and cannot any more.
+    /// The transaction was not committed, and can no longer be.
     NotCommitted,
-    /// It has ended, and left no trace that would tell how.
+    /// The transaction has ended, but nothing shows whether it committed.
     Unknown,
 }
 
@@ -347,13 +396,15 @@ impl Isolation {
     }
 }
 
-/// Rolls back level by level until none is left.
+/// Rolls back one nesting level at a time until no transaction is open.
 pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -> sqlx::Result<()> {
     let depth = DB::TransactionManager::get_transaction_depth(connection);
-    // A statement that was cut off answers first, with its own error and in place of the rollback.
+    // A cancelled statement may still have an error pending, which arrives in place of the
+    // rollback's reply. Allow extra attempts for that.
     let mut tries = depth + 2;
     loop {
-        // At depth zero the driver sends nothing, though one may be open that it has lost count of.
+        // At depth zero sqlx's `rollback` sends nothing, although a transaction that sqlx lost
+        // count of may still be open.
         let rolled_back = match DB::TransactionManager::get_transaction_depth(connection) {
             0 => DB::plain_rollback(connection).await,
             _ => DB::TransactionManager::rollback(connection).await,
@@ -367,10 +418,11 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
     }
 }
 
-/// Queues the rollback of all levels deeper than `depth`: begun inside and forgotten, or cut off on their way. Whether no deeper
-/// one is counted any more: a savepoint around it cannot be returned to without the driver losing count.
+/// Queues a rollback of every nested transaction deeper than `depth`, which the body leaked or
+/// cancelled. Returns whether sqlx's depth is now at most `depth`. If it is not, a rollback to an
+/// outer savepoint would leave sqlx's count wrong.
 pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize) -> bool {
-    if DB::COUNTS_AT_ONCE {
+    if DB::DEPTH_IS_CURRENT {
         for _ in depth..DB::TransactionManager::get_transaction_depth(connection) {
             DB::TransactionManager::start_rollback(connection);
         }
@@ -378,13 +430,14 @@ pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize
     DB::TransactionManager::get_transaction_depth(connection) <= depth
 }
 
-/// Whether a server speaks of this savepoint, and not of one whose name goes on: `_sqlx_savepoint_1` is not `_sqlx_savepoint_10`.
+/// Returns whether the server's `message` names `savepoint`, and not a longer name:
+/// `_sqlx_savepoint_1` must not match `_sqlx_savepoint_10`.
 pub(crate) fn is_named(message: &str, savepoint: &str) -> bool {
     let goes_on = |rest: &str| rest.starts_with(|next: char| next.is_ascii_digit());
     message.match_indices(savepoint).any(|(at, name)| !goes_on(&message[at + name.len()..]))
 }
 
-/// The code of a database's own error.
+/// Returns the database's error code, or `None` if the error did not come from the database.
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub(crate) fn code(error: &sqlx::Error) -> Option<std::borrow::Cow<'_, str>> {
     error.as_database_error().and_then(sqlx::error::DatabaseError::code)

@@ -1,3 +1,5 @@
+//! The pools and test transactions that are installed in a `Locks`.
+
 use std::{
     any::{Any, TypeId},
     collections::HashMap,
@@ -7,40 +9,46 @@ use std::{
 
 use sqlx::Pool;
 
-use super::{Database, Fence, Lent};
+use super::{Database, Fence, WeakTestTransaction};
 
-/// What a `Locks` knows of databases: the pools that a bare `transactional` uses, and the state of the fence.
+/// The database state of a `Locks`: the installed pools, which `transactional` uses by default, any
+/// test transactions, and the fence cache.
 #[derive(Clone, Default)]
 pub(crate) struct Databases {
-    /// One for each type of database.
+    /// At most one `Pool<DB>` for each database type.
     pools: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
-    /// The transactions of a test, each a [`Lent`].
-    lent: Vec<Arc<dyn Any + Send + Sync>>,
+    /// The registered test transactions. Each is a [`WeakTestTransaction`].
+    test_transaction: Vec<Arc<dyn Any + Send + Sync>>,
     fence: Arc<Fence>,
 }
 
 impl Databases {
-    /// Takes the place of an earlier pool of the same type of database.
+    /// Installs `pool`, replacing any earlier pool of the same database type.
     pub(crate) fn add<DB: Database>(&mut self, pool: Pool<DB>) {
         self.pools.insert(TypeId::of::<DB>(), Arc::new(pool));
     }
 
-    pub(crate) fn add_lent<DB: Database>(&mut self, lent: Lent<DB>) {
-        self.add(lent.pool.clone());
-        self.lent.push(Arc::new(lent));
+    pub(crate) fn add_lent<DB: Database>(&mut self, test_transaction: WeakTestTransaction<DB>) {
+        self.add(test_transaction.pool.clone());
+        self.test_transaction.push(Arc::new(test_transaction));
     }
 
     pub(crate) fn has_lent(&self) -> bool {
-        !self.lent.is_empty()
+        !self.test_transaction.is_empty()
     }
 
-    /// The test's transaction that calls use in place of `pool`.
-    pub(crate) fn lent<DB: Database>(&self, pool: &Pool<DB>) -> Option<Arc<Lent<DB>>> {
-        let mut all = self.lent.iter().filter_map(|lent| lent.clone().downcast::<Lent<DB>>().ok());
-        all.rfind(|lent| lent.replaces(pool))
+    /// Returns the test transaction that calls should use instead of `pool`, if there is one.
+    pub(crate) fn test_transaction<DB: Database>(
+        &self,
+        pool: &Pool<DB>,
+    ) -> Option<Arc<WeakTestTransaction<DB>>> {
+        let mut all = self.test_transaction.iter().filter_map(|test_transaction| {
+            test_transaction.clone().downcast::<WeakTestTransaction<DB>>().ok()
+        });
+        all.rfind(|test_transaction| test_transaction.replaces(pool))
     }
 
-    /// Whether the fence table is created where it is missing; it is, by default.
+    /// Sets whether missing tables are created automatically. The default is `true`.
     pub(crate) fn migrate(&mut self, migrate: bool) {
         self.fence = Arc::new(Fence::new(migrate));
     }

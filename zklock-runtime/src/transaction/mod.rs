@@ -1,8 +1,27 @@
-//! BEGIN, the check before COMMIT, COMMIT, ROLLBACK, each where dropping the caller cannot cut it short; the fence;
-//! and the way to end a transaction that its owner cannot end.
+//! Runs a call's body in a database transaction that commits only while the lock is held.
 //!
-//! The driver's own `Transaction` is not used for the outermost level. It gives a connection back to the pool
-//! whatever state it is in, while here it must be closed whenever that state is not known for certain.
+//! A call passes through these modules:
+//!
+//! 1. `begin` takes a connection, runs BEGIN and sets a guard savepoint. It then advances the
+//!    path's row in the `fence` table to the holder's token, and claims the idempotency key
+//!    (`once`). If the locks are stored in the same database, `own_lock` may already have done all
+//!    that while acquiring the lock. A call that is given an open transaction uses a savepoint
+//!    instead (`join`).
+//! 2. `param` lends the connection to the body.
+//! 3. `commit` checks that the guard savepoint still exists and that the lock is still held, and
+//!    sends COMMIT. If the reply is lost, `lost_commit` looks up the outcome.
+//! 4. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the
+//!    transaction from a second connection. The reaper does the same when a body overruns its
+//!    `timeout`.
+//!
+//! BEGIN, COMMIT and ROLLBACK run to completion even if the caller is dropped. `dialect` has the
+//! SQL and error codes of each database, behind the traits that make up [`Database`].
+//!
+//! The outermost transaction is not a `sqlx::Transaction`, which returns its connection to the pool
+//! in any state. A `Session` closes the connection whenever its state is uncertain.
+//!
+//! This module keeps G2 (no stale commit), G12 (honest outcome) and G14 (once), and the
+//! transaction's part of G5 (release), G6 (overrun) and G7 (loss).
 
 use std::{borrow::Cow, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
@@ -10,83 +29,83 @@ use sqlx::Transaction;
 
 use crate::{background::thread::Background, error::Error, hold::Hold};
 
-mod adopt;
+mod abort;
 mod begin;
 mod commit;
 mod database;
 mod databases;
 mod dialect;
 mod fence;
-mod joined;
-mod lent;
+mod join;
+mod lost_commit;
 mod once;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod own_lock;
 mod param;
-mod resolve;
+mod rollback;
+mod run_to_completion;
+mod savepoint;
 mod session;
 mod source;
-mod standing;
-mod stop;
+mod stale_read;
 mod tables;
+mod test_transaction;
 #[cfg(test)]
 mod tests;
-mod unbroken;
-mod writers;
+mod writer_queue;
 
-#[cfg(feature = "sqlite")]
-pub(crate) use self::dialect::sqlite::last_fence;
 #[cfg(feature = "mysql")]
-pub(crate) use self::joined::watch_snapshot;
+pub(crate) use self::join::watch_snapshot;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own_lock::take_first;
 pub(crate) use self::{
-    adopt::adopt,
+    abort::Running,
     commit::{after_rollback, reconnected},
     databases::Databases,
-    fence::{Fence, clean_up},
-    joined::Whose,
-    lent::{Lent, Outer},
-    once::{Claim, NOTHING, Record, State, Unkept, clean_up_soon, keep, replay},
+    fence::{Fence, adopt, clean_up},
+    join::OuterOwner,
+    once::{Claim, NOTHING, NotStorable, Record, State, clean_up_soon, keep, replay},
     param::{close, open, param},
     source::Origin,
-    stop::Running,
+    test_transaction::{Outer, WeakTestTransaction},
 };
 pub use self::{
     database::Database,
-    lent::TestTransaction,
     once::{Once, OnceSpec, Replay},
     param::TxParam,
     source::Source,
+    test_transaction::TestTransaction,
 };
 
-use self::{joined::Joined, session::Session};
+use self::{join::Joined, session::Session};
 
-/// The SQL that creates the table which fences transactions on `DB`, for those who keep their schema themselves and
-/// have turned off that zklock creates it. `DB` is `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`.
+/// Returns the SQL that creates the fence table, `zklock_fence`. Use it in your own migrations if
+/// you have turned off automatic table creation. `DB` is `sqlx::Postgres`, `sqlx::MySql` or
+/// `sqlx::Sqlite`.
 pub const fn fence_table_sql<DB: Database>() -> &'static str {
     DB::FENCE_TABLE
 }
 
-/// The SQL that creates the table in which calls with `once` are remembered, as [`fence_table_sql`] for that one.
+/// Returns the SQL that creates `zklock_once`, the table that stores the keys and results of `once`
+/// calls. See also [`fence_table_sql`].
 pub const fn once_table_sql<DB: Database>() -> &'static str {
     DB::ONCE_TABLE
 }
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What an annotation says of its transaction, in a constant.
+/// The options of `transactional(..)`, which the macro emits as a constant.
 #[derive(Clone, Copy, Debug)]
 pub struct TxSpec {
-    /// `isolation`; else the session's own.
+    /// The `isolation` option. `None` uses the connection's default level.
     pub isolation: Option<Isolation>,
-    /// `unfenced`.
+    /// Whether `unfenced` was given, which skips the fence row.
     pub unfenced: bool,
-    /// `requires_new`.
+    /// Whether `requires_new` was given, which allows a separate transaction inside another one.
     pub requires_new: bool,
 }
 
-/// How much a transaction sees of those beside it. SQLite knows only the strictest and always uses it.
+/// A transaction isolation level. SQLite ignores it and is always serializable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
     /// `READ UNCOMMITTED`
@@ -99,25 +118,24 @@ pub enum Isolation {
     Serializable,
 }
 
-/// A begun transaction. Dropping it rolls back, in the background.
+/// An open transaction. Dropping it starts a rollback in the background.
 pub struct Tx<'a, DB: Database>(Inner<'a, DB>);
 
 enum Inner<'a, DB: Database> {
-    /// One of its own, on a connection from a pool.
+    /// The call's own transaction, on a connection from a pool.
     Own(Option<Box<Session<DB>>>),
-    /// A savepoint in a transaction of the caller.
-    /// In a box, so that it takes no room in the future of a call that has one of its own.
+    /// A savepoint in the caller's transaction. It is boxed so that it does not enlarge the futures
+    /// of calls that have their own transaction.
     Joined(Box<Joined<'a, DB>>),
 }
 
 impl<'a, DB: Database> Tx<'a, DB> {
-    /// Takes a connection, begins, and raises the fence row. `grace`: how far beyond the deadline an answer to COMMIT is
-    /// waited for.
+    /// Takes a connection, begins a transaction, advances the fence rows and claims the `once` key,
+    /// if there is one. `grace` is how long after the hold's deadline a reply to COMMIT is still
+    /// awaited.
     ///
-    /// `once`: what to claim in it, of a call that happens once.
-    ///
-    /// Dropping the future leaves no trace: what was begun is rolled back in the background, and the lock waits for
-    /// that.
+    /// If the future is dropped, the transaction is rolled back in the background, and the lock is
+    /// held until the rollback has finished.
     pub(crate) fn begin_once<'f>(
         origin: Origin<'a, DB>,
         hold: &'f Arc<Hold>,
@@ -136,12 +154,12 @@ impl<'a, DB: Database> Tx<'a, DB> {
                 Box::pin(std::future::ready(Err(begin::failed(hold, "no pool was looked up"))))
             }
             Origin::Outer(connection) => {
-                Self::join(Outer::Given(connection), hold, spec, fence, Whose::ByHand(None), once)
+                Self::join(Outer::Given(connection), hold, spec, fence, OuterOwner::Manual(None), once)
             }
         }
     }
 
-    /// The same for a call that may happen again.
+    /// Calls `begin_once` without an idempotency key.
     #[cfg(test)]
     pub(crate) fn begin<'f>(
         origin: Origin<'a, DB>,
@@ -157,30 +175,32 @@ impl<'a, DB: Database> Tx<'a, DB> {
         Self::begin_once(origin, hold, spec, background, fence, grace, None)
     }
 
-    /// Begins within a transaction of the caller.
+    /// Joins the caller's transaction by setting a savepoint in it.
     pub(crate) fn join<'f>(
         connection: Outer<'a, DB>,
         hold: &'f Arc<Hold>,
         spec: TxSpec,
         fence: &'f Arc<Fence>,
-        whose: Whose<DB>,
+        outer_owner: OuterOwner<DB>,
         once: Option<Arc<Once>>,
     ) -> BoxFuture<'f, Result<Self, Error>>
     where
         'a: 'f,
     {
         Box::pin(async move {
-            let joined = Joined::begin(connection, hold, spec, fence, whose, once).await;
+            let joined = Joined::begin(connection, hold, spec, fence, outer_owner, once).await;
             joined.map(|joined| Tx(Inner::Joined(Box::new(joined))))
         })
     }
 
-    /// Commits. `Ok` only if the commit is known to have happened. Dropping the future does not stop it.
+    /// Commits, and returns `Ok` only if the commit is known to have succeeded. Dropping the future
+    /// does not cancel the COMMIT.
     pub(crate) fn commit(mut self) -> BoxFuture<'a, Result<(), Error>> {
         match &mut self.0 {
             Inner::Own(session) => match session.take() {
                 Some(session) => Box::pin(commit::commit(session)),
-                // `session` is taken by `commit`, `rollback` and `drop` only, each of which consumes the value.
+                // Unreachable: only `commit`, `rollback` and `drop` take the session, and each of
+                // them consumes `self`.
                 None => Box::pin(std::future::ready(Ok(()))),
             },
             Inner::Joined(_) => Box::pin(async move {
@@ -192,12 +212,12 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// Rolls back and resolves when the end is certain, or as far as it can be made so: whether all that was done in it
-    /// is known to be undone. Dropping the future does not stop it.
+    /// Rolls back, and returns whether all of the transaction's writes are known to be undone.
+    /// Dropping the future does not cancel the rollback.
     pub(crate) fn rollback(mut self) -> BoxFuture<'a, bool> {
         match &mut self.0 {
             Inner::Own(session) => match session.take() {
-                Some(session) => Box::pin(session::roll_back(session)),
+                Some(session) => Box::pin(rollback::roll_back(session)),
                 None => Box::pin(std::future::ready(false)),
             },
             Inner::Joined(_) => Box::pin(async move {
@@ -209,20 +229,20 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// What to tell instead of what the body says, when that was read behind the back of its lock. The commit of one
-    /// that has joined asks by itself.
-    pub(crate) async fn misled(&mut self) -> Option<Error> {
+    /// Returns the error that replaces the body's result if the body read from a snapshot older
+    /// than its lock. For a joined transaction, `commit` makes this check itself.
+    pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
         match &mut self.0 {
             Inner::Own(session) => {
                 let session = session.as_mut()?;
-                let (since, hold) = (*session.running().behind.get()?, session.hold().clone());
-                Box::pin(joined::misled::<DB>(session.connection().ok()?, &hold, since)).await
+                let (since, hold) = (*session.running().stale_since.get()?, session.hold().clone());
+                Box::pin(stale_read::stale_read_error::<DB>(session.connection().ok()?, &hold, since)).await
             }
-            Inner::Joined(joined) => joined.misled().await,
+            Inner::Joined(joined) => joined.stale_read_error().await,
         }
     }
 
-    /// What became of its key, where it is to happen once.
+    /// Returns the claim on the idempotency key, if the call has `once`.
     pub(crate) fn claim(&mut self) -> Option<&mut Claim> {
         match &mut self.0 {
             Inner::Own(session) => session.as_mut()?.claim.as_mut(),
@@ -230,23 +250,24 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// Writes the answer of a call that happens once to its record.
-    pub(crate) async fn note(
+    /// Writes `answer`, the serialized result of a `once` call, to the call's record.
+    pub(crate) async fn store_result(
         &mut self,
         table: &str,
         once: &Once,
         answer: &str,
     ) -> Result<sqlx::Result<()>, Error> {
-        Ok(DB::note(self.connection()?, table, once, answer).await)
+        Ok(DB::store_result(self.connection()?, table, once, answer).await)
     }
 
-    /// Whether it is a part of a transaction of the caller's, which decides whether it takes effect. A savepoint in a
-    /// test's transaction counts as the call's own.
+    /// Returns whether this is a savepoint in the caller's transaction, which decides whether the
+    /// work commits. A savepoint in a `TestTransaction` counts as the call's own transaction.
     pub(crate) fn is_joined(&self) -> bool {
-        matches!(&self.0, Inner::Joined(joined) if !joined.is_lent())
+        matches!(&self.0, Inner::Joined(joined) if !joined.is_test_transaction())
     }
 
-    /// What is known of it from outside, when it is one of its own.
+    /// Returns the transaction's shared state, or `None` if this is a savepoint in another
+    /// transaction.
     pub(crate) fn running(&self) -> Option<&Arc<Running<DB>>> {
         match &self.0 {
             Inner::Own(session) => session.as_ref().map(|session| session.running()),
@@ -254,7 +275,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// Tells connections apart, for as long as they are in use.
+    /// Returns the [`connection_id`] of this transaction's connection.
     pub(crate) fn connection_id(&mut self) -> Option<usize> {
         self.connection().ok().map(|connection| connection_id::<DB>(connection))
     }
@@ -271,7 +292,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// The driver's own kind of transaction, nested in this one.
+    /// Begins a `sqlx::Transaction` nested in this transaction.
     async fn nested(&mut self) -> Result<sqlx::Result<Transaction<'_, DB>>, Error> {
         Ok(match &mut self.0 {
             Inner::Own(Some(session)) => DB::nested(session.connection()?).await,
@@ -280,7 +301,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         })
     }
 
-    /// The savepoint that all of the body's work comes after.
+    /// Returns the name of the savepoint that was set before the body started.
     fn savepoint(&self) -> Cow<'static, str> {
         match &self.0 {
             Inner::Own(_) => Cow::Borrowed(database::GUARD),
@@ -296,7 +317,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     }
 }
 
-/// Tells connections apart, for as long as they are in use.
+/// Identifies a connection by its address, which is unique while the connection is in use.
 pub(crate) fn connection_id<DB: Database>(connection: &DB::Connection) -> usize {
     std::ptr::from_ref(connection).addr()
 }
@@ -306,7 +327,7 @@ impl<DB: Database> Drop for Tx<'_, DB> {
         if let Inner::Own(session) = &mut self.0
             && let Some(session) = session.take()
         {
-            session::roll_back_in_background(session);
+            rollback::roll_back_in_background(session);
         }
     }
 }

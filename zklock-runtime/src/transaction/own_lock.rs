@@ -1,11 +1,18 @@
-//! Locks that a transaction takes by itself, because it is in the database that has them.
+//! Transaction locks: if the locks are stored in the call's own database, the transaction acquires
+//! the lock itself, and COMMIT or ROLLBACK releases it.
 //!
-//! One try does all that comes before the body: BEGIN, the lock, limits, savepoint, fence row and the claim of `once`. If anything
-//! is in its way it is rolled back, and the call stands in line. There the lock outlives a transaction, so that one can be begun again.
+//! A single attempt does everything that precedes the body: it runs BEGIN, acquires the lock, sets
+//! the time limits and the guard savepoint, advances the fence row and claims the `once` key. The
+//! open transaction is then parked until `begin` continues it.
+//!
+//! If any step fails, the attempt is rolled back and the call waits in the queue instead. A lock
+//! from the queue outlives a transaction, so `begin` can retry there.
 
 use std::{
-    any::{Any, TypeId},
-    sync::Arc,
+    any::TypeId,
+    collections::BTreeMap,
+    marker::PhantomData,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -31,55 +38,67 @@ use crate::{
     token::FencingToken,
 };
 
-/// How long a connection is waited for where the pool has none idle, and where it has. Other processes may get in line meanwhile.
-const PATIENCE: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
+/// How long an attempt waits for a pool connection: 10 ms if none is idle, otherwise 100 ms. The
+/// waits are short because other processes can enter the queue ahead of this call meanwhile.
+const CONNECTION_TIMEOUTS: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
-/// How long a try may take, on a silent link or behind a locked row.
-const ONE_TRY: Duration = Duration::from_secs(1);
+/// The time limit for one attempt, which can hang on an unresponsive connection or a locked row.
+const MAX_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 
-/// A shorter `wait` ends it sooner, though not before this time: a try that is cut off costs its connection.
-const SHORTEST_TRY: Duration = Duration::from_millis(100);
+/// A short `wait` lowers the attempt's time limit, but not below this value, because a cancelled
+/// attempt has to close its connection.
+const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(100);
 
-/// A grant counts only if its answer is read within this time. The database's idle limit runs from its grant and `timeout` from
-/// ours: a process that was paused in between would start its body under a lock that the database has freed.
-const FRESH: Duration = Duration::from_millis(500);
+/// A grant is used only if its reply is read within this time after the request was sent.
+///
+/// The database's idle timeout starts when the database grants the lock, but `timeout` starts when
+/// this process reads the reply. A process that was paused in between could start its body under a
+/// lock that the database has already released.
+const MAX_GRANT_AGE: Duration = Duration::from_millis(500);
 
-/// A database whose transactions can take locks by themselves.
-pub(super) trait Takes: Database {
-    /// Leaves a transaction open, whatever comes of it. After an error the connection must be closed.
+/// A database in which a transaction can acquire a lock itself.
+pub(super) trait OwnLock: Database {
+    /// Begins a transaction and tries to acquire the lock in it. Every `Ok` outcome leaves the
+    /// transaction open. After an error, the connection must be closed.
     fn take(
         connection: &mut Self::Connection,
         attempt: &Attempt<'_, Self>,
-    ) -> impl Future<Output = sqlx::Result<Tried>> + Send;
+    ) -> impl Future<Output = sqlx::Result<TakeOutcome>> + Send;
 
-    /// Whether each further try would get this error too: the server lacks something, or we a right.
-    fn is_lasting(error: &sqlx::Error) -> bool;
+    /// Returns whether every later attempt would fail with the same error, because of a missing
+    /// server feature or privilege.
+    fn is_permanent(error: &sqlx::Error) -> bool;
+
+    /// Returns the parked transactions of this database type.
+    fn parked() -> &'static Parked<Self>;
 }
 
 pub(super) struct Attempt<'a, DB: Database> {
     pub(super) reservation: &'a Reservation,
-    /// Complete but for its token.
+    /// The fence row to write. Its token is not known yet and is zero.
     pub(super) row: &'a Row,
-    pub(super) mark: &'a DB::Mark,
+    pub(super) identity: &'a DB::Identity,
     pub(super) limits: Limits,
     pub(super) once: Option<&'a Once>,
-    /// The table of the records of `once`.
+    /// The qualified name of the `zklock_once` table.
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "it has one name on MySQL"))]
     pub(super) records: &'a str,
 }
 
-pub(super) enum Tried {
-    /// `is_claimed`: the record of `once` was inserted.
+pub(super) enum TakeOutcome {
+    /// The lock was acquired. `is_claimed` says whether the `once` record was inserted too.
     Taken { token: FencingToken, is_claimed: bool },
-    /// Somebody has the lock or waits for it, or the fence row was not raised.
+    /// The lock is held or has waiters, or the fence row could not be advanced.
     Busy,
-    /// This is not the database of the locks, or a transaction there sees what was before its lock.
-    Unfit,
+    /// Transaction locks cannot work with this pool: it connects to a database that does not store
+    /// the locks, or its isolation level takes the snapshot before the lock is acquired.
+    Unsupported,
 }
 
 type Granted = BoxFuture<Result<Arc<Hold>, Error>>;
 
-/// Takes the lock in a transaction of the installed pool, where that is possible and it is free; else by `in_line`.
+/// Tries to acquire the lock as a transaction lock on the installed pool. Falls back to `queued`,
+/// the normal queued acquisition, if the store does not support that or the lock is busy.
 pub(crate) fn take_first(
     store: &dyn Store,
     databases: &Databases,
@@ -87,48 +106,51 @@ pub(crate) fn take_first(
     path: &LockPath,
     options: LockOptions,
     once: Option<Arc<Once>>,
-    in_line: Granted,
+    queued: Granted,
 ) -> Granted {
     match store.takes() {
         #[cfg(feature = "postgres")]
         Some(database) if database == TypeId::of::<sqlx::Postgres>() => {
-            take_on::<sqlx::Postgres>(store, databases, grace, path, options, once, in_line)
+            take_on::<sqlx::Postgres>(store, databases, grace, path, options, once, queued)
         }
         #[cfg(feature = "mysql")]
         Some(database) if database == TypeId::of::<sqlx::MySql>() => {
-            take_on::<sqlx::MySql>(store, databases, grace, path, options, once, in_line)
+            take_on::<sqlx::MySql>(store, databases, grace, path, options, once, queued)
         }
-        _ => in_line,
+        _ => queued,
     }
 }
 
-fn take_on<DB: Takes>(
+fn take_on<DB: OwnLock>(
     store: &dyn Store,
     databases: &Databases,
     grace: Duration,
     path: &LockPath,
     options: LockOptions,
     once: Option<Arc<Once>>,
-    in_line: Granted,
+    queued: Granted,
 ) -> Granted {
     let (Some(pool), Ok(runtime)) = (databases.pool::<DB>(), Handle::try_current()) else {
-        return in_line;
+        return queued;
     };
-    let Some(reservation) = store.reserve(path) else { return in_line };
-    let standby = Standby::new(in_line);
+    let Some(reservation) = store.reserve(path) else { return queued };
+    let standby = Standby::new(queued);
     if options.wait != Some(Duration::ZERO) {
         reservation.keep_turn(&standby);
     }
     let fence = databases.fence().clone();
-    // So the idle limit outlasts the `timeout` of every grant that counts.
-    let grace = grace.max(FRESH);
+    // The grace period must cover `MAX_GRANT_AGE`, so that the database's idle timeout fires after
+    // the `timeout` of every grant that is used.
+    let grace = grace.max(MAX_GRANT_AGE);
     let limits = Limits { remaining: options.timeout, grace, isolation: None, fenced: true };
-    let patience =
-        options.wait.filter(|wait| !wait.is_zero()).map_or(ONE_TRY, |wait| wait.clamp(SHORTEST_TRY, ONE_TRY));
+    let time_limit = options
+        .wait
+        .filter(|wait| !wait.is_zero())
+        .map_or(MAX_ATTEMPT_TIME, |wait| wait.clamp(MIN_ATTEMPT_TIME, MAX_ATTEMPT_TIME));
     let attempt = Try { pool, fence, options, limits, once, runtime };
     Box::pin(async move {
-        // What was begun when the time is over goes with its connection.
-        if let Ok(Some(hold)) = timeout(patience, attempt.run(reservation)).await {
+        // A timeout drops the attempt, which closes its connection and so ends its transaction.
+        if let Ok(Some(hold)) = timeout(time_limit, attempt.run(reservation)).await {
             drop(standby.take());
             return Ok(hold);
         }
@@ -136,7 +158,7 @@ fn take_on<DB: Takes>(
     })
 }
 
-struct Try<DB: Takes> {
+struct Try<DB: OwnLock> {
     pool: Pool<DB>,
     fence: Arc<Fence>,
     options: LockOptions,
@@ -145,15 +167,15 @@ struct Try<DB: Takes> {
     runtime: Handle,
 }
 
-impl<DB: Takes> Try<DB> {
+impl<DB: OwnLock> Try<DB> {
     async fn run(self, reservation: Reservation) -> Option<Arc<Hold>> {
         let connection = self.connection().await?;
         let Self { pool, fence, options, limits, once, runtime } = self;
         let (attempt, writer) = (Uuid::new_v4(), Uuid::new_v4());
-        // Only SQLite asks whether a statement may run.
-        let mark = DB::mark(writer, Arc::new(|| true));
+        // Only SQLite uses the `may_run` callback, and SQLite has no transaction locks.
+        let identity = DB::identity(writer, Arc::new(|| true));
         let mut open =
-            Open { begun: Some(Begun::<DB> { connection, writer, mark, is_claimed: false }), runtime };
+            Open { begun: Some(Begun::<DB> { connection, writer, identity, is_claimed: false }), runtime };
         let begun = open.begun.as_mut()?;
         let needs = Needs { fence: true, once: once.is_some() };
         let names = fence.tables.locate(&mut *begun.connection, &pool, needs).await.ok()?;
@@ -161,42 +183,54 @@ impl<DB: Takes> Try<DB> {
         let row = Row { attempt: attempt.into_bytes(), writer: writer.into_bytes(), ..row };
         fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
         let (once, records) = (once.as_deref(), &*names.once);
-        let wanted =
-            Attempt { reservation: &reservation, row: &row, mark: &begun.mark, limits, once, records };
+        let wanted = Attempt {
+            reservation: &reservation,
+            row: &row,
+            identity: &begun.identity,
+            limits,
+            once,
+            records,
+        };
         let sent = Tick::now();
         match DB::take(&mut begun.connection, &wanted).await {
-            Ok(Tried::Taken { token, is_claimed }) => {
+            Ok(TakeOutcome::Taken { token, is_claimed }) => {
                 begun.is_claimed = is_claimed;
-                // The lock lasts as long as the transaction: its COMMIT need not wait for the session's connection.
+                // The lock lasts as long as the transaction, so it needs no lease, and COMMIT does
+                // not depend on the connection of the store's session.
                 let grant = Grant {
                     path: reservation.path.clone(),
                     options,
                     token,
                     attempt,
-                    validity: Lease::unlimited(),
+                    lease: Lease::unlimited(),
                 };
                 let (runtime, table) = (open.runtime.clone(), reservation.table.clone());
-                let hold = Hold::new(grant, Box::new(Inside { open, reservation }));
-                // After the hold has read the clock, so that no pause fits in between.
-                if table.watch(&hold) && sent.elapsed() < FRESH {
+                let parked = open.park(attempt);
+                let hold = Hold::new(grant, Box::new(TransactionLock { parked, reservation }));
+                // Check the grant's age after `Hold::new` has read the clock, so that a pause of
+                // the process cannot fall between the check and the start of `timeout`.
+                if table.watch(&hold) && sent.elapsed() < MAX_GRANT_AGE {
                     return Some(hold);
                 }
-                Open::<DB> { begun: hold.take_connection(), runtime }.roll_back().await;
+                Open::<DB> { begun: DB::parked().take(attempt), runtime }.roll_back().await;
             }
-            Ok(Tried::Busy) => open.roll_back().await,
-            Ok(Tried::Unfit) => {
+            Ok(TakeOutcome::Busy) => open.roll_back().await,
+            Ok(TakeOutcome::Unsupported) => {
                 reservation.mark_unfit();
                 open.roll_back().await;
             }
             Err(error) => {
-                // The call creates these tables when it has stood in line, or says what is wrong with them.
-                let is_mended = |text: &str| text.contains("zklock_fence") || text.contains("zklock_once");
-                if error.as_database_error().is_some_and(|error| !is_mended(error.message()))
-                    && DB::is_lasting(&error)
+                // Errors about these two tables do not disable transaction locks. After queueing,
+                // `begin` creates the tables or reports the problem.
+                let is_recoverable =
+                    |text: &str| text.contains("zklock_fence") || text.contains("zklock_once");
+                if error.as_database_error().is_some_and(|error| !is_recoverable(error.message()))
+                    && DB::is_permanent(&error)
                 {
                     reservation.mark_unfit();
                 }
-                tracing::debug!(target: "zklock", %error, "a transaction cannot take its lock by itself");
+                tracing::debug!(target: "zklock", %error, "could not acquire the lock inside the \
+                                                           transaction; waiting in the queue instead");
                 open.close().await;
             }
         }
@@ -204,9 +238,9 @@ impl<DB: Takes> Try<DB> {
     }
 
     async fn connection(&self) -> Option<PoolConnection<DB>> {
-        let patience = PATIENCE[usize::from(self.pool.num_idle() > 0)];
+        let time_limit = CONNECTION_TIMEOUTS[usize::from(self.pool.num_idle() > 0)];
         let mut acquire = Box::pin(self.pool.acquire());
-        if let Ok(connection) = timeout(patience, &mut acquire).await {
+        if let Ok(connection) = timeout(time_limit, &mut acquire).await {
             return connection.ok();
         }
         self.runtime.spawn(linger(acquire));
@@ -214,24 +248,33 @@ impl<DB: Takes> Try<DB> {
     }
 }
 
-/// A transaction that no call has gone on with yet. Dropping it closes its connection.
-struct Open<DB: Takes> {
+/// An open transaction that `begin` has not taken over. Dropping it closes the connection.
+struct Open<DB: OwnLock> {
     begun: Option<Begun<DB>>,
     runtime: Handle,
 }
 
-impl<DB: Takes> Open<DB> {
+impl<DB: OwnLock> Open<DB> {
+    /// Parks the transaction until `begin` takes it for the grant `attempt`.
+    fn park(mut self, attempt: Uuid) -> ParkGuard<DB> {
+        if let Some(begun) = self.begun.take() {
+            DB::parked().insert(attempt, begun);
+        }
+        ParkGuard { attempt, runtime: self.runtime.clone(), database: PhantomData }
+    }
+
     async fn roll_back(mut self) {
-        if let Some(Begun { connection, mark, .. }) = &mut self.begun
+        if let Some(Begun { connection, identity, .. }) = &mut self.begun
             && DB::roll_back(connection).await.is_ok()
-            && DB::restore(connection, mark).await.is_ok()
+            && DB::restore(connection, identity).await.is_ok()
         {
             let _context = self.runtime.enter();
             self.begun = None;
         }
     }
 
-    /// Rolls back first: a call that tries once must not find its own lock still taken.
+    /// Rolls back and closes the connection. Without the explicit rollback, a call that does not
+    /// wait could find the lock still held by its own failed attempt.
     async fn close(mut self) {
         if let Some(begun) = &mut self.begun {
             let _ = DB::roll_back(&mut begun.connection).await;
@@ -239,9 +282,9 @@ impl<DB: Takes> Open<DB> {
     }
 }
 
-impl<DB: Takes> Drop for Open<DB> {
+impl<DB: OwnLock> Drop for Open<DB> {
     fn drop(&mut self) {
-        // A connection spawns when it is dropped, and this may be outside of every runtime.
+        // Dropping a pool connection spawns a task, and this thread may not be inside a runtime.
         let _context = self.runtime.enter();
         if let Some(mut begun) = self.begun.take() {
             begun.connection.close_on_drop();
@@ -249,16 +292,18 @@ impl<DB: Takes> Drop for Open<DB> {
     }
 }
 
-/// The lock that a transaction has taken.
-struct Inside<DB: Takes> {
-    open: Open<DB>,
+/// The contender of a hold that is a transaction lock.
+struct TransactionLock<DB: OwnLock> {
+    parked: ParkGuard<DB>,
     reservation: Reservation,
 }
 
-impl<DB: Takes> Contender for Inside<DB> {
+impl<DB: OwnLock> Contender for TransactionLock<DB> {
     fn release(self: Box<Self>, done: Done) {
-        let Self { open, reservation } = *self;
-        // Else it has ended with its transaction.
+        let Self { parked, reservation } = *self;
+        let open = parked.take();
+        // Roll back if the transaction is still parked. Otherwise `begin` took it over, and the
+        // lock was released when the transaction ended.
         if open.begun.is_some() {
             open.runtime.clone().spawn(async move {
                 open.roll_back().await;
@@ -266,14 +311,52 @@ impl<DB: Takes> Contender for Inside<DB> {
             });
         }
     }
+}
 
-    fn connection(&mut self, wanted: TypeId) -> Option<Box<dyn Any + Send>> {
-        Some(Box::new(self.open.begun.take_if(|_| wanted == TypeId::of::<Begun<DB>>())?))
+impl<DB: OwnLock> std::fmt::Debug for TransactionLock<DB> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Inside").field("path", &self.reservation.path).finish_non_exhaustive()
     }
 }
 
-impl<DB: Takes> std::fmt::Debug for Inside<DB> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Inside").field("path", &self.reservation.path).finish_non_exhaustive()
+/// Transactions that hold a transaction lock and wait for `begin` to continue them, by the attempt
+/// id of their grant.
+///
+/// A `Hold` is not generic over the database, so it cannot carry a connection from the code that
+/// acquires the lock to `begin`. Each dialect has one of these maps instead.
+pub(super) struct Parked<DB: Database>(Mutex<BTreeMap<Uuid, Begun<DB>>>);
+
+impl<DB: Database> Parked<DB> {
+    pub(super) const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
+    }
+
+    fn insert(&self, attempt: Uuid, begun: Begun<DB>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(attempt, begun);
+    }
+
+    pub(super) fn take(&self, attempt: Uuid) -> Option<Begun<DB>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&attempt)
+    }
+}
+
+/// Owns an entry of [`Parked`]. If the transaction is still parked when the guard is dropped, the
+/// guard closes its connection, so no entry outlives its hold.
+struct ParkGuard<DB: OwnLock> {
+    attempt: Uuid,
+    runtime: Handle,
+    database: PhantomData<DB>,
+}
+
+impl<DB: OwnLock> ParkGuard<DB> {
+    /// Removes the entry. The result is empty if `begin` has taken the transaction.
+    fn take(&self) -> Open<DB> {
+        Open { begun: DB::parked().take(self.attempt), runtime: self.runtime.clone() }
+    }
+}
+
+impl<DB: OwnLock> Drop for ParkGuard<DB> {
+    fn drop(&mut self) {
+        drop(self.take());
     }
 }

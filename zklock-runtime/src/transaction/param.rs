@@ -1,3 +1,5 @@
+//! Provides the body's `#[tx]` parameter, as a connection or as a nested `sqlx::Transaction`.
+
 use std::{borrow::Cow, sync::Arc};
 
 use sqlx::Transaction;
@@ -5,49 +7,49 @@ use sqlx_core::transaction::TransactionManager;
 
 use super::{
     BoxFuture, Database, Tx,
-    commit::{Swallowed, ended, undone},
+    commit::{IgnoredFailure, ended, undone},
+    savepoint::{SavepointState, probe_savepoint},
     session,
-    standing::{Standing, standing},
 };
 use crate::{
     error::{Cause, Error},
     hold::Hold,
 };
 
-/// The types that a `#[tx]` parameter may refer to: `PgConnection`, `Transaction<'_, Postgres>`, and the same for
-/// MySQL and SQLite.
+/// A type that a `#[tx]` parameter can refer to: `PgConnection`, `Transaction<'_, Postgres>`, or
+/// their MySQL and SQLite equivalents.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the type behind `#[tx]`",
-    label = "not a connection or a transaction of a database that zklock knows",
+    label = "not a connection or transaction of a supported database",
     note = "write `#[tx] tx: &mut PgConnection` or `#[tx] tx: &mut Transaction<'_, Postgres>` (and the same for \
             MySQL and SQLite), and turn on the feature `postgres`, `mysql` or `sqlite`",
-    note = "where that is written already, the type is of another release of sqlx: zklock takes those of sqlx 0.9, which it \
-            re-exports as `zklock::sqlx`"
+    note = "if you wrote that already, the type comes from another sqlx version: zklock uses sqlx 0.9, \
+            which it re-exports as `zklock::sqlx`"
 )]
 pub trait TxParam {
-    /// The database that it belongs to.
+    /// The database of the connection or transaction.
     type Database: Database;
-    /// What a call keeps it in.
+    /// The value that a call owns while its body runs, and from which the parameter is borrowed.
     type Slot<'t>: Send;
-    /// What the body gets to see: `Self`, for as long as the call lasts.
+    /// The type that the body sees: `Self`, with the lifetime of the call.
     type Param<'t>: Send;
 
-    /// Makes one in the transaction that was begun.
+    /// Creates the slot inside the open transaction `tx`.
     #[doc(hidden)]
     fn open<'t>(tx: &'t mut Tx<'_, Self::Database>) -> BoxFuture<'t, Result<Self::Slot<'t>, Error>>;
 
-    /// Lends it to the body.
+    /// Borrows the body's parameter from the slot.
     #[doc(hidden)]
     fn param<'s, 't>(slot: &'s mut Self::Slot<'t>) -> &'s mut Self::Param<'t>
     where
         't: 's;
 
-    /// Ends it, keeping what was done with it or not.
+    /// Consumes the slot. `keep` says whether the body's work is going to be committed.
     #[doc(hidden)]
     fn close(slot: Self::Slot<'_>, keep: bool) -> BoxFuture<'_, Result<(), Error>>;
 }
 
-/// What the body of a call works with.
+/// Creates the slot from which the body's `#[tx]` parameter is borrowed.
 pub(crate) fn open<'t, T: TxParam>(
     tx: &'t mut Tx<'_, T::Database>,
 ) -> BoxFuture<'t, Result<T::Slot<'t>, Error>> {
@@ -61,7 +63,8 @@ where
     T::param(slot)
 }
 
-/// Before [`Tx::commit`], with `keep`, or before [`Tx::rollback`], without.
+/// Consumes the slot. Pass `keep = true` before [`Tx::commit`], and `false` before
+/// [`Tx::rollback`].
 pub(crate) fn close<'t, T>(slot: T::Slot<'t>, keep: bool) -> BoxFuture<'t, Result<(), Error>>
 where
     T: TxParam + 't,
@@ -69,15 +72,18 @@ where
     T::close(slot, keep)
 }
 
-/// The driver's own kind of transaction, nested in the one that was begun.
+/// The slot of a `&mut Transaction` parameter: a `sqlx::Transaction` nested in zklock's
+/// transaction.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Nested<'t, DB: Database> {
     transaction: Transaction<'t, DB>,
     hold: Arc<Hold>,
-    /// What a transaction that has failed is asked for.
+    /// The savepoint that was set before the body. After an error, a rollback to it shows whether
+    /// the transaction is still the original one.
     savepoint: Cow<'static, str>,
-    /// Whether others go on with the connection if the call is dropped.
+    /// Whether the connection belongs to an outer transaction, which keeps using it if this call is
+    /// dropped.
     is_joined: bool,
 }
 
@@ -93,7 +99,8 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
         Box::pin(async move {
             let (savepoint, is_joined) = (tx.savepoint(), tx.is_joined());
             let transaction = if DB::IN_PROCESS {
-                // Waits for nobody else, and its driver undoes too much when it is cut short.
+                // Do not race this against the hold. On SQLite it never waits for another
+                // transaction, and sqlx rolls back one level too many if it is cancelled.
                 tx.nested().await?
             } else {
                 tokio::select! {
@@ -109,7 +116,8 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
         })
     }
 
-    // Written through `Self`, as in the trait: else the lifetimes count as bound elsewhere.
+    // The signature must use `Self::` types, as the trait does. With concrete types, the compiler
+    // treats the lifetimes as late-bound and rejects the impl.
     fn param<'s, 't>(slot: &'s mut Self::Slot<'t>) -> &'s mut Self::Param<'t>
     where
         't: 's,
@@ -120,7 +128,8 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
     fn close(slot: Self::Slot<'_>, keep: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             if !keep {
-                // Dropped: its rollback is queued, and swallowed by the one of the whole transaction.
+                // Dropping the slot queues its rollback, which the rollback of the whole
+                // transaction then covers.
                 return Ok(());
             }
             let Nested { mut transaction, hold, savepoint, is_joined } = slot;
@@ -131,18 +140,23 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
             };
             let error = match committed {
                 Ok(()) => {
-                    // The driver's own `commit` would take the connection away, which is asked below.
+                    // The nested level is committed, so its `Drop` must not roll back.
+                    // `Transaction::commit` is not used because it consumes the connection, which
+                    // the error path below needs.
                     std::mem::forget(transaction);
                     return Ok(());
                 }
                 Err(error) => error,
             };
-            match standing::<DB>(&mut transaction, &savepoint, Some(&error)).await {
-                Standing::Intact => Err(undone::<DB>(&mut transaction, &hold, Swallowed::Error(error)).await),
-                Standing::Gone => Err(ended(&hold, error)),
-                // The link is gone, and the commit that follows finds out more. Should it not be, then the level that
-                // is still counted here keeps it from committing anything.
-                Standing::Unknown => {
+            match probe_savepoint::<DB>(&mut transaction, &savepoint, Some(&error)).await {
+                SavepointState::Intact => {
+                    Err(undone::<DB>(&mut transaction, &hold, IgnoredFailure::Error(error)).await)
+                }
+                SavepointState::Gone => Err(ended(&hold, error)),
+                // The connection is probably broken, and the commit that follows finds out what
+                // happened. If the connection does work, the leaked nesting level makes that commit
+                // fail.
+                SavepointState::Unknown => {
                     std::mem::forget(transaction);
                     Ok(())
                 }
@@ -151,12 +165,13 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
     }
 }
 
-/// Commits the driver's innermost level so that it can be dropped half-way.
+/// Commits sqlx's innermost nested transaction. Cancelling this future leaves the outer transaction
+/// intact.
 async fn release<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<()> {
     let around = DB::TransactionManager::get_transaction_depth(connection).saturating_sub(1);
     let savepoint = format!("_sqlx_savepoint_{around}");
     DB::release(connection, &savepoint).await?;
-    DB::tidy(connection, &savepoint).await
+    DB::pop_savepoint(connection, &savepoint).await
 }
 
 macro_rules! connection {

@@ -1,60 +1,56 @@
+//! The connection and state of a call's own transaction.
+
 use std::{sync::Arc, time::Duration};
 
 use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
 
 use super::{
-    database::{Database, GUARD, unwind},
+    abort::{Running, Stopper},
+    database::Database,
     once::Claim,
-    standing::{Standing, returned},
-    stop::{Running, Stopper},
-    writers::Turn,
+    writer_queue::Turn,
 };
 use crate::{
     error::{Error, LostReason},
     hold::{Attached, Hold, Stop},
 };
 
-/// How long a rollback may wait for what runs on the connection, before the transaction is ended from outside.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(100);
-/// The same once what runs there was told to end: it may have something to undo.
-pub(crate) const PATIENCE_AFTER_CANCEL: Duration = Duration::from_millis(500);
-/// The same where nobody outside can end it.
-const PATIENCE_IN_PROCESS: Duration = Duration::from_secs(5);
-/// How long it may take to make a connection what it was before.
-pub(crate) const RESTORE: Duration = Duration::from_secs(5);
-/// How long an end that cannot be confirmed is tried again. The lock is not kept for it: it is let go at the end of
-/// the grace time, and the fence does the rest.
-const PERSISTENCE: Duration = Duration::from_mins(1);
+/// The time limit for restoring a connection's settings before it returns to the pool.
+pub(crate) const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a dropped session keeps trying to abort its transaction. The lock is not held that
+/// long: it is released after the grace period, and the fence row then protects the next holder.
+const ABORT_RETRY_PERIOD: Duration = Duration::from_mins(1);
 
-/// The connection of a transaction, from before BEGIN until its end is certain.
+/// Owns a transaction's connection from before BEGIN until the transaction has certainly ended.
 pub(crate) struct Session<DB: Database> {
-    /// `None` once it was given back or closed.
-    connection: Option<PoolConnection<DB>>,
-    phase: Phase,
-    running: Arc<Running<DB>>,
+    /// `None` once the connection has been returned to the pool or closed.
+    pub(super) connection: Option<PoolConnection<DB>>,
+    pub(super) phase: Phase,
+    pub(super) running: Arc<Running<DB>>,
     hold: Arc<Hold>,
-    /// Keeps the lock. `None` once the end is certain.
+    /// Prevents the lock from being released. `None` once the transaction has certainly ended.
     attached: Option<Attached>,
-    /// The runtime that the pool's connections live on.
-    handle: Handle,
+    /// The runtime that drives the pool's connections.
+    pub(super) handle: Handle,
     grace: Duration,
-    /// Of a call that happens once.
+    /// The claim on the idempotency key, if the call has `once`.
     pub(crate) claim: Option<Claim>,
-    /// Where the database has one writer at a time.
+    /// This transaction's turn in the pool's writer queue. Only SQLite uses it.
     pub(super) turn: Option<Turn>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// As it came from the pool.
+    /// Nothing has been sent since the connection came from the pool.
     Idle,
-    /// Something is on its way outside of a transaction, or BEGIN is: nothing was written that a client would have
-    /// to roll back, but the driver may have lost count.
+    /// BEGIN, or a statement before it, is in progress. There are no writes to roll back, but
+    /// sqlx's transaction depth may be wrong.
     Busy,
-    /// In the transaction, as far as is known: the body may have ended it, or the database.
+    /// The transaction has begun. The body or the database may have ended it since.
     Open,
-    /// In the transaction, and it is the one that was begun. Nothing was sent since but what ends it.
+    /// The original transaction was verified to be open, and only COMMIT or ROLLBACK has been sent
+    /// since.
     Certain,
 }
 
@@ -100,127 +96,49 @@ impl<DB: Database> Session<DB> {
     }
 
     pub(crate) fn connection(&mut self) -> Result<&mut DB::Connection, Error> {
-        // It is taken out only by what consumes the session.
+        // The connection is only taken out when the session is being consumed.
         self.connection.as_deref_mut().ok_or(Error::Closed)
     }
 
-    /// The end is certain: the lock need not be kept any longer. Whether the connection may go back.
+    /// Records that the transaction has certainly ended, which allows the lock to be released.
+    /// Returns whether the connection may return to the pool.
     pub(crate) fn conclude(&mut self) -> bool {
         let reusable = self.running.end();
         self.attached = None;
-        // Before somebody else gets the connection.
+        // Drop the claim before another call gets this connection. That call would otherwise look
+        // like a nested call with the same key.
         self.claim = None;
         self.turn = None;
         reusable
     }
 
-    /// Gives the connection back as it was before, or closes it where that is not possible.
+    /// Restores the connection's settings and returns it to the pool. Closes the connection if that
+    /// fails.
     pub(crate) async fn give_back(mut self: Box<Self>) {
-        let mark = &self.running.mark;
+        let identity = &self.running.identity;
         if let Some(connection) = self.connection.as_deref_mut()
-            && let Ok(Ok(())) = tokio::time::timeout(RESTORE, DB::restore(connection, mark)).await
+            && let Ok(Ok(())) = tokio::time::timeout(RESTORE_TIMEOUT, DB::restore(connection, identity)).await
         {
             drop(self.connection.take());
         }
-        // What is still here is closed by the drop.
+        // If the connection was not returned above, `Drop` closes it.
     }
 
-    /// Cuts the connection. Whatever is on its way to the server, nothing more will be.
+    /// Closes the connection. The server may still execute what has already been sent, but gets no
+    /// further statements.
     pub(crate) fn cut(&mut self) {
         if let Some(mut connection) = self.connection.take() {
-            // Its drop spawns, and may be reached from outside of every runtime.
+            // Dropping a pool connection spawns a task, and this thread may not be inside a
+            // runtime.
             let _context = self.handle.enter();
             connection.close_on_drop();
             drop(connection);
         }
     }
-
-    /// Whether all that was done in the transaction is known to be undone. `asked`: somebody wants to know.
-    async fn roll_back(mut self: Box<Self>, asked: bool) -> bool {
-        match self.phase {
-            Phase::Idle => {
-                self.conclude();
-                drop(self.connection.take());
-                return true;
-            }
-            Phase::Busy if !DB::IN_PROCESS => {
-                // Closing is enough: no lock of the database is held for longer than the server takes to notice.
-                self.cut();
-                self.conclude();
-                return true;
-            }
-            Phase::Busy | Phase::Open | Phase::Certain => {}
-        }
-        DB::interrupt(&self.running.mark);
-        let patience = if DB::IN_PROCESS { PATIENCE_IN_PROCESS } else { PATIENCE };
-        let mut undone = self.undo(patience, asked).await;
-        if matches!(undone, Undone::Late) && asked && !DB::IN_PROCESS {
-            // A statement runs. A transaction that is ended from outside can no longer say whether it was still ours.
-            self.running.cancel().await;
-            undone = self.undo(PATIENCE_AFTER_CANCEL, asked).await;
-        }
-        if matches!(undone, Undone::Done) {
-            let is_certain = self.phase == Phase::Certain;
-            if self.conclude() {
-                self.give_back().await;
-            } else {
-                self.cut();
-            }
-            return is_certain;
-        }
-        let stopped = self.running.stop();
-        self.cut();
-        if stopped.await.is_err() {
-            // Its drop tries on.
-            return false;
-        }
-        self.conclude();
-        self.phase == Phase::Certain || DB::is_undone(&self.running.mark)
-    }
-
-    /// Rolls back on the connection itself. With `look` it notes before whether that is the transaction that was begun.
-    async fn undo(&mut self, patience: Duration, look: bool) -> Undone {
-        let Some(connection) = self.connection.as_deref_mut() else { return Undone::Failed };
-        let phase = &mut self.phase;
-        // The step before COMMIT does not say whether tables will keep something.
-        let is_unasked = look && *phase == Phase::Certain && !DB::UNDOES_ALL;
-        let undo = async {
-            DB::let_run(connection).await?;
-            if look && *phase == Phase::Open {
-                DB::settle(connection).await?;
-                if unwind::<DB>(connection, 1)
-                    && returned::<DB>(connection, GUARD).await == Standing::Intact
-                    && DB::has_undone_all(connection).await?
-                {
-                    *phase = Phase::Certain;
-                }
-            }
-            if is_unasked {
-                *phase = Phase::Open;
-            }
-            DB::roll_back(connection).await?;
-            if is_unasked && DB::has_undone_all(connection).await? {
-                *phase = Phase::Certain;
-            }
-            Ok::<_, sqlx::Error>(())
-        };
-        match tokio::time::timeout(patience, undo).await {
-            Ok(Ok(())) => Undone::Done,
-            Ok(Err(_)) => Undone::Failed,
-            Err(_) => Undone::Late,
-        }
-    }
 }
 
-/// What a rollback on the transaction's own connection came to.
-enum Undone {
-    /// Nothing is open.
-    Done,
-    Failed,
-    Late,
-}
-
-/// Whoever drops a session has not brought its transaction to an end: a runtime that is shut down, mostly.
+/// Closes the connection. If the transaction has not been concluded, typically because the runtime
+/// is shutting down, also aborts it from the background thread.
 impl<DB: Database> Drop for Session<DB> {
     fn drop(&mut self) {
         self.cut();
@@ -232,14 +150,15 @@ impl<DB: Database> Drop for Session<DB> {
         }
         let (running, hold) = (self.running.clone(), self.hold.clone());
         self.running.background().handle().spawn(async move {
-            let until = tokio::time::Instant::now() + PERSISTENCE;
+            let until = tokio::time::Instant::now() + ABORT_RETRY_PERIOD;
             let mut pause = Duration::from_millis(10);
             while running.stop().await.is_err() {
                 if tokio::time::Instant::now() >= until {
                     tracing::error!(
                         target: "zklock",
                         path = %hold.path(),
-                        "the end of a transaction could not be confirmed; its database's own limits will end it"
+                        "could not confirm that a transaction has ended; the database's own timeouts will \
+                         end it"
                     );
                     break;
                 }
@@ -252,27 +171,8 @@ impl<DB: Database> Drop for Session<DB> {
     }
 }
 
-/// Rolls back, whatever becomes of the caller. Whether all that was done in the transaction is known to be undone.
-pub(crate) async fn roll_back<DB: Database>(session: Box<Session<DB>>) -> bool {
-    let handle = session.handle.clone();
-    // An error means that the runtime is gone, and that the drop of the session has seen to it.
-    handle.spawn(session.roll_back(true)).await.unwrap_or(false)
-}
-
-/// The same where nothing was done in it yet.
-pub(crate) async fn clean_up<DB: Database>(session: Box<Session<DB>>) {
-    let handle = session.handle.clone();
-    let _ = handle.spawn(session.roll_back(false)).await;
-}
-
-/// Rolls back while the caller goes on.
-pub(crate) fn roll_back_in_background<DB: Database>(session: Box<Session<DB>>) {
-    let handle = session.handle.clone();
-    // Nobody waits: the session itself says when it is done, by letting go of the lock.
-    drop(handle.spawn(session.roll_back(false)));
-}
-
-/// Resolves with the reason when the hold is over: by what others do, or by the clock, which is read here.
+/// Resolves with the reason when `hold` ends. This also checks the deadline itself, without waiting
+/// for the reaper.
 pub(crate) async fn over(hold: &Arc<Hold>) -> LostReason {
     loop {
         let deadline = tokio::time::sleep(hold.remaining().unwrap_or(Duration::MAX));

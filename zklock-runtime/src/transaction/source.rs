@@ -1,30 +1,34 @@
+//! The types that `transactional(pool = ..)` accepts.
+
 use std::sync::Arc;
 
 use sqlx::{Pool, Transaction};
 
 use super::database::Database;
 
-/// Where a transaction gets its connection: a pool, or a transaction that is open already.
+/// The source of a call's connection: a pool, or an open transaction to join.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no source of a transaction on `{DB}`",
-    note = "a pool of the database that the `#[tx]` parameter is of gives a transaction of its own; \
-            `&mut PgConnection` or `&mut Transaction<'_, Postgres>` (and the same for MySQL and SQLite) is joined"
+    message = "`{Self}` cannot provide a transaction on `{DB}`",
+    note = "pass a pool for the database of the `#[tx]` parameter to begin a new transaction, or `&mut \
+            PgConnection` or `&mut Transaction<'_, Postgres>` (and the same for MySQL and SQLite) to join \
+            an open one"
 )]
 pub trait Source<'a, DB: Database> {
-    /// What it comes down to.
+    /// Converts the source into an [`Origin`].
     #[doc(hidden)]
     fn origin(self) -> Origin<'a, DB>;
 }
 
-/// What a source comes down to.
+/// The kinds of [`Source`], without their concrete types.
 #[doc(hidden)]
 #[derive(Debug)]
 pub enum Origin<'a, DB: Database> {
-    /// The pool that the `Locks` was given; to be looked up before anything is begun.
+    /// The pool installed in the `Locks`. It must be resolved to `Pool` before the transaction
+    /// begins.
     Installed,
-    /// A connection is taken from it.
+    /// A pool from which to take a connection.
     Pool(Pool<DB>),
-    /// Its transaction is joined.
+    /// A connection whose open transaction the call joins.
     Outer(&'a mut DB::Connection),
 }
 

@@ -1,7 +1,9 @@
-//! Where the fence table and the records of `once` are.
+//! Locates the `zklock_fence` and `zklock_once` tables for each pool.
 //!
-//! A body may tell its connection to look for tables in another schema. A second fence table there would keep nobody out, and a
-//! second table of records would let a key run again. So tables are looked for where the first connection of a pool looked.
+//! A body may change its connection's search path. A second fence table in another schema would not
+//! reject stale holders, and a second `once` table would let a key run twice. So the tables are
+//! always resolved with the search path of the pool's first connection, and statements use
+//! qualified names.
 
 use std::{
     collections::HashMap,
@@ -16,41 +18,43 @@ use sqlx::{ConnectOptions, Connection, Pool, pool::CloseEvent};
 
 use super::database::Driver;
 
-/// The fence table, as each connection finds it for itself.
+/// The unqualified name of the fence table.
 pub(crate) const TABLE: &str = "zklock_fence";
-/// The same for the records of `once`.
+/// The unqualified name of the table of `once` records.
 pub(crate) const ONCE_TABLE: &str = "zklock_once";
 
-/// How long a pool is waited for only to ask where its tables are. Its last connection may be the caller's.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// How long to wait for a pool connection that is needed only to locate the tables. The wait is
+/// short because the caller may hold the pool's last connection.
+const POOL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The tables of each pool.
+/// A cache of table locations, keyed by [`pool_id`].
 #[derive(Default)]
 pub(crate) struct Tables(Mutex<HashMap<usize, Known>>);
 
 struct Known {
     found: Found,
     names: Names,
-    /// Happens when the pool is closed or dropped. Another one may have its id then.
+    /// Fires when the pool is closed or dropped. A new pool may then get the same id.
     end: CloseEvent,
 }
 
-/// The names that statements use.
+/// The table names to use in SQL, qualified with a schema if one is known.
 #[derive(Clone, Debug)]
 pub(crate) struct Names {
     pub(crate) fence: Arc<str>,
     pub(crate) once: Arc<str>,
 }
 
-/// What a connection finds. Schemas are quoted.
+/// The table locations that a connection found. Schema names are quoted.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     pub(crate) database: String,
-    /// Where it has looked, as the server writes that.
+    /// The search path that was used, as a PostgreSQL array literal.
     pub(crate) search_path: String,
-    /// The schema that new tables go to.
+    /// The schema in which new tables are created.
     pub(crate) new: Option<String>,
-    /// The schema of each table, if it exists.
+    /// The schema of the fence table, or `None` if the table does not exist. `once` is the same for
+    /// `zklock_once`.
     pub(crate) fence: Option<String>,
     pub(crate) once: Option<String>,
 }
@@ -63,7 +67,8 @@ pub(super) struct Needs {
 }
 
 impl Tables {
-    /// The short names, until a connection of the pool has been asked.
+    /// Returns the cached table names of `pool`, or the unqualified names if they have not been
+    /// located yet.
     pub(crate) fn of<DB: Driver>(&self, pool: &Pool<DB>) -> Names {
         self.with(pool, |known| known.names.clone()).unwrap_or_default()
     }
@@ -72,8 +77,11 @@ impl Tables {
         self.with(pool, |_| ()).is_some()
     }
 
-    /// Asks the server, unless all that is needed was seen before: a migration may have created it since. The first time, no body
-    /// may have had the connection.
+    /// Returns the table names of `pool`. Queries the server unless every needed table has been
+    /// found before, because a migration may have created a table since.
+    ///
+    /// The first call for a pool records the connection's search path, so no body may have used
+    /// that connection yet.
     pub(super) async fn locate<DB: Driver>(
         &self,
         connection: &mut DB::Connection,
@@ -89,16 +97,17 @@ impl Tables {
             Err(search_path) => Some(search_path),
         };
         let found = DB::find_tables(connection, search_path.as_deref()).await?;
-        // Without any schema there is nothing to go by.
+        // If no schema on the search path exists, there is no location worth caching.
         if let Some(found) = found.filter(|found| found.new.is_some()) {
             self.remember(pool, found);
         }
         Ok(self.of(pool))
     }
 
-    /// For a transaction that was begun by hand: the tables that it finds. Where it was told to look elsewhere and finds none, those
-    /// of the installed pool, if that is of the same database.
-    pub(super) async fn by_hand<DB: Driver>(
+    /// Returns the table names for a transaction that the application began, using its connection's
+    /// search path. If that path was changed and lacks a needed table, falls back to the tables of
+    /// the `installed` pool, provided that the pool uses the same database.
+    pub(super) async fn locate_manual<DB: Driver>(
         &self,
         connection: &mut DB::Connection,
         installed: Option<&Pool<DB>>,
@@ -106,8 +115,9 @@ impl Tables {
     ) -> sqlx::Result<Names> {
         let Some(mut own) = DB::find_tables(connection, None).await? else { return Ok(Names::default()) };
         if let Some(pool) = installed.filter(|_| !own.has(needs))
-            && DB::looks_elsewhere(connection).await?
-            && let Some(usual) = self.ask(pool).await?.filter(|usual| usual.database == own.database)
+            && DB::has_custom_search_path(connection).await?
+            && let Some(usual) =
+                self.find_for_pool(pool).await?.filter(|usual| usual.database == own.database)
             && let Some(found) = DB::find_tables(connection, Some(&usual.search_path)).await?
         {
             own.new.clone_from(&found.new);
@@ -116,10 +126,11 @@ impl Tables {
         Ok(own.names())
     }
 
-    async fn ask<DB: Driver>(&self, pool: &Pool<DB>) -> sqlx::Result<Option<Found>> {
+    async fn find_for_pool<DB: Driver>(&self, pool: &Pool<DB>) -> sqlx::Result<Option<Found>> {
         if !self.knows(pool) {
-            let Ok(pooled) = tokio::time::timeout(PATIENCE, pool.acquire()).await else {
-                // Not remembered: it lacks what the pool sets on its own connections.
+            let Ok(pooled) = tokio::time::timeout(POOL_TIMEOUT, pool.acquire()).await else {
+                // The pool is exhausted, so use a fresh connection. Do not cache the result,
+                // because this connection lacks the settings that the pool applies to its own.
                 let mut fresh = pool.connect_options().connect().await?;
                 let found = DB::find_tables(&mut fresh, None).await;
                 let _ = fresh.close().await;
@@ -132,7 +143,7 @@ impl Tables {
 
     pub(super) fn remember<DB: Driver>(&self, pool: &Pool<DB>, found: Found) {
         let mut all = self.lock();
-        all.retain(|_, known| !known.is_over());
+        all.retain(|_, known| !known.poll_closed());
         let end = pool.close_event();
         let first = Known { found: found.clone(), names: Names::default(), end };
         let known = all.entry(pool_id(pool)).or_insert(first);
@@ -145,8 +156,9 @@ impl Tables {
     fn with<DB: Driver, T>(&self, pool: &Pool<DB>, work: impl FnOnce(&mut Known) -> T) -> Option<T> {
         let mut all = self.lock();
         let known = all.get_mut(&pool_id(pool))?;
-        // Transactions go on while their pool closes.
-        (pool.is_closed() || !known.is_over()).then(|| work(known))
+        // If this pool itself is closed, its entry is still valid: transactions keep running while
+        // their pool closes.
+        (pool.is_closed() || !known.poll_closed()).then(|| work(known))
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<usize, Known>> {
@@ -155,7 +167,7 @@ impl Tables {
 }
 
 impl Known {
-    fn is_over(&mut self) -> bool {
+    fn poll_closed(&mut self) -> bool {
         Pin::new(&mut self.end).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 }
@@ -165,7 +177,7 @@ impl Found {
         (self.fence.is_some() || !needs.fence) && (self.once.is_some() || !needs.once)
     }
 
-    /// Fills in the tables that are missing. The others never move.
+    /// Fills in the tables that were missing. A table that has been found keeps its location.
     fn add(&mut self, other: Self) {
         self.fence = self.fence.take().or(other.fence);
         self.once = self.once.take().or(other.once);
@@ -192,7 +204,8 @@ impl fmt::Debug for Tables {
     }
 }
 
-/// Tells pools apart. All clones of a pool have one id for as long as one of them lives, also after a change of its password.
+/// Identifies a pool. All clones share the id while any of them is alive, even after the connect
+/// options change.
 pub(crate) fn pool_id<DB: sqlx::Database>(pool: &Pool<DB>) -> usize {
     std::ptr::from_ref(pool.options()).addr()
 }

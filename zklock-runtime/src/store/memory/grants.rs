@@ -52,13 +52,8 @@ impl Grants {
         // Never derive tokens from a test clock. Tokens from the future would fence off later tests
         // that use the same database.
         let number = self.number(if self.lease.is_some() { Tick::now() } else { now });
-        let grant = Grant {
-            path,
-            options,
-            token: token(number),
-            attempt: self.attempt(),
-            lease: self.lease.clone(),
-        };
+        let grant =
+            Grant { path, options, token: token(number), attempt: self.attempt(), lease: self.lease.clone() };
         (grant, number)
     }
 

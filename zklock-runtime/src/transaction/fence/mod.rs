@@ -1,3 +1,15 @@
+//! The fence table, which stops a stale holder from committing (G2).
+//!
+//! `zklock_fence` has one row per path, with the highest fencing token that has committed there. A
+//! transaction first advances that row to its own token. The update fails if a newer holder has
+//! written the row, and the row lock makes the next holder's transaction wait.
+//!
+//! Tokens are comparable only within one ensemble, that is, one lock store. Each ensemble has a
+//! floor row, whose token new rows start with. `sweep` deletes unused rows and lifts the floor to
+//! their tokens. `adopt` moves rows to another ensemble, and `table` declares the statements that
+//! each dialect provides.
+
+mod adopt;
 mod sweep;
 mod table;
 
@@ -13,13 +25,14 @@ use sqlx::{ColumnIndex, ConnectOptions, Connection, Decode, Pool, Type, pool::Po
 use uuid::Uuid;
 
 pub(crate) use self::{
+    adopt::adopt,
     sweep::clean_up,
     table::{FenceTable, Old},
 };
 use super::{
     database::Database,
     tables::{Found, TABLE, Tables, pool_id},
-    writers::Writers,
+    writer_queue::WriterQueues,
 };
 use crate::{
     background::clock::Tick,
@@ -27,15 +40,15 @@ use crate::{
     token::{Ensemble, FencingToken},
 };
 
-/// What a `Locks` remembers of the fence tables that it writes to.
+/// What a `Locks` caches about the fence tables of its pools.
 #[derive(Debug)]
 pub(crate) struct Fence {
     migrate: bool,
     known: Mutex<Known>,
     pub(crate) tables: Tables,
-    /// When the table of each pool is swept next.
+    /// The time of the next sweep for each pool id.
     pub(super) sweeps: Mutex<HashMap<usize, Tick>>,
-    pub(super) writers: Writers,
+    pub(super) writers: WriterQueues,
     hasher: RandomState,
 }
 
@@ -45,23 +58,23 @@ impl Default for Fence {
     }
 }
 
-/// The fence row of one path, as one transaction is to write it.
+/// The values that one transaction writes to the fence row of one path.
 #[derive(Clone, Debug)]
 pub struct Row {
-    /// The name of the table.
+    /// The name of the fence table.
     pub(crate) table: Arc<str>,
     pub(crate) key: String,
-    /// The key of the row that new rows of this ensemble start from.
+    /// The key of this ensemble's floor row, whose token new rows start with.
     pub(crate) floor: String,
     pub(crate) ensemble: [u8; 16],
     pub(crate) token: [u8; FencingToken::LENGTH],
-    /// The grant. Several transactions of one grant may follow each other.
+    /// The id of the grant. Successive transactions of one grant may reuse its token.
     pub(crate) attempt: [u8; 16],
-    /// The transaction.
+    /// The id of the transaction, which shows after a lost COMMIT reply whether it committed.
     pub(crate) writer: [u8; 16],
 }
 
-/// A fence row as it was found.
+/// The contents of a fence row, as read from the database.
 #[derive(Clone, Debug)]
 pub struct Stored {
     pub(crate) ensemble: Vec<u8>,
@@ -70,34 +83,35 @@ pub struct Stored {
     pub(crate) writer: Vec<u8>,
 }
 
-/// Why a row could not be made ready.
+/// The reason why a fence row could not be created.
 #[derive(Debug)]
 pub(crate) enum NotReady {
-    /// There is no table, and none is to be created, or may be.
+    /// The table is missing. Either automatic creation is off (`None`), or the database refused it
+    /// with this error.
     NoTable(Option<sqlx::Error>),
     Failed(sqlx::Error),
 }
 
 impl Fence {
-    /// `migrate`: create the table where it is missing.
+    /// Creates an empty cache. `migrate` says whether missing tables are created automatically.
     pub(crate) fn new(migrate: bool) -> Self {
         Self {
             migrate,
             known: Mutex::default(),
             tables: Tables::default(),
             sweeps: Mutex::default(),
-            writers: Writers::default(),
+            writers: WriterQueues::default(),
             hasher: RandomState::new(),
         }
     }
 
-    /// Whether the table is created where it is missing.
+    /// Returns whether missing tables are created automatically.
     pub(crate) fn migrates(&self) -> bool {
         self.migrate
     }
 
-    /// Sees to it that the row exists, once per path. It is created outside of the transaction that raises it: two
-    /// transactions that create the same row inside would wait for each other.
+    /// Creates the fence row unless it is already known to exist. This runs before BEGIN, because
+    /// two transactions that insert the same row would block each other.
     pub(crate) async fn prepare<DB: Database>(
         &self,
         connection: &mut DB::Connection,
@@ -108,19 +122,20 @@ impl Fence {
         if self.known().contains(name) {
             return Ok(());
         }
-        create::<DB>(connection, row, Within::Nothing { migrate: self.migrate }).await?;
+        create::<DB>(connection, row, CreateIn::NoTransaction { migrate: self.migrate }).await?;
         self.known().insert(name);
         Ok(())
     }
 
-    /// Creates the table where it is missing, once for each pool, on a connection of its own: the pool's may all be in use. Where
-    /// that fails, whoever uses the table will tell.
+    /// Creates the fence table if it is missing, once per pool. This opens its own connection,
+    /// because the pool may be exhausted. Errors are ignored, since the next statement that uses
+    /// the table reports the problem.
     pub(crate) async fn create_table<DB: Database>(&self, pool: &Pool<DB>) {
         if !self.migrate || self.tables.knows(pool) {
             return;
         }
         let Ok(mut connection) = pool.connect_options().connect().await else { return };
-        let is_there = match DB::look(&mut connection, TABLE, "").await {
+        let is_there = match DB::read_row(&mut connection, TABLE, "").await {
             Err(error) if DB::is_missing_table(&error) => {
                 DB::create_table(&mut connection, TABLE).await.is_ok()
             }
@@ -132,13 +147,13 @@ impl Fence {
         let _ = connection.close().await;
     }
 
-    /// The row turned out not to exist.
+    /// Removes a row from the cache after it turned out not to exist.
     pub(crate) fn forget<DB: Database>(&self, pool: &Pool<DB>, row: &Row) {
         self.known().remove(self.name(pool, row));
     }
 
-    /// That two rows may have one name, or a name outlive its pool, does no harm: what is wrongly believed to exist
-    /// is found missing when it is raised.
+    /// Returns the cache key of a row. Hash collisions and entries of dropped pools are harmless:
+    /// if a cached row does not exist, advancing it fails and the row is then created.
     fn name<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> u64 {
         self.hasher.hash_one((DB::NAME, pool_id(pool), &row.key))
     }
@@ -148,23 +163,26 @@ impl Fence {
     }
 }
 
-/// What a row is created within.
+/// Whether a fence row is created inside a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Within {
-    /// No transaction. `migrate`: create the table where it is missing.
-    Nothing { migrate: bool },
-    /// A transaction of the caller: the table would commit it on MySQL, and a statement that has failed is not tried
-    /// again, since the transaction has failed with it.
+pub(crate) enum CreateIn {
+    /// Outside any transaction. `migrate` says whether a missing table is created too.
+    NoTransaction { migrate: bool },
+    /// Inside the caller's transaction. A missing table is not created, because DDL would commit
+    /// the transaction on MySQL. A failed statement is not retried, because it has failed the
+    /// transaction.
     Outer,
 }
 
-/// Creates the row where it is missing, and what it stands on.
+/// Creates the fence row if it is missing, and before that the floor row and the table if
+/// necessary.
 pub(crate) async fn create<DB: Database>(
     connection: &mut DB::Connection,
     row: &Row,
-    within: Within,
+    within: CreateIn,
 ) -> Result<(), NotReady> {
-    // Table, floor and row, and one more for each that somebody else creates or deletes meanwhile.
+    // The table, the floor and the row take one iteration each. The remaining iterations allow for
+    // other processes that create or delete them concurrently.
     let mut tries = 8;
     loop {
         tries -= 1;
@@ -172,17 +190,18 @@ pub(crate) async fn create<DB: Database>(
             Ok(true) => return Ok(()),
             Ok(false) => sqlx::Error::RowNotFound,
             Err(error) if DB::is_missing_table(&error) => {
-                if within != (Within::Nothing { migrate: true }) {
+                if within != (CreateIn::NoTransaction { migrate: true }) {
                     return Err(NotReady::NoTable(None));
                 }
-                // Two that create it at once may both fail on the server's own catalogue: the next look tells.
+                // Two processes that create the table concurrently can both fail on a conflict in
+                // the system catalog. The next iteration shows whether the table exists.
                 match DB::create_table(connection, &row.table).await {
                     Ok(()) => error,
                     Err(error) if DB::is_forbidden(&error) => return Err(NotReady::NoTable(Some(error))),
                     Err(error) => error,
                 }
             }
-            Err(error) if DB::is_conflict(&error) && within != Within::Outer => error,
+            Err(error) if DB::is_conflict(&error) && within != CreateIn::Outer => error,
             Err(error) => return Err(NotReady::Failed(error)),
         };
         if tries == 0 || !matches!(error, sqlx::Error::Database(_) | sqlx::Error::RowNotFound) {
@@ -192,24 +211,31 @@ pub(crate) async fn create<DB: Database>(
 }
 
 async fn attempt<DB: Database>(connection: &mut DB::Connection, row: &Row) -> sqlx::Result<bool> {
-    // First, since to create one waits for a clean-up.
-    if DB::look(connection, &row.table, &row.key).await?.is_some() {
+    // Read before inserting, because the insert locks the floor row and so has to wait for a
+    // running sweep.
+    if DB::read_row(connection, &row.table, &row.key).await?.is_some() {
         return Ok(true);
     }
-    if DB::create_row(connection, row).await? || DB::look(connection, &row.table, &row.key).await?.is_some() {
+    if DB::create_row(connection, row).await?
+        || DB::read_row(connection, &row.table, &row.key).await?.is_some()
+    {
         return Ok(true);
     }
-    // Never created together with its first row: a clean-up that runs in between must find something to lift.
+    // The floor is created in a separate statement, and the row in the next attempt. A sweep that
+    // runs in between must find a floor to lift.
     let is_new = DB::create_floor(connection, &row.table, &row.floor, &row.ensemble).await?;
-    // Else the row must be there as well, and only not to be seen, as by way of a proxy that reads from a replica. Whoever
-    // is to raise it finds out.
+    // If the floor already existed, the row must exist too and is just not visible here, for
+    // example through a proxy that reads from a replica. Advancing the row will show whether it
+    // exists.
     Ok(!is_new)
 }
 
-/// So many rows are deleted at a time: new paths wait for that.
+/// The number of rows that a sweep deletes at a time. Calls on new paths wait while a batch is
+/// being deleted.
 pub(super) const BATCH: usize = 500;
 
-/// A connection for work that may leave a transaction open, or settings, when it is cut short.
+/// A pool connection for maintenance work, which may leave an open transaction or changed settings
+/// behind. It is closed on drop, except on SQLite once `is_done` is set.
 pub(super) struct Borrowed<DB: Database> {
     pub(super) connection: PoolConnection<DB>,
     pub(super) is_done: bool,
@@ -220,7 +246,8 @@ impl<DB: Database> Borrowed<DB> {
         Ok(Self { connection: pool.acquire().await?, is_done: false })
     }
 
-    /// For work that leaves nothing open on SQLite, even when it fails.
+    /// Borrows a connection for work that never leaves a transaction open on SQLite, even if it
+    /// fails.
     pub(super) async fn for_a_batch(pool: &Pool<DB>) -> sqlx::Result<Self> {
         Ok(Self { connection: pool.acquire().await?, is_done: true })
     }
@@ -228,7 +255,8 @@ impl<DB: Database> Borrowed<DB> {
 
 impl<DB: Database> Drop for Borrowed<DB> {
     fn drop(&mut self) {
-        // The last connection to a database in memory is its life.
+        // Keep a clean SQLite connection open, because closing the last one destroys an in-memory
+        // database.
         if !(self.is_done && DB::IN_PROCESS) {
             self.connection.close_on_drop();
         }
@@ -249,7 +277,7 @@ impl Row {
         }
     }
 
-    /// The row of a path, without a grant.
+    /// Returns the fence row of a path, with a zero token, attempt and writer.
     pub(crate) fn named(fence_key: &str, ensemble: Ensemble, table: Arc<str>) -> Self {
         Self {
             table,
@@ -262,7 +290,8 @@ impl Row {
         }
     }
 
-    /// Whether a row that holds this lets us pass.
+    /// Returns whether we may overwrite `stored`: it has our ensemble, and either a lower token or
+    /// our own token and grant.
     pub(crate) fn may_follow(&self, stored: &Stored) -> bool {
         stored.ensemble == self.ensemble
             && (stored.token[..] < self.token[..]
@@ -271,7 +300,7 @@ impl Row {
 }
 
 impl Stored {
-    /// The columns `ensemble, token, attempt, writer`.
+    /// Decodes a row with the columns `ensemble, token, attempt, writer`.
     pub(crate) fn read<R>(row: &R) -> sqlx::Result<Self>
     where
         R: sqlx::Row,
@@ -286,7 +315,7 @@ impl Stored {
         })
     }
 
-    /// As [`Ensemble`] shows itself.
+    /// Formats the stored ensemble id in the same way as [`Ensemble`]'s `Display`.
     pub(crate) fn ensemble_name(&self) -> String {
         match Uuid::from_slice(&self.ensemble) {
             Ok(id) if id.into_bytes() == Ensemble::MEMORY.to_bytes() => Ensemble::MEMORY.to_string(),
@@ -296,17 +325,18 @@ impl Stored {
     }
 }
 
-/// The longest key that the column of each database takes.
+/// The maximum length in bytes of the `path` column, on every database.
 const LONGEST: usize = 512;
 
-/// Paths begin with a slash, so that neither of the other forms can be mistaken for one.
+/// Returns the row key for `path`: the path itself, or its hash if it is too long. Paths begin with
+/// a slash, so they cannot collide with `sha256:` or `floor:` keys.
 pub(super) fn key(path: &str) -> String {
     if path.len() <= LONGEST {
         return path.to_owned();
     }
     let mut key = String::from("sha256:");
     for byte in Sha256::digest(path.as_bytes()) {
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(key, "{byte:02x}");
     }
     key
@@ -314,14 +344,16 @@ pub(super) fn key(path: &str) -> String {
 
 pub(crate) const FLOOR: &str = "floor:";
 
-/// The token of a floor whose ensemble was replaced by another, and so of the rows that start from it. No grant reaches it.
+/// The token of a closed floor row, whose ensemble has been replaced by another. New rows inherit
+/// it, and it is higher than every real token, so they reject all holders.
 pub(super) const CLOSED: [u8; FencingToken::LENGTH] = [0xff; FencingToken::LENGTH];
 
 pub(super) fn floor(ensemble: Ensemble) -> String {
     format!("{FLOOR}{}", Uuid::from_bytes(ensemble.to_bytes()).simple())
 }
 
-/// Names in two generations, so that neither memory nor the work at the limit is without bound.
+/// A bounded set of the rows that are known to exist. When `young` is full it replaces `old`, which
+/// evicts the oldest entries without scanning.
 #[derive(Debug, Default)]
 struct Known {
     young: HashSet<u64>,

@@ -1,7 +1,8 @@
-//! Deletes fence rows that nobody has raised for long.
+//! Deletes fence rows that have not been advanced for a long time.
 //!
-//! The floor is lifted over every deleted token, and new rows start at the floor, so no stale holder gets in. A live holder with an
-//! older token would be refused too, unless its row stays. So a sweep first asks the store of the locks what is in use.
+//! The sweep lifts the floor to the highest deleted token, and new rows start at the floor, so
+//! stale holders are still rejected. But a live holder with an older token would be rejected too if
+//! it had no row. The sweep therefore first asks the lock store which paths and tokens are in use.
 
 use std::{
     collections::HashSet,
@@ -11,7 +12,7 @@ use std::{
 
 use sqlx::Pool;
 
-use super::{BATCH, Borrowed, CLOSED, Fence, NotReady, Old, Row, Within, create, floor};
+use super::{BATCH, Borrowed, CLOSED, CreateIn, Fence, NotReady, Old, Row, create, floor};
 use crate::{
     background::clock::Tick,
     store::{InUse, Store},
@@ -22,24 +23,27 @@ use crate::{
     },
 };
 
-/// How long an unused row is kept.
+/// How long an unused fence row is kept.
 const AGE: Duration = Duration::from_hours(24);
-/// From the first transaction to the first sweep: a service that starts has other things to do.
+/// The delay between a pool's first transaction and its first sweep, which keeps the sweep away
+/// from service startup.
 const FIRST: Duration = Duration::from_mins(5);
 const EVERY: Duration = Duration::from_hours(1);
-/// Between two batches.
+/// The pause between two batches of a sweep.
 const PAUSE: Duration = Duration::from_millis(50);
-/// No row is older, and all databases can count back so far.
+/// The upper limit for `older_than`. No row is this old, and every database can subtract this
+/// duration from the current time.
 const OLDEST: Duration = Duration::from_hours(50 * 365 * 24);
 
 impl Fence {
-    /// Starts a sweep of the pool's table in the background, if one is due. It ends before the next one, or with the pool.
+    /// Starts a background sweep of the pool's fence table if one is due. The sweep stops when the
+    /// next one is due or the pool is closed.
     pub(crate) fn sweep_if_due<DB: Database>(
         &self,
         pool: &Pool<DB>,
         locks: &dyn Store,
     ) -> Option<tokio::task::JoinHandle<()>> {
-        if !self.is_due(pool_id(pool), Tick::now()) {
+        if !self.claim_sweep(pool_id(pool), Tick::now()) {
             return None;
         }
         let (pool, table, in_use) = (pool.clone(), self.tables.of(pool).fence, locks.in_use());
@@ -47,18 +51,22 @@ impl Fence {
             let Some(in_use) = in_use.await else { return };
             match sweep(&pool, &table, &in_use).await {
                 Ok(rows) => tracing::debug!(target: "zklock", rows, "old fence rows were deleted"),
-                // Such as for lack of the right to DELETE, which nothing else needs.
-                Err(error) => tracing::debug!(target: "zklock", %error, "old fence rows are left for later"),
+                // Log only at debug level. A common cause is a user without the DELETE privilege,
+                // which only the sweep needs.
+                Err(error) => {
+                    tracing::debug!(target: "zklock", %error, "could not delete old fence rows; the next sweep will try again");
+                }
             }
         };
         let runtime = tokio::runtime::Handle::try_current().ok()?;
         Some(runtime.spawn(async { tokio::time::timeout(EVERY, sweep).await.unwrap_or_default() }))
     }
 
-    fn is_due(&self, pool: usize, now: Tick) -> bool {
+    fn claim_sweep(&self, pool: usize, now: Tick) -> bool {
         let mut sweeps = self.sweeps.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(due) = sweeps.get_mut(&pool) else {
-            // Those of pools that are gone.
+            // This pool is new. Take the opportunity to forget pools that have not been used for
+            // `AGE`.
             sweeps.retain(|_, due| now.since(*due) < AGE);
             sweeps.insert(pool, now + FIRST);
             return false;
@@ -85,10 +93,11 @@ async fn sweep<DB: Database>(pool: &Pool<DB>, table: &Arc<str>, in_use: &InUse) 
     }
 }
 
-/// Deletes the fence rows of `ensemble` that were not raised for `older_than`, whoever holds locks. Returns how many.
+/// Deletes the fence rows of `ensemble` that have not been advanced for `older_than`, even if their
+/// locks are held. Returns the number of deleted rows.
 ///
-/// A hold that is older than that, of a path whose row was deleted or never written, is refused afterwards with
-/// [`Error::Fenced`](crate::Error::Fenced): it cannot be told from one that was superseded.
+/// A hold that is older than that, and whose path has no row afterwards, fails with
+/// [`Error::Fenced`](crate::Error::Fenced), because it is indistinguishable from a superseded hold.
 pub(crate) async fn clean_up<DB: Database>(
     pool: &Pool<DB>,
     ensemble: Ensemble,
@@ -110,7 +119,8 @@ async fn delete_old<DB: Database>(
     let mut needed: Vec<_> = paths.iter().map(|path| Row::named(path, ensemble, table.clone())).collect();
     let kept: HashSet<_> = needed.iter().map(|row| row.key.clone()).collect();
     let may_go = |(key, token): &(String, Vec<u8>)| {
-        // The token of a closed row would close a floor that has just been reopened.
+        // Never delete a row with the `CLOSED` token. Lifting the floor to that token would close a
+        // floor that has just been reopened.
         !kept.contains(key)
             && *token != CLOSED
             && tokens_from.is_none_or(|lowest| token[..] < lowest.to_bytes()[..])
@@ -124,9 +134,10 @@ async fn delete_old<DB: Database>(
         let (keys, tokens): (Vec<_>, Vec<_>) = rows.into_iter().filter(may_go).unzip();
         if let Some(highest) = tokens.iter().max() {
             DB::create_floor(connection, old.table, &old.floor, &old.ensemble).await?;
-            // A holder that has not begun a transaction yet gets its row while the floor is still below its token.
+            // Create the rows of all held paths before lifting the floor. A holder that has not
+            // begun a transaction yet would otherwise get a row above its own token.
             for row in std::mem::take(&mut needed) {
-                match create::<DB>(connection, &row, Within::Nothing { migrate: false }).await {
+                match create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: false }).await {
                     Ok(()) => {}
                     Err(NotReady::Failed(error)) => return Err(error),
                     Err(NotReady::NoTable(_)) => return Ok(deleted),
@@ -150,7 +161,7 @@ mod tests {
         let (fence, start) = (Fence::default(), Tick::now());
         let minutes = [0, 4, 5, 6, 64, 65, 5000];
         for pool in [1, 2] {
-            let due = minutes.map(|minute| fence.is_due(pool, start + Duration::from_mins(minute)));
+            let due = minutes.map(|minute| fence.claim_sweep(pool, start + Duration::from_mins(minute)));
             assert_eq!(due, [false, false, true, false, false, true, true]);
         }
     }

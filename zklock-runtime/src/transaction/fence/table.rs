@@ -1,17 +1,20 @@
+//! The operations on the fence table that each dialect implements.
+
 use std::time::Duration;
 
 use super::{Row, Stored};
 use crate::transaction::database::Driver;
 
-/// How each database creates, reads and deletes fence rows. Raising one is a part of the transaction: see [`Driver`].
+/// The database-specific statements that create, read and delete fence rows. Advancing a row is
+/// part of a transaction, so it is in [`Driver`].
 pub trait FenceTable: Driver {
-    /// Creates the fence table where it is missing.
+    /// Creates the fence table if it does not exist.
     fn create_table(
         connection: &mut Self::Connection,
         table: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Creates the floor of an ensemble where it is missing. False when it is there.
+    /// Creates the floor row of an ensemble. Returns `false` if it already exists.
     fn create_floor(
         connection: &mut Self::Connection,
         table: &str,
@@ -19,28 +22,32 @@ pub trait FenceTable: Driver {
         ensemble: &[u8],
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// Creates the row at its ensemble's floor. False when nothing was created, because it or no floor is there.
+    /// Creates the fence row with the token of its ensemble's floor. Returns `false` if the row
+    /// already exists or the floor is missing.
     fn create_row(
         connection: &mut Self::Connection,
         row: &Row,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// What the row of `key` holds.
-    fn look(
+    /// Reads the fence row with this `key`.
+    fn read_row(
         connection: &mut Self::Connection,
         table: &str,
         key: &str,
     ) -> impl Future<Output = sqlx::Result<Option<Stored>>> + Send;
 
-    /// Key and token of the next batch of old rows after the key `after`, in the order of keys.
+    /// Returns the keys and tokens of the next batch of old rows, in key order, starting after the
+    /// key `after`.
     fn old_rows(
         connection: &mut Self::Connection,
         old: &Old<'_>,
         after: &str,
     ) -> impl Future<Output = sqlx::Result<Vec<(String, Vec<u8>)>>> + Send;
 
-    /// Lifts the floor to `highest`, then deletes those of `keys` that are still old, not above `highest`, and not in use. Returns
-    /// how many. It is one message, so a client that is paused keeps no row locked.
+    /// Lifts the floor to `highest`, and then deletes the rows in `keys` that are still old, are
+    /// not locked, and have a token of at most `highest`. Returns the number of deleted rows.
+    ///
+    /// All statements are sent in one message, so a paused client cannot keep rows locked.
     fn delete_rows(
         connection: &mut Self::Connection,
         old: &Old<'_>,
@@ -48,8 +55,8 @@ pub trait FenceTable: Driver {
         highest: &[u8],
     ) -> impl Future<Output = sqlx::Result<u64>> + Send;
 
-    /// Deletes the next batch of rows of `zklock_path`, where there is such a table, whose paths have no fence row. Returns the
-    /// last path, if more may follow.
+    /// Deletes the next batch of `zklock_path` rows whose paths have no fence row. Only MySQL has
+    /// that table. Returns the last path of the batch if more rows may follow.
     fn delete_paths(
         connection: &mut Self::Connection,
         after: &str,
@@ -58,16 +65,19 @@ pub trait FenceTable: Driver {
         async { Ok(None) }
     }
 
-    /// Runs and commits an UPDATE that names `$1`, `$2` and `$3` once each, in this order. It waits only for rows that it
-    /// changes. When it fails, the connection is to be closed.
+    /// Runs and commits `update`, which must use `$1`, `$2` and `$3` once each and in that order.
+    /// It waits only for the rows that it changes. After an error, the connection must be closed.
     fn update_fence(
         connection: &mut Self::Connection,
         update: &'static str,
         values: [&[u8]; 3],
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Gives the rows of other ensembles to this one, or only that of `key`, and lifts the floors of those others over
-    /// them: should they ever be given back, no token from before passes. When it fails, the connection is to be closed.
+    /// Assigns the rows of other ensembles to `ensemble`: all rows, or only the row of `key`. After
+    /// an error, the connection must be closed.
+    ///
+    /// It also lifts each old ensemble's floor to its highest adopted token, so that old tokens are
+    /// still rejected if the rows are ever moved back.
     fn adopt(
         connection: &mut Self::Connection,
         floor: &str,
@@ -76,11 +86,11 @@ pub trait FenceTable: Driver {
     ) -> impl Future<Output = sqlx::Result<u64>> + Send;
 }
 
-/// Selects the rows of an ensemble that were not raised for some time.
+/// A filter for the fence rows of one ensemble that have not been advanced for `age`.
 #[derive(Debug)]
 pub struct Old<'a> {
     pub(crate) table: &'a str,
-    /// The key of the ensemble's floor, which is never selected.
+    /// The key of the ensemble's floor row, which the filter always excludes.
     pub(crate) floor: String,
     pub(crate) ensemble: [u8; 16],
     pub(crate) age: Duration,

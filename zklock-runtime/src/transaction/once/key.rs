@@ -1,3 +1,5 @@
+//! Builds a call's idempotency key from its templates and arguments.
+
 use std::{
     fmt::{Display, Write},
     sync::atomic::{AtomicU64, Ordering},
@@ -11,41 +13,45 @@ use crate::{
     path::{LockPath, Part},
 };
 
-/// Names the effect of one call: two calls with the same template and key have it once between them.
+/// The idempotency key of one call. Of all calls with the same `template` and `key`, at most one
+/// commits.
 #[derive(Debug)]
 pub struct Once {
-    /// Tells it from all others of this process.
+    /// A number that is unique within this process.
     pub(crate) number: u64,
-    /// That of the path, with its values left out: `/accounts/{}`. The path itself where there is none.
+    /// The path template without its values, such as `/accounts/{}`, or the path itself if there is
+    /// no template.
     pub(crate) template: String,
-    /// As it is stored.
+    /// The key in its stored form, which may be a hash.
     pub(crate) key: String,
-    /// Module, type and name of the function.
+    /// The function's full name, including its module and type.
     pub(crate) function: String,
-    /// What a repeat must agree in, if that is asked for.
+    /// The rendered `same` option, which a repeat must match.
     pub(crate) parameters: Option<String>,
     pub(crate) path: LockPath,
-    /// How long it is remembered; `None` for ever.
+    /// How long the record is kept. `None` means forever.
     pub(crate) keep: Option<Duration>,
 }
 
-/// What an annotation says of `once`, in a constant.
+/// The `once` options of an attribute, which the macro emits as a constant.
 #[derive(Debug)]
 pub struct OnceSpec {
-    /// The name of an item within the function. Unlike `module_path!` it has the type and the trait of a method.
+    /// Returns the type name of an item declared inside the function. Unlike `module_path!`, that
+    /// name includes a method's type and trait.
     pub function: fn() -> &'static str,
-    /// That of the path with `{}` for each value; `None` where it has none.
+    /// The path template with `{}` for each value, or `None` if the path is not a template.
     pub template: Option<&'static str>,
-    /// `once = ".."`; empty for once a path.
+    /// The template of `once = ".."`. It is empty for a bare `once`, which runs once per path.
     pub key: &'static [Part],
-    /// `same`; empty where it is not given.
+    /// The template of the `same` option, or empty if the option is absent.
     pub same: &'static [Part],
-    /// `keep`; `None` for ever.
+    /// The `keep` option. `None` keeps the record forever.
     pub keep: Option<Duration>,
 }
 
 impl Once {
-    /// `whole_name`: that of the effect where there is neither a template nor a key: all that is locked.
+    /// Builds the key from the attribute's templates and the call's values. `whole_name` names all
+    /// locked paths, and is used as the template if `spec` lacks a template or a key.
     pub(crate) fn new(
         spec: &OnceSpec,
         path: LockPath,
@@ -53,7 +59,8 @@ impl Once {
         key: &[&dyn Display],
         same: &[&dyn Display],
     ) -> Result<Self, Error> {
-        // Once for each path: it is the whole name, however the path was made.
+        // A bare `once` runs once per path, so the full path identifies the call, however that path
+        // was built.
         let template = spec.template.filter(|_| !spec.key.is_empty()).unwrap_or(whole_name).to_owned();
         let key = fill(spec.key, key);
         if let Some((argument, key)) = key.blank {
@@ -70,7 +77,8 @@ impl Once {
         ))
     }
 
-    /// Without the attribute: `name` stands for the template and for the function.
+    /// Builds the key for `Lock::once`, which has no attribute. `name` serves as both the template
+    /// and the function name.
     pub(crate) fn named(
         path: LockPath,
         name: &str,
@@ -84,8 +92,9 @@ impl Once {
             }
         }
         if keep == Some(Duration::ZERO) {
-            let reason =
-                "what is kept for no time happens again: `keep(None)` remembers it for ever".to_owned();
+            let reason = "`keep` must not be zero, because the call could then run again immediately; use \
+                 `keep(None)` to keep the key forever"
+                .to_owned();
             return Err(Error::Config { reason });
         }
         Ok(Self::assemble(path, name, key, name, same, keep))
@@ -112,8 +121,9 @@ impl Once {
     }
 }
 
-/// The function that an item is in, without what changes while it stays the same one: blocks that other attributes put around its
-/// body, and lifetimes, which only some compilers print.
+/// Returns the name of the function that contains `item`. To keep the name stable, this strips the
+/// closures that other attributes wrap around the body, and the lifetimes that only some compiler
+/// versions print.
 fn function_around(item: &str) -> String {
     let mut function = item.rsplit_once("::").map_or(item, |(around, _)| around);
     while let Some((around, _)) = function.rsplit_once("::").filter(|(_, last)| last.starts_with('{')) {
@@ -126,21 +136,22 @@ fn blank(key: String, argument: &str) -> Error {
     Error::InvalidKey {
         key,
         argument: Some(argument.to_owned()),
-        reason: "it is empty or blank, and would be one key for all who forgot to fill it in".to_owned(),
+        reason: "it is empty or blank, so all callers that omit it would share one key".to_owned(),
     }
 }
 
-/// What is kept for longer is kept for ever: no database can add so much to a date.
+/// A longer `keep` is treated as forever, because adding it to a date could overflow in the
+/// database.
 const LONGEST_KEEP: Duration = Duration::from_hours(24 * 366 * 100);
 
 struct Filled {
     text: String,
-    /// The first value that is empty or white space, and its name.
+    /// The name and text of the first value that is empty or only whitespace.
     blank: Option<(&'static str, String)>,
 }
 
-/// Puts the values into the text. Different values give different texts: where there are several, whatever could be taken for
-/// the text between them is escaped in them.
+/// Renders a template. If it has several values, any character that also occurs in the text between
+/// them is escaped, so that different values always give different keys.
 fn fill(parts: &[Part], values: &[&dyn Display]) -> Filled {
     let is_value = |part: &Part| matches!(part, Part::Value(_));
     let first = parts.iter().position(is_value).unwrap_or(0);
@@ -180,20 +191,22 @@ fn fill(parts: &[Part], values: &[&dyn Display]) -> Filled {
     filled
 }
 
-/// The attribute refuses it in the text between values.
+/// The escape character for values in a key. The macro rejects it in the literal text between
+/// values.
 const ESCAPE: char = '\\';
 
-/// The longest text, in bytes, that the columns take.
+/// The maximum length in bytes of the key columns of `zklock_once`.
 const LONGEST: usize = 512;
 
-/// As it stands, if every database can keep it so; else its hash.
+/// Returns the stored form of `text`: the text itself, or its hash if it is too long, contains a
+/// NUL, or looks like a hash.
 fn stored(text: &str) -> String {
     if text.len() <= LONGEST && !text.contains('\0') && !text.starts_with(HASHED) {
         return text.to_owned();
     }
     let mut hashed = String::from(HASHED);
     for byte in Sha256::digest(text.as_bytes()) {
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(hashed, "{byte:02x}");
     }
     hashed

@@ -1,26 +1,30 @@
-//! An effect that a call has once: a record of the key commits together with what the body writes, and keeps the answer for
-//! those who ask again.
+//! Idempotency keys (G14). A record of the key commits together with the body's writes, and stores
+//! the result for repeated calls.
 //!
-//! The key is claimed by an insert, after the fence row and before the body. Who asks for a key that is being worked on waits
-//! for that transaction, in the database: no common lock is needed for it.
+//! A transaction claims the key by inserting the record, after advancing the fence row and before
+//! running the body. A concurrent call with the same key blocks on that insert in the database, so
+//! the two calls need not hold the same lock.
+//!
+//! `key` builds the key, `record` claims it, and `in_flight` detects a nested call with the same
+//! key. `result` and `round_trip` serialize the result, and `sweep` deletes expired records.
 
-mod answer;
-mod clean;
+mod in_flight;
 mod key;
-mod null;
 mod record;
-mod running;
+mod result;
+mod round_trip;
+mod sweep;
 
 pub use self::{
-    answer::Replay,
     key::{Once, OnceSpec},
+    result::Replay,
 };
 pub(crate) use self::{
-    answer::{NOTHING, keep, replay},
-    clean::clean_up_soon,
-    null::Unkept,
-    record::{Claim, Claimed, Ending, Record, Records, State, claim, no_table},
+    record::{Claim, Claimed, PendingResult, Record, Records, State, claim, no_table},
+    result::{NOTHING, keep, replay},
+    round_trip::NotStorable,
+    sweep::clean_up_soon,
 };
 
-/// So many old records are deleted at a time.
+/// The number of expired records that are deleted at a time.
 pub(super) const BATCH: u64 = 1000;

@@ -1,8 +1,10 @@
+//! Claims an idempotency key by inserting its record into `zklock_once`.
+
 use std::{future::Future, sync::Arc, time::Duration};
 
 use sqlx::{ColumnIndex, Decode, Type};
 
-use super::{Once, running::Running};
+use super::{Once, in_flight::InFlight};
 use crate::{
     error::Error,
     hold::Hold,
@@ -13,102 +15,112 @@ use crate::{
     },
 };
 
-/// What each database does in its own way to keep the records. Errors are the driver's own, for the caller to judge. `table`
-/// is the name of their table, with its schema where there are schemas.
+/// The database-specific statements for `once` records. Methods return plain sqlx errors. `table`
+/// is the name of the `zklock_once` table, qualified with its schema on PostgreSQL.
 pub trait Records: Driver {
-    /// The SQL that creates their table.
+    /// The SQL that creates the `zklock_once` table.
     const ONCE_TABLE: &'static str;
 
-    /// Whether DDL in a body commits what came before it. A record may then stand though its call did not come to its end, so
-    /// that the end is noted even where there is no answer to keep.
+    /// Whether DDL in a body implicitly commits the transaction. A record can then be committed
+    /// although its call never finished, so every finished call stores a result, even an empty one.
     const COMMITS_BY_DDL: bool = false;
 
-    /// The first statement of a transaction: raises the fence row, if there is one, and inserts the record. Waits for whoever
-    /// has inserted the same one and is not done.
+    /// Advances the fence row, if there is one, and inserts the record, as the transaction's first
+    /// statement. Blocks while another open transaction has inserted the same key.
     fn claim(
         connection: &mut Self::Connection,
-        mark: Option<&Self::Mark>,
+        identity: Option<&Self::Identity>,
         row: Option<&Row>,
         table: &str,
         once: &Once,
     ) -> impl Future<Output = sqlx::Result<Claimed>> + Send;
 
-    /// The record that is there, as it was committed last, whatever the transaction's snapshot shows.
-    fn recall(
+    /// Reads the latest committed version of the record, regardless of the transaction's snapshot.
+    fn read_record(
         connection: &mut Self::Connection,
         table: &str,
         once: &Once,
     ) -> impl Future<Output = sqlx::Result<Option<Record>>> + Send;
 
-    /// Adds the answer to the record. Where the transaction has ended or failed before, it says nothing, and replaces no
-    /// other call's answer: the check before COMMIT finds out more.
-    fn note(
+    /// Writes the serialized result `answer` to the record. If the transaction has already ended or
+    /// failed, this returns `Ok` and never overwrites another call's result; the check before
+    /// COMMIT reports the problem.
+    fn store_result(
         connection: &mut Self::Connection,
         table: &str,
         once: &Once,
         answer: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// [`release_guard`](Driver::release_guard), and the answer noted only if that succeeds. The inner result is that of the note.
-    /// For transactions of our own where DDL commits.
-    fn release_guard_and_note(
+    /// Runs [`release_guard`](Driver::release_guard), and stores the result only if that succeeds.
+    /// The inner result is the outcome of storing. This is used for zklock's own transactions on
+    /// databases where DDL commits.
+    fn release_guard_and_store(
         connection: &mut Self::Connection,
         remaining: Option<Duration>,
-        ending: &Ending,
+        pending_result: &PendingResult,
     ) -> impl Future<Output = sqlx::Result<sqlx::Result<()>>> + Send {
         async move {
             Self::release_guard(&mut *connection, remaining).await?;
-            Ok(Self::note(connection, &ending.table, &ending.once, &ending.answer).await)
+            Ok(Self::store_result(
+                connection,
+                &pending_result.table,
+                &pending_result.once,
+                &pending_result.answer,
+            )
+            .await)
         }
     }
 
-    /// Deletes the record if its time is over.
+    /// Deletes the record of `once` if it has expired.
     fn expire(
         connection: &mut Self::Connection,
         table: &str,
         once: &Once,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Deletes some of the records whose time is over, and none that is in use. Returns how many.
+    /// Deletes one batch of expired records, skipping locked ones. Returns the number of deleted
+    /// records.
     fn clean_up_records(
         connection: &mut Self::Connection,
         table: &str,
     ) -> impl Future<Output = sqlx::Result<u64>> + Send;
 
-    /// Creates their table where it is missing.
+    /// Creates the `zklock_once` table if it does not exist.
     fn create_once_table(
         connection: &mut Self::Connection,
         table: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Whether it is the table of the records that is missing.
+    /// Returns whether the error says that the `zklock_once` table does not exist.
     fn is_missing_once_table(error: &sqlx::Error) -> bool;
 }
 
-/// What became of a claim.
+/// The outcome of trying to claim an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claimed {
-    /// The fence row is not to be raised by us; nothing was claimed.
+    /// The fence row could not be advanced, so the key was not claimed.
     Refused,
-    /// The body is to run.
+    /// The key is new, so the body should run.
     First,
-    /// Somebody was here before.
+    /// The key already has a record.
     Repeat,
 }
 
-/// What an earlier call has left.
+/// A row of `zklock_once`, written by an earlier call.
 #[derive(Debug)]
 pub struct Record {
     pub(crate) function: String,
     pub(crate) parameters: Option<String>,
     pub(crate) path: String,
     pub(crate) answer: Option<String>,
-    /// It has been kept for as long as it was to be.
-    pub(crate) is_over: bool,
+    /// Whether the record's `keep` period has passed.
+    pub(crate) is_expired: bool,
 }
 
 impl Record {
-    /// The columns `function_name, parameters, path, answer`, and whether its time is over.
+    /// Decodes a row with the columns `function_name, parameters, path, answer`, followed by a
+    /// boolean for `is_expired`.
     pub(crate) fn read<R>(row: &R) -> sqlx::Result<Self>
     where
         R: sqlx::Row,
@@ -121,41 +133,46 @@ impl Record {
             parameters: row.try_get(1)?,
             path: row.try_get(2)?,
             answer: row.try_get(3)?,
-            is_over: row.try_get(4)?,
+            is_expired: row.try_get(4)?,
         })
     }
 }
 
-/// The part that `once` has in a transaction.
+/// The state of an idempotency key within one transaction.
 #[derive(Debug)]
 pub(crate) struct Claim {
     pub(crate) once: Arc<Once>,
-    /// Where its record is.
+    /// The name of the table that holds the key's record.
     pub(crate) table: Arc<str>,
     pub(crate) state: State,
 }
 
 impl Claim {
-    /// Of the call that has inserted the record.
+    /// Creates the claim of the call that inserted the record, and registers the key as in flight
+    /// on `connection`.
     pub(crate) fn first<DB: Database>(
         connection: &DB::Connection,
         table: &Arc<str>,
         once: &Arc<Once>,
     ) -> Self {
-        let running = Running::new(connection_id::<DB>(connection), once.clone());
-        Self { once: once.clone(), table: table.clone(), state: State::Runs { _running: running } }
+        let running = InFlight::new(connection_id::<DB>(connection), once.clone());
+        Self { once: once.clone(), table: table.clone(), state: State::Runs { _in_flight: running } }
     }
 
-    /// What is still to be noted.
-    pub(crate) fn ending(&mut self) -> Option<Ending> {
+    /// Takes the result that still has to be stored before COMMIT, if there is one.
+    pub(crate) fn pending_result(&mut self) -> Option<PendingResult> {
         let State::Ends(answer) = &mut self.state else { return None };
-        Some(Ending { once: self.once.clone(), table: self.table.clone(), answer: std::mem::take(answer) })
+        Some(PendingResult {
+            once: self.once.clone(),
+            table: self.table.clone(),
+            answer: std::mem::take(answer),
+        })
     }
 }
 
-/// An answer on its way to its record.
+/// A serialized result that has not been written to its record yet.
 #[derive(Debug)]
-pub struct Ending {
+pub struct PendingResult {
     pub(crate) once: Arc<Once>,
     pub(crate) table: Arc<str>,
     pub(crate) answer: String,
@@ -163,46 +180,51 @@ pub struct Ending {
 
 #[derive(Debug)]
 pub(crate) enum State {
-    /// The first call: its body is to run, runs, or has come to no answer.
-    Runs { _running: Running },
-    /// A repeat, with what the first call has left.
+    /// This is the first call with the key, and its body has not produced a result to store yet.
+    Runs { _in_flight: InFlight },
+    /// This call is a repeat, and the field is the first call's record.
     Repeats(Record),
-    /// A call inside of the one that has claimed the key.
+    /// This call runs inside the call that claimed the same key.
     Nested,
-    /// The first call has this answer, which the step before COMMIT is to note.
+    /// The first call produced this serialized result, which is stored when the guard savepoint is
+    /// released.
     Ends(String),
-    /// The answer is noted, or given.
+    /// The result has been stored, or replayed to the caller.
     Over,
 }
 
-/// Raises the fence row and claims the key. `None` when the row is not to be raised by us.
+/// Advances the fence row and claims the key. Returns `None` if the row could not be advanced and
+/// the key has no stored result.
 pub(crate) async fn claim<DB: Database>(
     connection: &mut DB::Connection,
-    mut mark: Option<&DB::Mark>,
+    mut identity: Option<&DB::Identity>,
     mut row: Option<&Row>,
     table: &Arc<str>,
     once: &Arc<Once>,
 ) -> sqlx::Result<Option<Claim>> {
     let on = connection_id::<DB>(connection);
     for _ in 0..TRIES {
-        let claimed = DB::claim(connection, mark, row, table, once).await?;
+        let claimed = DB::claim(connection, identity, row, table, once).await?;
         let state = match claimed {
-            // Behind a newer holder who has done it, an answer is still one.
-            Claimed::Refused => match DB::recall(connection, table, once).await? {
-                Some(record) if !record.is_over => State::Repeats(record),
+            // A newer holder has fenced us out. If a call with this key has already committed, its
+            // stored result is still valid, so return it.
+            Claimed::Refused => match DB::read_record(connection, table, once).await? {
+                Some(record) if !record.is_expired => State::Repeats(record),
                 _ => return Ok(None),
             },
             Claimed::First => return Ok(Some(Claim::first::<DB>(connection, table, once))),
-            Claimed::Repeat if Running::is_around(on, once) => State::Nested,
-            Claimed::Repeat => match DB::recall(connection, table, once).await? {
-                Some(record) if !record.is_over => State::Repeats(record),
-                // Deleted since, or to be deleted: the next claim finds the key free, or somebody else's.
+            Claimed::Repeat if InFlight::is_around(on, once) => State::Nested,
+            Claimed::Repeat => match DB::read_record(connection, table, once).await? {
+                Some(record) if !record.is_expired => State::Repeats(record),
+                // The record has expired or was just deleted. The next claim either inserts it or
+                // finds another call's new record.
                 record => {
                     if record.is_some() {
                         DB::expire(connection, table, once).await?;
                     }
-                    // These have been seen to.
-                    (mark, row) = (None, None);
+                    // The first iteration has already identified the transaction and advanced the
+                    // fence row.
+                    (identity, row) = (None, None);
                     continue;
                 }
             },
@@ -212,14 +234,15 @@ pub(crate) async fn claim<DB: Database>(
     Err(sqlx::Error::RowNotFound)
 }
 
-/// For a record that is deleted again and again.
+/// The maximum number of claims, in case the record keeps being deleted between the insert and the
+/// read.
 const TRIES: u32 = 8;
 
 pub(crate) fn no_table<DB: Database>(hold: &Hold, why: Option<&sqlx::Error>) -> Error {
     let why = why.map(|error| format!(" and may not be created ({error})")).unwrap_or_default();
     Error::Config {
         reason: format!(
-            "the table `zklock_once` is missing{why}, so the call under lock \"{}\" that is to happen once was not begun; \
+            "the table `zklock_once` is missing{why}, so the `once` call under lock \"{}\" did not start; \
              create it once with: {}",
             hold.path(),
             DB::ONCE_TABLE

@@ -1,4 +1,4 @@
-//! What the cases do to a database, in the words of each.
+//! The statements that the tests run, in each database's dialect.
 
 #[cfg(feature = "sqlite")]
 use std::sync::LazyLock;
@@ -10,47 +10,51 @@ use zklock_testkit::Folder;
 
 use crate::transaction::database::{Database, Options};
 
-/// A row, all of the table `t (id, v)`, which starts with the row 0.
+/// The id of the row that the test table `t (id, v)` starts with, and that tests contend for.
 pub(super) const SHARED: i64 = 0;
 
 pub(super) trait Bench: Database {
-    /// A database of its own, with the table `t`, and a user in it who may no more than applications usually may.
+    /// Creates a fresh database with the table `t`, and a user who has only an application's usual
+    /// privileges.
     fn create() -> impl Future<Output = Options<Self>> + Send;
 
     fn insert(connection: &mut Self::Connection, id: i64) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Changes the row [`SHARED`], and so locks it.
+    /// Updates the row [`SHARED`], which locks it.
     fn touch(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
 
     fn ids(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<Vec<i64>>> + Send;
 
-    /// Fails at once, without much waiting, when somebody has the row [`SHARED`] locked.
+    /// Fails quickly if another transaction has locked the row [`SHARED`].
     fn is_free(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// A statement that runs for a minute.
+    /// Runs a statement that takes a minute.
     fn minute(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// A statement that fails, and with it, as far as the database does so, the transaction.
+    /// Runs a statement that fails, and leaves the transaction failed (PostgreSQL) or ended (the
+    /// others).
     fn fail(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// The settings that BEGIN changes, as text.
+    /// Returns the current values of the session settings that BEGIN changes.
     fn settings(connection: &mut Self::Connection) -> impl Future<Output = sqlx::Result<String>> + Send;
 
-    /// The same database by another way.
+    /// Returns options that reach the same database through the proxy on `port`.
     fn by_way_of(options: &Options<Self>, port: u16) -> Options<Self>;
 
-    /// Counts those who wait, in this database, for somebody else's transaction to let the fence row go.
+    /// A query that counts the connections to this database that are waiting for a locked fence
+    /// row.
     const WAITING_FOR_THE_FENCE: &'static str;
 
-    /// Whether somebody does.
+    /// Returns whether any connection is waiting for a locked fence row.
     fn waits_for_the_fence(
         connection: &mut Self::Connection,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// Whether the fate of a COMMIT can be told when its fence row no longer shows it.
+    /// Whether the database can report the outcome of a COMMIT after its fence row has been
+    /// overwritten.
     const REMEMBERS: bool = false;
 
-    /// Runs any text.
+    /// Runs arbitrary SQL.
     fn run(
         connection: &mut Self::Connection,
         text: &'static str,
@@ -142,14 +146,16 @@ impl Bench for sqlx::MySql {
              CREATE USER IF NOT EXISTS app IDENTIFIED BY 'app'; GRANT ALL ON `{name}`.* TO app",
         );
         server.sql(&url, &ours).await.unwrap();
-        // MySQL takes a password without TLS from those only who have been there before.
+        // MySQL accepts a password without TLS only from users who have logged in before, so log in
+        // once with its own client.
         server.sql(&url.replace("root@", "app:app@"), "SELECT 1").await.unwrap();
         url.parse::<Options<Self>>().unwrap().username("app").password("app")
     }
 
     common!(sqlx::MySqlConnection);
 
-    // Who has not begun to wait yet does so next.
+    // This also counts a statement that has arrived but is not blocked yet, because it is about to
+    // block.
     const WAITING_FOR_THE_FENCE: &'static str = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
         WHERE DB = DATABASE() AND (INFO LIKE 'UPDATE zklock_fence%' OR INFO LIKE 'SELECT /* zklock */%')";
 
@@ -166,7 +172,8 @@ impl Bench for sqlx::MySql {
     }
 
     async fn fail(connection: &mut sqlx::MySqlConnection) -> sqlx::Result<()> {
-        // Nothing less ends a transaction here: what follows commits by itself, one by one.
+        // An ordinary error does not end a MySQL transaction, so roll back explicitly. Later
+        // statements are then autocommitted.
         query("ROLLBACK").execute(&mut *connection).await?;
         query("SELECT nothing FROM nowhere").execute(connection).await.map(drop)
     }
@@ -202,7 +209,7 @@ impl Bench for sqlx::Sqlite {
 
     common!(sqlx::SqliteConnection);
 
-    /// They wait before.
+    /// SQLite transactions wait at BEGIN, so they never wait for a fence row.
     const WAITING_FOR_THE_FENCE: &'static str = "SELECT 0";
 
     fn by_way_of(options: &Options<Self>, _: u16) -> Options<Self> {
@@ -210,7 +217,8 @@ impl Bench for sqlx::Sqlite {
     }
 
     async fn is_free(connection: &mut sqlx::SqliteConnection) -> sqlx::Result<()> {
-        // Not quite at once: a stop locks it too, for a moment, to see that it is free.
+        // Allow a short wait, because an abort also takes the write lock briefly to confirm that it
+        // is free.
         raw_sql("PRAGMA busy_timeout = 500; BEGIN IMMEDIATE; ROLLBACK").execute(connection).await.map(drop)
     }
 

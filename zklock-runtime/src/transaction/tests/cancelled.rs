@@ -1,4 +1,4 @@
-//! Callers that go away, bodies that do not, runtimes that end.
+//! Tests for cancelled callers, bodies that do not yield, and runtimes that shut down.
 
 use std::{
     future::poll_fn,
@@ -17,7 +17,7 @@ use crate::{
     error::{Error, LostReason},
     transaction::{
         Origin, Tx,
-        session::{PATIENCE, PATIENCE_AFTER_CANCEL},
+        rollback::{TIMEOUT, TIMEOUT_AFTER_CANCEL},
     },
 };
 
@@ -36,7 +36,8 @@ on_each_database!(
     a_runtime_that_ends_takes_its_statements_with_it,
 );
 
-// Where there is one writer at a time, nobody gets as far.
+// These tests skip SQLite, where a second transaction waits at BEGIN and never reaches the fence
+// row.
 mod waiting {
     use super::{super::on_each_server, a_wait_for_the_fence_ends_with_its_stop_from_outside};
 
@@ -65,7 +66,8 @@ async fn a_begin_dropped_at_any_step_leaves_the_pool_clean<DB: Bench>() {
         DB::insert(&mut connection, 1 + i64::try_from(step).unwrap()).await.unwrap();
         drop(connection);
         assert_eq!(lab.ids().await.len(), step + 1, "dropped after {step} steps");
-        // A few that came to their end: they are dropped with the answer in them.
+        // Continue until a few futures have finished, to also cover dropping a transaction that has
+        // just begun.
         finished += usize::from(done);
         if finished > 3 || step > 3000 {
             break;
@@ -90,7 +92,8 @@ async fn a_commit_dropped_at_any_step_commits_or_does_not<DB: Bench>() {
         drop(commit);
         hold.release();
         released.released().await;
-        // Once asked for it is seen through; never asked for, it does not happen.
+        // A commit that was polled at least once must complete. One that was never polled must not
+        // happen.
         assert_eq!(lab.ids().await.contains(&(step + 1)), step > 0, "dropped after {step} steps");
     }
     lab.assert_clean(1000).await;
@@ -131,7 +134,7 @@ async fn dropped_with_a_statement<DB: Bench>(spec: crate::transaction::TxSpec) {
     let mut tx = lab.begin_as(&hold, spec).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
     DB::touch(connection(&mut tx)).await.unwrap();
-    // Dropped while it runs.
+    // Drop the transaction while a statement is running.
     tokio::time::timeout(Duration::from_millis(50), DB::minute(connection(&mut tx))).await.unwrap_err();
     let dropped = Instant::now();
     drop(tx);
@@ -144,7 +147,8 @@ async fn dropped_with_a_statement<DB: Bench>(spec: crate::transaction::TxSpec) {
     lab.assert_clean(2).await;
 }
 
-/// Ended from outside, a transaction could not say any more whether it was still the one that was begun.
+/// The rollback must cancel only the statement. If it aborted the connection, it could not verify
+/// that the original transaction was still open.
 async fn a_rollback_over_a_running_statement_is_known<DB: Bench>() {
     let mut cases = vec![(FENCED, false), (UNFENCED, false), (FENCED, true)];
     let mut tries = 20;
@@ -161,8 +165,9 @@ async fn a_rollback_over_a_running_statement_is_known<DB: Bench>() {
         let asked = Instant::now();
         let is_known = soon(tx.rollback()).await;
         assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
-        if is_known == ends && asked.elapsed() > PATIENCE + PATIENCE_AFTER_CANCEL && tries > 0 {
-            // A server that has no time to cancel it is not waited for: it was ended from outside after all.
+        if is_known == ends && asked.elapsed() > TIMEOUT + TIMEOUT_AFTER_CANCEL && tries > 0 {
+            // The server was too slow to cancel the statement, so the transaction was aborted
+            // instead. Try this case again.
             assert!(!is_known);
             tries -= 1;
             cases.push((spec, ends));
@@ -200,7 +205,7 @@ async fn a_statement_ends_with_its_stop_from_outside<DB: Bench>() {
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
     DB::touch(connection(&mut tx)).await.unwrap();
-    // A body that is not dropped.
+    // Run the body in its own task, where the reaper cannot drop it.
     let body = tokio::spawn(async move {
         let ended = DB::minute(connection(&mut tx)).await;
         drop(tx);
@@ -229,14 +234,15 @@ async fn a_stop_after_the_end_is_no_error<DB: Bench>() {
     lab.assert_clean(1).await;
 }
 
-/// The row is locked by a transaction that does not end; nobody must wait for that longer than his own hold lasts.
+/// An open transaction keeps the fence row locked. A BEGIN that waits for the row must give up when
+/// its own hold ends.
 async fn a_begin_that_waits_for_the_fence_ends_with_its_hold<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
     let (first, _) = lab.hold_for("/a", Some(Duration::from_secs(100)));
     let mut open = lab.begin(&first).await.unwrap();
     DB::insert(connection(&mut open), 1).await.unwrap();
 
-    // Lost meanwhile.
+    // The lock is lost while BEGIN waits.
     let (hold, mut released) = lab.hold_for("/a", Some(Duration::from_secs(100)));
     let begin = lab.begin_on(&lab.beside, &hold, FENCED);
     let mut begin = pin!(begin);
@@ -247,21 +253,21 @@ async fn a_begin_that_waits_for_the_fence_ends_with_its_hold<DB: Bench>() {
     hold.release();
     released.released().await;
 
-    // Dropped.
+    // The caller is dropped while BEGIN waits.
     let (hold, mut released) = lab.hold_for("/a", Some(Duration::from_secs(100)));
     let begin = Box::pin(lab.begin_on(&lab.beside, &hold, FENCED));
     assert!(tokio::time::timeout(Duration::from_millis(300), begin).await.is_err(), "it does not wait");
     hold.release();
     released.released().await;
 
-    // Past its limit.
+    // The hold's deadline passes while BEGIN waits.
     let (hold, mut released) = lab.hold_for("/a", Some(Duration::from_millis(700)));
     let error = lab.begin_on(&lab.beside, &hold, FENCED).await.unwrap_err();
     assert!(matches!(error, Error::Overrun { .. }), "{error}");
     hold.release();
     released.released().await;
 
-    // What it waited for is not harmed, and the next one comes through.
+    // The blocking transaction is unaffected, and the next call succeeds.
     soon(open.commit()).await.unwrap();
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -271,10 +277,12 @@ async fn a_begin_that_waits_for_the_fence_ends_with_its_hold<DB: Bench>() {
     lab.assert_clean(3).await;
 }
 
-/// It is found before the database has answered its first statement, which waits for somebody who goes on undisturbed.
+/// An abort must find a transaction whose first statement is still waiting for the fence row, and
+/// must leave the blocking transaction alone.
 async fn a_wait_for_the_fence_ends_with_its_stop_from_outside<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
-    // Else its first statement of all would be to create the row, for which it would wait as well.
+    // Create the fence row beforehand. Otherwise the transaction under test would block on creating
+    // the row, not on advancing it.
     let (before, _) = lab.hold("/a");
     soon(lab.begin_on(&lab.beside, &before, FENCED).await.unwrap().commit()).await.unwrap();
     let (first, _) = lab.hold_for("/a", Some(Duration::from_secs(100)));
@@ -332,7 +340,8 @@ async fn runtime_ends<DB: Bench>(in_a_statement: bool) {
     assert!(!lab.is_free().await);
     drop(end);
     until(|| {
-        // Dropped with the runtime; from then on nobody is there to release it but its guard.
+        // The transaction is dropped together with its runtime, so only its guard is left to
+        // release the lock.
         let ended = thread.is_finished();
         async move { ended }
     })
@@ -344,7 +353,8 @@ async fn runtime_ends<DB: Bench>(in_a_statement: bool) {
     until(|| async { lab.pool.num_idle() == 0 || lab.pool.size() == 0 }).await;
 }
 
-/// A body that blocks its thread between two statements: its connection is idle, and it will ask for COMMIT.
+/// The body blocks its thread between two statements, so its connection is idle, and afterwards it
+/// tries to commit.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_body_that_does_not_yield_is_stopped_on_postgres() {
@@ -368,7 +378,8 @@ async fn does_not_yield<DB: Bench>(spec: crate::transaction::TxSpec) {
     let stop = hold.transaction().unwrap();
     soon(stop.stop()).await.unwrap();
     assert!(lab.is_free().await);
-    // Its hold is still good, so that nothing but the database refuses; the fence row shows that nothing stands.
+    // The hold is still valid, so only the database refuses the commit. The fence row shows that
+    // nothing was committed.
     match soon(tx.commit()).await.unwrap_err() {
         Error::NotCommitted { .. } if !DB::ENDS_SILENTLY && !spec.unfenced => {}
         Error::TransactionEnded { .. } if DB::ENDS_SILENTLY || spec.unfenced => {}
@@ -378,7 +389,8 @@ async fn does_not_yield<DB: Bench>(spec: crate::transaction::TxSpec) {
     lab.assert_clean(2).await;
 }
 
-/// What KILL undoes takes a while, after it has returned.
+/// The rollback of a killed connection continues after KILL has returned, and the lock must be held
+/// until it finishes.
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn the_lock_waits_for_what_is_undone_on_mariadb() {
@@ -401,7 +413,8 @@ async fn the_lock_waits_for_what_is_undone_on_mariadb() {
     lab.assert_clean(1).await;
 }
 
-/// A database in memory ends with its last connection, so that connection must be kept whatever happens.
+/// An in-memory database is destroyed when its last connection closes, so cancellation must never
+/// close that connection.
 #[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn a_database_in_memory_is_not_lost() {
@@ -412,7 +425,8 @@ async fn a_database_in_memory_is_not_lost() {
     Sqlite::run(&mut setup, "INSERT INTO t VALUES (0, 0)").await.unwrap();
     drop(setup);
     let mut kept = Vec::new();
-    // As many steps as it takes to get through, which depends on what else the machine does.
+    // The number of steps that a call needs depends on the machine's load, so continue until
+    // several calls have finished.
     for step in 0..1000 {
         if step >= 60 && kept.len() > 2 {
             break;
@@ -457,7 +471,8 @@ async fn a_database_in_memory_is_not_lost() {
     assert_eq!(ids[1..], kept);
 }
 
-/// Nobody but its owner can end a transaction on SQLite; it must then not be said to have ended.
+/// On SQLite only the owner can end a transaction, so an abort must not report success while the
+/// owner is blocked.
 #[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn a_body_that_does_not_yield_is_not_said_to_be_stopped_on_sqlite() {
@@ -467,7 +482,7 @@ async fn a_body_that_does_not_yield_is_not_said_to_be_stopped_on_sqlite() {
     sqlx::Sqlite::insert(connection(&mut tx), 1).await.unwrap();
     let stop = hold.transaction().unwrap();
     soon(stop.stop()).await.unwrap_err();
-    // Told to stop, it cannot commit.
+    // An interrupted transaction must not be able to commit.
     hold.end(LostReason::Overrun);
     soon(tx.commit()).await.unwrap_err();
     soon(stop.stop()).await.unwrap();

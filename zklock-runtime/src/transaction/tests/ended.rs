@@ -1,4 +1,4 @@
-//! The ways on which a transaction ends when nothing goes wrong around it.
+//! Tests for the ways a transaction can end when the network and the server are healthy.
 
 use std::time::Duration;
 
@@ -80,7 +80,8 @@ async fn a_swallowed_error_is_not_committed<DB: Bench>() {
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
     DB::fail(connection(&mut tx)).await.unwrap_err();
-    // Where the transaction is over this commits by itself, which nobody can take back: but it is told.
+    // If the failure ended the transaction, this insert is autocommitted. zklock cannot undo that,
+    // but must report it.
     let _ = DB::insert(connection(&mut tx), 2).await;
     let error = soon(tx.commit()).await.unwrap_err();
     assert_ended::<DB>(&error);
@@ -89,7 +90,8 @@ async fn a_swallowed_error_is_not_committed<DB: Bench>() {
     lab.assert_clean(3).await;
 }
 
-/// After a statement that ends the transaction where the database does so.
+/// Asserts the error that `commit` returns after `Bench::fail`, which ends the transaction on some
+/// databases.
 fn assert_ended<DB: Bench>(error: &Error) {
     match error {
         Error::TransactionEnded { .. } if DB::ENDS_SILENTLY => assert!(!error.is_retryable()),
@@ -106,7 +108,8 @@ async fn a_body_that_commits_by_itself_is_told<DB: Bench>() {
         DB::insert(connection(&mut tx), 1).await.unwrap();
         DB::run(connection(&mut tx), "COMMIT").await.unwrap();
         if !then.is_empty() {
-            // Another transaction, and one that fails: what is asked of it is answered as if it were the first.
+            // The body begins a second transaction, which may fail. The check before COMMIT must
+            // not mistake it for the original one.
             DB::run(connection(&mut tx), then).await.unwrap();
         }
         DB::insert(connection(&mut tx), 2).await.unwrap();
@@ -153,7 +156,8 @@ async fn a_rollback_of_what_the_body_ended_is_not_known<DB: Bench>() {
     }
 }
 
-/// Where it ended with the failure, something may have followed.
+/// If the failure ended the transaction, later statements may have been autocommitted, so the
+/// rollback must not claim to have undone everything.
 async fn a_failed_transaction_is_rolled_back_as_far_as_is_known<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
@@ -199,7 +203,8 @@ async fn what_is_begun_inside_is_a_savepoint<DB: Bench>() {
     {
         let mut inner = connection(&mut tx).begin().await.unwrap();
         DB::insert(&mut inner, 4).await.unwrap();
-        // Dropped: its rollback is only queued when COMMIT is asked for.
+        // The nested transaction is dropped here, so its rollback is still only queued when
+        // `commit` is called.
     }
     soon(tx.commit()).await.unwrap();
     assert_eq!(lab.ids().await, [1, 2]);
@@ -226,7 +231,7 @@ async fn a_query_cut_off_inside_does_no_harm<DB: Bench>() {
     {
         let insert = DB::insert(connection(&mut tx), 1);
         tokio::pin!(insert);
-        // Sent, and its answer not waited for.
+        // Send the insert without waiting for its reply.
         let _ = std::future::poll_fn(|context| std::task::Poll::Ready(insert.as_mut().poll(context))).await;
     }
     DB::insert(connection(&mut tx), 2).await.unwrap();
@@ -235,8 +240,8 @@ async fn a_query_cut_off_inside_does_no_harm<DB: Bench>() {
     lab.assert_clean(3).await;
 }
 
-/// On PostgreSQL the driver rolls back the outer transaction then, and what follows commits by itself, one by one: nobody
-/// can take that back, but it is not called a success.
+/// If a nested BEGIN is cancelled on PostgreSQL, sqlx rolls back the outer transaction, and later
+/// statements are autocommitted. zklock cannot undo that, but must not report success.
 async fn a_begin_cut_off_inside_is_told<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
@@ -286,7 +291,8 @@ async fn a_parameter_that_is_a_transaction<DB: Bench>() {
         if keep { soon(tx.commit()).await.unwrap() } else { assert!(soon(tx.rollback()).await) }
     }
     assert_eq!(lab.ids().await, [1]);
-    // An error that the body swallowed shows when its part is closed, or else at COMMIT.
+    // An error that the body ignored is reported when the parameter is closed, or at the latest at
+    // COMMIT.
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
     let mut slot = open::<Transaction<'_, DB>>(&mut tx).await.unwrap();
@@ -343,7 +349,8 @@ fn options() -> crate::options::LockOptions {
 
 async fn no_commit_after_the_deadline<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
-    // Warm, so that the deadline falls into the body.
+    // Warm up the connection and the fence row, so that the deadline passes during the body and not
+    // during BEGIN.
     let (hold, _) = lab.hold("/a");
     lab.begin(&hold).await.unwrap().commit().await.unwrap();
     let (hold, _) = lab.hold_for("/a", Some(Duration::from_secs(2)));
@@ -400,7 +407,8 @@ async fn limits_are_those_of_the_hold<DB: Bench>() {
             if number > 100.0 { number / 1000.0 } else { number }
         })
         .collect();
-    // That of the moment of BEGIN, rounded up. What ends the connection leaves time to roll back on it.
+    // Each timeout is the time remaining at BEGIN, rounded up. Timeouts that close the connection
+    // add the grace period for the rollback.
     let left = hold.deadline().remaining().as_secs_f64();
     let grace = GRACE.as_secs_f64();
     let (ending, others): (Vec<f64>, Vec<f64>) = numbers.iter().partition(|&&seconds| seconds > 7.01);
@@ -421,7 +429,7 @@ async fn no_limits_without_a_limit<DB: Bench>() {
     let mut fresh = lab.beside.acquire().await.unwrap();
     let before = DB::settings(&mut fresh).await.unwrap();
     let inside = DB::settings(connection(&mut tx)).await.unwrap();
-    // The watch over the client is kept: it is no limit.
+    // `client_connection_check_interval` is still set to 50 ms, because it is not a time limit.
     assert_eq!(inside.replace(" 50ms", " 0"), before);
     soon(tx.commit()).await.unwrap();
     lab.assert_clean(1).await;
@@ -462,7 +470,8 @@ fn without_a_runtime_it_says_so() {
     assert!(error.to_string().contains("Tokio runtime"), "{error}");
 }
 
-/// The login that a transaction began with may be gone before it ends.
+/// The credentials that a transaction began with may be revoked before it ends, so an abort must
+/// use the pool's current ones.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_transaction_is_stopped_with_the_login_of_today() {

@@ -1,4 +1,4 @@
-//! What the fence lets pass, and what it does not.
+//! Tests for which transactions the fence accepts and which it rejects.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ async fn an_older_grant_is_fenced<DB: Bench>() {
     assert!(matches!(error, Error::Fenced { .. }), "{error}");
     old.release();
     released.released().await;
-    // Another path is another matter.
+    // Other paths are not affected.
     pass(&lab, "/b").await;
     lab.assert_clean(1000).await;
 }
@@ -76,7 +76,7 @@ async fn the_same_grant_passes_twice<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     for id in [1, 2] {
-        // The same grant, entered again: a hold of its own, with the token and the attempt of the outer one.
+        // Re-enter the same grant. The nested hold has the token and attempt id of the outer hold.
         let options = crate::options::LockOptions {
             kind: crate::kind::Kind::Fair,
             timeout: None,
@@ -93,7 +93,8 @@ async fn the_same_grant_passes_twice<DB: Bench>() {
 
 async fn another_grant_with_the_same_token_is_fenced<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
-    // As after a restart of locks in memory whose clock was set back.
+    // A second lab starts its tokens from the beginning, like in-memory locks after a restart with
+    // the clock set back.
     let other = Lab::<DB>::on(lab.options.clone());
     pass(&lab, "/a").await;
     let (hold, _) = other.hold("/a");
@@ -117,7 +118,7 @@ async fn a_row_of_another_ensemble_is_foreign_until_adopted<DB: Bench>() {
     assert_eq!(soon(adopt(&lab.pool, ensemble(7), None)).await.unwrap(), 1);
     let tx = lab.begin(&hold).await.unwrap();
     soon(tx.commit()).await.unwrap();
-    // And now the other way round.
+    // After the adoption, the first ensemble is the one that is rejected.
     let (hold, _) = lab.hold("/a");
     let error = lab.begin(&hold).await.unwrap_err();
     assert!(matches!(error, Error::ForeignFence { .. }), "{error}");
@@ -202,7 +203,7 @@ async fn a_cleaned_up_path_takes_no_stale_token<DB: Bench>() {
         let error = lab.begin(hold).await.unwrap_err();
         assert!(matches!(error, Error::Fenced { .. }), "{error}");
     }
-    // The floor stays where it is when there is nothing above it to clean up.
+    // The floor must not move down when the deleted rows have no higher token.
     assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap(), 2);
     let error = lab.begin(&stale).await.unwrap_err();
     assert!(matches!(error, Error::Fenced { .. }), "{error}");
@@ -249,7 +250,8 @@ async fn without_migration_the_table_is_asked_for<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-/// Of the servers the tests of faults ask, with a user who may not.
+/// This covers SQLite. For the server databases, the fault tests cover the same case with a user
+/// who may not create tables.
 #[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn where_a_file_is_only_read_the_table_is_asked_for() {
@@ -291,7 +293,8 @@ async fn a_newer_grant_waits_at_every_isolation<DB: Bench>() {
     }
 }
 
-/// An older transaction is open when a newer one begins: it comes after it, and sees what it has written.
+/// Checks that a newer transaction waits for an older one that is still open, and then sees its
+/// writes.
 async fn waits<DB: Bench>(spec: TxSpec) {
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
@@ -307,12 +310,13 @@ async fn waits<DB: Bench>(spec: TxSpec) {
     assert!(DB::ids(connection(&mut second)).await.unwrap().contains(&-1), "its snapshot is too old");
     DB::insert(connection(&mut second), -2).await.unwrap();
     soon(second.commit()).await.unwrap();
-    // And now the older one is stale, at any isolation.
+    // The older hold is now stale, at every isolation level.
     let error = lab.begin_as(&older, spec).await.unwrap_err();
     assert!(matches!(error, Error::Fenced { .. } | Error::Lost { .. }), "{error}");
 }
 
-/// A table of a few rows is read as a whole where the planner has its way, and whoever reads all rows depends on all.
+/// The planner prefers to scan a small table, and at SERIALIZABLE a scan of the fence table would
+/// conflict with every other path.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn paths_do_not_depend_on_each_other_at_the_strictest_isolation() {
@@ -333,7 +337,7 @@ async fn do_not_depend_on_each_other(lab: &Lab<sqlx::Postgres>, spec: TxSpec) {
     let mut beside = lab.beside.acquire().await.unwrap();
     Db::run(&mut beside, "ANALYZE zklock_fence").await.unwrap();
     drop(beside);
-    // Often enough for the server to settle on one plan for all.
+    // Repeat often enough for the server to switch to a generic plan.
     for id in 0..8 {
         let (a, b) = (lab.hold("/a").0, lab.hold("/b").0);
         let mut first = lab.begin_as(&a, spec).await.unwrap();
@@ -359,7 +363,7 @@ async fn conflicts_without_end_are_told() {
                     CREATE TRIGGER conflict BEFORE UPDATE ON zklock_fence \
                     FOR EACH ROW EXECUTE FUNCTION conflict()";
     Db::run(&mut beside, conflict).await.unwrap();
-    // Not even with a hold that never ends.
+    // The retries must end even if the hold has no deadline.
     let (hold, _) = lab.hold_for("/a", None);
     let error = lab.begin(&hold).await.unwrap_err();
     assert!(matches!(error, Error::Database { .. }), "{error}");
@@ -389,8 +393,8 @@ async fn many_paths_at_once<DB: Bench>() {
     assert_eq!(lab.ids().await.len(), 80);
 }
 
-/// All under one path and with no lock at all: the fence alone lets each through once or not at all, never two at a
-/// time.
+/// Many transactions use one path without a real lock. The fence alone must either admit or reject
+/// each of them, and never admit two at a time.
 async fn one_path_by_many<DB: Bench>() {
     let lab = std::sync::Arc::new(Lab::<DB>::new().await);
     let mut tasks = tokio::task::JoinSet::new();

@@ -1,3 +1,5 @@
+//! The fixture that the transaction tests share.
+
 use std::{
     fmt,
     future::Future,
@@ -26,15 +28,16 @@ use crate::{
 pub(super) const FENCED: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
 pub(super) const UNFENCED: TxSpec = TxSpec { isolation: None, unfenced: true, requires_new: false };
 
-/// No case waits longer for anything.
+/// The longest that any test waits for an event.
 pub(super) const LONG: Duration = Duration::from_secs(20);
 
-/// What a `Locks` would have, over a database of its own.
+/// A test fixture with the parts of a `Locks` that transactions need, on a fresh database.
 pub(super) struct Lab<DB: Bench> {
     pub(super) options: Options<DB>,
-    /// Of one connection: what is left on it, the next borrower finds.
+    /// A pool with a single connection, so that any state left on the connection is visible to its
+    /// next user.
     pub(super) pool: Pool<DB>,
-    /// For looks from outside.
+    /// A second pool, for inspecting the database from outside the transaction.
     pub(super) beside: Pool<DB>,
     pub(super) background: Arc<Background>,
     pub(super) fence: Arc<Fence>,
@@ -57,13 +60,13 @@ impl<DB: Bench> Lab<DB> {
         }
     }
 
-    /// A grant of `path`, newer than all before, for ten seconds.
+    /// Creates a ten-second hold on `path`, with a higher token than all earlier holds.
     pub(super) fn hold(&self, path: &str) -> (Arc<Hold>, Released) {
         self.hold_for(path, Some(Duration::from_secs(10)))
     }
 
     pub(super) fn hold_for(&self, path: &str, timeout: Option<Duration>) -> (Arc<Hold>, Released) {
-        // What is too long for a path is below a chroot.
+        // If the path is too long for a `LockPath`, move its leading part into the chroot.
         let below = if path.len() > 400 { path.rfind('/').unwrap() } else { 0 };
         let (chroot, path) = path.split_at(below);
         self.granted(path, timeout, Ensemble::MEMORY, Lease::until(Tick::NEVER, chroot))
@@ -74,13 +77,13 @@ impl<DB: Bench> Lab<DB> {
         path: &str,
         timeout: Option<Duration>,
         ensemble: Ensemble,
-        validity: Arc<Lease>,
+        lease: Arc<Lease>,
     ) -> (Arc<Hold>, Released) {
         let token = FencingToken::new(ensemble, self.tokens.fetch_add(1, Ordering::Relaxed), 0, 0);
         let options =
             LockOptions { kind: crate::kind::Kind::Fair, timeout, wait: None, function: "tests::body" };
         let grant =
-            Grant { path: LockPath::new(path).unwrap(), options, token, attempt: Uuid::new_v4(), validity };
+            Grant { path: LockPath::new(path).unwrap(), options, token, attempt: Uuid::new_v4(), lease };
         let (contender, released) = watch::channel(false);
         (Hold::new(grant, Box::new(Recorder(contender))), Released(released))
     }
@@ -103,7 +106,7 @@ impl<DB: Bench> Lab<DB> {
         soon(begin).await
     }
 
-    /// All ids but that of the shared row, by a connection beside.
+    /// Returns the committed ids of the test table, except that of the shared row.
     pub(super) async fn ids(&self) -> Vec<i64> {
         let mut connection = self.beside.acquire().await.unwrap();
         let mut ids = DB::ids(&mut connection).await.unwrap();
@@ -111,20 +114,22 @@ impl<DB: Bench> Lab<DB> {
         ids
     }
 
-    /// Whether nobody has the shared row locked at this very moment.
+    /// Returns whether the shared row is unlocked at this moment.
     pub(super) async fn is_free(&self) -> bool {
         let mut connection = self.beside.acquire().await.unwrap();
         connection.close_on_drop();
         DB::is_free(&mut connection).await.is_ok()
     }
 
-    /// Whether somebody waits for a fence row that somebody else's transaction has.
+    /// Returns whether any connection is waiting for a fence row that another transaction has
+    /// locked.
     pub(super) async fn waits_for_the_fence(&self) -> bool {
         let mut connection = self.beside.acquire().await.unwrap();
         DB::waits_for_the_fence(&mut connection).await.unwrap()
     }
 
-    /// The pool's one connection is there, in no transaction and with its settings.
+    /// Asserts that the pool's connection is available, has no open transaction, and has its
+    /// original settings.
     pub(super) async fn assert_clean(&self, id: i64) {
         let mut connection = soon(self.pool.acquire()).await.unwrap();
         DB::insert(&mut connection, id).await.unwrap();
@@ -137,12 +142,12 @@ impl<DB: Bench> Lab<DB> {
 
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
-/// The body of a call: works on the connection of a transaction.
+/// Returns the connection on which a call's body would work.
 pub(super) fn connection<'t, DB: Bench>(tx: &'t mut Tx<'_, DB>) -> &'t mut DB::Connection {
     tx.connection().unwrap()
 }
 
-/// Takes the contender away at once and says so.
+/// A contender that is released immediately and reports its release on a channel.
 struct Recorder(watch::Sender<bool>);
 
 impl Contender for Recorder {
@@ -158,7 +163,7 @@ impl fmt::Debug for Recorder {
     }
 }
 
-/// Whether a lock was given back.
+/// Observes whether a lock has been released.
 pub(super) struct Released(watch::Receiver<bool>);
 
 impl Released {
@@ -171,12 +176,12 @@ impl Released {
     }
 }
 
-/// Waits, but not for ever.
+/// Awaits `future`, and panics if it takes longer than [`LONG`].
 pub(super) async fn soon<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(LONG, future).await.expect("it takes too long")
 }
 
-/// Waits until a condition comes true.
+/// Waits until `condition` returns `true`, and panics if that takes longer than [`LONG`].
 pub(super) async fn until<F: Future<Output = bool>>(condition: impl Fn() -> F) {
     soon(async {
         while !condition().await {

@@ -1,4 +1,5 @@
-//! On real servers, each case on every database. Holds are made by hand: the lock server has no part in it.
+//! Tests of transactions against real databases. Most tests run on every database, and construct
+//! their holds directly without a lock store.
 
 mod bench;
 mod lab;
@@ -6,14 +7,14 @@ mod lab;
 mod cancelled;
 mod ended;
 mod fenced;
-mod joined;
-mod lost_answers;
-mod several;
-mod swept;
+mod join;
+mod lost_commit;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-mod within;
+mod own_lock;
+mod several;
+mod sweep;
 
-/// Makes a test of each case for each database that has a server.
+/// Generates a test for each case on PostgreSQL and on MariaDB.
 macro_rules! on_each_server {
     ($($case:ident),* $(,)?) => {
         #[cfg(feature = "postgres")]
@@ -28,7 +29,7 @@ macro_rules! on_each_server {
 }
 use on_each_server;
 
-/// Makes a test of each case for each database.
+/// Generates a test for each case on PostgreSQL, MariaDB and SQLite.
 macro_rules! on_each_database {
     ($($case:ident),* $(,)?) => {
         $crate::transaction::tests::on_each_server!($($case),*);
@@ -40,11 +41,12 @@ macro_rules! on_each_database {
 }
 use on_each_database;
 
-/// All of MariaDB's once more, where it is installed.
+/// Runs all MariaDB tests again on MySQL, if MySQL is installed.
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn the_same_holds_on_mysql() {
-    // It does not read a temporary table twice in a statement, which is how that one hides the fence table.
+    // That test hides the fence table behind a temporary table, which MySQL cannot read twice in
+    // one statement.
     let except = ["what_is_not_found_may_still_commit"];
     zklock_testkit::MySql::repeat("mariadb", &except).await.unwrap();
 }

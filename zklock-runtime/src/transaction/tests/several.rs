@@ -1,4 +1,4 @@
-//! Transactions under the locks of several paths.
+//! Tests for transactions that hold the locks of several paths.
 
 use std::sync::Arc;
 

@@ -1,3 +1,5 @@
+//! The MySQL statements that maintain the fence table.
+
 use std::fmt::Write;
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, query, raw_sql};
@@ -30,7 +32,8 @@ impl FenceTable for MySql {
     }
 
     async fn create_row(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<bool> {
-        // Locked while it is read: a clean-up must not lift it between the look and the insert.
+        // Lock the floor row while copying its token, so that a sweep cannot lift the floor between
+        // the read and the insert.
         query(
             "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
              SELECT ?, ?, floor.token, '', '' FROM zklock_fence floor WHERE floor.path = ? LOCK IN SHARE MODE",
@@ -43,8 +46,8 @@ impl FenceTable for MySql {
         .map(|done| done.rows_affected() == 1)
     }
 
-    async fn look(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
-        // Marked, so that it is not taken for a read of the body.
+    async fn read_row(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
+        // The `/* zklock */` marker keeps this SELECT from counting as a snapshot read by the body.
         query("SELECT /* zklock */ ensemble, token, attempt, writer FROM zklock_fence WHERE path = ?")
             .bind(key.as_bytes())
             .fetch_optional(connection)
@@ -90,7 +93,7 @@ impl FenceTable for MySql {
             Hex(after.as_bytes()),
         );
         let mut paths = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
-            // The locks are elsewhere.
+            // `zklock_path` does not exist if the locks are stored outside this database.
             Err(error) if Self::is_missing_table(&error) => return Ok(None),
             rows => rows?.iter().map(key).collect::<sqlx::Result<Vec<_>>>()?,
         };
@@ -106,7 +109,7 @@ impl FenceTable for MySql {
     ) -> sqlx::Result<()> {
         let [a, b, c] = [a, b, c].map(|value| Hex(value).to_string());
         let update = update.replace("$1", &a).replace("$2", &b).replace("$3", &c);
-        // At this level the server passes over locked rows that do not match.
+        // Under READ COMMITTED, the update skips locked rows that do not match its condition.
         let text = format!("COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {update}; COMMIT");
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
@@ -132,8 +135,9 @@ impl FenceTable for MySql {
                 "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION; SET @zklock_taken = 0; ",
             );
             for key in keys {
-                // One by one: for many at once the server looks at the whole table, and waits for rows in use. Locked first:
-                // what is lifted to must be what is taken. Writing to a string does not fail.
+                // Adopt one row at a time, because for a list of keys the server scans the whole
+                // table and waits for locked rows. Lock the row first, so that the old floor is
+                // lifted to exactly the token that is then replaced.
                 let taken = format!("{foreign} AND f.path = {}", Hex(key));
                 let _ = write!(
                     text,
@@ -154,7 +158,8 @@ impl FenceTable for MySql {
     }
 }
 
-/// At this level reads lock nothing, and writes no gaps. COMMIT ends what a connection without autocommit has begun.
+/// Begins a READ COMMITTED transaction, in which plain reads take no locks and writes take no gap
+/// locks. The COMMIT ends the implicit transaction of a connection with `autocommit = 0`.
 const BEGIN: &str = "SET SESSION innodb_lock_wait_timeout = 2; COMMIT; \
                      SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION";
 
@@ -167,13 +172,14 @@ fn key(row: &MySqlRow) -> sqlx::Result<String> {
     String::from_utf8(row.try_get(0)?).map_err(|error| sqlx::Error::Decode(error.into()))
 }
 
-/// Statements that delete the rows of `keys` which meet `condition` and are not locked, and count them in `@zklock_deleted`. One by
-/// one: for many at once the server may scan the table, and wait for rows in use.
+/// Returns statements that delete the unlocked rows in `keys` that meet `condition`, and count them
+/// in `@zklock_deleted`. Each key has its own statements, because for a list of keys the server may
+/// scan the table and wait for locked rows.
 fn delete_unlocked(table: &str, keys: &[String], condition: &str) -> String {
     let mut text = String::from("SET @zklock_deleted = 0");
     for key in keys {
         let key = Hex(key.as_bytes());
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(
             text,
             "; SELECT COUNT(*), @zklock_deleted + COUNT(*) INTO @zklock_free, @zklock_deleted FROM {table} \

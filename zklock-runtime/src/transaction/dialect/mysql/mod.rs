@@ -1,3 +1,10 @@
+//! Transactions on MySQL and MariaDB.
+//!
+//! A transaction is identified by its connection id, which `abort` kills (G6). Timeouts are session
+//! variables, so they are restored afterwards. DDL and deadlocks end a transaction implicitly, and
+//! writes to non-transactional tables survive a rollback; both cases are detected and reported
+//! (G12). `snapshot` detects stale reads in joined transactions.
+
 use std::{
     fmt::Write,
     future::poll_fn,
@@ -15,37 +22,43 @@ use uuid::Uuid;
 
 use crate::background::clock::Tick;
 use crate::transaction::{
-    database::{Driver, GUARD, Limits, MayRun, Reads, Sight, Verdict, is_named},
+    begin::Begun,
+    database::{Driver, GUARD, Limits, MayRun, ReadCounters, Verdict, Visibility, is_named},
     fence::Row,
 };
 
+mod abort;
 mod fence;
 mod once;
-mod outside;
+mod own_lock;
 mod snapshot;
-mod take;
 
-/// How a transaction is found again: by its connection, which nobody else gets while it may be killed.
+/// Identifies a MySQL transaction by its connection id. The connection is never reused while a
+/// `KILL` may be on its way.
 #[derive(Debug)]
-pub struct Mark {
+pub struct Identity {
     origin: Mutex<Option<Origin>>,
 }
 
 #[derive(Clone, Debug)]
 struct Origin {
     connection: u64,
-    /// Which server it is a connection of, as far as a server without an id for the whole world says.
+    /// The server's host name, port and server id. MariaDB has no globally unique id, so this is
+    /// the best available.
     server: String,
-    /// A short id that it gave. They count up from the second in which it was started.
+    /// A `UUID_SHORT()` from the server. These ids count up from a value that encodes the server's
+    /// start time.
     short_id: u64,
-    /// The one that the fence table was found in: a pool's connections may be told to use another than fresh ones.
+    /// The connection's current database, which holds the fence table. A pool may switch its
+    /// connections to another database than a fresh connection gets.
     database: Option<String>,
-    /// When it was asked for: a server that has been up for less is not the one that answered.
+    /// When the query was sent. A server whose uptime is shorter than the time since then has
+    /// restarted.
     since: Tick,
 }
 
 impl Driver for MySql {
-    type Mark = Mark;
+    type Identity = Identity;
 
     const FENCE_TABLE: &'static str = "CREATE TABLE IF NOT EXISTS zklock_fence (
     path varbinary(512) NOT NULL PRIMARY KEY,
@@ -58,36 +71,52 @@ impl Driver for MySql {
 
     const UNDOES_ALL: bool = false;
 
-    fn mark(_: Uuid, _: MayRun) -> Mark {
-        Mark { origin: Mutex::new(None) }
+    fn identity(_: Uuid, _: MayRun) -> Identity {
+        Identity { origin: Mutex::new(None) }
     }
 
-    async fn begin(connection: &mut MySqlConnection, mark: &Mark, limits: Limits) -> sqlx::Result<()> {
-        *mark.origin() = None;
+    fn take_parked(attempt: Uuid) -> Option<Begun<Self>> {
+        own_lock::PARKED.take(attempt)
+    }
+
+    async fn begin(
+        connection: &mut MySqlConnection,
+        identity: &Identity,
+        limits: Limits,
+    ) -> sqlx::Result<()> {
+        *identity.origin() = None;
         let mut text = set_limits(limits);
         if let Some(isolation) = limits.isolation {
-            // With `autocommit = 0` any statement before this has begun a transaction, in which it would be refused.
+            // With `autocommit = 0`, the previous statement has implicitly begun a transaction,
+            // inside which `SET TRANSACTION` is refused. COMMIT ends that transaction.
             let _ = write!(text, "; COMMIT; SET TRANSACTION ISOLATION LEVEL {}", isolation.sql());
         }
         let _ = write!(text, "; START TRANSACTION; SAVEPOINT {GUARD}");
         MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
     }
 
-    async fn raise(connection: &mut MySqlConnection, mark: Option<&Mark>, row: &Row) -> sqlx::Result<bool> {
-        // Who we are is answered before the update waits for its row: only then can it be stopped while it waits.
-        identify(connection, mark, format!("{IDENTIFY}; {}", update(row))).await.map(|matched| matched == 1)
+    async fn advance(
+        connection: &mut MySqlConnection,
+        identity: Option<&Identity>,
+        row: &Row,
+    ) -> sqlx::Result<bool> {
+        // Query the connection id before the update, so that the transaction can be killed while
+        // the update waits for the row lock.
+        identify(connection, identity, format!("{IDENTIFY}; {}", update(row)))
+            .await
+            .map(|matched| matched == 1)
     }
 
-    async fn raise_within(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<Option<Sight>> {
-        snapshot::raise(connection, row, &update(row)).await
+    async fn advance_joined(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<Option<Visibility>> {
+        snapshot::advance(connection, row, &update(row)).await
     }
 
-    async fn has_read(connection: &mut MySqlConnection, since: Reads) -> sqlx::Result<bool> {
+    async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
         snapshot::has_read(connection, since).await
     }
 
-    async fn identify(connection: &mut MySqlConnection, mark: &Mark) -> sqlx::Result<()> {
-        identify(connection, Some(mark), IDENTIFY.to_owned()).await.map(drop)
+    async fn identify(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
+        identify(connection, Some(identity), IDENTIFY.to_owned()).await.map(drop)
     }
 
     async fn release_guard(connection: &mut MySqlConnection, _: Option<Duration>) -> sqlx::Result<()> {
@@ -104,8 +133,9 @@ impl Driver for MySql {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
-    async fn tidy(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<()> {
-        // The next one of its name takes its place.
+    async fn pop_savepoint(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<()> {
+        // The savepoint needs no RELEASE, because MySQL replaces it when the next savepoint with
+        // the same name is set.
         MySqlTransactionManager::start_rollback(connection);
         Ok(())
     }
@@ -116,7 +146,8 @@ impl Driver for MySql {
     }
 
     async fn has_undone_all(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-        // The list may still hold what an earlier statement had to say.
+        // Warning 1196 means that writes to non-transactional tables were not rolled back. The list
+        // may also contain warnings of earlier statements, so check them all.
         for warning in raw_sql("SHOW WARNINGS").fetch_all(connection).await? {
             if warning.try_get_unchecked::<u32, _>(1)? == 1196 {
                 return Ok(false);
@@ -129,48 +160,57 @@ impl Driver for MySql {
         raw_sql("ROLLBACK").execute(connection).await.map(drop)
     }
 
-    async fn restore(connection: &mut MySqlConnection, _: &Mark) -> sqlx::Result<()> {
+    async fn restore(connection: &mut MySqlConnection, _: &Identity) -> sqlx::Result<()> {
         raw_sql(RESTORE).execute(connection).await.map(drop)
     }
 
-    async fn cancel(options: &MySqlConnectOptions, mark: &Mark) -> sqlx::Result<()> {
-        outside::cancel(options, mark).await
+    async fn cancel(options: &MySqlConnectOptions, identity: &Identity) -> sqlx::Result<()> {
+        abort::cancel(options, identity).await
     }
 
-    async fn stop(options: &MySqlConnectOptions, mark: &Mark, row: Option<&Row>) -> sqlx::Result<bool> {
-        outside::stop(options, mark, row).await
+    async fn stop(
+        options: &MySqlConnectOptions,
+        identity: &Identity,
+        row: Option<&Row>,
+    ) -> sqlx::Result<bool> {
+        abort::stop(options, identity, row).await
     }
 
-    async fn resolve(options: &MySqlConnectOptions, mark: &Mark, row: &Row) -> sqlx::Result<Option<Verdict>> {
-        outside::resolve(options, mark, row).await
+    async fn resolve(
+        options: &MySqlConnectOptions,
+        identity: &Identity,
+        row: &Row,
+    ) -> sqlx::Result<Option<Verdict>> {
+        abort::resolve(options, identity, row).await
     }
 
-    fn is_same_place(one: &MySqlConnectOptions, other: &MySqlConnectOptions) -> bool {
-        let place = |options: &MySqlConnectOptions| {
+    fn is_same_address(one: &MySqlConnectOptions, other: &MySqlConnectOptions) -> bool {
+        let address = |options: &MySqlConnectOptions| {
             let (socket, host) = (options.get_socket().cloned(), options.get_host().to_owned());
-            // A proxy in between may choose the server by the user.
+            // Compare the user too, because a proxy may route each user to a different server.
             let user = options.get_username().to_owned();
             (socket, host, options.get_port(), options.get_database().map(str::to_owned), user)
         };
-        place(one) == place(other)
+        address(one) == address(other)
     }
 
-    fn is_same_database(one: &Mark, other: &Mark) -> bool {
-        let told = |mark: &Mark| {
-            let origin = mark.origin();
+    fn is_same_database(one: &Identity, other: &Identity) -> bool {
+        let told = |identity: &Identity| {
+            let origin = identity.origin();
             origin.as_ref().map(|told| (told.server.clone(), told.started(), told.database.clone()))
         };
         told(one).is_some_and(|one| told(other) == Some(one))
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
-        // 1213: a cluster that certifies at COMMIT has chosen another transaction. Of all else it is not certain
-        // whether it came before the commit or after.
+        // Error 1213 means that a cluster's certification at COMMIT chose another transaction. Any
+        // other error could have occurred before or after the commit took effect.
         number(error) == Some(1213)
     }
 
     fn is_conflict(error: &sqlx::Error) -> bool {
-        // Deadlock; or changed since the snapshot was taken, for servers with `innodb_snapshot_isolation`.
+        // Error 1213 is a deadlock. Error 1020 means that the row changed after the snapshot, on
+        // servers with `innodb_snapshot_isolation`.
         matches!(number(error), Some(1213 | 1020))
     }
 
@@ -179,12 +219,12 @@ impl Driver for MySql {
     }
 
     fn is_forbidden(error: &sqlx::Error) -> bool {
-        // No right in the database, or on the table.
+        // Access to the database (1044) or the table (1142) was denied.
         matches!(number(error), Some(1044 | 1142))
     }
 }
 
-/// What [`set_limits`] has changed.
+/// Restores the session variables that [`set_limits`] changed.
 const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock_lock_wait\
                        /*M!100300 , SESSION idle_transaction_timeout = @zklock_idle, \
                        SESSION max_statement_time = @zklock_statement */\
@@ -192,22 +232,25 @@ const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock_lock_wait\
 
 fn set_limits(limits: Limits) -> String {
     let mut text = String::with_capacity(512);
-    // Before START TRANSACTION, so that nothing is open should one of them be refused; and always, so that what
-    // is restored is never a value of an earlier transaction.
+    // Set the variables before START TRANSACTION, so that no transaction is open if one is refused.
+    // Always save the old values, even without a timeout, so that `RESTORE` never applies values
+    // saved by an earlier transaction.
     text.push_str(
         "SET @zklock_lock_wait = @@innodb_lock_wait_timeout\
          /*M!100300 , @zklock_idle = @@idle_transaction_timeout, @zklock_statement = @@max_statement_time */\
          /*!50708 , @zklock_idle = @@wait_timeout, @zklock_statement = @@max_execution_time */",
     );
-    // Writing to a string does not fail.
+    // Writing to a `String` cannot fail.
     if let (Some(millis), Some(last)) = (limits.millis(), limits.last_millis()) {
-        // MySQL has no limit for idle transactions, only one for idle connections, and none for writing
-        // statements. The longest that each takes.
+        // MySQL has no timeout for idle transactions or for writes, so `wait_timeout` and
+        // `max_execution_time` stand in for them. The values are capped at one year, the largest
+        // that the variables accept.
         let [seconds, last] = [millis, last].map(|millis| millis.div_ceil(1000).min(31_536_000));
         let millis = millis.min(31_536_000_000);
         let statement = format!("{}.{:03}", millis / 1000, millis % 1000);
-        // What an operator has set lower stays; zero is no limit, but for the wait for a lock. MySQL takes only what is a
-        // whole number by its type.
+        // Keep a lower limit that an operator has set. Zero means no limit, except for
+        // `innodb_lock_wait_timeout`. The cast is needed because MySQL accepts only integer-typed
+        // values.
         let lower = |name: &str, ours: u64| {
             format!("{name} = CAST(IF(@@{name} > 0 AND @@{name} < {ours}, @@{name}, {ours}) AS UNSIGNED)")
         };
@@ -228,7 +271,8 @@ fn set_limits(limits: Limits) -> String {
 const IDENTIFY: &str =
     "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), UUID_SHORT()";
 
-/// Raises a fence row, unless it is a newer one's.
+/// Returns the UPDATE that advances the fence row. It matches no row if a newer holder has written
+/// the row.
 fn update(row: &Row) -> String {
     let (token, attempt) = (Hex(&row.token), Hex(&row.attempt));
     format!(
@@ -240,17 +284,21 @@ fn update(row: &Row) -> String {
     )
 }
 
-/// Runs a text that begins with [`IDENTIFY`], notes its answer as soon as it is there, and returns how many rows the
-/// last statement matched.
-async fn identify(connection: &mut MySqlConnection, mark: Option<&Mark>, text: String) -> sqlx::Result<u64> {
+/// Runs `text`, which may begin with [`IDENTIFY`], and records that query's row in `identity` as
+/// soon as it arrives. Returns the number of rows that the last statement matched.
+async fn identify(
+    connection: &mut MySqlConnection,
+    identity: Option<&Identity>,
+    text: String,
+) -> sqlx::Result<u64> {
     let since = Tick::now();
     let mut matched = 0;
-    let mut answers = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
-    while let Some(answer) = poll_fn(|context| answers.as_mut().poll_next(context)).await {
-        match answer? {
+    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
+    while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
+        match reply? {
             Either::Right(row) => {
-                if let Some(mark) = mark {
-                    *mark.origin() = Some(Origin::read(&row, since)?);
+                if let Some(identity) = identity {
+                    *identity.origin() = Some(Origin::read(&row, since)?);
                 }
             }
             Either::Left(done) => matched = done.rows_affected(),
@@ -259,18 +307,18 @@ async fn identify(connection: &mut MySqlConnection, mark: Option<&Mark>, text: S
     Ok(matched)
 }
 
-/// What one of several statements has come to.
+/// The result of one statement in a multi-statement message.
 #[derive(Default)]
-struct Answer {
+struct Reply {
     rows: Vec<MySqlRow>,
     matched: u64,
 }
 
-async fn answers(connection: &mut MySqlConnection, text: String) -> sqlx::Result<Vec<Answer>> {
-    let (mut all, mut last) = (Vec::new(), Answer::default());
-    let mut answers = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
-    while let Some(answer) = poll_fn(|context| answers.as_mut().poll_next(context)).await {
-        match answer? {
+async fn replies(connection: &mut MySqlConnection, text: String) -> sqlx::Result<Vec<Reply>> {
+    let (mut all, mut last) = (Vec::new(), Reply::default());
+    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
+    while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
+        match reply? {
             Either::Right(row) => last.rows.push(row),
             Either::Left(done) => {
                 last.matched = done.rows_affected();
@@ -281,13 +329,13 @@ async fn answers(connection: &mut MySqlConnection, text: String) -> sqlx::Result
     Ok(all)
 }
 
-/// The number of a server's error; its five letter state is shared by many.
+/// Returns the MySQL error number, which is more specific than the SQLSTATE.
 fn number(error: &sqlx::Error) -> Option<u16> {
     error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>().map(MySqlDatabaseError::number)
 }
 
 impl Origin {
-    /// From the columns of [`IDENTIFY`].
+    /// Decodes a row with the columns of [`IDENTIFY`].
     fn read(row: &MySqlRow, since: Tick) -> sqlx::Result<Self> {
         Ok(Self {
             connection: row.try_get(0)?,
@@ -298,19 +346,20 @@ impl Origin {
         })
     }
 
-    /// The server's number and the second in which it was started; one more for each 2^24 short ids that it has given.
+    /// Returns the upper bits of the short id, which encode the server id and its start time in
+    /// seconds. The value also grows by one for every 2^24 short ids that the server generates.
     fn started(&self) -> u64 {
         self.short_id >> 24
     }
 }
 
-impl Mark {
+impl Identity {
     fn origin(&self) -> MutexGuard<'_, Option<Origin>> {
         self.origin.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Bytes as a literal of which every character is known.
+/// Formats bytes as a hexadecimal SQL literal, which needs no escaping.
 struct Hex<'a>(&'a [u8]);
 
 impl std::fmt::Display for Hex<'_> {

@@ -1,16 +1,19 @@
+//! The MySQL statements for `once` records.
+
 use std::{fmt::Write, future::poll_fn, time::Duration};
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, query, raw_sql};
 
-use super::{Hex, IDENTIFY, Mark, identify, number};
+use super::{Hex, IDENTIFY, Identity, identify, number};
 use crate::transaction::{
     database::{Driver, GUARD},
     fence::Row,
-    once::{BATCH, Claimed, Ending, Once, Record, Records},
+    once::{BATCH, Claimed, Once, PendingResult, Record, Records},
 };
 
 impl Records for MySql {
-    // Bytes, since every collation takes some keys for others. Times are in UTC, whatever the session's zone is.
+    // The keys are binary, because every collation treats some distinct strings as equal. Times are
+    // in UTC, regardless of the session's time zone.
     const ONCE_TABLE: &'static str = "CREATE TABLE IF NOT EXISTS zklock_once (
     template varbinary(512) NOT NULL,
     once_key varbinary(512) NOT NULL,
@@ -28,24 +31,27 @@ impl Records for MySql {
 
     async fn claim(
         connection: &mut MySqlConnection,
-        mark: Option<&Mark>,
+        identity: Option<&Identity>,
         row: Option<&Row>,
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
-        // Whoever joins a transaction is not to be found by it, and its SELECTs are counted.
-        let mut text = mark.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
-        // Writing to a string does not fail.
+        // A joined call (no `identity`) skips the identifying SELECT. It is never killed, and the
+        // SELECT would count as a snapshot read.
+        let mut text = identity.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
+        // Writing to a `String` cannot fail.
         if let Some(row) = row {
-            // By way of a variable, which a log of statements takes along to replicas.
+            // Pass `ROW_COUNT()` through a user variable, because statement-based replication
+            // copies variables to the replicas.
             let _ = write!(text, "{}; SET @zklock_raised = ROW_COUNT(); ", super::update(row));
         }
-        // Shows at the end that the transaction has not ended meanwhile. In one of our own the guard does.
-        if mark.is_none() {
+        // In a joined transaction, set a savepoint that later proves that the transaction has not
+        // ended. zklock's own transactions have the guard savepoint for that.
+        if identity.is_none() {
             let _ = write!(text, "SAVEPOINT {}; ", savepoint(once));
         }
         text.push_str(&insert(once, row.is_some()));
-        match identify(connection, mark, text).await {
+        match identify(connection, identity, text).await {
             Ok(_) => Ok(Claimed::First),
             Err(error) if number(&error) == Some(1062) => Ok(Claimed::Repeat),
             Err(error) if number(&error) == Some(1048) && row.is_some() => Ok(Claimed::Refused),
@@ -53,7 +59,11 @@ impl Records for MySql {
         }
     }
 
-    async fn recall(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<Option<Record>> {
+    async fn read_record(
+        connection: &mut MySqlConnection,
+        _: &str,
+        once: &Once,
+    ) -> sqlx::Result<Option<Record>> {
         let row = query(
             "SELECT CONVERT(function_name USING utf8mb4), CONVERT(parameters USING utf8mb4), CONVERT(path USING utf8mb4), \
              answer, COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE) \
@@ -66,10 +76,16 @@ impl Records for MySql {
         row.as_ref().map(Record::read).transpose()
     }
 
-    async fn note(connection: &mut MySqlConnection, _: &str, once: &Once, answer: &str) -> sqlx::Result<()> {
+    async fn store_result(
+        connection: &mut MySqlConnection,
+        _: &str,
+        once: &Once,
+        answer: &str,
+    ) -> sqlx::Result<()> {
         let savepoint = savepoint(once);
-        // Gone when the transaction has ended, and then nothing is noted: a record that the body's own DDL has committed must not
-        // look like one of a call that came to its end.
+        // If the transaction has ended, the savepoint is gone and the message stops before the
+        // update. A record that DDL in the body committed must not look like the record of a
+        // finished call.
         let text = format!("RELEASE SAVEPOINT {savepoint}; {}", update(once, answer));
         match raw_sql(AssertSqlSafe(text)).execute(connection).await {
             Err(error) if Self::is_no_savepoint(&error, &savepoint) => Ok(()),
@@ -77,13 +93,15 @@ impl Records for MySql {
         }
     }
 
-    async fn release_guard_and_note(
+    async fn release_guard_and_store(
         connection: &mut MySqlConnection,
         _: Option<Duration>,
-        ending: &Ending,
+        pending_result: &PendingResult,
     ) -> sqlx::Result<sqlx::Result<()>> {
-        // The server ends a message at its first error: without the guard nothing is noted.
-        let text = format!("RELEASE SAVEPOINT {GUARD}; {}", update(&ending.once, &ending.answer));
+        // The server stops a multi-statement message at the first error, so the result is stored
+        // only if the guard savepoint still exists.
+        let text =
+            format!("RELEASE SAVEPOINT {GUARD}; {}", update(&pending_result.once, &pending_result.answer));
         let mut answers = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
         let mut is_released = false;
         while let Some(answer) = poll_fn(|context| answers.as_mut().poll_next(context)).await {
@@ -106,7 +124,7 @@ impl Records for MySql {
     }
 
     async fn clean_up_records(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<u64> {
-        // At this level no gap is locked, into which others insert.
+        // READ COMMITTED takes no gap locks, which would block other transactions' inserts.
         let text = format!(
             "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
              SELECT template, once_key FROM zklock_once WHERE expires_at <= UTC_TIMESTAMP() \
@@ -115,7 +133,8 @@ impl Records for MySql {
         let old = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
         let mut text = String::new();
         for row in &old {
-            // One by one: for many at once the server may look at the whole table, and wait for records in use.
+            // Delete one row per statement. For a list of keys, the server may scan the whole table
+            // and wait for locked records.
             let (template, key): (Vec<u8>, Vec<u8>) = (row.try_get(0)?, row.try_get(1)?);
             let (template, key) = (Hex(&template), Hex(&key));
             let _ =
@@ -136,32 +155,34 @@ impl Records for MySql {
     }
 }
 
-/// Inserts the record. With `if_raised` it fails for a NULL, having locked nothing, unless the fence row was just raised: to look at
-/// that row would take half as long again.
-pub(super) fn insert(once: &Once, if_raised: bool) -> String {
+/// Returns the INSERT for the record. With `if_advanced`, it inserts a NULL key unless the fence
+/// row was just advanced, and so fails without taking locks. Reading the fence row instead would
+/// take about 50 % longer.
+pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
     let template = Hex(once.template.as_bytes());
     format!(
         "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, created_at, expires_at) \
          VALUES ({}, {}, {}, {}, {}, UTC_TIMESTAMP(), {})",
-        if if_raised { format!("IF(@zklock_raised = 1, {template}, NULL)") } else { template.to_string() },
+        if if_advanced { format!("IF(@zklock_raised = 1, {template}, NULL)") } else { template.to_string() },
         Hex(once.key.as_bytes()),
         Hex(once.function.as_bytes()),
         once.parameters.as_ref().map_or("NULL".to_owned(), |text| Hex(text.as_bytes()).to_string()),
         Hex(once.path.as_str().as_bytes()),
-        // Rounded up: it counts whole seconds.
+        // Round up and add a second, because the column stores whole seconds.
         once.keep.map_or("NULL".to_owned(), |keep| {
             format!("UTC_TIMESTAMP() + INTERVAL {} SECOND", keep.as_millis().div_ceil(1000) + 1)
         }),
     )
 }
 
-/// Adds the answer to the record, which is there. The server takes less time for this than for an UPDATE.
+/// Returns the statement that writes the result to the existing record. The server runs this upsert
+/// faster than an UPDATE.
 fn update(once: &Once, answer: &str) -> String {
     format!("{} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {}", insert(once, false), Hex(answer.as_bytes()))
 }
 
-/// Set before the record is inserted in a transaction of the caller's. Each call has its own name: a second one of the same name
-/// would take the first away.
+/// Returns the name of the savepoint that a joined call sets before inserting its record. The name
+/// is unique per call, because MySQL replaces an existing savepoint of the same name.
 fn savepoint(once: &Once) -> String {
     format!("zklock_once_{}", once.number)
 }

@@ -1,40 +1,44 @@
-//! Under REPEATABLE READ, the default, a transaction goes on seeing what was committed before its first plain SELECT. A
-//! call that joins it later has a lock, and is shown what was there before other holders committed: what it writes by
-//! that would undo theirs.
+//! Detects a joined call that reads from a snapshot older than its lock.
 //!
-//! Neither server refuses such a write, except MariaDB with `innodb_snapshot_isolation`, which then rolls back the whole
-//! transaction of the caller. So it is found out here. The fence row tells whether somebody has committed under the lock
-//! since the snapshot; and where that is so, the server's counters tell whether the body has looked at the snapshot.
-//! `InnoDB` shows it to plain SELECTs only: all other statements, and SELECTs that lock, work with what is committed now.
+//! Under REPEATABLE READ, the default, a transaction's snapshot is fixed by its first plain SELECT.
+//! A call that joins the transaction later holds a lock, but does not see what earlier holders
+//! committed after the snapshot. Writes based on such reads would overwrite their changes.
+//!
+//! Neither server rejects those writes, except MariaDB with `innodb_snapshot_isolation`, which
+//! rolls back the caller's whole transaction. So zklock checks for itself. The fence row shows
+//! whether another holder has committed since the snapshot. If one has, the session's counters show
+//! whether the body read from the snapshot. Only plain SELECTs do that in `InnoDB`; locking reads
+//! and all other statements see the latest committed data.
 
 use std::fmt::Write;
 
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, raw_sql};
 
-use super::{Answer, Hex, answers};
+use super::{Hex, Reply, replies};
 use crate::transaction::{
-    database::{Reads, Sight},
+    database::{ReadCounters, Visibility},
     fence::Row,
 };
 
-/// Begins the SELECTs of ours that a body's are told from.
+/// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.
 const OURS: &str = "SELECT /* zklock */ ";
 
-/// Raises the fence row by `update`, and compares what is committed there with what the transaction is shown. `None`: it is
-/// not to be raised by us.
-pub(super) async fn raise(
+/// Advances the fence row with `update`, and compares the committed row with the row in the
+/// transaction's snapshot. Returns `None` if the row is missing or rejects our token.
+pub(super) async fn advance(
     connection: &mut MySqlConnection,
     row: &Row,
     update: &str,
-) -> sqlx::Result<Option<Sight>> {
+) -> sqlx::Result<Option<Visibility>> {
     let key = Hex(row.key.as_bytes()).to_string();
-    // A row that nobody has raised yet is as good as none. The locking read comes first: the other one begins the snapshot
-    // where there is none yet, and must not do so before the row has been waited for. The update comes last: what a
-    // transaction has written itself, it is shown.
+    // A row that was never advanced counts as missing. The order of the three statements matters.
+    // The locking read comes first, because the plain read may take the snapshot and must not do so
+    // until we have the row lock. The update comes last, because a transaction always sees its own
+    // writes.
     let read =
         format!("{OURS}IF(attempt = '', '', writer), @zklock_behind FROM zklock_fence WHERE path = {key}");
-    let answers = answers(connection, format!("{read} FOR UPDATE; {read}; {update}")).await?;
-    let [committed, shown, Answer { matched: 1, .. }] = &answers[..] else { return Ok(None) };
+    let replies = replies(connection, format!("{read} FOR UPDATE; {read}; {update}")).await?;
+    let [committed, shown, Reply { matched: 1, .. }] = &replies[..] else { return Ok(None) };
     let is_shown = writer(committed)? == writer(shown)?;
     let noted = match committed.rows.first() {
         Some(row) => {
@@ -42,30 +46,30 @@ pub(super) async fn raise(
         }
         None => None,
     };
-    // By now the row is what an earlier call has written that joined behind the snapshot, and was let through since it did not
-    // look at it.
+    // An earlier joined call may have found this path stale, and passed because it read nothing.
+    // Its update now makes the row look current, so it listed the path in `@zklock_behind`.
     let may_be_behind = noted.as_ref().is_some_and(|noted| noted.contains(&key));
     if is_shown && !may_be_behind {
-        return Ok(Some(Sight::Current));
+        return Ok(Some(Visibility::Current));
     }
     let counters = counters(connection).await?;
     let noted = noted.filter(|noted| noted.starts_with(&counters.transaction));
     if is_shown && noted.is_none() {
-        return Ok(Some(Sight::Current));
+        return Ok(Some(Visibility::Current));
     }
     let noted = format!("{} {key}", noted.as_ref().unwrap_or(&counters.transaction));
     let text = format!("SET @zklock_behind = {}", Hex(noted.as_bytes()));
     raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
-    Ok(Some(Sight::Behind(Reads { selects: counters.selects, last: watch(connection).await? })))
+    Ok(Some(Visibility::Stale(ReadCounters { selects: counters.selects, last: watch(connection).await? })))
 }
 
-/// Which transaction has raised the row last.
-fn writer(answer: &Answer) -> sqlx::Result<Vec<u8>> {
-    answer.rows.first().map_or(Ok(Vec::new()), |row| row.try_get(0))
+/// Returns the id of the transaction that last advanced the row, or an empty id if there is no row.
+fn writer(reply: &Reply) -> sqlx::Result<Vec<u8>> {
+    reply.rows.first().map_or(Ok(Vec::new()), |row| row.try_get(0))
 }
 
-/// Has the server note the statements that come next, and returns the number of the last one so far. One that cannot do
-/// so makes no difference between one SELECT and another.
+/// Turns on statement profiling, and returns the id of the most recent profiled statement. On a
+/// server without profiling, every later SELECT counts as a snapshot read.
 async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
     let text = "SET @zklock_profiling = COALESCE(@zklock_profiling, @@profiling), profiling_history_size = 100, profiling = 1";
     match raw_sql(text).execute(&mut *connection).await {
@@ -75,8 +79,9 @@ async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
     }
 }
 
-/// Whether the snapshot has been looked at since.
-pub(super) async fn has_read(connection: &mut MySqlConnection, since: Reads) -> sqlx::Result<bool> {
+/// Returns whether a SELECT may have read from the snapshot after the counters `since` were taken.
+/// Also restores the profiling setting.
+pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
     let selects = counters(connection).await?.selects.saturating_sub(since.selects);
     let statements = statements(connection).await?;
     match raw_sql("SET profiling = @zklock_profiling").execute(connection).await {
@@ -87,24 +92,29 @@ pub(super) async fn has_read(connection: &mut MySqlConnection, since: Reads) -> 
     Ok(selects > harmless.count() as u64)
 }
 
-/// The last statements of this session with their numbers, as far as the server has noted them.
+/// Returns the ids and texts of the session's recent statements, as far as profiling has recorded
+/// them.
 async fn statements(connection: &mut MySqlConnection) -> sqlx::Result<Vec<(u32, String)>> {
     let rows = match raw_sql("SHOW PROFILES").fetch_all(connection).await {
         Ok(rows) => rows,
         Err(sqlx::Error::Database(_)) => Vec::new(),
         Err(error) => return Err(error),
     };
-    // Of a long one there is only the beginning, which may end within a letter. It is not known then.
+    // The server truncates long statements, possibly in the middle of a UTF-8 character. Skip those
+    // that fail to decode, so that they count as snapshot reads.
     Ok(rows.iter().filter_map(|row| Some((row.try_get(0).ok()?, row.try_get(2).ok()?))).collect())
 }
 
-/// Whether it is for certain a SELECT that locks all that it reads, or one of ours.
+/// Returns whether `text` is certainly a locking SELECT or one of zklock's own. Returns `false` if
+/// in doubt.
 fn is_locking(text: &str) -> bool {
     if text.starts_with(OURS) {
         return true;
     }
-    // Of several statements in one message each is noted with those after it. Text in quotes or comments is not looked into.
-    let is_plain = |text: &str| !["'", "\"", "`", "--", "#", "/*"].iter().any(|mark| text.contains(mark));
+    // In a multi-statement message, each profile entry also contains the statements that follow.
+    // Split at the first semicolon only if it cannot be inside a quote or comment.
+    let is_plain =
+        |text: &str| !["'", "\"", "`", "--", "#", "/*"].iter().any(|delimiter| text.contains(delimiter));
     let text = match text.split_once(';') {
         Some((first, rest)) if rest.trim().is_empty() || is_plain(text) => first,
         Some(_) => return false,
@@ -117,15 +127,16 @@ fn is_locking(text: &str) -> bool {
     let words = words.trim_end_matches(" NOWAIT").trim_end_matches(" SKIP LOCKED");
     let locks =
         [" FOR UPDATE", " FOR SHARE", " LOCK IN SHARE MODE"].iter().any(|clause| words.ends_with(clause));
-    // What stands in a SELECT of its own within it is not locked.
+    // The locking clause does not apply to subqueries, so require exactly one SELECT.
     locks && words.starts_with("SELECT ") && words.matches("SELECT").count() == 1
 }
 
-/// What the server has counted in this session.
+/// Values of the session's status counters.
 #[derive(Default)]
 struct Counters {
     selects: u64,
-    /// How many transactions have begun and ended: the same for as long as one is open, and not for longer.
+    /// The session's BEGIN, COMMIT and ROLLBACK counts. They stay constant exactly as long as one
+    /// transaction is open, so they identify it.
     transaction: String,
 }
 

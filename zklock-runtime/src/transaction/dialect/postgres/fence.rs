@@ -1,3 +1,5 @@
+//! The PostgreSQL statements that maintain the fence table.
+
 use std::fmt;
 
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow, query, raw_sql};
@@ -14,8 +16,8 @@ impl FenceTable for Postgres {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
-    // What runs outside of a transaction has no parameters: these would travel in two parts, and a pooler may give each to
-    // another server.
+    // Statements that run outside a transaction have no parameters. Parameters need a separate
+    // prepare and execute, which a pooler could send to different backends.
 
     async fn create_floor(
         connection: &mut PgConnection,
@@ -33,7 +35,8 @@ impl FenceTable for Postgres {
     }
 
     async fn create_row(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
-        // Locked while it is read: a clean-up must not lift it between the look and the insert.
+        // Lock the floor row while copying its token, so that a sweep cannot lift the floor between
+        // the read and the insert.
         let text = format!(
             "WITH floor AS (SELECT token FROM {table} WHERE path = {} FOR SHARE) \
              INSERT INTO {table} (path, ensemble, token, attempt, writer) \
@@ -46,7 +49,7 @@ impl FenceTable for Postgres {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
-    async fn look(connection: &mut PgConnection, table: &str, key: &str) -> sqlx::Result<Option<Stored>> {
+    async fn read_row(connection: &mut PgConnection, table: &str, key: &str) -> sqlx::Result<Option<Stored>> {
         let text = format!(
             "SELECT encode(ensemble, 'hex'), encode(token, 'hex'), encode(attempt, 'hex'), encode(writer, 'hex') \
              FROM {table} WHERE path = {}",
@@ -144,7 +147,8 @@ fn is_old(old: &Old<'_>) -> String {
     )
 }
 
-/// A value in the text of a statement. Without a quote or a backslash in it, it means the same whatever the session's settings.
+/// Formats bytes as a hex-encoded SQL expression, as `Text` does for strings. The value needs no
+/// escaping, so the session's string settings cannot change its meaning.
 struct Bytes<'a>(&'a [u8]);
 pub(super) struct Text<'a>(pub(super) &'a str);
 
@@ -162,7 +166,7 @@ impl fmt::Display for Text<'_> {
     }
 }
 
-/// Of what the server has encoded.
+/// Decodes the output of PostgreSQL's `encode(.., 'hex')`.
 fn from_hex(text: &str) -> Vec<u8> {
     let byte = |at: usize| text.get(at..at + 2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
     (0..text.len()).step_by(2).map_while(byte).collect()

@@ -1,7 +1,9 @@
-//! Lowers the server's limits to those of the lock, and leaves those alone that an operator, a role or a database has set lower.
+//! Lowers PostgreSQL's timeouts to the lock's `timeout`, but keeps any lower value that an
+//! operator, role or database has set.
 //!
-//! They are columns of the first statement. In BEGIN each would be a statement of its own, and nobody waits yet for a transaction that
-//! has no row.
+//! The timeouts are set by extra columns of the first statement. Setting them in BEGIN would cost
+//! one statement each, and is not necessary: until the transaction locks its fence row, no other
+//! transaction waits for it.
 
 use std::{
     fmt::Write,
@@ -13,7 +15,8 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _, postgres::PgRow, query};
 
 use crate::transaction::database::Limits;
 
-/// Each with the index of its value. The last is known since version 17.
+/// The timeout settings, each with the index of its value in `PendingLimits::values`.
+/// `transaction_timeout` exists from PostgreSQL 17.
 const NAMES: [(&str, usize); 4] = [
     ("idle_in_transaction_session_timeout", 1),
     ("statement_timeout", 0),
@@ -21,43 +24,46 @@ const NAMES: [(&str, usize); 4] = [
     ("transaction_timeout", 1),
 ];
 
-/// A connection of this process had a limit of its own. Until then it is only asked whether there is one, which costs the server less
-/// than to compare each.
+/// Set once any connection of this process had a timeout of its own. Until then, the first
+/// statement only checks that the timeouts are all unset, which is cheaper than comparing each one.
 static HAS_SEEN_ONE: AtomicBool = AtomicBool::new(false);
 
-/// The limits that a transaction has yet to set.
+/// The timeouts that a transaction has not set yet.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unset {
-    /// How long a statement may take, and how long the transaction may be idle, as the server writes them.
+pub(super) struct PendingLimits {
+    /// The statement timeout and the idle timeout, as PostgreSQL setting values such as `5000ms`.
     pub(super) values: [String; 2],
-    /// Of [`NAMES`].
+    /// The entries of [`NAMES`] that remain to be set.
     names: Range<usize>,
     compares: bool,
 }
 
-impl Unset {
+impl PendingLimits {
     pub(super) fn new(limits: Limits, connection: &PgConnection) -> Self {
         let (Some(statement), Some(last)) = (limits.millis(), limits.last_millis()) else {
             return Self::default();
         };
-        // Whoever ends it from outside at the end of the grace time comes first: he can say what became of it.
+        // Add 500 ms, so that zklock's own abort at the end of the grace period comes before the
+        // server's timeout. Only our abort can confirm the rollback.
         let values = [statement, last.saturating_add(500)];
         Self {
-            // The longest that the settings take.
+            // The settings accept at most `i32::MAX` milliseconds.
             values: values.map(|millis| format!("{}ms", millis.min(i32::MAX.unsigned_abs().into()))),
             names: 0..if connection.server_version_num() >= Some(17_00_00) { 4 } else { 3 },
             compares: HAS_SEEN_ONE.load(Ordering::Relaxed),
         }
     }
 
-    /// A column that sets the idle limit ahead of the others.
+    /// Returns a column that sets only the idle timeout, and removes that timeout from the pending
+    /// ones.
     pub(super) fn take_idle(&mut self) -> String {
         let Some(first) = self.names.next() else { return String::new() };
         let (name, value) = NAMES[first];
         lower(name, &format!("'{}'", self.values[value]))
     }
 
-    /// Columns that set them. `values`: expressions of type text. [`confirm`](Self::confirm) must see their row.
+    /// Returns the columns that set the pending timeouts. `values` are SQL expressions of type
+    /// text. The caller must pass the resulting row to [`confirm`](Self::confirm).
     pub(super) fn columns(&self, values: [&str; 2]) -> String {
         let blind = self.blind();
         let compared = NAMES[self.names.start..blind.start].iter();
@@ -75,19 +81,22 @@ impl Unset {
             })
             .unzip();
         let (none, own, set) = ("0".repeat(own.len()), own.join(" || "), set.join(" || "));
-        // The values are returned, since a planner may drop a call whose value it does not need. Writing to a string does not fail.
+        // Return the results of `set_config`, because the planner may drop a call whose value is
+        // unused. Writing to a `String` cannot fail.
         let _ = write!(text, ", CASE WHEN {own} = '{none}' THEN {set} END AS limits");
         text
     }
 
-    /// Those that are set only if the connection has none of them. Never the idle limit, which must come with the row: it ends the
-    /// transaction of a process that is paused right after.
+    /// Returns the entries of `NAMES` that are set without a comparison, and only if all of them
+    /// are unset. The idle timeout is never among them. It must always be set together with the row
+    /// lock, because it ends the transaction if the process is paused right afterwards.
     fn blind(&self) -> Range<usize> {
         let Range { start, end } = self.names;
         if self.compares { end..end } else { start.max(1).min(end)..end }
     }
 
-    /// Sets them with a comparison, if the first statement has found one of the connection's own.
+    /// If the `first` statement skipped the timeouts because the connection had one of its own,
+    /// sets them now with a comparison for each.
     pub(super) async fn confirm(self, connection: &mut PgConnection, first: &PgRow) -> sqlx::Result<()> {
         if self.blind().is_empty() || first.try_get::<Option<&str>, _>("limits")?.is_some() {
             return Ok(());
@@ -100,7 +109,8 @@ impl Unset {
     }
 }
 
-/// A column that lowers a setting to `limit`.
+/// Returns a column that sets `name` to `limit`, unless the setting already has a lower non-zero
+/// value.
 fn lower(name: &str, limit: &str) -> String {
     format!(
         ", CASE WHEN (nullif(current_setting('{name}'), '0')::interval <= {limit}::interval) IS NOT TRUE \
@@ -135,7 +145,7 @@ mod tests {
                     .execute(&mut connection)
                     .await
                     .unwrap();
-                let unset = Unset { compares, ..Unset::new(limits, &connection) };
+                let unset = PendingLimits { compares, ..PendingLimits::new(limits, &connection) };
                 let first = query(AssertSqlSafe(format!("SELECT true{}", unset.columns(["$1", "$2"]))));
                 let first = first.bind(&unset.values[0]).bind(&unset.values[1]).fetch_one(&mut connection);
                 let first = first.await.unwrap();

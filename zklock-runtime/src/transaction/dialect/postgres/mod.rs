@@ -1,9 +1,15 @@
+//! Transactions on PostgreSQL.
+//!
+//! A transaction is identified by an advisory lock, through which `abort` finds its backend. Its
+//! first statement (`advance`) advances the fence row (G2), sets the timeouts (`limits`, G6) and
+//! claims the `once` key (G14) in one round trip.
+
+mod abort;
+mod advance;
 mod fence;
 mod limits;
 mod once;
-mod outside;
-mod raise;
-mod take;
+mod own_lock;
 
 use std::{
     fmt::Write,
@@ -24,45 +30,51 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use self::{fence::Text, limits::Unset, raise::default_may_be_serializable};
+use self::{advance::default_may_be_serializable, fence::Text, limits::PendingLimits};
 use crate::transaction::{
     Isolation,
+    begin::Begun,
     database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
     fence::Row,
     tables::{Found, ONCE_TABLE, TABLE},
 };
 
-/// How a transaction is found again: by an advisory lock that it takes before anything that others could wait for, and
-/// holds for as long as it holds that, whoever's process it runs in. Unlike a process id it cannot mean another
-/// transaction, and it is known before the server has answered.
+/// Identifies a PostgreSQL transaction by a random advisory lock.
+///
+/// The transaction takes that lock before any lock that others could wait for, and holds it at
+/// least as long, whichever backend it runs in. Unlike a backend pid, the key cannot refer to
+/// another transaction, and it is known before the server has replied.
 #[derive(Debug)]
-pub struct Mark {
+pub struct Identity {
     key: i64,
-    /// At SERIALIZABLE, who reads a table as a whole depends on all that others write to it, and the planner reads a small one
-    /// so: told not to, until the row is raised, transactions of different paths have nothing to do with each other.
+    /// Whether sequential scans are disabled until the fence row has been advanced. The planner
+    /// prefers to scan a small table, and at SERIALIZABLE a scan conflicts with every other write
+    /// to the table. With an index lookup, transactions on different paths do not conflict.
     by_index: AtomicBool,
-    limits: Mutex<Unset>,
+    limits: Mutex<PendingLimits>,
     origin: Mutex<Option<Origin>>,
-    /// It was ended from outside while it was open, and its end was a rollback.
+    /// Set when an abort found the transaction open and confirmed that it was rolled back.
     undone: AtomicBool,
 }
 
-/// Where a transaction runs, as far as it has been told.
+/// Where a transaction runs, as reported by its first statement.
 #[derive(Clone, Debug)]
 struct Origin {
-    /// When the server was started: tells it from another one behind the same address.
+    /// The server's start time, which distinguishes it from another server behind the same address.
     server: i64,
     database: String,
-    /// `None` without a fence: an id is given with the first write.
+    /// The transaction id. It is `None` for an unfenced transaction, because ids are assigned at
+    /// the first write.
     xid: Option<i64>,
-    /// The fence table. The search path of a pool's connections may be another than that of a fresh one.
+    /// The OID of the fence table. The name is not enough, because a fresh connection may have
+    /// another search path than the pool's connections.
     table: Option<Oid>,
-    /// As whom it reads and writes, if not as who has logged in.
+    /// The current role, if it differs from the login user.
     role: Option<String>,
 }
 
 impl Driver for Postgres {
-    type Mark = Mark;
+    type Identity = Identity;
 
     const FENCE_TABLE: &'static str = r#"CREATE TABLE IF NOT EXISTS zklock_fence (
     path text COLLATE "C" PRIMARY KEY,
@@ -74,7 +86,7 @@ impl Driver for Postgres {
 ) WITH (fillfactor = 50)"#;
 
     const ENDS_SILENTLY: bool = false;
-    const CREATES_WITHIN: bool = true;
+    const TRANSACTIONAL_DDL: bool = true;
 
     async fn find_tables(
         connection: &mut PgConnection,
@@ -99,16 +111,17 @@ impl Driver for Postgres {
         Ok(Some(Found { database, search_path, new, fence: row.try_get(3)?, once: row.try_get(4)? }))
     }
 
-    async fn looks_elsewhere(connection: &mut PgConnection) -> sqlx::Result<bool> {
+    async fn has_custom_search_path(connection: &mut PgConnection) -> sqlx::Result<bool> {
         let text = "SELECT setting <> reset_val FROM pg_settings WHERE name = 'search_path'";
         raw_sql(text).fetch_one(connection).await?.try_get(0)
     }
 
-    fn mark(writer: Uuid, _: MayRun) -> Mark {
+    fn identity(writer: Uuid, _: MayRun) -> Identity {
         let (high, low) = writer.as_u64_pair();
-        // Both halves have bits that are the same in every id.
+        // Each half of a UUID has some fixed version or variant bits. Combine the halves so that
+        // all 64 bits of the key are random.
         let key = (high ^ low.rotate_left(32)).cast_signed();
-        Mark {
+        Identity {
             key,
             by_index: AtomicBool::new(false),
             limits: Mutex::default(),
@@ -117,74 +130,91 @@ impl Driver for Postgres {
         }
     }
 
-    async fn begin(connection: &mut PgConnection, mark: &Mark, limits: Limits) -> sqlx::Result<()> {
-        *mark.origin() = None;
+    fn take_parked(attempt: Uuid) -> Option<Begun<Self>> {
+        own_lock::PARKED.take(attempt)
+    }
+
+    async fn begin(connection: &mut PgConnection, identity: &Identity, limits: Limits) -> sqlx::Result<()> {
+        *identity.origin() = None;
         let is_serializable = limits
             .isolation
             .map_or_else(default_may_be_serializable, |isolation| isolation == Isolation::Serializable);
         let by_index = limits.fenced && is_serializable;
-        mark.by_index.store(by_index, Ordering::Relaxed);
-        *mark.limits() = Unset::new(limits, connection);
+        identity.by_index.store(by_index, Ordering::Relaxed);
+        *identity.limits() = PendingLimits::new(limits, connection);
         let version = connection.server_version_num().unwrap_or(0);
         let checked = version >= 14_00_00 && !CHECK_IS_REFUSED.load(Ordering::Relaxed);
-        match begin(connection, mark, limits, checked).await {
+        match begin(connection, identity, limits, checked).await {
             Err(error) if checked && code(&error).is_some_and(|code| code == "22023") => {
                 CHECK_IS_REFUSED.store(true, Ordering::Relaxed);
                 raw_sql("ROLLBACK").execute(&mut *connection).await?;
-                begin(connection, mark, limits, false).await
+                begin(connection, identity, limits, false).await
             }
             outcome => outcome,
         }
     }
 
-    async fn raise(connection: &mut PgConnection, mark: Option<&Mark>, row: &Row) -> sqlx::Result<bool> {
-        let raised = raise::bound(raise::text(mark, row), mark, row).fetch_optional(&mut *connection).await?;
-        let Some(raised) = raised else { return Ok(false) };
-        if let Some(mark) = mark {
-            raise::note(connection, mark, &raised).await?;
+    async fn advance(
+        connection: &mut PgConnection,
+        identity: Option<&Identity>,
+        row: &Row,
+    ) -> sqlx::Result<bool> {
+        let advanced = advance::bound(advance::text(identity, row), identity, row)
+            .fetch_optional(&mut *connection)
+            .await?;
+        let Some(advanced) = advanced else { return Ok(false) };
+        if let Some(identity) = identity {
+            advance::record(connection, identity, &advanced).await?;
         }
         Ok(true)
     }
 
-    async fn raise_another(connection: &mut PgConnection, mark: &Mark, row: &Row) -> sqlx::Result<bool> {
-        if mark.by_index.load(Ordering::Relaxed) {
-            // The first one has given it back to the planner, and so does this one.
+    async fn advance_another(
+        connection: &mut PgConnection,
+        identity: &Identity,
+        row: &Row,
+    ) -> sqlx::Result<bool> {
+        if identity.by_index.load(Ordering::Relaxed) {
+            // The update of the previous fence row enabled sequential scans again, so disable them
+            // for this one. This update also resets the setting.
             raw_sql("SET LOCAL enable_seqscan = off").execute(&mut *connection).await?;
         }
-        Self::raise(connection, Some(mark), row).await
+        Self::advance(connection, Some(identity), row).await
     }
 
-    async fn identify(connection: &mut PgConnection, mark: &Mark) -> sqlx::Result<()> {
-        let told = raise::with_limits(raise::identify(mark), mark).fetch_one(&mut *connection).await?;
-        raise::note_identity(connection, mark, &told).await
+    async fn identify(connection: &mut PgConnection, identity: &Identity) -> sqlx::Result<()> {
+        let told =
+            advance::with_limits(advance::identify(identity), identity).fetch_one(&mut *connection).await?;
+        advance::record_identity(connection, identity, &told).await
     }
 
     async fn release_guard(connection: &mut PgConnection, _: Option<Duration>) -> sqlx::Result<()> {
-        // As `ask`, at half the cost. No earlier question of the transaction has this answer.
+        // The SHOW detects an out-of-sync connection as `run_checked` does, at half the cost. No
+        // earlier statement of the transaction returns this column.
         let answer =
             raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW max_index_keys").fetch_all(connection).await?;
         match &answer[..] {
             [row] if row.len() == 1 && row.try_column("max_index_keys").is_ok() => Ok(()),
-            _ => Err(behind()),
+            _ => Err(out_of_sync()),
         }
     }
 
     async fn return_to(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<()> {
-        ask(connection, &format!("ROLLBACK TO SAVEPOINT {savepoint};")).await
+        run_checked(connection, &format!("ROLLBACK TO SAVEPOINT {savepoint};")).await
     }
 
     fn is_no_savepoint(error: &sqlx::Error, savepoint: &str) -> bool {
         let Some(error) = error.as_database_error() else { return false };
         match error.code().as_deref() {
             Some("3B001") => is_named(error.message(), savepoint),
-            // No transaction at all.
+            // `25P01` means that no transaction is open.
             Some("25P01") => true,
             _ => false,
         }
     }
 
     async fn plain_rollback(connection: &mut PgConnection) -> sqlx::Result<()> {
-        ask(connection, "ROLLBACK;").await
+        run_checked(connection, "ROLLBACK;").await
     }
 
     async fn roll_back(connection: &mut PgConnection) -> sqlx::Result<()> {
@@ -192,36 +222,39 @@ impl Driver for Postgres {
         if depth == 0 {
             return roll_back_all::<Self>(connection).await;
         }
-        // All of it travels in one message with the question whether the connection answers what it is asked: the pool's
-        // next borrower relies on that.
+        // Queue the rollbacks, so that they are sent in one message with the check that the
+        // connection is in sync. The connection's next user relies on that check.
         unwind::<Self>(connection, 0);
         let mut tries = depth + 2;
         loop {
-            match ask(connection, "").await {
-                // What was cut off before, or a savepoint that is gone, answers first.
+            match run_checked(connection, "").await {
+                // The error of a cancelled statement, or of a rollback to a missing savepoint,
+                // arrives first. Skip it and check again.
                 Err(sqlx::Error::Database(_)) if tries > 0 => tries -= 1,
                 outcome => return outcome,
             }
         }
     }
 
-    fn is_undone(mark: &Mark) -> bool {
-        mark.undone.load(Ordering::Relaxed)
+    fn is_undone(identity: &Identity) -> bool {
+        identity.undone.load(Ordering::Relaxed)
     }
 
     async fn savepoint(connection: &mut PgConnection) -> sqlx::Result<()> {
-        // A transaction that has failed refuses this, and is left as it is.
-        ask(connection, "").await?;
+        // Check the connection first. A failed transaction rejects the check and stays as it is,
+        // whereas sqlx would roll it back after a failed SAVEPOINT.
+        run_checked(connection, "").await?;
         PgTransactionManager::begin(connection, None).await
     }
 
     async fn release(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<()> {
-        ask(connection, &format!("RELEASE SAVEPOINT {savepoint}; SAVEPOINT {savepoint};")).await
+        run_checked(connection, &format!("RELEASE SAVEPOINT {savepoint}; SAVEPOINT {savepoint};")).await
     }
 
-    async fn tidy(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<()> {
+    async fn pop_savepoint(connection: &mut PgConnection, savepoint: &str) -> sqlx::Result<()> {
         PgTransactionManager::start_rollback(connection);
-        // Those that are left standing are nested in each other.
+        // Release the savepoint explicitly, because PostgreSQL nests savepoints of the same name
+        // and they would pile up.
         let text = format!("RELEASE SAVEPOINT {savepoint}");
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
@@ -230,44 +263,50 @@ impl Driver for Postgres {
         or_forgotten(Transaction::begin(connection, None)).await
     }
 
-    async fn cancel(options: &PgConnectOptions, mark: &Mark) -> sqlx::Result<()> {
-        outside::cancel(options, mark).await
+    async fn cancel(options: &PgConnectOptions, identity: &Identity) -> sqlx::Result<()> {
+        abort::cancel(options, identity).await
     }
 
-    async fn stop(options: &PgConnectOptions, mark: &Mark, _: Option<&Row>) -> sqlx::Result<bool> {
-        outside::stop(options, mark).await
+    async fn stop(options: &PgConnectOptions, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
+        abort::stop(options, identity).await
     }
 
-    async fn resolve(options: &PgConnectOptions, mark: &Mark, row: &Row) -> sqlx::Result<Option<Verdict>> {
-        outside::resolve(options, mark, row).await
+    async fn resolve(
+        options: &PgConnectOptions,
+        identity: &Identity,
+        row: &Row,
+    ) -> sqlx::Result<Option<Verdict>> {
+        abort::resolve(options, identity, row).await
     }
 
-    fn is_same_place(one: &PgConnectOptions, other: &PgConnectOptions) -> bool {
-        let place = |options: &PgConnectOptions| {
+    fn is_same_address(one: &PgConnectOptions, other: &PgConnectOptions) -> bool {
+        let address = |options: &PgConnectOptions| {
             let (socket, host) = (options.get_socket().cloned(), options.get_host().to_owned());
-            // A pooler in between may choose the server by the user.
+            // Compare the user too, because a pooler may route each user to a different server.
             let user = options.get_username().to_owned();
             (socket, host, options.get_port(), options.get_database().map(str::to_owned), user)
         };
-        place(one) == place(other)
+        address(one) == address(other)
     }
 
-    fn is_same_database(one: &Mark, other: &Mark) -> bool {
-        let told =
-            |mark: &Mark| mark.origin().as_ref().map(|origin| (origin.server, origin.database.clone()));
+    fn is_same_database(one: &Identity, other: &Identity) -> bool {
+        let told = |identity: &Identity| {
+            identity.origin().as_ref().map(|origin| (origin.server, origin.database.clone()))
+        };
         told(one).is_some_and(|one| told(other) == Some(one))
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
         let Some(error) = error.as_database_error() else { return false };
-        // What ends the connection may come after the commit as well as before. A pooler that has lost the server says so
-        // by an error like any other: of a connection, of the operator, of the system, of its own. 40003 says that it is not
-        // known whether the statement was completed.
-        let is_of_the_link =
+        // A fatal error can occur before or after the commit takes effect. A pooler that loses its
+        // server reports an ordinary error of class 08 (connection), 57P (operator), 58 (system) or
+        // XX (internal). 40003 means "statement completion unknown". None of these proves a
+        // rollback.
+        let is_connection_error =
             |code: &str| ["08", "57P", "58", "XX", "40003"].iter().any(|class| code.starts_with(class));
         error
             .try_downcast_ref::<PgDatabaseError>()
-            .is_some_and(|error| error.severity() == PgSeverity::Error && !is_of_the_link(error.code()))
+            .is_some_and(|error| error.severity() == PgSeverity::Error && !is_connection_error(error.code()))
     }
 
     fn is_conflict(error: &sqlx::Error) -> bool {
@@ -279,93 +318,100 @@ impl Driver for Postgres {
     }
 
     fn is_forbidden(error: &sqlx::Error) -> bool {
-        // No right; no schema to create it in.
+        // `42501` is a missing privilege, and `3F000` means that there is no schema to create the
+        // table in.
         code(error).is_some_and(|code| code == "42501" || code == "3F000")
     }
 }
 
-/// Runs statements, and has a word of our own answered after them.
+/// Runs `statements`, and then has the server echo a random word to verify that the connection is
+/// in sync.
 ///
-/// The driver takes whatever comes next for the answer to its last question. A COPY that the body has neither finished nor
-/// aborted, or whose end it has not waited for, leaves an answer too many behind: from then on each question gets the answer to
-/// the one before, and a COMMIT that was refused would look like a success.
-async fn ask(connection: &mut PgConnection, statements: &str) -> sqlx::Result<()> {
+/// sqlx assumes that the next reply belongs to its latest request. If the body neither finished nor
+/// aborted a COPY, or did not await its end, one extra reply is left unread. Every later request
+/// then gets the previous request's reply, and a failed COMMIT would look successful.
+async fn run_checked(connection: &mut PgConnection, statements: &str) -> sqlx::Result<()> {
     let word = Uuid::new_v4().simple().to_string();
-    // Neither of the two is planned, so that they cost half of what a SELECT does.
+    // SET and SHOW need no planning, so together they cost half as much as a SELECT.
     let text = AssertSqlSafe(format!("{statements} SET LOCAL zklock.word = '{word}'; SHOW zklock.word"));
     let answer = raw_sql(text).fetch_all(connection).await?;
     match answer.last().map(|row| row.try_get::<&str, _>(0)) {
         Some(Ok(answer)) if answer == word => Ok(()),
-        _ => Err(behind()),
+        _ => Err(out_of_sync()),
     }
 }
 
-fn behind() -> sqlx::Error {
+fn out_of_sync() -> sqlx::Error {
     sqlx::Error::Protocol(
-        "the connection is an answer behind: a COPY was neither finished nor aborted, or its answer was not read".into(),
+        "the connection is out of sync because a COPY was neither finished nor aborted; await `finish` or \
+         `abort` on every COPY"
+            .into(),
     )
 }
 
-/// Servers on some systems cannot watch their clients. Remembered for the whole process: without it a transaction of
-/// a client that is gone ends a little later, and nothing else changes.
+/// Set once a server has refused `client_connection_check_interval`, which some operating systems
+/// do not support. Sharing the flag across the process is harmless: without the setting, a dead
+/// client's transaction only ends a little later.
 static CHECK_IS_REFUSED: AtomicBool = AtomicBool::new(false);
 
 async fn begin(
     connection: &mut PgConnection,
-    mark: &Mark,
+    identity: &Identity,
     limits: Limits,
     checked: bool,
 ) -> sqlx::Result<()> {
     let mut text = String::with_capacity(160);
     text.push_str("BEGIN");
-    // Writing to a string does not fail.
+    // Writing to a `String` cannot fail.
     if let Some(isolation) = limits.isolation {
         let _ = write!(text, " ISOLATION LEVEL {}", isolation.sql());
     }
-    if mark.by_index.load(Ordering::Relaxed) {
+    if identity.by_index.load(Ordering::Relaxed) {
         text.push_str("; SET LOCAL enable_seqscan = off");
     }
     if checked {
         text.push_str("; SET LOCAL client_connection_check_interval = 50");
     }
     if !limits.fenced {
-        let _ = write!(text, "; SELECT pg_advisory_xact_lock({})", mark.key);
+        let _ = write!(text, "; SELECT pg_advisory_xact_lock({})", identity.key);
     }
     let _ = write!(text, "; SAVEPOINT {GUARD}");
     PgTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
 }
 
-impl Mark {
+impl Identity {
     fn origin(&self) -> std::sync::MutexGuard<'_, Option<Origin>> {
         self.origin.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn limits(&self) -> std::sync::MutexGuard<'_, Unset> {
+    fn limits(&self) -> std::sync::MutexGuard<'_, PendingLimits> {
         self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As the server lists it.
+    /// Splits the advisory lock key into the `classid` and `objid` that `pg_locks` shows.
     fn halves(&self) -> (i64, i64) {
         let key = self.key.cast_unsigned();
         ((key >> 32).cast_signed(), (key & u64::from(u32::MAX)).cast_signed())
     }
 }
 
-/// Begins the driver's own kind of transaction inside of another one. When it is dropped before its end, the driver's own
-/// future rolls back twice, and with that the outer transaction. Forgotten instead, it stays counted, until whoever ends what
-/// is around it rolls back all that is deeper.
+/// Awaits the BEGIN of a nested `sqlx::Transaction`, and leaks the future if it is cancelled.
+///
+/// Dropping sqlx's future halfway rolls back twice, which ends the outer transaction too. A leaked
+/// future leaves its level counted instead, and the outer transaction later rolls back all deeper
+/// levels.
 async fn or_forgotten<T>(future: impl Future<Output = sqlx::Result<T>>) -> sqlx::Result<T> {
     let mut savepoint = Forgotten(Some(ManuallyDrop::new(Box::pin(future))));
     let outcome = match &mut savepoint.0 {
         Some(future) => future.as_mut().await,
-        // Taken by `finished` only.
+        // Unreachable, because only `finished` takes the future out.
         None => Err(sqlx::Error::BeginFailed),
     };
     savepoint.finished();
     outcome
 }
 
-/// A future that is forgotten when it is dropped before its end.
+/// Holds a future that is leaked unless `finished` is called.
 struct Forgotten<F>(Option<ManuallyDrop<F>>);
 
 impl<F> Forgotten<F> {

@@ -1,8 +1,10 @@
+//! The PostgreSQL statements for `once` records.
+
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
 
 use super::{
-    Mark,
-    raise::{self, Query},
+    Identity,
+    advance::{self, Query},
 };
 use crate::transaction::{
     database::{Driver, code},
@@ -27,18 +29,23 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
 
     async fn claim(
         connection: &mut PgConnection,
-        mark: Option<&Mark>,
+        identity: Option<&Identity>,
         row: Option<&Row>,
         table: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
-        // Travels with the fence row, or with the question where the transaction runs.
-        let claim = match (mark, row) {
-            (Some(_), Some(row)) => raise::bound(claim_after(&raise::text(mark, row), 8, table), mark, row),
-            (Some(mark), None) => raise::with_limits(claim_after(&raise::identify(mark), 2, table), mark),
+        // The claim is part of the transaction's first statement (the fence update or the
+        // identifying SELECT), which saves a round trip.
+        let claim = match (identity, row) {
+            (Some(_), Some(row)) => {
+                advance::bound(claim_after(&advance::text(identity, row), 8, table), identity, row)
+            }
+            (Some(identity), None) => {
+                advance::with_limits(claim_after(&advance::identify(identity), 2, table), identity)
+            }
             (None, row) => {
                 if let Some(row) = row
-                    && !Self::raise(&mut *connection, None, row).await?
+                    && !Self::advance(&mut *connection, None, row).await?
                 {
                     return Ok(Claimed::Refused);
                 }
@@ -48,15 +55,19 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         let Some(claimed) = bind(claim, once).fetch_optional(&mut *connection).await? else {
             return Ok(Claimed::Refused);
         };
-        match (mark, row) {
-            (Some(mark), Some(_)) => raise::note(connection, mark, &claimed).await?,
-            (Some(mark), None) => raise::note_identity(connection, mark, &claimed).await?,
+        match (identity, row) {
+            (Some(identity), Some(_)) => advance::record(connection, identity, &claimed).await?,
+            (Some(identity), None) => advance::record_identity(connection, identity, &claimed).await?,
             (None, _) => {}
         }
         Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })
     }
 
-    async fn recall(connection: &mut PgConnection, table: &str, once: &Once) -> sqlx::Result<Option<Record>> {
+    async fn read_record(
+        connection: &mut PgConnection,
+        table: &str,
+        once: &Once,
+    ) -> sqlx::Result<Option<Record>> {
         let row = query(AssertSqlSafe(format!(
             "SELECT function_name, parameters, path, answer, coalesce(expires_at <= now(), false) FROM {table} \
              WHERE template = $1 AND once_key = $2",
@@ -68,7 +79,12 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         row.as_ref().map(Record::read).transpose()
     }
 
-    async fn note(connection: &mut PgConnection, table: &str, once: &Once, answer: &str) -> sqlx::Result<()> {
+    async fn store_result(
+        connection: &mut PgConnection,
+        table: &str,
+        once: &Once,
+        answer: &str,
+    ) -> sqlx::Result<()> {
         let text = format!(
             "UPDATE {table} SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer IS NULL"
         );
@@ -85,7 +101,8 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
     }
 
     async fn expire(connection: &mut PgConnection, table: &str, once: &Once) -> sqlx::Result<()> {
-        // A body may follow after all, so it gets the planner back: see `PLANNER`.
+        // The claim disabled sequential scans because it found a record (see `PLANNER`). The body
+        // may run after all, so reset that setting.
         let text = format!(
             "WITH gone AS (DELETE FROM {table} WHERE template = $1 AND once_key = $2 AND expires_at <= now()) \
              SELECT set_config('enable_seqscan', NULL, true)"
@@ -94,7 +111,8 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
     }
 
     async fn clean_up_records(connection: &mut PgConnection, table: &str) -> sqlx::Result<u64> {
-        // Without parameters, as all that runs outside of a transaction.
+        // This runs outside a transaction, so it has no parameters. A pooler could send the prepare
+        // and the execute to different backends.
         let text = format!(
             "DELETE FROM {table} o USING (SELECT template, once_key FROM {table} WHERE expires_at <= now() \
              ORDER BY expires_at LIMIT {BATCH} FOR UPDATE SKIP LOCKED) old \
@@ -114,7 +132,8 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
     }
 }
 
-/// Claims the key if the statement `first`, which has so many parameters, returns a row. Adds `is_first` to that row.
+/// Extends the statement `first` to claim the key if `first` returns a row, and adds the column
+/// `is_first` to that row. `parameters` is the number of parameters that `first` uses.
 pub(super) fn claim_after(first: &str, parameters: usize, table: &str) -> String {
     let insert = insert(table, parameters, " FROM told");
     format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {IS_FIRST}, {PLANNER} FROM told")
@@ -130,7 +149,7 @@ pub(super) fn bind(claim: Query, once: &Once) -> Query {
         .bind(once.keep.map(|keep| i64::try_from(keep.as_micros()).unwrap_or(i64::MAX)))
 }
 
-/// Inserts the record, with the parameters that come after `before`.
+/// Returns the INSERT for the record. Its six parameters are numbered from `before + 1`.
 fn insert(table: &str, before: usize, from: &str) -> String {
     let [template, key, function, parameters, path, keep] = std::array::from_fn(|index| before + index + 1);
     format!(
@@ -142,6 +161,7 @@ fn insert(table: &str, before: usize, from: &str) -> String {
 
 const IS_FIRST: &str = "EXISTS (SELECT FROM claimed) AS is_first";
 
-/// Who repeats a call goes on to read the record. At SERIALIZABLE, reading a small table as a whole would make that depend on
-/// all who write to it; so the planner is told to go by the index. No body comes after a repeat.
+/// A column that disables sequential scans if the call is a repeat. A repeat reads the record next,
+/// and at SERIALIZABLE a scan of the table would conflict with every other write to it. No body
+/// runs after a repeat, so the setting need not be reset.
 const PLANNER: &str = "CASE WHEN NOT EXISTS (SELECT FROM claimed) THEN set_config('enable_seqscan', 'off', true) END AS planner";

@@ -1,3 +1,5 @@
+//! The SQLite statements that maintain the fence table.
+
 use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query, query_as, raw_sql};
 
 use crate::transaction::{
@@ -40,7 +42,7 @@ impl FenceTable for Sqlite {
         .map(|done| done.rows_affected() == 1)
     }
 
-    async fn look(connection: &mut SqliteConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
+    async fn read_row(connection: &mut SqliteConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
         query("SELECT ensemble, token, attempt, writer FROM zklock_fence WHERE path = $1")
             .bind(key)
             .fetch_optional(connection)
@@ -73,7 +75,8 @@ impl FenceTable for Sqlite {
         keys: &[String],
         highest: &[u8],
     ) -> sqlx::Result<u64> {
-        // Each statement commits by itself, so an error leaves nothing open. In this order that is safe.
+        // Each statement autocommits, so an error leaves no transaction open. That is safe because
+        // the floor is lifted before any row is deleted.
         let text = format!(
             "UPDATE zklock_fence SET token = max(token, $3) WHERE path = $1; DELETE FROM zklock_fence \
              WHERE {} AND token <= $3 AND path IN (SELECT value FROM json_each($4)) RETURNING 1",
@@ -129,7 +132,7 @@ impl FenceTable for Sqlite {
     }
 }
 
-/// `$1` is the floor, `$2` the ensemble.
+/// Returns the SQL condition for old rows. `$1` is the floor's key, and `$2` is the ensemble.
 fn is_old(old: &Old<'_>) -> String {
     let now = "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)";
     format!("path <> $1 AND ensemble = $2 AND updated_at <= {now} - {}", old.age.as_millis())

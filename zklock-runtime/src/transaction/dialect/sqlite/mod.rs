@@ -1,5 +1,11 @@
-/// Raises a fence row, with the parameters of [`raising`].
-macro_rules! raise {
+//! Transactions on SQLite.
+//!
+//! A transaction takes the database's write lock with `BEGIN IMMEDIATE`. No other connection can
+//! end it, so a progress handler interrupts its statements when the hold ends (G6, G7), and its
+//! owner rolls back.
+
+/// The UPDATE that advances a fence row. [`bind_advance`] binds its parameters.
+macro_rules! advance {
     () => {
         "UPDATE zklock_fence SET token = $3, attempt = $4, writer = $5, \
          updated_at = CAST((julianday('now') - 2440587.5) * 86400000 AS integer) \
@@ -7,6 +13,7 @@ macro_rules! raise {
     };
 }
 
+mod abort;
 mod fence;
 mod once;
 
@@ -20,8 +27,8 @@ use std::{
 };
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Connection, Row as _, SqlSafeStr, Sqlite, SqliteConnection, query,
-    query_scalar, raw_sql,
+    AssertSqlSafe, ConnectOptions, Connection, SqlSafeStr, Sqlite, SqliteConnection, query, query_scalar,
+    raw_sql,
     sqlite::{SqliteArguments, SqliteConnectOptions, SqliteTransactionManager},
 };
 use sqlx_core::transaction::TransactionManager;
@@ -29,19 +36,20 @@ use uuid::Uuid;
 
 use crate::transaction::{
     database::{Driver, GUARD, Limits, MayRun, Options, Verdict, code, is_named},
-    fence::{CLOSED, FLOOR, FenceTable, Row},
+    fence::Row,
 };
 
-/// How a transaction is told to stop: it runs in this process, and asks.
-pub struct Mark {
+/// The state needed to interrupt a SQLite transaction. SQLite runs in this process, and its
+/// progress handler polls these fields.
+pub struct Identity {
     may_run: MayRun,
     stopped: Arc<AtomicBool>,
-    /// The session's own `busy_timeout`.
-    patience: Mutex<Option<i64>>,
+    /// The connection's original `busy_timeout`, which is restored after the transaction.
+    time_limit: Mutex<Option<i64>>,
 }
 
 impl Driver for Sqlite {
-    type Mark = Mark;
+    type Identity = Identity;
 
     const FENCE_TABLE: &'static str = "CREATE TABLE IF NOT EXISTS zklock_fence (
     path text NOT NULL PRIMARY KEY,
@@ -52,27 +60,32 @@ impl Driver for Sqlite {
     updated_at integer NOT NULL DEFAULT (CAST((julianday('now') - 2440587.5) * 86400000 AS integer))
 ) WITHOUT ROWID";
 
-    const COUNTS_AT_ONCE: bool = false;
+    const DEPTH_IS_CURRENT: bool = false;
     const IN_PROCESS: bool = true;
-    const CREATES_WITHIN: bool = true;
+    const TRANSACTIONAL_DDL: bool = true;
     const ONE_WRITER: bool = true;
 
-    fn mark(_: Uuid, may_run: MayRun) -> Mark {
-        Mark { may_run, stopped: Arc::default(), patience: Mutex::new(None) }
+    fn identity(_: Uuid, may_run: MayRun) -> Identity {
+        Identity { may_run, stopped: Arc::default(), time_limit: Mutex::new(None) }
     }
 
-    async fn begin(connection: &mut SqliteConnection, mark: &Mark, limits: Limits) -> sqlx::Result<()> {
-        heed_rollbacks(connection);
+    async fn begin(
+        connection: &mut SqliteConnection,
+        identity: &Identity,
+        limits: Limits,
+    ) -> sqlx::Result<()> {
+        reset_ignored_rollback(connection);
         let own: i64 = query_scalar("PRAGMA busy_timeout").fetch_one(&mut *connection).await?;
-        *mark.patience() = Some(own);
+        *identity.time_limit() = Some(own);
         {
-            let (stopped, may_run) = (mark.stopped.clone(), mark.may_run.clone());
+            let (stopped, may_run) = (identity.stopped.clone(), identity.may_run.clone());
             let mut handle = connection.lock_handle().await?;
             handle.set_progress_handler(STEPS, move || !stopped.load(Ordering::Relaxed) && may_run());
         }
         let millis =
             limits.millis().unwrap_or_else(|| own.unsigned_abs()).min(i32::MAX.unsigned_abs().into());
-        // A wait for the write lock cannot be interrupted, so it is made of short ones.
+        // A wait for the write lock cannot be interrupted, so wait in steps of 100 ms and check the
+        // hold in between.
         let text = format!(
             "PRAGMA busy_timeout = {}; BEGIN IMMEDIATE; PRAGMA busy_timeout = {millis}; SAVEPOINT {GUARD}",
             millis.min(100),
@@ -81,17 +94,21 @@ impl Driver for Sqlite {
         loop {
             let text = AssertSqlSafe(text.clone()).into_sql_str();
             match SqliteTransactionManager::begin(connection, Some(text)).await {
-                Err(error) if is_busy(&error) && waited < millis && mark.may_run() => waited += 100,
+                Err(error) if is_busy(&error) && waited < millis && identity.may_run() => waited += 100,
                 outcome => return outcome,
             }
         }
     }
 
-    async fn raise(connection: &mut SqliteConnection, _: Option<&Mark>, row: &Row) -> sqlx::Result<bool> {
-        raising(raise!(), row).execute(connection).await.map(|done| done.rows_affected() == 1)
+    async fn advance(
+        connection: &mut SqliteConnection,
+        _: Option<&Identity>,
+        row: &Row,
+    ) -> sqlx::Result<bool> {
+        bind_advance(advance!(), row).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
-    async fn identify(_: &mut SqliteConnection, _: &Mark) -> sqlx::Result<()> {
+    async fn identify(_: &mut SqliteConnection, _: &Identity) -> sqlx::Result<()> {
         Ok(())
     }
 
@@ -101,7 +118,8 @@ impl Driver for Sqlite {
     ) -> sqlx::Result<()> {
         let mut text = String::new();
         if let Some(remaining) = remaining {
-            // COMMIT waits for readers, and that wait cannot be interrupted either.
+            // COMMIT waits for readers and cannot be interrupted, so limit that wait to the hold's
+            // remaining time.
             text = format!(
                 "PRAGMA busy_timeout = {}; ",
                 remaining.as_millis().min(i32::MAX.unsigned_abs().into())
@@ -120,7 +138,7 @@ impl Driver for Sqlite {
         SqliteTransactionManager::commit(connection).await
     }
 
-    async fn tidy(_: &mut SqliteConnection, _: &str) -> sqlx::Result<()> {
+    async fn pop_savepoint(_: &mut SqliteConnection, _: &str) -> sqlx::Result<()> {
         Ok(())
     }
 
@@ -130,11 +148,11 @@ impl Driver for Sqlite {
         })
     }
 
-    fn interrupt(mark: &Mark) {
-        mark.stopped.store(true, Ordering::Relaxed);
+    fn interrupt(identity: &Identity) {
+        identity.stopped.store(true, Ordering::Relaxed);
     }
 
-    async fn let_run(connection: &mut SqliteConnection) -> sqlx::Result<()> {
+    async fn clear_interrupt(connection: &mut SqliteConnection) -> sqlx::Result<()> {
         connection.lock_handle().await?.remove_progress_handler();
         Ok(())
     }
@@ -145,54 +163,54 @@ impl Driver for Sqlite {
 
     async fn plain_rollback(connection: &mut SqliteConnection) -> sqlx::Result<()> {
         match raw_sql("ROLLBACK").execute(connection).await {
-            // No transaction is active: the database has rolled back by itself, or there never was one.
+            // Error 1 means that no transaction is active: SQLite has already rolled back, or none
+            // was begun.
             Err(error) if code(&error).is_some_and(|code| code == "1") => Ok(()),
             outcome => outcome.map(drop),
         }
     }
 
-    async fn restore(connection: &mut SqliteConnection, mark: &Mark) -> sqlx::Result<()> {
-        Self::let_run(connection).await?;
-        heed_rollbacks(connection);
-        let patience = *mark.patience();
-        if let Some(patience) = patience {
-            let text = format!("PRAGMA busy_timeout = {patience}");
+    async fn restore(connection: &mut SqliteConnection, identity: &Identity) -> sqlx::Result<()> {
+        Self::clear_interrupt(connection).await?;
+        reset_ignored_rollback(connection);
+        let time_limit = *identity.time_limit();
+        if let Some(time_limit) = time_limit {
+            let text = format!("PRAGMA busy_timeout = {time_limit}");
             raw_sql(AssertSqlSafe(text)).execute(connection).await?;
         }
         Ok(())
     }
 
-    async fn stop(options: &SqliteConnectOptions, mark: &Mark, _: Option<&Row>) -> sqlx::Result<bool> {
-        Self::interrupt(mark);
-        // There is one writer at a time: to be it means that the other is over. Its owner has to let go of the
-        // connection for that; no hand can be laid on a connection that somebody else has borrowed.
-        let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
-        raw_sql("BEGIN IMMEDIATE; ROLLBACK").execute(&mut connection).await?;
-        let _ = connection.close().await;
-        Ok(true)
+    async fn stop(
+        options: &SqliteConnectOptions,
+        identity: &Identity,
+        _: Option<&Row>,
+    ) -> sqlx::Result<bool> {
+        abort::stop(options, identity).await
     }
 
-    async fn resolve(options: &SqliteConnectOptions, _: &Mark, row: &Row) -> sqlx::Result<Option<Verdict>> {
-        let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
-        raw_sql("BEGIN IMMEDIATE").execute(&mut connection).await?;
-        let stored = Self::look(&mut connection, &row.table, &row.key).await?;
-        let _ = connection.close().await;
-        // To be the one writer shows the end, whatever became of the row.
-        Ok(Some(stored.map_or(Verdict::Unknown, |stored| row.verdict(&stored))))
+    async fn resolve(
+        options: &SqliteConnectOptions,
+        _: &Identity,
+        row: &Row,
+    ) -> sqlx::Result<Option<Verdict>> {
+        abort::resolve(options, row).await
     }
 
-    fn is_same_place(one: &SqliteConnectOptions, other: &SqliteConnectOptions) -> bool {
+    fn is_same_address(one: &SqliteConnectOptions, other: &SqliteConnectOptions) -> bool {
         if !is_shared(one) || !is_shared(other) {
             return false;
         }
         let (one, other) = (one.get_filename(), other.get_filename());
-        // By whatever way the file is reached. A name in memory is no file, and is the same or not.
+        // Different paths can lead to the same file, so also compare the canonical paths. In-memory
+        // databases have no file and are compared only by name.
         one == other
             || matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {
-        // 10, an I/O error, may strike on either side of the point at which a transaction is committed.
+        // An I/O error (code 10) can occur before or after the commit takes effect. Every other
+        // error means that nothing was committed.
         primary(error).is_some_and(|code| code != 10)
     }
 
@@ -205,7 +223,7 @@ impl Driver for Sqlite {
     }
 
     fn is_forbidden(error: &sqlx::Error) -> bool {
-        // SQLITE_READONLY; what is added to it is in the higher bytes.
+        // The low byte is the primary result code, and 8 is `SQLITE_READONLY`.
         let number = code(error).and_then(|code| code.parse::<u32>().ok());
         number.is_some_and(|number| number & 0xff == 8)
     }
@@ -213,8 +231,9 @@ impl Driver for Sqlite {
 
 type Query = sqlx::query::Query<'static, Sqlite, SqliteArguments>;
 
-/// A text that begins with `raise!()`, and its first five parameters.
-fn raising(text: &'static str, row: &Row) -> Query {
+/// Builds the query for `text`, which must begin with `advance!()`, and binds its first five
+/// parameters.
+fn bind_advance(text: &'static str, row: &Row) -> Query {
     query(text)
         .bind(&row.key)
         .bind(&row.ensemble[..])
@@ -223,57 +242,37 @@ fn raising(text: &'static str, row: &Row) -> Query {
         .bind(&row.writer[..])
 }
 
-/// Whose tokens fenced the last transaction on a database, and the first half of the highest of them. `None` where there are none, or
-/// where nobody can see them.
-pub(crate) async fn last_fence(options: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
-    let options = options.clone().read_only(true).create_if_missing(false);
-    let mut connection = options.connect().await.ok()?;
-    let row = query(
-        "SELECT ensemble, (SELECT max(token) FROM zklock_fence a WHERE a.ensemble = f.ensemble) \
-         FROM zklock_fence f WHERE substr(path, 1, $1) <> $2 AND token <> $3 ORDER BY updated_at DESC LIMIT 1",
-    )
-    .bind(i64::try_from(FLOOR.len()).ok()?)
-    .bind(FLOOR)
-    .bind(&CLOSED[..])
-    .fetch_optional(&mut connection)
-    .await;
-    let _ = connection.close().await;
-    let row = row.ok()??;
-    let ensemble = Uuid::from_slice(row.try_get(0).ok()?).ok()?;
-    let token: &[u8] = row.try_get(1).ok()?;
-    Some((ensemble, token.iter().take(4).fold(0, |run, byte| run << 8 | i64::from(*byte))))
-}
-
-/// Whoever drops a COMMIT or a rollback that is being carried out makes the driver ignore the next rollback without an answer,
-/// taking it for that of the same transaction. Were it that of another one, what it was to undo would be committed.
-fn heed_rollbacks(connection: &mut SqliteConnection) {
+/// Queues a harmless rollback to clear a flag in sqlx's SQLite driver.
+///
+/// If a COMMIT or ROLLBACK future is dropped while it executes, sqlx ignores the next queued
+/// rollback, assuming that it belongs to the same transaction. If that rollback belonged to a later
+/// transaction, the writes that it should have undone would be committed.
+fn reset_ignored_rollback(connection: &mut SqliteConnection) {
     if SqliteTransactionManager::get_transaction_depth(connection) == 0 {
         SqliteTransactionManager::start_rollback(connection);
     }
 }
 
-/// How many steps of a statement pass between two questions whether it may go on: some microseconds.
+/// The number of SQLite virtual machine instructions between two calls of the progress handler,
+/// which take a few microseconds.
 const STEPS: i32 = 1000;
 
-/// How long connections of ours wait for the write lock.
-const WAIT: Duration = Duration::from_secs(5);
-
-/// Whether two connections with these options see one database: one in memory is each connection's own, if it is not
-/// said otherwise.
+/// Returns whether two connections with these options see the same database. An in-memory database
+/// is private to its connection unless `cache=shared` is set.
 fn is_shared(options: &Options<Sqlite>) -> bool {
     let name = options.get_filename();
     if name.as_os_str().is_empty() || name == Path::new(":memory:") {
         return false;
     }
-    // Under another name: the driver's panics with one that is no host, such as those that it gives itself to databases in
-    // memory.
+    // Replace the file name first. `to_url_lossy` panics if the name is not a valid URL host, as
+    // with the names that sqlx generates for in-memory databases.
     let url = options.clone().filename("name").to_url_lossy();
     let says = |key: &str, value: &str| url.query_pairs().any(|(k, v)| k == key && v == value);
     !says("mode", "memory") || says("cache", "shared")
 }
 
 fn primary(error: &sqlx::Error) -> Option<u32> {
-    // The low byte; the rest says more of the same.
+    // The low byte of an extended result code is the primary code.
     code(error)?.parse::<u32>().ok().map(|code| code & 0xff)
 }
 
@@ -281,9 +280,9 @@ fn is_busy(error: &sqlx::Error) -> bool {
     matches!(primary(error), Some(5 | 6))
 }
 
-impl Mark {
-    fn patience(&self) -> std::sync::MutexGuard<'_, Option<i64>> {
-        self.patience.lock().unwrap_or_else(PoisonError::into_inner)
+impl Identity {
+    fn time_limit(&self) -> std::sync::MutexGuard<'_, Option<i64>> {
+        self.time_limit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn may_run(&self) -> bool {
@@ -291,7 +290,7 @@ impl Mark {
     }
 }
 
-impl std::fmt::Debug for Mark {
+impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Mark").field("stopped", &self.stopped).finish_non_exhaustive()
     }
@@ -308,9 +307,10 @@ mod tests {
     use sqlx::{Connection as _, SqliteConnection, query_scalar};
 
     use super::*;
-    use crate::transaction::tables::TABLE;
+    use crate::transaction::{fence::FenceTable, tables::TABLE};
 
-    /// Sends what `future` has to say, and does not wait for an answer.
+    /// Polls `future` once so that it sends its command, and drops it without waiting for the
+    /// reply.
     fn begin_and_drop(future: impl Future) {
         assert!(pin!(future).poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
@@ -320,7 +320,7 @@ mod tests {
         let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
         raw_sql("CREATE TABLE t (id integer)").execute(&mut connection).await.unwrap();
         SqliteTransactionManager::begin(&mut connection, None).await.unwrap();
-        // The driver's thread is kept busy until the rollback has been left alone.
+        // Keep sqlx's worker thread busy until the rollback future below has been dropped.
         begin_and_drop(
             raw_sql(
                 "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000000) SELECT max(i) FROM n",
@@ -331,8 +331,8 @@ mod tests {
         Sqlite::settle(&mut connection).await.unwrap();
         assert_eq!(SqliteTransactionManager::get_transaction_depth(&connection), 0);
 
-        let mark = Sqlite::mark(uuid::Uuid::new_v4(), std::sync::Arc::new(|| true));
-        Sqlite::restore(&mut connection, &mark).await.unwrap();
+        let identity = Sqlite::identity(uuid::Uuid::new_v4(), std::sync::Arc::new(|| true));
+        Sqlite::restore(&mut connection, &identity).await.unwrap();
         let mut transaction = connection.begin().await.unwrap();
         raw_sql("INSERT INTO t VALUES (1)").execute(&mut *transaction).await.unwrap();
         drop(transaction);
@@ -351,11 +351,11 @@ mod tests {
             "sqlite://x?mode=memory",
         ] {
             let options = parse(url);
-            assert!(Sqlite::is_same_place(&options, &options.clone()), "{url}");
-            assert!(!Sqlite::is_same_place(&options, &parse("sqlite::memory:")), "{url}");
+            assert!(Sqlite::is_same_address(&options, &options.clone()), "{url}");
+            assert!(!Sqlite::is_same_address(&options, &parse("sqlite::memory:")), "{url}");
         }
         let own = parse("sqlite://x?mode=memory&cache=private");
-        assert!(!Sqlite::is_same_place(&own, &own.clone()), "each connection has one of its own");
+        assert!(!Sqlite::is_same_address(&own, &own.clone()), "each connection has one of its own");
     }
 
     #[tokio::test]
@@ -369,6 +369,6 @@ mod tests {
         let ensemble = crate::token::Ensemble::MEMORY;
         crate::transaction::clean_up(&pool, ensemble, Duration::ZERO).await.unwrap();
         crate::transaction::adopt(&pool, ensemble, None).await.unwrap();
-        assert!(Sqlite::look(&mut pool.acquire().await.unwrap(), TABLE, "/a").await.unwrap().is_none());
+        assert!(Sqlite::read_row(&mut pool.acquire().await.unwrap(), TABLE, "/a").await.unwrap().is_none());
     }
 }

@@ -1,12 +1,14 @@
+//! The SQLite statements for `once` records.
+
 use sqlx::{Sqlite, SqliteConnection, query, raw_sql};
 
-use super::{Mark, raising};
+use super::{Identity, bind_advance};
 use crate::transaction::{
     fence::Row,
     once::{BATCH, Claimed, Once, Record, Records},
 };
 
-/// In milliseconds since 1970, as all times here.
+/// The current time in milliseconds since 1970, the format of all timestamps in these tables.
 macro_rules! now {
     () => {
         "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)"
@@ -33,16 +35,17 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
 
     async fn claim(
         connection: &mut SqliteConnection,
-        _: Option<&Mark>,
+        _: Option<&Identity>,
         row: Option<&Row>,
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
-        // In one call of the driver, each of which goes to its thread and back.
+        // Send both statements in one query, because each sqlx call costs a round trip to the
+        // worker thread.
         let claim = match row {
-            Some(row) => raising(
+            Some(row) => bind_advance(
                 concat!(
-                    raise!(),
+                    advance!(),
                     "; INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
                     "SELECT $6, $7, $8, $9, $10, ",
                     now!(),
@@ -73,7 +76,11 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         })
     }
 
-    async fn recall(connection: &mut SqliteConnection, _: &str, once: &Once) -> sqlx::Result<Option<Record>> {
+    async fn read_record(
+        connection: &mut SqliteConnection,
+        _: &str,
+        once: &Once,
+    ) -> sqlx::Result<Option<Record>> {
         let row = query(concat!(
             "SELECT function_name, parameters, path, answer, coalesce(expires_at <= ",
             now!(),
@@ -86,7 +93,12 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         row.as_ref().map(Record::read).transpose()
     }
 
-    async fn note(connection: &mut SqliteConnection, _: &str, once: &Once, answer: &str) -> sqlx::Result<()> {
+    async fn store_result(
+        connection: &mut SqliteConnection,
+        _: &str,
+        once: &Once,
+        answer: &str,
+    ) -> sqlx::Result<()> {
         query("UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer IS NULL")
             .bind(&once.template)
             .bind(&once.key)

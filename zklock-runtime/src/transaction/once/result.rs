@@ -1,15 +1,18 @@
+//! Serializes the result of a `once` call, and replays it for repeated calls.
+
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Record,
-    null::{self, Unkept},
+    round_trip::{self, NotStorable},
 };
 
-/// Return types that a call with `once` can keep, so that a repeat gets the first answer.
+/// A return type that a `once` call can store, so that a repeated call gets the first call's
+/// result.
 ///
-/// Every `Result<T, E>` is where `T` can be written and read by serde: derive `Serialize` and `Deserialize` for it.
-/// `Result<(), E>` always is, and costs nothing. For a type of your own that implements [`Commits`](crate::Commits), implement
-/// this one too:
+/// This trait is implemented for every `Result<T, E>` where `T` implements serde's `Serialize` and
+/// `Deserialize`. `Result<(), E>` always works, and has no value to store. If your own type
+/// implements [`Commits`](crate::Commits), implement this trait for it too:
 ///
 /// ```
 /// # use zklock_runtime as zklock;
@@ -41,21 +44,21 @@ use super::{
 /// }
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`once` cannot keep `{Self}`, to give it to those who ask again",
-    label = "cannot be written down and read back",
+    message = "`once` cannot store `{Self}` as the result for repeated calls",
+    label = "cannot be serialized and deserialized",
     note = "return `Result<T, E>` where `T` derives `Serialize` and `Deserialize` of serde and borrows nothing; \
             `Result<(), E>` always works",
     note = "or implement `zklock::Replay` for a type of your own"
 )]
 pub trait Replay: Sized {
-    /// What is written down.
+    /// The value that is stored, as JSON.
     type Kept: Serialize + DeserializeOwned;
 
-    /// What to write down of an answer whose transaction is to be committed. `None` if this one cannot be given again: the call
-    /// then fails, and its transaction is rolled back.
+    /// Returns the value to store for a result that is about to be committed. Return `None` if this
+    /// result cannot be replayed; the call then fails and its transaction is rolled back.
     fn kept(&self) -> Option<&Self::Kept>;
 
-    /// The same answer for a repeat.
+    /// Rebuilds the result from the stored value, for a repeated call.
     fn replay(kept: Self::Kept) -> Self;
 }
 
@@ -72,17 +75,21 @@ impl<T: Serialize + DeserializeOwned, E> Replay for Result<T, E> {
     }
 }
 
-/// As it is stored where there is nothing to tell.
+/// The JSON of a result without data, such as `()`. A record whose `answer` column is NULL means
+/// the same.
 pub(crate) const NOTHING: &str = "null";
 
-/// The answer as text. It has been read back once: what cannot be given again is better known now than by the first repeat.
-pub(crate) fn keep<R: Replay>(answer: &R) -> Result<String, Unkept> {
+/// Serializes a result to JSON. It also deserializes the JSON once, so that a result that cannot be
+/// replayed fails now and not on the first repeat.
+pub(crate) fn keep<R: Replay>(answer: &R) -> Result<String, NotStorable> {
     let Some(kept) = answer.kept() else {
-        return Err(Unkept(
-            "it is an `Err`, or what `Replay` does not keep, and is to be committed all the same".to_owned(),
+        return Err(NotStorable(
+            "the call is set to commit, but its result is an `Err` or a value for which `Replay::kept` \
+             returns `None`"
+                .to_owned(),
         ));
     };
-    null::look(kept)?;
+    round_trip::check(kept)?;
     let text = serde_json::to_string(kept)?;
     if text != NOTHING {
         serde_json::from_str::<R::Kept>(&text)?;
@@ -100,11 +107,16 @@ mod tests {
 
     use super::*;
 
-    fn again<T: Serialize + DeserializeOwned>(value: T) -> Result<T, Unkept> {
+    fn again<T: Serialize + DeserializeOwned>(value: T) -> Result<T, NotStorable> {
         let answer: Result<T, ()> = Ok(value);
         let answer = Some(keep(&answer)?);
-        let record =
-            Record { function: String::new(), parameters: None, path: String::new(), answer, is_over: false };
+        let record = Record {
+            function: String::new(),
+            parameters: None,
+            path: String::new(),
+            answer,
+            is_expired: false,
+        };
         Ok(replay::<Result<T, ()>>(&record)?.unwrap())
     }
 
@@ -122,7 +134,7 @@ mod tests {
 
     #[test]
     fn g14_floats_are_exact() {
-        // The second is one of those that a quick reader gets wrong by the last bit.
+        // A fast but inexact float parser gets the last bit of the second value wrong.
         for value in [0.1, 51.248_178_375_194_46, f64::MIN_POSITIVE, f64::MAX, 5e-324, -0.0] {
             assert_eq!(again(value).unwrap().to_bits(), value.to_bits(), "{value}");
         }

@@ -1,4 +1,5 @@
-//! The fence table cleans itself up. These cases have real stores of locks, since a sweep asks them.
+//! Tests for the sweep of the fence table. They use real lock stores, because a sweep asks the
+//! store which locks are in use.
 
 use std::sync::Arc;
 
@@ -40,7 +41,7 @@ async fn commit<DB: Bench>(lab: &Lab<DB>, hold: &Arc<Hold>) -> Result<(), Error>
     soon(lab.begin(&Hold::nested(hold, options)).await?.commit()).await
 }
 
-/// Leaves a fence row, and gives its key.
+/// Commits a transaction under `path`, and returns the key of the fence row that it leaves.
 async fn pass<DB: Bench>(lab: &Lab<DB>, locks: &Locks, path: &str) -> String {
     let guard = lock(locks, path).await;
     commit(lab, guard.hold()).await.unwrap();
@@ -64,7 +65,7 @@ async fn sweep<DB: Bench>(lab: &Lab<DB>, locks: &Locks) {
 }
 
 async fn has_row<DB: Bench>(lab: &Lab<DB>, key: &str) -> bool {
-    DB::look(&mut lab.beside.acquire().await.unwrap(), TABLE, key).await.unwrap().is_some()
+    DB::read_row(&mut lab.beside.acquire().await.unwrap(), TABLE, key).await.unwrap().is_some()
 }
 
 async fn g02_a_sweep_refuses_stale_holders_and_no_live_one<DB: Bench + LockDatabase>() {
@@ -103,13 +104,14 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: Bench + LockDatabase>(
     let call = Call::new(lock(&locks, "/new").await, false);
     let tx = private::begin_with::<DB, _>(&call, FENCED, &lab.pool, None).await.unwrap();
     tx.commit().await.unwrap();
-    // The last in the order of keys.
+    // `/z` is the last key, so the sweep has finished once its row is gone.
     super::lab::until(|| async { !has_row(&lab, "/z").await }).await;
     let left = locks.clean_fence(&lab.pool, std::time::Duration::from_hours(1)).await;
     assert_eq!(left.unwrap(), 0);
 }
 
-/// The holders of another process could not be seen.
+/// In-memory locks cannot see the holders in other processes, so a sweep could fence out a live
+/// holder.
 async fn rows_of_locks_in_memory_are_not_swept<DB: Bench>() {
     let (lab, locks) = (Lab::<DB>::new().await, Locks::memory());
     pass(&lab, &locks, "/a").await;
@@ -158,7 +160,7 @@ async fn on_mariadb_unlocked_paths_go_with_their_fence_rows() {
 #[cfg(all(feature = "sqlite", feature = "zookeeper"))]
 #[tokio::test]
 async fn on_zookeeper_rows_stay_while_an_older_session_lives() {
-    // A server of its own, since all sessions count.
+    // Use a dedicated server, because the sweep considers every session on it.
     let server = zklock_testkit::ZooKeeper::builder().extended_types(false).start().await.unwrap();
     let lab = Lab::<sqlx::Sqlite>::new().await;
     let older = Locks::connect(&server.url()).await.unwrap();

@@ -1,7 +1,9 @@
-//! A transaction takes its lock: the row of the path in `zklock_path`, which counts only while nobody stands in line.
+//! Transaction locks on MySQL. The lock is a row lock on the path's row in `zklock_path`, and is
+//! valid only if the path's queue is empty.
 //!
-//! The line is read before the transaction begins, since its first plain read fixes its snapshot, and that read is the body's. A
-//! named lock, held for this one message, keeps the line from granting the path in between.
+//! The queue is read before the transaction begins, because the transaction's first plain read
+//! fixes its snapshot and must be left to the body. A named lock (`GET_LOCK`), held for this one
+//! message, stops the queue from granting the path between that read and the row lock.
 
 use sqlx::{
     AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr,
@@ -20,60 +22,74 @@ use crate::{
     transaction::{
         database::GUARD,
         fence::{Row, Stored},
-        own_lock::{Attempt, Takes, Tried},
+        own_lock::{Attempt, OwnLock, Parked, TakeOutcome},
     },
 };
 
-impl Takes for MySql {
-    async fn take(connection: &mut MySqlConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<Tried> {
-        let &Attempt { reservation, row, mark, limits, once, .. } = attempt;
+pub(super) static PARKED: Parked<MySql> = Parked::new();
+
+impl OwnLock for MySql {
+    fn parked() -> &'static Parked<Self> {
+        &PARKED
+    }
+
+    async fn take(
+        connection: &mut MySqlConnection,
+        attempt: &Attempt<'_, Self>,
+    ) -> sqlx::Result<TakeOutcome> {
+        let &Attempt { reservation, row, identity, limits, once, .. } = attempt;
         let since = Tick::now();
         let mut rows = lock(connection, &(set_limits(limits) + ","), attempt).await?;
-        if let [looked] = &rows[..]
-            && looked.try_get::<i64, _>("lacks_row")? == 1
+        if let [status] = &rows[..]
+            && status.try_get::<i64, _>("lacks_row")? == 1
         {
             let path = Hex(reservation.path.as_str().as_bytes());
             let create = format!("INSERT IGNORE INTO zklock_path (path) VALUES ({path})");
-            // Not within the transaction: two that have found no row lock the same gap, and would wait for each other.
+            // Insert the missing row outside the transaction. Two transactions that both found no
+            // row would hold the same gap lock, and their inserts would deadlock.
             rows = lock(connection, &format!("ROLLBACK; {create}; SET"), attempt).await?;
         }
-        let (looked, fence) = match &rows[..] {
-            [] => return Ok(Tried::Unfit),
-            [looked, fence] => (looked, fence),
-            _ => return Ok(Tried::Busy),
+        let (status, fence) = match &rows[..] {
+            [] => return Ok(TakeOutcome::Unsupported),
+            [status, fence] => (status, fence),
+            _ => return Ok(TakeOutcome::Busy),
         };
-        let Some(token) = token(looked.try_get("run")?, looked.try_get("started")?, looked.try_get("id")?)?
+        let Some(token) = token(status.try_get("run")?, status.try_get("started")?, status.try_get("id")?)?
         else {
-            return Ok(Tried::Busy);
+            return Ok(TakeOutcome::Busy);
         };
         let token = token.fencing(reservation.expected.ensemble, 0);
         let row = Row { token: token.to_bytes(), ..row.clone() };
         if !row.may_follow(&Stored::read(fence)?) {
-            return Ok(Tried::Busy);
+            return Ok(TakeOutcome::Busy);
         }
-        *mark.origin() = Some(Origin::read(looked, since)?);
-        // The driver drops the answers of this message. The fence row is locked and lets us pass, so the update matches it.
+        *identity.origin() = Some(Origin::read(status, since)?);
+        // sqlx discards the results of a BEGIN message. They are not needed: we have locked and
+        // checked the fence row, so the update is certain to match.
         let claim = once.map(|once| format!("; {}", once::insert(once, false))).unwrap_or_default();
         let is_claimed = match begin(connection, format!("SAVEPOINT {GUARD}; {}{claim}", update(&row))).await
         {
-            // A repeat. The driver has not counted the transaction yet.
+            // A duplicate key means that this call is a repeat. sqlx did not count the transaction
+            // because the message failed, so send a no-op as its BEGIN.
             Err(error) if number(&error) == Some(1062) => {
                 begin(connection, "DO 0".to_owned()).await.map(|()| false)
             }
             begun => begun.map(|()| once.is_some()),
         }?;
-        Ok(Tried::Taken { token, is_claimed })
+        Ok(TakeOutcome::Taken { token, is_claimed })
     }
 
-    fn is_lasting(error: &sqlx::Error) -> bool {
-        // Not understood, a missing table or right; and 1193, no such variable.
+    fn is_permanent(error: &sqlx::Error) -> bool {
+        // SQLSTATE class 42 covers syntax errors and missing tables or privileges. Error 1193 is an
+        // unknown system variable.
         let state = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
         state.is_some_and(|state| state.starts_with("42")) || number(error) == Some(1193)
     }
 }
 
-/// Returns a row if this is the database of the locks, and the fence row after it if the lock was taken. `set` ends in a SET
-/// statement that takes more assignments.
+/// Begins a transaction and tries to lock the path. Returns a status row if this database stores
+/// the locks, followed by the fence row if the lock was acquired. `set` must end in a SET statement
+/// to which more assignments can be appended.
 async fn lock(
     connection: &mut MySqlConnection,
     set: &str,
@@ -87,7 +103,7 @@ async fn lock(
         [] => String::new(),
         leaving => format!(" AND (session <> {session} OR place NOT IN ({}))", numbers(leaving)),
     };
-    // COMMIT ends what a connection without autocommit has begun.
+    // The COMMIT ends the implicit transaction of a connection with `autocommit = 0`.
     let text = format!(
         "{set} @zklock_free = 0, @zklock_decides = GET_LOCK({deciding}, 0); COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
@@ -103,7 +119,7 @@ async fn lock(
     raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
 }
 
-/// Sends `text`, and has the driver count the open transaction.
+/// Sends `text` in place of BEGIN, so that sqlx counts the transaction that is already open.
 async fn begin(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
     MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
 }

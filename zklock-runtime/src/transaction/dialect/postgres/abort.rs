@@ -1,4 +1,4 @@
-//! Stops a transaction, and finds out what became of it, from a connection of our own.
+//! Aborts a transaction, or looks up its outcome, from a separate connection.
 
 use std::sync::atomic::Ordering;
 
@@ -7,34 +7,37 @@ use sqlx::{
     query_scalar, raw_sql,
 };
 
-use super::{Mark, Origin};
+use super::{Identity, Origin};
 use crate::transaction::{
     database::{Verdict, code},
     fence::{Row, Stored},
 };
 
-pub(super) async fn cancel(options: &PgConnectOptions, mark: &Mark) -> sqlx::Result<()> {
+pub(super) async fn cancel(options: &PgConnectOptions, identity: &Identity) -> sqlx::Result<()> {
     let mut connection = connect(options).await?;
-    signal(&mut connection, "pg_cancel_backend", mark).await?;
+    signal(&mut connection, "pg_cancel_backend", identity).await?;
     leave(connection).await;
     Ok(())
 }
 
-pub(super) async fn stop(options: &PgConnectOptions, mark: &Mark) -> sqlx::Result<bool> {
+pub(super) async fn stop(options: &PgConnectOptions, identity: &Identity) -> sqlx::Result<bool> {
     let mut connection = connect(options).await?;
-    let found = signal(&mut connection, "pg_terminate_backend", mark).await?;
-    // Granted when the transaction is over, and not before. Shared, so that others who stop it are not taken for it.
-    query("SELECT pg_advisory_xact_lock_shared($1)").bind(mark.key).execute(&mut connection).await?;
-    let origin = mark.origin().clone();
+    let found = signal(&mut connection, "pg_terminate_backend", identity).await?;
+    // The transaction holds this advisory lock until it ends, so this statement waits for its end.
+    // The lock is shared so that another aborter does not mistake this connection for the
+    // transaction.
+    query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key).execute(&mut connection).await?;
+    let origin = identity.origin().clone();
     if let (1.., Some(Origin { xid: Some(xid), .. })) = (found, &origin) {
-        // It had its lock when it was ended: whatever the body did was done in it.
+        // The transaction still held its advisory lock when we terminated it, so all of the body's
+        // work was inside it.
         let is_undone = status(&mut connection, *xid).await?.as_deref() == Some("aborted");
-        mark.undone.store(is_undone, Ordering::Relaxed);
+        identity.undone.store(is_undone, Ordering::Relaxed);
     }
     let confirmed = match origin {
         Some(Origin { server, .. }) if found == 0 => server == started(&mut connection).await?,
-        // Found; or its first statement was not answered, so that no body has begun in it: nothing will come of it, on
-        // whatever server it is.
+        // Either we found the transaction, or its first statement never returned. In the second
+        // case the body never started, so the transaction cannot commit anything on any server.
         _ => true,
     };
     leave(connection).await;
@@ -43,18 +46,19 @@ pub(super) async fn stop(options: &PgConnectOptions, mark: &Mark) -> sqlx::Resul
 
 pub(super) async fn resolve(
     options: &PgConnectOptions,
-    mark: &Mark,
+    identity: &Identity,
     row: &Row,
 ) -> sqlx::Result<Option<Verdict>> {
-    let Some(origin) = mark.origin().clone() else { return Ok(None) };
+    let Some(origin) = identity.origin().clone() else { return Ok(None) };
     let mut connection = connect(options).await?;
     let mut verdict = None;
-    // An id means something to the server that gave it, and to no other.
+    // A transaction id is meaningful only on the server that assigned it.
     if let Some(xid) = origin.xid
         && origin.server == started(&mut connection).await?
     {
-        // Granted when the transaction is over.
-        let over = query("SELECT pg_advisory_xact_lock_shared($1)").bind(mark.key);
+        // The transaction holds this advisory lock until it ends, so this statement waits for its
+        // end.
+        let over = query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key);
         match over.execute(&mut connection).await {
             Err(error) if code(&error).is_some_and(|code| code == "55P03") => return Ok(None),
             outcome => outcome.map(drop)?,
@@ -66,27 +70,30 @@ pub(super) async fn resolve(
         };
     }
     if verdict.is_none() {
-        // The row was raised within the transaction. One that is not found was not waited for either.
+        // Fall back to the fence row, which the transaction had locked. If the row is not found,
+        // the read did not wait for the transaction and proves nothing.
         verdict = locked(&mut connection, row, &origin).await?.map(|stored| row.verdict(&stored));
     }
     leave(connection).await;
     Ok(verdict)
 }
 
-/// When the server was started, as [`Origin`] has it.
+/// Returns the server's start time, in the format of [`Origin`]'s `server` field.
 async fn started(connection: &mut PgConnection) -> sqlx::Result<i64> {
     query("SELECT pg_postmaster_start_time()").fetch_one(connection).await?.try_get_unchecked(0)
 }
 
-/// A connection of our own, in a transaction whose settings are ours whatever those of the role and the database are. It leaves
-/// none behind: a pooler may give the server's side of it to somebody else.
+/// Opens a separate connection, and begins a transaction whose settings override the defaults of
+/// the role and database. The settings are local to the transaction, because a pooler may give the
+/// backend to another client afterwards.
 async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
     const LIMITS: &str = "; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 5000";
-    // Without names for statements: a pooler may have another server's side for each transaction.
+    // Disable named prepared statements, because a pooler may use a different backend for each
+    // transaction.
     let mut connection = options.clone().statement_cache_capacity(0).connect().await?;
     let begin = |access| AssertSqlSafe(format!("BEGIN ISOLATION LEVEL READ COMMITTED{access}{LIMITS}"));
     match raw_sql(begin(" READ WRITE")).execute(&mut connection).await {
-        // A standby, on which nobody writes.
+        // A standby refuses READ WRITE, so begin again without it.
         Err(sqlx::Error::Database(_)) => {
             raw_sql("ROLLBACK").execute(&mut connection).await?;
             raw_sql(begin("")).execute(&mut connection).await?;
@@ -97,17 +104,18 @@ async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
 }
 
 async fn leave(mut connection: PgConnection) {
-    // Whatever comes of it, the server undoes the transaction.
+    // Ignore errors, because the server also rolls back when the connection closes.
     let _ = raw_sql("ROLLBACK").execute(&mut connection).await;
     let _ = connection.close().await;
 }
 
-/// Calls a function of the server on the process that the transaction runs in. Returns how many were found.
+/// Calls the SQL `function` with the pid of the backend that runs the transaction. Returns the
+/// number of backends found.
 ///
-/// Not on one whose COMMIT waits for a standby: told to stop, it gives up that wait, and what is committed here alone would
-/// look like what is safe.
-async fn signal(connection: &mut PgConnection, function: &str, mark: &Mark) -> sqlx::Result<i64> {
-    let (class, object) = mark.halves();
+/// A backend whose COMMIT is waiting for a synchronous standby is skipped. A signal would end that
+/// wait, and a commit that exists only on the primary would then look as if it had been replicated.
+async fn signal(connection: &mut PgConnection, function: &str, identity: &Identity) -> sqlx::Result<i64> {
+    let (class, object) = identity.halves();
     let text = format!(
         "SELECT count({function}(pid)) FROM pg_locks JOIN pg_stat_activity USING (pid) \
          WHERE wait_event IS DISTINCT FROM 'SyncRep' AND locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted \
@@ -117,13 +125,14 @@ async fn signal(connection: &mut PgConnection, function: &str, mark: &Mark) -> s
     query_scalar(AssertSqlSafe(text)).bind(class).bind(object).fetch_one(connection).await
 }
 
-/// What became of a transaction, by its id.
+/// Returns the `txid_status` of the transaction `xid`, such as `committed` or `aborted`.
 async fn status(connection: &mut PgConnection, xid: i64) -> sqlx::Result<Option<String>> {
     query_scalar("SELECT txid_status($1)").bind(xid).fetch_one(connection).await
 }
 
-/// The row, when nobody's transaction has it any more: in the table that it was raised in, and as who raised it. What a pool sets
-/// on its connections, this one does not have.
+/// Reads the fence row with `FOR UPDATE`, which waits until no other transaction has it locked. It
+/// uses the table and role that `origin` recorded, because this connection lacks the pool's search
+/// path and role.
 async fn locked(connection: &mut PgConnection, row: &Row, origin: &Origin) -> sqlx::Result<Option<Stored>> {
     let table: Option<String> = query_scalar("SELECT oid::regclass::text FROM pg_class WHERE oid = $1")
         .bind(origin.table)
@@ -151,7 +160,8 @@ mod tests {
     use super::*;
     use crate::transaction::database::Driver;
 
-    /// A pooler gives the server's side of a connection to the next client once its transaction is over.
+    /// A pooler gives the backend to another client when the transaction ends, so no setting may
+    /// outlive the transaction.
     #[tokio::test]
     async fn connections_of_our_own_leave_no_settings_behind() {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
@@ -170,16 +180,16 @@ mod tests {
         let left: String = query_scalar(settings).fetch_one(&mut ours).await.unwrap();
         assert_eq!(left, "30s 0 serializable on");
     }
-    /// The reaper, a joined call and a rollback may all do so at once.
+    /// The reaper, a joined call and a rollback may all abort the same transaction concurrently.
     #[tokio::test]
     async fn those_who_stop_one_transaction_do_not_stop_each_other() {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
         let options: PgConnectOptions = server.create_database("stops").await.unwrap().parse().unwrap();
-        let mark = Postgres::mark(Uuid::new_v4(), std::sync::Arc::new(|| true));
+        let identity = Postgres::identity(Uuid::new_v4(), std::sync::Arc::new(|| true));
         let mut first = connect(&options).await.unwrap();
-        let granted = query("SELECT pg_advisory_xact_lock_shared($1)").bind(mark.key);
+        let granted = query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key);
         granted.execute(&mut first).await.unwrap();
-        assert!(Postgres::stop(&options, &mark, None).await.unwrap());
+        assert!(Postgres::stop(&options, &identity, None).await.unwrap());
         first.ping().await.expect("the other one has ended it");
     }
 }

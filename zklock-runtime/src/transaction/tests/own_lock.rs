@@ -1,4 +1,4 @@
-//! Locks that a transaction takes by itself.
+//! Tests for transaction locks, which a transaction acquires itself.
 
 use std::{
     pin::Pin,
@@ -47,7 +47,8 @@ async fn begin<DB: Bench>(locks: &Locks, once: Option<Arc<Once>>) -> (Call, Tx<'
     (call, tx)
 }
 
-/// Until a transaction has taken the lock itself: on a busy machine a call may stand in line instead.
+/// Retries until a call gets a transaction lock. On a busy machine, an attempt can time out and
+/// fall back to the queue.
 async fn take<DB: Bench>(locks: &Locks, once: Option<&Arc<Once>>) -> (Call, Tx<'static, DB>) {
     for _ in 0..100 {
         let (call, tx) = begin(locks, once.cloned()).await;
@@ -78,12 +79,13 @@ async fn pass<DB: Bench>(locks: &Locks) {
 
 async fn g02_the_fence_row_gets_the_token_of_the_guard<DB: Bench + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
-    // PostgreSQL plans a statement anew after five runs.
+    // Run more than five times, because PostgreSQL may then switch to a generic plan.
     for _ in 0..8 {
         let (_call, tx) = take::<DB>(&locks, None).await;
         let row = tx.running().unwrap().row.clone().unwrap();
         tx.commit().await.unwrap();
-        let stored = DB::look(&mut lab.beside.acquire().await.unwrap(), TABLE, PATH).await.unwrap().unwrap();
+        let stored =
+            DB::read_row(&mut lab.beside.acquire().await.unwrap(), TABLE, PATH).await.unwrap().unwrap();
         assert_eq!(
             [stored.token, stored.attempt, stored.writer],
             [&row.token[..], &row.attempt, &row.writer]
@@ -127,7 +129,8 @@ async fn g04_a_body_sees_the_last_commit_at_every_isolation<DB: Bench + LockData
     }
 }
 
-/// On PostgreSQL that undoes all that came after the savepoint, and the lock stays.
+/// On PostgreSQL, a failed statement undoes everything after the guard savepoint but keeps the
+/// lock, so the abort must still find the transaction.
 async fn g06_it_is_ended_from_outside_after_a_failed_statement<DB: Bench + LockDatabase>() {
     let (_lab, locks) = open::<DB>().await;
     let (_call, mut tx) = take::<DB>(&locks, None).await;
@@ -196,7 +199,7 @@ async fn it_works_behind_pgbouncer() {
 #[tokio::test]
 async fn a_transaction_in_another_database_stands_in_line() {
     let (lab, _) = open::<sqlx::Postgres>().await;
-    // It has tables of locks too, which are not ours.
+    // The second database also has lock tables, but they belong to another `Locks`.
     let (elsewhere, _theirs) = open::<sqlx::Postgres>().await;
     let locks = Locks::database(lab.pool.clone()).pool(elsewhere.pool.clone()).await.unwrap();
     for _ in 0..3 {
@@ -206,7 +209,8 @@ async fn a_transaction_in_another_database_stands_in_line() {
     }
 }
 
-/// As for a process that is paused before it reads the answer: the database may have freed the lock since.
+/// Simulates a process that is paused before it reads the reply. The database may have released the
+/// lock by then.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn g03_a_grant_whose_answer_is_late_does_not_count() {

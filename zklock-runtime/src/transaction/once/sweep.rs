@@ -1,3 +1,5 @@
+//! Deletes expired `once` records in the background.
+
 use std::{
     any::Any,
     sync::{Arc, Mutex, PoisonError, Weak},
@@ -11,34 +13,37 @@ use crate::{
     transaction::{database::Database, fence::Borrowed},
 };
 
-/// How often a process looks for records whose time is over.
+/// How often a process deletes expired `once` records, per pool.
 const EVERY: Duration = Duration::from_mins(1);
 
-/// The rest of the service has the database to itself between two batches.
+/// The pause between two batches, which leaves the database free for the service's own queries.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A pool, known by its options. While this is kept, no other pool's options can have the same place in memory.
+/// Identifies a pool by the address of its connect options. The weak reference keeps that
+/// allocation reserved, so another pool cannot get the same address.
 type Known = Weak<dyn Any + Send + Sync>;
 
-/// When each pool's database was looked at last.
+/// The time of the last sweep of each pool.
 static LAST: Mutex<Vec<(Known, Tick)>> = Mutex::new(Vec::new());
 
-/// Deletes in the background what has been kept for long enough, if that was not done lately.
+/// Starts a background task that deletes expired `once` records, unless one was started for this
+/// pool in the last minute.
 pub(crate) fn clean_up_soon<DB: Database>(pool: &Pool<DB>, table: &Arc<str>) {
     let options: Arc<dyn Any + Send + Sync> = pool.connect_options();
     if let Ok(runtime) = tokio::runtime::Handle::try_current()
-        && is_due(&Arc::downgrade(&options))
+        && claim_sweep(&Arc::downgrade(&options))
     {
         let (pool, table) = (pool.clone(), table.clone());
         drop(runtime.spawn(async move {
             if let Err(error) = clean_up(&pool, &table).await {
-                tracing::debug!(target: "zklock", %error, "old records of `once` are left for later");
+                tracing::debug!(target: "zklock", %error, "could not delete expired `once` records; the \
+                                                           next sweep will try again");
             }
         }));
     }
 }
 
-fn is_due(pool: &Known) -> bool {
+fn claim_sweep(pool: &Known) -> bool {
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
     last.retain(|(_, at)| at.elapsed() < EVERY);
     let is_due = !last.iter().any(|(of, _)| of.ptr_eq(pool));
@@ -69,8 +74,8 @@ mod tests {
         for _ in 0..100 {
             let options: Arc<dyn Any + Send + Sync> = Arc::new([0_u8; 64]);
             let pool = Arc::downgrade(&options);
-            assert!(is_due(&pool));
-            assert!(!is_due(&pool));
+            assert!(claim_sweep(&pool));
+            assert!(!claim_sweep(&pool));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions that are a part of another one.
+//! Tests for calls that join the caller's transaction.
 
 use std::{
     future::{Future, poll_fn},
@@ -49,7 +49,8 @@ async fn join<'a, DB: Bench>(
     soon(Tx::begin(Origin::Outer(outer), hold, FENCED, &lab.background, &lab.fence, GRACE)).await
 }
 
-/// The table and the row are there: neither can be created in somebody else's transaction everywhere.
+/// Returns a lab whose fence table and rows already exist, because not every database can create
+/// them inside a joined transaction.
 async fn prepared<DB: Bench>() -> Lab<DB> {
     let lab = Lab::<DB>::new().await;
     for path in ["/outer", "/inner"] {
@@ -78,7 +79,7 @@ async fn it_takes_effect_with_the_outer_one<DB: Bench>() {
 
 async fn its_rollback_leaves_the_outer_one<DB: Bench>() {
     let lab = prepared::<DB>().await;
-    // An outer transaction of sqlx's own.
+    // The outer transaction is a plain `sqlx::Transaction`.
     let mut pooled = lab.pool.acquire().await.unwrap();
     let mut outer = pooled.begin().await.unwrap();
     DB::insert(&mut outer, 1).await.unwrap();
@@ -135,7 +136,7 @@ async fn dropped_while_it_begins_it_leaves_the_outer_one<DB: Bench>() {
     assert_eq!(lab.ids().await, expected);
 }
 
-/// Polls `future` up to `steps` times, then drops it. Whether it was finished before.
+/// Polls `future` up to `steps` times and then drops it. Returns whether it finished first.
 async fn dropped_after<F: Future>(steps: usize, future: F) -> bool {
     let mut future = pin!(future);
     for _ in 0..steps {
@@ -147,7 +148,8 @@ async fn dropped_after<F: Future>(steps: usize, future: F) -> bool {
     false
 }
 
-/// The driver's own kind of transaction, for a parameter of its type.
+/// Cancels the creation of the nested `sqlx::Transaction` that a `&mut Transaction` parameter
+/// needs.
 async fn dropped_while_it_opens_it_leaves_the_outer_one<DB: Bench>() {
     let lab = prepared::<DB>().await;
     let mut finished = 0;
@@ -173,12 +175,12 @@ async fn dropped_while_it_opens_it_leaves_the_outer_one<DB: Bench>() {
 
 async fn dropped_while_it_commits_it_leaves_the_outer_one<DB: Bench>() {
     let lab = prepared::<DB>().await;
-    // Time and again: a quick answer is there before the drop.
+    // Repeat many times, because a fast reply can arrive before the future is dropped.
     for (round, steps) in (1..=5).cycle().take(40).enumerate() {
         let id = 10 * i64::try_from(round).unwrap();
         let (outer_hold, _) = lab.hold("/outer");
         let mut outer = lab.begin(&outer_hold).await.unwrap();
-        // What the driver rolls back leaves its savepoint standing.
+        // When sqlx rolls back a nested transaction, its savepoint remains on the server.
         let mut nested = connection(&mut outer).begin().await.unwrap();
         DB::insert(&mut nested, id + 1).await.unwrap();
         nested.rollback().await.unwrap();
@@ -201,7 +203,7 @@ async fn dropped_while_it_commits_it_leaves_the_outer_one<DB: Bench>() {
         soon(outer.commit()).await.unwrap_or_else(|error| panic!("dropped after {steps} steps: {error}"));
         let mut ids = lab.ids().await;
         ids.retain(|other| (id + 1..id + 10).contains(other));
-        // Its own part may have joined or not.
+        // The cancelled call's own insert may or may not have become part of the outer transaction.
         assert!(ids.contains(&(id + 3)) || !is_finished);
         ids.retain(|&other| other != id + 3);
         assert_eq!(
@@ -212,7 +214,7 @@ async fn dropped_while_it_commits_it_leaves_the_outer_one<DB: Bench>() {
     }
 }
 
-/// The same with the driver's own kind of transaction as the parameter.
+/// Cancels the closing of the nested `sqlx::Transaction` behind a `&mut Transaction` parameter.
 async fn dropped_while_it_closes_it_leaves_the_outer_one<DB: Bench>() {
     let lab = prepared::<DB>().await;
     for (round, steps) in (1..=5).cycle().take(20).enumerate() {
@@ -234,7 +236,8 @@ async fn dropped_while_it_closes_it_leaves_the_outer_one<DB: Bench>() {
     }
 }
 
-/// On PostgreSQL the driver's own savepoints would find it by its name.
+/// On PostgreSQL, a leftover savepoint could be mistaken for one of sqlx's later savepoints, which
+/// reuse its name.
 async fn its_rollback_leaves_no_savepoint<DB: Bench>() {
     let lab = prepared::<DB>().await;
     let (outer_hold, _) = lab.hold("/outer");
@@ -247,7 +250,8 @@ async fn its_rollback_leaves_no_savepoint<DB: Bench>() {
     assert_eq!(back.is_err(), DB::NAME == "PostgreSQL", "{back:?}");
 }
 
-/// A late answer about one that is gone would make the work of another one look as if it had ended.
+/// A late error about a missing deeper savepoint must not make this call's transaction look as if
+/// it had ended.
 async fn its_savepoint_is_not_taken_for_a_deeper_one<DB: Bench>() {
     let lab = prepared::<DB>().await;
     let (hold, _) = lab.hold("/outer");
@@ -258,10 +262,12 @@ async fn its_savepoint_is_not_taken_for_a_deeper_one<DB: Bench>() {
     }
 }
 
-/// What its own body does with the driver can undo its level, and must not undo another.
+/// A nested BEGIN that the body cancels can roll back the call's own savepoint, but must not roll
+/// back the outer transaction.
 async fn a_begin_cut_off_inside_leaves_the_outer_one<DB: Bench>() {
     if !DB::IN_PROCESS {
-        // Elsewhere the driver itself goes on to the outer one, which is told when that commits.
+        // On the server databases, sqlx itself rolls back the outer transaction, which that
+        // transaction's commit then reports.
         return;
     }
     let lab = prepared::<DB>().await;
@@ -272,7 +278,8 @@ async fn a_begin_cut_off_inside_leaves_the_outer_one<DB: Bench>() {
         let (hold, _) = lab.hold("/inner");
         let mut tx = join(&lab, &mut outer, &hold).await.unwrap();
         DB::insert(connection(&mut tx), 10 + id).await.unwrap();
-        // Where the driver is quick it has begun, and is rolled back as it should be.
+        // If BEGIN finishes within one poll, the nested transaction is rolled back normally. Repeat
+        // until a BEGIN is really cancelled.
         while dropped_after(1, connection(&mut tx).begin()).await {}
         DB::insert(connection(&mut tx), 20 + id).await.unwrap();
         if commit {
@@ -300,7 +307,8 @@ async fn its_swallowed_error_is_told<DB: Bench>() {
         Error::NotCommitted { .. } => assert!(!DB::ENDS_SILENTLY),
         error => panic!("{error}"),
     }
-    // Where the failure was the savepoint's alone, the outer transaction goes on without it; else it fails as well.
+    // If the failure affected only the savepoint, the outer transaction commits without it.
+    // Otherwise the outer commit fails too.
     let _ = DB::insert(connection(&mut outer), 2).await;
     let committed = soon(outer.commit()).await;
     let ids = lab.ids().await;
@@ -341,7 +349,8 @@ async fn a_rollback_of_what_its_body_ended_is_not_known<DB: Bench>() {
     lab.assert_clean(3).await;
 }
 
-/// On PostgreSQL the outer transaction has failed, and must stay so: else what its owner writes next would stand.
+/// A failed outer transaction on PostgreSQL must stay failed. If it were rolled back, its owner's
+/// next writes would be autocommitted.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_failed_outer_transaction_is_left_as_it_is() {
@@ -362,7 +371,8 @@ async fn a_failed_outer_transaction_is_left_as_it_is() {
     lab.assert_clean(3).await;
 }
 
-/// A conflict fails the outer transaction too: what comes after would only say that it has failed.
+/// A conflict also fails the outer transaction. The call must report the conflict, not the generic
+/// error that a retry would get.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_conflict_is_told_as_what_it_is() {
@@ -419,7 +429,8 @@ async fn outside_of_a_transaction_it_is_refused<DB: Bench>() {
     assert!(error.to_string().contains("in no transaction"), "{error}");
 }
 
-/// What is committed while the row is waited for is seen by the body, at whatever isolation.
+/// At every isolation level, the body must see what was committed while the call waited for the
+/// fence row.
 async fn it_sees_what_it_has_waited_for<DB: Bench>() {
     if DB::ONE_WRITER {
         return;

@@ -1,4 +1,4 @@
-//! Stops a transaction, and finds out what became of it, from a connection of our own.
+//! Aborts a transaction, or looks up its outcome, from a separate connection.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use sqlx::{
     raw_sql,
 };
 
-use super::{IDENTIFY, Mark, Origin, number};
+use super::{IDENTIFY, Identity, Origin, number};
 use crate::{
     background::clock::Tick,
     transaction::{
@@ -16,10 +16,10 @@ use crate::{
     },
 };
 
-pub(super) async fn cancel(options: &MySqlConnectOptions, mark: &Mark) -> sqlx::Result<()> {
-    let Some(origin) = mark.origin().clone() else { return Ok(()) };
+pub(super) async fn cancel(options: &MySqlConnectOptions, identity: &Identity) -> sqlx::Result<()> {
+    let Some(origin) = identity.origin().clone() else { return Ok(()) };
     let mut connection = connect(options).await?;
-    if seen_by(&mut connection, &origin).await? == Seen::Connection {
+    if reach(&mut connection, &origin).await? == Reach::Connection {
         raw_sql(AssertSqlSafe(format!("KILL QUERY {}", origin.connection))).execute(&mut connection).await?;
     }
     let _ = connection.close().await;
@@ -28,34 +28,36 @@ pub(super) async fn cancel(options: &MySqlConnectOptions, mark: &Mark) -> sqlx::
 
 pub(super) async fn stop(
     options: &MySqlConnectOptions,
-    mark: &Mark,
+    identity: &Identity,
     row: Option<&Row>,
 ) -> sqlx::Result<bool> {
     let mut connection = connect(options).await?;
-    let origin = mark.origin().clone();
+    let origin = identity.origin().clone();
     let mut confirmed = false;
-    let mut seen = Seen::Rows;
+    let mut reached = Reach::Rows;
     if let Some(origin) = &origin {
-        seen = seen_by(&mut connection, origin).await?;
-        if seen == Seen::Connection {
+        reached = reach(&mut connection, origin).await?;
+        if reached == Reach::Connection {
             let killed = raw_sql(AssertSqlSafe(format!("KILL {}", origin.connection)));
             match killed.execute(&mut connection).await {
-                // 1094: it was gone already.
+                // Error 1094 means that the connection was already gone.
                 Err(error) if number(&error) != Some(1094) => return Err(error),
                 _ => {}
             }
-            // It is listed until all is undone, which may take a while after KILL has returned. One that is not
-            // listed on its own server is over as well.
+            // The connection stays in the process list until its rollback has finished, which can
+            // be well after KILL returns. This is the transaction's own server, so an unlisted
+            // connection has ended.
             confirmed = loop {
-                match is_over(&mut connection, origin.connection).await? {
+                match has_ended(&mut connection, origin.connection).await? {
                     Some(false) => tokio::time::sleep(Duration::from_millis(2)).await,
                     over => break over.is_some(),
                 }
             };
         }
     }
-    if let (Some(row), false, Seen::Connection | Seen::Rows) = (row, confirmed, seen) {
-        // The row is locked from the first statement to the end.
+    if let (Some(row), false, Reach::Connection | Reach::Rows) = (row, confirmed, reached) {
+        // The transaction locks its fence row from its first statement until it ends, so locking
+        // the row proves that it has ended.
         let database = origin.and_then(|origin| origin.database);
         confirmed = locked(&mut connection, row, database.as_deref()).await?.is_some();
     }
@@ -65,23 +67,25 @@ pub(super) async fn stop(
 
 pub(super) async fn resolve(
     options: &MySqlConnectOptions,
-    mark: &Mark,
+    identity: &Identity,
     row: &Row,
 ) -> sqlx::Result<Option<Verdict>> {
-    let Some(origin) = mark.origin().clone() else { return Ok(None) };
+    let Some(origin) = identity.origin().clone() else { return Ok(None) };
     let mut connection = connect(options).await?;
     let stored = locked(&mut connection, row, origin.database.as_deref()).await?;
-    let seen = seen_by(&mut connection, &origin).await?;
-    // A row that is not found, as in another database, was not waited for either.
+    let reached = reach(&mut connection, &origin).await?;
+    // If the row is not found, for example because this is another database, the read did not wait
+    // for the transaction and proves nothing.
     let mut verdict = stored.map(|stored| row.verdict(&stored));
-    if verdict == Some(Verdict::NotCommitted) && keeps_some(&mut connection).await? {
+    if verdict == Some(Verdict::NotCommitted) && has_nontransactional_tables(&mut connection).await? {
         verdict = Some(Verdict::Unknown);
     }
     let _ = connection.close().await;
-    Ok(verdict.filter(|&verdict| verdict == Verdict::Committed || seen != Seen::Nothing))
+    Ok(verdict.filter(|&verdict| verdict == Verdict::Committed || reached != Reach::Nothing))
 }
 
-/// A connection of our own, whatever the settings of the server are.
+/// Opens a separate connection, with a lock wait timeout and isolation level that do not depend on
+/// the server's defaults.
 async fn connect(options: &MySqlConnectOptions) -> sqlx::Result<MySqlConnection> {
     let mut connection = options.connect().await?;
     raw_sql(
@@ -92,45 +96,49 @@ async fn connect(options: &MySqlConnectOptions) -> sqlx::Result<MySqlConnection>
     Ok(connection)
 }
 
-/// What another connection has to do with a transaction.
+/// How much of a transaction a separate connection can observe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Seen {
-    /// Its connection, by the number.
+enum Reach {
+    /// The transaction's connection id is valid here, so `KILL` reaches the right connection.
     Connection,
-    /// What it does to rows. The number is that of somebody else: the server was started again since, or a proxy in between
-    /// has numbers of its own, and takes `KILL` to mean those.
+    /// Only the transaction's row locks and writes are visible. Its connection id could name
+    /// another client, because the server has restarted or a proxy applies `KILL` to its own ids.
     Rows,
-    /// Nothing: it is on another server, of a cluster, say. Rows are not locked there for those who write here, and what was
-    /// committed here may arrive there later.
+    /// The transaction ran on another server, for example another node of a cluster. Its row locks
+    /// are not visible here, and its commit may be replicated here later.
     Nothing,
 }
 
-async fn seen_by(connection: &mut MySqlConnection, origin: &Origin) -> sqlx::Result<Seen> {
+async fn reach(connection: &mut MySqlConnection, origin: &Origin) -> sqlx::Result<Reach> {
     let own = Origin::read(&raw_sql(IDENTIFY).fetch_one(&mut *connection).await?, Tick::now())?;
     if own.server != origin.server {
-        return Ok(Seen::Nothing);
+        return Ok(Reach::Nothing);
     }
-    // A proxy answers this by itself if it is asked in just these words.
+    // A proxy with its own connection ids answers exactly this query itself, so a different id
+    // reveals the proxy.
     let told = raw_sql("SELECT CONNECTION_ID()").fetch_one(&mut *connection).await?;
     if told.try_get::<u64, _>(0)? != own.connection {
-        return Ok(Seen::Rows);
+        return Ok(Reach::Rows);
     }
     if own.started() == origin.started() && own.short_id > origin.short_id {
-        return Ok(Seen::Connection);
+        return Ok(Reach::Connection);
     }
-    // It was started again, or its count of short ids has run over.
+    // Either the server has restarted, or its `UUID_SHORT()` counter has overflowed into the start
+    // time. The uptime tells which.
     let row = raw_sql("SHOW GLOBAL STATUS LIKE 'Uptime'").fetch_one(connection).await?;
     let seconds = row.try_get::<String, _>(1)?.parse().unwrap_or(0);
-    // It counts the changes of the second, so that it may be one ahead.
+    // `Uptime` counts second boundaries, so it can be up to one second too high.
     let is_same = Duration::from_secs(seconds) >= origin.since.elapsed() + Duration::from_secs(1);
-    Ok(if is_same { Seen::Connection } else { Seen::Rows })
+    Ok(if is_same { Reach::Connection } else { Reach::Rows })
 }
 
-/// Whether all that was done on a connection has been undone, or committed. `None` where the server does not say.
+/// Returns whether the connection `id` has finished its rollback or commit, or `None` if the server
+/// cannot tell.
 ///
-/// MySQL takes a connection out of the list at once, and goes on undoing. There is a second list, from 8.0.22 on, which has
-/// it to the end, and is empty where the server keeps no such records.
-async fn is_over(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Option<bool>> {
+/// MySQL, unlike MariaDB, removes a killed connection from `information_schema.PROCESSLIST` while
+/// it is still rolling back. From 8.0.22, `performance_schema.processlist` shows it until the end,
+/// provided that the performance schema is enabled.
+async fn has_ended(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Option<bool>> {
     let text = format!(
         "SELECT 1 /*!50700 - 1 */ /*!80022 + @@performance_schema */, \
          (SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE ID = {id}) \
@@ -141,16 +149,16 @@ async fn is_over(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Opti
     Ok(if listed > 0 { Some(false) } else { (says > 0).then_some(true) })
 }
 
-/// Whether there are tables without transactions: what they got stands after a rollback, and nobody can be asked any more
-/// whether they got something.
-async fn keeps_some(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+/// Returns whether the server has any non-transactional user tables. Writes to them survive a
+/// rollback, and once the connection is lost there is no way to learn whether the body made any.
+async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
     let text = "SELECT 1 FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' \
                 AND ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS <> 'YES') \
                 AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
     Ok(raw_sql(text).fetch_optional(connection).await?.is_some())
 }
 
-/// The row, when nobody's transaction has it any more.
+/// Reads the fence row with `FOR UPDATE`, which waits until no other transaction has it locked.
 async fn locked(
     connection: &mut MySqlConnection,
     row: &Row,
@@ -187,8 +195,8 @@ mod tests {
     use super::*;
     use crate::transaction::database::Driver;
 
-    /// Passes everything on, but has numbers of its own for connections, as `ProxySQL` does. Returns its port, and whether
-    /// somebody was killed by way of it.
+    /// Starts a proxy that forwards all traffic but reports its own connection ids, as `ProxySQL`
+    /// does. Returns its port, and a flag that is set if a `KILL` passes through.
     async fn proxy(server: u16) -> (u16, Arc<AtomicBool>) {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -232,23 +240,23 @@ mod tests {
         let options: MySqlConnectOptions = server.create_database("numbers").await.unwrap().parse().unwrap();
         let (port, killed) = proxy(options.get_port()).await;
         for (options, is_killed) in [(options.clone().port(port), false), (options, true)] {
-            let mark = MySql::mark(Uuid::new_v4(), std::sync::Arc::new(|| true));
+            let identity = MySql::identity(Uuid::new_v4(), std::sync::Arc::new(|| true));
             let mut connection = options.connect().await.unwrap();
-            MySql::identify(&mut connection, &mark).await.unwrap();
-            MySql::cancel(&options, &mark).await.unwrap();
-            assert_eq!(MySql::stop(&options, &mark, None).await.unwrap(), is_killed);
+            MySql::identify(&mut connection, &identity).await.unwrap();
+            MySql::cancel(&options, &identity).await.unwrap();
+            assert_eq!(MySql::stop(&options, &identity, None).await.unwrap(), is_killed);
             assert_eq!(connection.ping().await.is_err(), is_killed);
         }
         assert!(!killed.load(Ordering::SeqCst));
     }
 
-    async fn identified(options: &MySqlConnectOptions) -> (MySqlConnection, Mark) {
-        let mark = MySql::mark(Uuid::new_v4(), Arc::new(|| true));
+    async fn identified(options: &MySqlConnectOptions) -> (MySqlConnection, Identity) {
+        let identity = MySql::identity(Uuid::new_v4(), Arc::new(|| true));
         let mut connection = options.connect().await.unwrap();
-        // As on a server that is at work.
+        // Use up some short ids first, as a busy server would.
         raw_sql("DO BENCHMARK(100, UUID_SHORT())").execute(&mut connection).await.unwrap();
-        MySql::identify(&mut connection, &mark).await.unwrap();
-        (connection, mark)
+        MySql::identify(&mut connection, &identity).await.unwrap();
+        (connection, identity)
     }
 
     #[tokio::test]
@@ -258,8 +266,8 @@ mod tests {
         for _ in 0..10 {
             options.connect().await.unwrap().close().await.unwrap();
         }
-        let (_, mark) = identified(&options).await;
-        let number = mark.origin().as_ref().unwrap().connection;
+        let (_, identity) = identified(&options).await;
+        let number = identity.origin().as_ref().unwrap().connection;
         server.restart().await.unwrap();
         let mut stranger = loop {
             let mut next = options.connect().await.unwrap();
@@ -269,7 +277,7 @@ mod tests {
                 break next;
             }
         };
-        MySql::stop(&options, &mark, None).await.unwrap();
+        MySql::stop(&options, &identity, None).await.unwrap();
         stranger.ping().await.unwrap();
     }
 
@@ -282,9 +290,9 @@ mod tests {
             told.rsplit('\t').next().unwrap().parse::<u64>().unwrap() > 2
         };
         zklock_testkit::wait_until(Duration::from_mins(1), "an uptime of 3 s", is_old).await.unwrap();
-        let (mut connection, mark) = identified(&options).await;
-        mark.origin().as_mut().unwrap().short_id -= 1 << 24;
-        assert!(MySql::stop(&options, &mark, None).await.unwrap());
+        let (mut connection, identity) = identified(&options).await;
+        identity.origin().as_mut().unwrap().short_id -= 1 << 24;
+        assert!(MySql::stop(&options, &identity, None).await.unwrap());
         assert!(connection.ping().await.is_err());
     }
 }

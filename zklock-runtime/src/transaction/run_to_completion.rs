@@ -1,3 +1,5 @@
+//! Protects BEGIN and COMMIT from being cancelled halfway.
+
 use std::{
     future::Future,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -10,23 +12,25 @@ use tokio::{
     sync::oneshot::{self, Receiver, Sender, error::TryRecvError},
 };
 
-/// Work that must come to its end: whoever waits for what it replies polls it, and what is left of it when that one has
-/// its reply, or goes away before, runs in a task of its own.
+/// A future whose work runs to completion even if the future is dropped.
 ///
-/// Two hops between threads cheaper than a task from the start. Dropping it at any moment is safe: that is what it is for.
-pub(crate) struct Unbroken<T> {
-    /// `None` once it is done.
+/// The caller polls the work inline until the work sends its reply. When this future is dropped,
+/// any remaining work is spawned as a task. Compared with spawning at the start, that saves two
+/// thread switches.
+pub(crate) struct RunToCompletion<T> {
+    /// `None` once the work has finished or panicked.
     work: Option<Work>,
     reply: Receiver<T>,
-    /// The runtime that it runs on, whoever polls it.
+    /// The runtime that the work runs in, regardless of which thread polls this future.
     runtime: Handle,
 }
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-impl<T> Unbroken<T> {
-    /// `work` sees by the sender that nobody waits any more. It keeps the sender to itself: somebody else's reply is not
-    /// noticed before `work` goes on.
+impl<T> RunToCompletion<T> {
+    /// Creates the future. `work` sends its reply through the sender, which closes when the caller
+    /// is gone. It must not pass the sender to another task, because a reply from there would not
+    /// wake the caller while `work` is pending.
     pub(crate) fn new<F>(runtime: Handle, work: impl FnOnce(Sender<T>) -> F) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -36,13 +40,14 @@ impl<T> Unbroken<T> {
     }
 }
 
-/// `None` when the work comes to no reply: it panicked, or the runtime was shut down.
-impl<T> Future for Unbroken<T> {
+/// Resolves to `None` if the work sends no reply, because it panicked or the runtime was shut down.
+impl<T> Future for RunToCompletion<T> {
     type Output = Option<T>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
-        // Taken out, so that what panics is not polled again. As a task's, its panic is not its caller's.
+        // Take the work out, so that it is not polled again after a panic. As with a spawned task,
+        // the panic does not propagate to the caller.
         if let Some(mut work) = this.work.take() {
             let _runtime = this.runtime.enter();
             if let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
@@ -50,12 +55,13 @@ impl<T> Future for Unbroken<T> {
             }
         }
         if this.work.is_some() {
-            // What the work waits for wakes us too. Were the reply to do so, it would be from within our own poll, and have
-            // the whole task scheduled once more, mostly on another thread.
+            // The work has registered our waker, so only `try_recv` is needed. If the channel had
+            // the waker too, the reply would wake this task during its own poll and schedule it
+            // again, usually on another thread.
             match this.reply.try_recv() {
                 Ok(reply) => return Poll::Ready(Some(reply)),
                 Err(TryRecvError::Empty) => return Poll::Pending,
-                // Not to be polled after that: it would panic.
+                // Return now, because polling the receiver after `Closed` would panic.
                 Err(TryRecvError::Closed) => return Poll::Ready(None),
             }
         }
@@ -63,10 +69,11 @@ impl<T> Future for Unbroken<T> {
     }
 }
 
-impl<T> Drop for Unbroken<T> {
+impl<T> Drop for RunToCompletion<T> {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
-            // Before it runs on, so that it does not reply to nobody.
+            // Close the channel before the work continues, so that the work sees that the caller is
+            // gone.
             self.reply.close();
             drop(self.runtime.spawn(work));
         }
@@ -84,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    /// Replies in the middle of what it does, between two waits.
+    /// Work that waits for `before`, replies, waits for `after`, and then signals `done`.
     struct Steps {
         before: Notify,
         after: Notify,
@@ -106,12 +113,12 @@ mod tests {
             self.done.notify_one();
         }
 
-        fn start(&'static self) -> Unbroken<bool> {
-            Unbroken::new(Handle::current(), |reply| self.run(reply))
+        fn start(&'static self) -> RunToCompletion<bool> {
+            RunToCompletion::new(Handle::current(), |reply| self.run(reply))
         }
     }
 
-    fn is_pending<T>(future: &mut Unbroken<T>) -> bool {
+    fn is_pending<T>(future: &mut RunToCompletion<T>) -> bool {
         Pin::new(future).poll(&mut Context::from_waker(std::task::Waker::noop())).is_pending()
     }
 
@@ -142,7 +149,7 @@ mod tests {
     #[tokio::test]
     async fn it_sees_that_nobody_waits() {
         let (gone, notice) = oneshot::channel();
-        let mut work = Unbroken::<()>::new(Handle::current(), |mut reply| async move {
+        let mut work = RunToCompletion::<()>::new(Handle::current(), |mut reply| async move {
             reply.closed().await;
             let _ = gone.send(());
         });
@@ -151,7 +158,7 @@ mod tests {
         notice.await.unwrap();
     }
 
-    /// Counts how often it is woken.
+    /// A waker that counts its wake-ups.
     #[derive(Default)]
     struct Woken(AtomicUsize);
 
@@ -165,7 +172,7 @@ mod tests {
     async fn its_reply_does_not_wake_who_polls_it() {
         let answer = Arc::new(Notify::new());
         let answered = answer.clone();
-        let mut work = Unbroken::new(Handle::current(), |reply| async move {
+        let mut work = RunToCompletion::new(Handle::current(), |reply| async move {
             answered.notified().await;
             let _ = reply.send(());
         });
@@ -180,7 +187,7 @@ mod tests {
 
     #[tokio::test]
     async fn its_panic_is_not_its_callers() {
-        let work = Unbroken::<()>::new(Handle::current(), |reply| async move {
+        let work = RunToCompletion::<()>::new(Handle::current(), |reply| async move {
             let _reply = reply;
             panic!("a driver that panics")
         });
@@ -189,7 +196,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_will_get_no_reply_does_not_wait_for_the_rest() {
-        let work = Unbroken::<()>::new(Handle::current(), |reply| async move {
+        let work = RunToCompletion::<()>::new(Handle::current(), |reply| async move {
             drop(reply);
             NEVER.notified().await;
         });
@@ -199,15 +206,15 @@ mod tests {
     #[test]
     fn it_does_without_the_runtime_of_whoever_polls_it() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let mut work = Unbroken::<()>::new(runtime.handle().clone(), |reply| async move {
+        let mut work = RunToCompletion::<()>::new(runtime.handle().clone(), |reply| async move {
             tokio::spawn(NEVER.notified());
             NEVER.notified().await;
             drop(reply);
         });
         assert!(is_pending(&mut work));
         drop(work);
-        // Nor does it matter that the runtime is gone.
-        let mut work = Unbroken::<()>::new(runtime.handle().clone(), |reply| async move {
+        // Dropping the future must also be safe after the runtime has shut down.
+        let mut work = RunToCompletion::<()>::new(runtime.handle().clone(), |reply| async move {
             NEVER.notified().await;
             drop(reply);
         });

@@ -1,47 +1,47 @@
-//! Finds what JSON does not tell apart: `Some` of what is written as `null` would come back as `None`, and a number that is
-//! none is written as `null` too.
+//! Rejects values that would change in a JSON round trip. `Some(())` and `Some(None)` are written
+//! as `null` and would come back as `None`. NaN and infinite floats are written as `null` too.
 
 use std::fmt::{self, Display};
 
 use serde::ser::{self, Serialize, Serializer};
 
-/// Why an answer cannot be kept.
+/// The reason why a result cannot be stored.
 #[derive(Debug)]
-pub(crate) struct Unkept(pub(crate) String);
+pub(crate) struct NotStorable(pub(crate) String);
 
-impl Display for Unkept {
+impl Display for NotStorable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Unkept {}
+impl std::error::Error for NotStorable {}
 
-impl ser::Error for Unkept {
+impl ser::Error for NotStorable {
     fn custom<T: Display>(message: T) -> Self {
         Self(message.to_string())
     }
 }
 
-impl From<serde_json::Error> for Unkept {
+impl From<serde_json::Error> for NotStorable {
     fn from(error: serde_json::Error) -> Self {
         Self(error.to_string())
     }
 }
 
-pub(super) fn look(value: &(impl Serialize + ?Sized)) -> Result<(), Unkept> {
-    value.serialize(Look).map(drop)
+pub(super) fn check(value: &(impl Serialize + ?Sized)) -> Result<(), NotStorable> {
+    value.serialize(NullCheck).map(drop)
 }
 
-/// Writes nothing; its answers say whether a value is written as `null`.
-struct Look;
+/// A serializer that produces no output. It returns whether JSON would write the value as `null`.
+struct NullCheck;
 
-const NULL: Result<bool, Unkept> = Ok(true);
-const OTHER: Result<bool, Unkept> = Ok(false);
+const NULL: Result<bool, NotStorable> = Ok(true);
+const OTHER: Result<bool, NotStorable> = Ok(false);
 
 macro_rules! plain {
     ($($method:ident: $value:ty),*) => {
-        $(fn $method(self, _: $value) -> Result<bool, Unkept> {
+        $(fn $method(self, _: $value) -> Result<bool, NotStorable> {
             OTHER
         })*
     };
@@ -51,15 +51,15 @@ macro_rules! parts {
     ($($method:ident($($argument:ty),*): $kind:ident),*) => {
         $(type $kind = Self;
 
-        fn $method(self, $(_: $argument),*) -> Result<Self, Unkept> {
+        fn $method(self, $(_: $argument),*) -> Result<Self, NotStorable> {
             Ok(self)
         })*
     };
 }
 
-impl Serializer for Look {
+impl Serializer for NullCheck {
     type Ok = bool;
-    type Error = Unkept;
+    type Error = NotStorable;
 
     plain!(
         serialize_bool: bool, serialize_char: char, serialize_str: &str, serialize_bytes: &[u8],
@@ -77,36 +77,38 @@ impl Serializer for Look {
         serialize_struct_variant(&'static str, u32, &'static str, usize): SerializeStructVariant
     );
 
-    fn serialize_f32(self, value: f32) -> Result<bool, Unkept> {
+    fn serialize_f32(self, value: f32) -> Result<bool, NotStorable> {
         self.serialize_f64(value.into())
     }
 
-    fn serialize_f64(self, value: f64) -> Result<bool, Unkept> {
-        if value.is_finite() { OTHER } else { Err(Unkept(format!("{value} cannot be written as JSON"))) }
+    fn serialize_f64(self, value: f64) -> Result<bool, NotStorable> {
+        if value.is_finite() { OTHER } else { Err(NotStorable(format!("{value} cannot be written as JSON"))) }
     }
 
-    fn serialize_none(self) -> Result<bool, Unkept> {
+    fn serialize_none(self) -> Result<bool, NotStorable> {
         NULL
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<bool, Unkept> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<bool, NotStorable> {
         if value.serialize(self)? {
-            return Err(Unkept(
-                "`Some` of nothing, such as `Some(())`, would come back as `None`".to_owned(),
+            return Err(NotStorable(
+                "`Some` of a value that JSON writes as `null`, such as `Some(())`, would come back as \
+                 `None`"
+                    .to_owned(),
             ));
         }
         OTHER
     }
 
-    fn serialize_unit(self) -> Result<bool, Unkept> {
+    fn serialize_unit(self) -> Result<bool, NotStorable> {
         NULL
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Result<bool, Unkept> {
+    fn serialize_unit_struct(self, _: &'static str) -> Result<bool, NotStorable> {
         NULL
     }
 
-    fn serialize_unit_variant(self, _: &'static str, _: u32, _: &'static str) -> Result<bool, Unkept> {
+    fn serialize_unit_variant(self, _: &'static str, _: u32, _: &'static str) -> Result<bool, NotStorable> {
         OTHER
     }
 
@@ -114,7 +116,7 @@ impl Serializer for Look {
         self,
         _: &'static str,
         value: &T,
-    ) -> Result<bool, Unkept> {
+    ) -> Result<bool, NotStorable> {
         value.serialize(self)
     }
 
@@ -124,7 +126,7 @@ impl Serializer for Look {
         _: u32,
         _: &'static str,
         value: &T,
-    ) -> Result<bool, Unkept> {
+    ) -> Result<bool, NotStorable> {
         value.serialize(self)?;
         OTHER
     }
@@ -132,15 +134,15 @@ impl Serializer for Look {
 
 macro_rules! each {
     ($($kind:ident::$method:ident($($key:ty)?)),*) => {
-        $(impl ser::$kind for Look {
+        $(impl ser::$kind for NullCheck {
             type Ok = bool;
-            type Error = Unkept;
+            type Error = NotStorable;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> Result<(), Unkept> {
-                look(value)
+            fn $method<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> Result<(), NotStorable> {
+                check(value)
             }
 
-            fn end(self) -> Result<bool, Unkept> {
+            fn end(self) -> Result<bool, NotStorable> {
                 OTHER
             }
         })*
@@ -156,19 +158,19 @@ each!(
     SerializeStructVariant::serialize_field(&'static str)
 );
 
-impl ser::SerializeMap for Look {
+impl ser::SerializeMap for NullCheck {
     type Ok = bool;
-    type Error = Unkept;
+    type Error = NotStorable;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, _: &T) -> Result<(), Unkept> {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, _: &T) -> Result<(), NotStorable> {
         Ok(())
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Unkept> {
-        look(value)
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), NotStorable> {
+        check(value)
     }
 
-    fn end(self) -> Result<bool, Unkept> {
+    fn end(self) -> Result<bool, NotStorable> {
         OTHER
     }
 }

@@ -1,7 +1,8 @@
-//! Takes turns at a database that has one writer at a time.
+//! A FIFO queue for the write transactions of each SQLite pool.
 //!
-//! SQLite lets those who wait for its write lock sleep and try again, so the lock lies idle and some never get it. The transactions
-//! of one pool queue here instead. Nothing depends on it but speed and order: the database's own lock still decides.
+//! SQLite's waiters sleep and retry, so its write lock is often idle and some waiters starve.
+//! Transactions of one pool wait here instead. The queue only improves speed and fairness; SQLite's
+//! own lock still provides the exclusion.
 
 use std::{
     collections::HashMap,
@@ -11,19 +12,21 @@ use std::{
 
 use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
 
-/// After this time the database is asked anyway, which applies its own limits.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// After this time a transaction skips the queue and waits in SQLite, which applies its own
+/// timeout.
+const MAX_WAIT: Duration = Duration::from_millis(250);
 
-/// The queue of each pool, by its id.
+/// The writer queue of each pool, keyed by pool id.
 #[derive(Debug, Default)]
-pub(super) struct Writers(Mutex<HashMap<usize, Weak<Queue<()>>>>);
+pub(super) struct WriterQueues(Mutex<HashMap<usize, Weak<Queue<()>>>>);
 
 pub(super) type Turn = OwnedMutexGuard<()>;
 
-impl Writers {
-    /// Cancel-safe.
+impl WriterQueues {
+    /// Waits for this transaction's turn, or returns `None` after `MAX_WAIT`. This method is
+    /// cancel-safe.
     pub(super) async fn turn(&self, pool: usize) -> Option<Turn> {
-        tokio::time::timeout(PATIENCE, self.queue(pool).lock_owned()).await.ok()
+        tokio::time::timeout(MAX_WAIT, self.queue(pool).lock_owned()).await.ok()
     }
 
     fn queue(&self, pool: usize) -> Arc<Queue<()>> {
@@ -43,7 +46,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_turn_holds_up_its_own_pool_only_and_not_for_ever() {
-        let writers = Writers::default();
+        let writers = WriterQueues::default();
         let first = writers.turn(1).await.unwrap();
         assert!(writers.turn(2).await.is_some());
         assert!(writers.turn(1).await.is_none());

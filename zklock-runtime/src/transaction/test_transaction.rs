@@ -1,4 +1,5 @@
-//! A transaction that a test lends to the functions that it calls.
+//! A transaction that a test shares with the functions it calls, so that their writes can be rolled
+//! back.
 
 use std::{
     fmt,
@@ -15,10 +16,12 @@ use crate::{
     hold::{Attached, Hold, Stop, Unstoppable},
 };
 
-/// A transaction that a test shares with the transactional functions that it calls. Dropping it rolls back all that they wrote.
+/// A transaction that a test shares with the transactional functions it calls. Dropping it rolls
+/// back everything they wrote.
 ///
-/// Give it to [`LocksBuilder::test_transaction`](crate::LocksBuilder::test_transaction). Each call on its database then runs in
-/// a savepoint of it, one call at a time. `docs/testing.md` in the repository lists what differs from production.
+/// Pass it to [`LocksBuilder::test_transaction`](crate::LocksBuilder::test_transaction). Each call
+/// on that database then runs in a savepoint of this transaction, one call at a time.
+/// `docs/testing.md` in the repository lists the differences from production.
 ///
 /// ```no_run
 /// # use zklock_runtime as zklock;
@@ -37,12 +40,13 @@ pub struct TestTransaction<DB: Database> {
 }
 
 impl<DB: Database> TestTransaction<DB> {
-    /// Begins on a connection of `pool`, and keeps that connection until it is dropped. Cancel-safe where `pool.begin()` is.
+    /// Begins a transaction on a connection from `pool`, and keeps the connection until this value
+    /// is dropped. This method is as cancel-safe as `pool.begin()`.
     ///
-    /// On MariaDB and MySQL it first creates `zklock_once`, if that is missing and may be created: DDL would commit the
-    /// transaction there.
+    /// On MariaDB and MySQL it first creates the `zklock_once` table if that is missing and the
+    /// user may create it, because DDL inside the transaction would commit it.
     pub async fn begin(pool: &Pool<DB>) -> sqlx::Result<Self> {
-        if !DB::CREATES_WITHIN
+        if !DB::TRANSACTIONAL_DDL
             && let Err(error) =
                 DB::create_once_table(&mut *pool.acquire().await?, super::tables::ONCE_TABLE).await
             && !DB::is_forbidden(&error)
@@ -52,14 +56,14 @@ impl<DB: Database> TestTransaction<DB> {
         Ok(Self { pool: pool.clone(), transaction: Arc::new(Mutex::new(pool.begin().await?)) })
     }
 
-    /// The connection, for the test's own queries. Waits while a call uses it; calls wait until the returned value is dropped.
-    /// Cancel-safe.
+    /// Returns the connection for the test's own queries. This waits while a call is using the
+    /// connection, and calls wait until the returned guard is dropped. This method is cancel-safe.
     pub async fn connection(&self) -> impl DerefMut<Target = DB::Connection> {
         MutexGuard::map(self.transaction.lock().await, |transaction| &mut **transaction)
     }
 
-    pub(crate) fn lend(&self) -> Lent<DB> {
-        Lent { pool: self.pool.clone(), transaction: Arc::downgrade(&self.transaction) }
+    pub(crate) fn lend(&self) -> WeakTestTransaction<DB> {
+        WeakTestTransaction { pool: self.pool.clone(), transaction: Arc::downgrade(&self.transaction) }
     }
 }
 
@@ -69,20 +73,21 @@ impl<DB: Database> fmt::Debug for TestTransaction<DB> {
     }
 }
 
-/// What a `Locks` keeps of a [`TestTransaction`]. It does not keep the transaction open.
-pub(crate) struct Lent<DB: Database> {
+/// The weak reference that a `Locks` keeps to a [`TestTransaction`]. It does not keep the
+/// transaction open.
+pub(crate) struct WeakTestTransaction<DB: Database> {
     pub(super) pool: Pool<DB>,
     transaction: Weak<Mutex<Transaction<'static, DB>>>,
 }
 
-impl<DB: Database> Lent<DB> {
-    /// Whether `pool` leads to the database of the transaction.
+impl<DB: Database> WeakTestTransaction<DB> {
+    /// Returns whether `pool` connects to the same database as the test transaction.
     pub(crate) fn replaces(&self, pool: &Pool<DB>) -> bool {
         let (own, other) = (self.pool.connect_options(), pool.connect_options());
-        Arc::ptr_eq(&own, &other) || DB::is_same_place(&own, &other)
+        Arc::ptr_eq(&own, &other) || DB::is_same_address(&own, &other)
     }
 
-    /// Waits for the connection, as long as the lock is held.
+    /// Waits for exclusive use of the test's connection. Fails if `hold` ends first.
     pub(crate) async fn borrow<'a>(&self, hold: &Arc<Hold>) -> Result<Outer<'a, DB>, Error> {
         let transaction = self.transaction.upgrade().ok_or_else(|| Error::Config {
             reason: "the `TestTransaction` of this `Locks` was dropped; keep it until the test ends"
@@ -92,7 +97,7 @@ impl<DB: Database> Lent<DB> {
             biased;
             transaction = transaction.lock_owned() => {
                 let attached = hold.attach(&(Arc::new(Unstoppable) as Arc<dyn Stop>));
-                Ok(Outer::Lent { transaction, _attached: attached })
+                Ok(Outer::Test { transaction, _attached: attached })
             }
             reason = session::over(hold) => Err(match reason {
                 LostReason::Overrun => failed(hold, IN_USE),
@@ -102,17 +107,17 @@ impl<DB: Database> Lent<DB> {
     }
 }
 
-const IN_USE: &str = "the `TestTransaction` was in use for the whole `timeout`; drop what its `connection()` returned before \
-                      the call";
+const IN_USE: &str = "the `TestTransaction` was in use for the whole `timeout`; drop the guard that its \
+                      `connection()` returned before making the call";
 
-/// The connection of a transaction that a call joins.
+/// The connection of the transaction that a call joins.
 pub(crate) enum Outer<'a, DB: Database> {
-    /// An argument of the call.
+    /// A connection that the caller passed as an argument.
     Given(&'a mut DB::Connection),
-    /// A test's, in place of a transaction of the call's own.
-    Lent {
+    /// The connection of a `TestTransaction`, used instead of beginning a new transaction.
+    Test {
         transaction: OwnedMutexGuard<Transaction<'static, DB>>,
-        /// Keeps the locks of the calls that join this one, as a transaction of its own would.
+        /// Keeps the locks of inner calls that join this one, as a real transaction would.
         _attached: Attached,
     },
 }
@@ -123,7 +128,7 @@ impl<DB: Database> Deref for Outer<'_, DB> {
     fn deref(&self) -> &Self::Target {
         match self {
             Self::Given(connection) => connection,
-            Self::Lent { transaction, .. } => transaction,
+            Self::Test { transaction, .. } => transaction,
         }
     }
 }
@@ -132,7 +137,7 @@ impl<DB: Database> DerefMut for Outer<'_, DB> {
     fn deref_mut(&mut self) -> &mut Self::Target {
         match self {
             Self::Given(connection) => connection,
-            Self::Lent { transaction, .. } => transaction,
+            Self::Test { transaction, .. } => transaction,
         }
     }
 }

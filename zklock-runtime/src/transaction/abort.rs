@@ -1,3 +1,5 @@
+//! Aborts a transaction from a second connection when its owner cannot end it.
+
 use std::{
     future::Future,
     pin::Pin,
@@ -10,7 +12,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::{
-    database::{Database, Options, Reads},
+    database::{Database, Options, ReadCounters},
     fence::Row,
 };
 use crate::{
@@ -20,48 +22,52 @@ use crate::{
     path::LockPath,
 };
 
-/// How long one try to end a transaction from outside may take.
-const STOP: Duration = Duration::from_secs(5);
-/// The same for a statement.
-const CANCEL: Duration = Duration::from_millis(500);
+/// The time limit for one attempt to abort a transaction from another connection.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit for cancelling a statement from another connection.
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What is known of a transaction to those who do not own its connection.
+/// The state of a transaction that is shared with code that does not own its connection, such as
+/// the reaper and nested calls.
 pub(crate) struct Running<DB: Database> {
     path: LockPath,
     background: Arc<Background>,
     pool: Pool<DB>,
-    pub(crate) mark: DB::Mark,
-    /// `None` without a fence.
+    pub(crate) identity: DB::Identity,
+    /// The fence row of the call's first path, or `None` if the transaction is unfenced.
     pub(crate) row: Option<Row>,
-    /// The rows of the further paths that its call has locked.
+    /// The fence rows of the remaining paths, if the call locks several.
     others: Vec<Row>,
-    /// From where on it must not have read: a call that was handed it got a lock that is newer than its snapshot.
-    pub(crate) behind: OnceLock<Reads>,
+    /// Set when an inner call that was given this connection acquired a lock newer than the
+    /// transaction's snapshot. The transaction must not read from the snapshot after that, which
+    /// these counters detect.
+    pub(crate) stale_since: OnceLock<ReadCounters>,
     end: Mutex<End>,
     ended: Notify,
 }
 
 #[derive(Default)]
 struct End {
-    /// It is over for certain.
+    /// The transaction has certainly ended.
     reached: bool,
-    /// Somebody ends it from outside: its connection may be cut at any time from now on, even when the transaction
-    /// comes to its end by itself first, so nobody else may get it.
+    /// An abort or cancellation has started. It can hit the connection at any later time, even
+    /// after the transaction has ended normally, so the connection must not return to the pool.
     forced: bool,
 }
 
 impl<DB: Database> Running<DB> {
-    /// `fence`: the name of the fence table, if there is to be a fence. `marked`: id and mark of a transaction that has begun.
+    /// Creates the shared state. `fence` is the name of the fence table, or `None` for an unfenced
+    /// transaction. `identified` has the id and identity of a transaction that has already begun.
     pub(crate) fn new(
         pool: &Pool<DB>,
         hold: &Arc<Hold>,
         background: &Arc<Background>,
         fence: Option<Arc<str>>,
-        marked: Option<(Uuid, DB::Mark)>,
+        identified: Option<(Uuid, DB::Identity)>,
     ) -> Arc<Self> {
-        let (writer, mark) = marked.unwrap_or_else(|| {
+        let (writer, identity) = identified.unwrap_or_else(|| {
             let (writer, hold) = (Uuid::new_v4(), hold.clone());
-            (writer, DB::mark(writer, Arc::new(move || hold.loss().is_none())))
+            (writer, DB::identity(writer, Arc::new(move || hold.loss().is_none())))
         });
         let mut rows = fence
             .into_iter()
@@ -70,16 +76,16 @@ impl<DB: Database> Running<DB> {
             path: hold.path().clone(),
             background: background.clone(),
             pool: pool.clone(),
-            mark,
+            identity,
             row: rows.next(),
             others: rows.collect(),
-            behind: OnceLock::new(),
+            stale_since: OnceLock::new(),
             end: Mutex::default(),
             ended: Notify::new(),
         })
     }
 
-    /// The rows of all paths, in the order of the holds that its call has on them.
+    /// Returns the fence rows of all locked paths, in the same order as `Hold::parts`.
     pub(crate) fn rows(&self) -> impl Iterator<Item = &Row> {
         self.row.iter().chain(&self.others)
     }
@@ -88,8 +94,9 @@ impl<DB: Database> Running<DB> {
         &self.pool
     }
 
-    /// How to connect past the pool, which may be exhausted by what is to be stopped. As of now: a password may have changed since
-    /// the transaction began.
+    /// Returns the options for connecting outside the pool, which may be exhausted by the very
+    /// transactions that need aborting. They are read each time, because the password may have
+    /// changed since BEGIN.
     pub(crate) fn options(&self) -> Arc<Options<DB>> {
         self.pool.connect_options()
     }
@@ -98,7 +105,8 @@ impl<DB: Database> Running<DB> {
         &self.background
     }
 
-    /// The transaction is over for certain. Whether its connection can be given to somebody else.
+    /// Records that the transaction has certainly ended. Returns whether its connection may be
+    /// reused.
     pub(crate) fn end(&self) -> bool {
         let forced = {
             let mut end = self.lock();
@@ -113,7 +121,8 @@ impl<DB: Database> Running<DB> {
         loop {
             let ended = self.ended.notified();
             tokio::pin!(ended);
-            // Registered before the look, else an end in between would be missed.
+            // Register for the notification before checking the flag, so that a notification in
+            // between is not missed.
             ended.as_mut().enable();
             if self.lock().reached {
                 return;
@@ -122,7 +131,8 @@ impl<DB: Database> Running<DB> {
         }
     }
 
-    /// Ends the statement that runs in it, on the engine's thread. Nobody else may get its connection afterwards.
+    /// Cancels the transaction's running statement, from zklock's background thread. The connection
+    /// is not reused afterwards.
     pub(crate) async fn cancel(self: &Arc<Self>) {
         {
             let mut end = self.lock();
@@ -134,35 +144,37 @@ impl<DB: Database> Running<DB> {
         let running = self.clone();
         let task = self.background.handle().spawn(async move {
             let options = running.options();
-            let cancel = DB::cancel(&options, &running.mark);
-            // Whether it has had an effect is seen on the connection.
-            drop(tokio::time::timeout(CANCEL, cancel).await);
+            let cancel = DB::cancel(&options, &running.identity);
+            // Ignore the result. The caller sees on the transaction's own connection whether the
+            // statement has stopped.
+            drop(tokio::time::timeout(CANCEL_TIMEOUT, cancel).await);
         });
         let _ = task.await;
     }
 
-    /// Whether it is in the database that `options` lead to.
-    pub(crate) fn is_in_the_place_of(&self, options: &Options<DB>) -> bool {
+    /// Returns whether `options` connect to the database in which this transaction runs.
+    pub(crate) fn has_address(&self, options: &Options<DB>) -> bool {
         let own = self.options();
-        std::ptr::eq(&raw const *own, options) || DB::is_same_place(&own, options)
+        std::ptr::eq(&raw const *own, options) || DB::is_same_address(&own, options)
     }
 
-    /// Ends the transaction from outside, on the engine's thread; the future only waits for it.
+    /// Aborts the transaction from another connection. The abort starts immediately on zklock's
+    /// background thread, and the returned future only waits for its result.
     pub(crate) fn stop(self: &Arc<Self>) -> impl Future<Output = Result<(), Error>> + Send + use<DB> {
         let task = {
             let mut end = self.lock();
             end.forced = !end.reached;
             end.forced.then(|| {
-                DB::interrupt(&self.mark);
+                DB::interrupt(&self.identity);
                 let running = self.clone();
                 self.background.handle().spawn(async move {
                     let options = running.options();
-                    let stop = DB::stop(&options, &running.mark, running.row.as_ref());
-                    match tokio::time::timeout(STOP, stop).await {
+                    let stop = DB::stop(&options, &running.identity, running.row.as_ref());
+                    match tokio::time::timeout(STOP_TIMEOUT, stop).await {
                         Ok(Ok(true)) => Ok(()),
                         Ok(Ok(false)) => Err(Cause::new("the transaction was not found on the server")),
                         Ok(Err(error)) => Err(Cause::new(error)),
-                        Err(_) => Err(Cause::new("the transaction could not be ended in time")),
+                        Err(_) => Err(Cause::new("timed out while aborting the transaction")),
                     }
                 })
             })
@@ -172,11 +184,11 @@ impl<DB: Database> Running<DB> {
             let Some(task) = task else { return Ok(()) };
             let outcome = tokio::select! {
                 outcome = task => outcome.unwrap_or_else(|error| Err(Cause::new(error))),
-                // Its owner was quicker.
+                // The transaction's owner ended it before the abort finished.
                 () = running.ended() => Ok(()),
             };
             outcome.map_err(|source| {
-                tracing::warn!(target: "zklock", path = %running.path, %source, "a transaction could not be ended from outside");
+                tracing::warn!(target: "zklock", path = %running.path, %source, "a transaction could not be ended from outside its own connection");
                 Error::Database { path: running.path.clone(), source }
             })
         }
@@ -187,7 +199,7 @@ impl<DB: Database> Running<DB> {
     }
 }
 
-/// What a hold gets to stop a transaction with.
+/// The handle through which a hold aborts its transaction.
 pub(crate) struct Stopper<DB: Database>(pub(crate) Arc<Running<DB>>);
 
 impl<DB: Database> Stop for Stopper<DB> {

@@ -1,4 +1,4 @@
-//! Links that fail under BEGIN, the fence and COMMIT.
+//! Tests for connections that fail during BEGIN, the fence update or COMMIT.
 
 use std::time::{Duration, Instant};
 
@@ -41,12 +41,13 @@ on_each_server!(
     no_commit_after_the_deadline_of_what_has_joined,
 );
 
-/// The pool's connections and those that stop and look go by way of the proxy; what is looked at from outside does not.
+/// Returns two labs on one database. All of the first lab's connections go through the returned
+/// proxy. The second lab connects directly, for inspecting the results.
 async fn behind<DB: Bench>() -> (Lab<DB>, Lab<DB>, Proxy) {
     let direct = Lab::<DB>::new().await;
     let proxy = Proxy::start(direct.options.to_url_lossy().as_str()).await.unwrap();
     let lab = Lab::on(DB::by_way_of(&direct.options, proxy.addr().port()));
-    // Connected, and the fence row there: what follows is about what comes after.
+    // Connect and create the fence row now, so that the faults hit only the transaction under test.
     let (hold, _) = lab.hold("/a");
     lab.begin(&hold).await.unwrap().commit().await.unwrap();
     (lab, direct, proxy)
@@ -129,7 +130,7 @@ async fn a_commit_that_hangs_before_the_server_is_bounded<DB: Bench>() {
     assert!(direct.ids().await.is_empty());
 }
 
-/// As on the nodes of a cluster: what is committed on one may not have arrived on the other.
+/// Simulates two nodes of a cluster, where a commit on one node may not have reached the other yet.
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn what_another_server_does_not_show_may_still_commit() {
@@ -147,14 +148,15 @@ async fn what_another_server_does_not_show_may_still_commit() {
     let tx = lab.begin(&hold).await.unwrap();
     let Inner::Own(Some(session)) = &tx.0 else { panic!("{tx:?}") };
     let running = session.running().clone();
-    let verdict = Db::resolve(&beside.options, &running.mark, running.row.as_ref().unwrap());
+    let verdict = Db::resolve(&beside.options, &running.identity, running.row.as_ref().unwrap());
     assert_eq!(soon(verdict).await.unwrap(), None);
-    let stopped = Db::stop(&beside.options, &running.mark, running.row.as_ref());
+    let stopped = Db::stop(&beside.options, &running.identity, running.row.as_ref());
     assert!(!soon(stopped).await.unwrap(), "it is taken for ended");
     soon(tx.commit()).await.unwrap();
 }
 
-/// The primary has it and would lose it with the next change of primaries: that is not known to be committed.
+/// A commit that only the primary has would be lost in a failover, so it must not be reported as
+/// committed.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_commit_that_no_standby_has_is_unknown() {
@@ -175,7 +177,8 @@ async fn a_commit_that_no_standby_has_is_unknown() {
     assert!(matches!(error, Error::CommitUnknown { .. }), "{error}");
 }
 
-/// What is left to do once it is undone, or has joined, is waited for by nobody for long.
+/// If the reply to the cleanup after a savepoint's rollback or release is lost, the call must not
+/// wait for it indefinitely.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_joined_transaction_does_not_hang_on_a_savepoint() {
@@ -203,7 +206,8 @@ async fn a_joined_transaction_does_not_hang_on_a_savepoint() {
     assert!(direct.ids().await.is_empty());
 }
 
-/// A pooler that has lost the server says so by an error like any other, which is no refusal.
+/// A pooler reports a lost server as an ordinary error. Such an error does not prove that COMMIT
+/// failed.
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn what_a_pooler_says_of_its_link_is_no_refusal() {
@@ -211,17 +215,17 @@ async fn what_a_pooler_says_of_its_link_is_no_refusal() {
     let lab = Lab::<Db>::new().await;
     let mut connection = lab.beside.acquire().await.unwrap();
     for (text, is_refusal) in [
-        // A constraint, a conflict, a limit in time.
+        // A constraint violation, a serialization failure and a statement timeout.
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = '23505'; END $$", true),
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = '40001'; END $$", true),
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = '57014'; END $$", true),
-        // Odyssey, PgBouncer, PgCat, Pgpool.
+        // The codes that the poolers Odyssey, PgBouncer, PgCat and Pgpool report for a lost server.
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = '08006'; END $$", false),
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = '08P01'; END $$", false),
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = '58000'; END $$", false),
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = 'XX000'; END $$", false),
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = '57P01'; END $$", false),
-        // "Statement completion unknown."
+        // `40003` means "statement completion unknown".
         ("DO $$ BEGIN RAISE EXCEPTION USING ERRCODE = '40003'; END $$", false),
     ] {
         let error = Db::run(&mut connection, text).await.unwrap_err();
@@ -229,7 +233,8 @@ async fn what_a_pooler_says_of_its_link_is_no_refusal() {
     }
 }
 
-/// Connections of the pool find the fence table elsewhere than fresh ones do: what those do not find tells nothing.
+/// The pool's connections use another fence table than a fresh connection finds. A row that the
+/// fresh connection cannot find must not be taken as proof of a rollback.
 async fn what_is_not_found_may_still_commit<DB: Bench>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
@@ -247,7 +252,7 @@ async fn what_is_not_found_may_still_commit<DB: Bench>() {
         let Inner::Own(Some(session)) = &tx.0 else { panic!("{tx:?}") };
         let running = session.running();
         let options = running.options();
-        let verdict = DB::resolve(&options, &running.mark, running.row.as_ref().unwrap());
+        let verdict = DB::resolve(&options, &running.identity, running.row.as_ref().unwrap());
         assert_eq!(soon(verdict).await.unwrap(), None);
     }
     soon(tx.commit()).await.unwrap();
@@ -277,7 +282,7 @@ async fn a_newer_grant_hides_the_trace<DB: Bench>() {
     let rule = proxy.hold_reply("COMMIT", 1);
     let commit = tokio::spawn(tx.commit());
     rule.fired().await.unwrap();
-    // Committed, and not answered yet.
+    // The transaction has committed, but its reply has not arrived yet.
     for _ in 0..3 {
         drop(direct.hold("/a"));
     }
@@ -318,7 +323,8 @@ async fn a_second_transaction_of_one_grant_hides_the_trace<DB: Bench>() {
     assert_eq!(direct.ids().await, [1]);
 }
 
-/// Undone as a whole where nothing but the body can have ended it before; else something may have followed.
+/// On PostgreSQL only the body can end a transaction early, so the error can say that everything
+/// was rolled back. On MySQL, some writes may have been autocommitted.
 async fn an_answer_lost_before_commit_is_told<DB: Bench>() {
     let (lab, direct, proxy) = behind::<DB>().await;
     let (hold, mut released) = lab.hold("/a");
@@ -336,7 +342,8 @@ async fn an_answer_lost_before_commit_is_told<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-/// The fence row shows the transaction as committed: that was not us.
+/// The fence row shows a commit, but it was the body's own COMMIT and must not be reported as
+/// success.
 async fn an_answer_lost_after_the_body_has_committed_by_itself_is_told<DB: Bench>() {
     for then_begins in [false, true] {
         for arrives in [true, false] {
@@ -349,7 +356,7 @@ async fn an_answer_lost_after_the_body_has_committed_by_itself_is_told<DB: Bench
                 DB::run(connection(&mut tx), "BEGIN").await.unwrap();
             }
             DB::insert(connection(&mut tx), 2).await.unwrap();
-            // The last that is sent, whatever else is in that message.
+            // This is the last statement sent before COMMIT, whatever else its message contains.
             let check = "RELEASE SAVEPOINT zklock_guard";
             let lost = if arrives { proxy.swallow_reply(check, 1) } else { proxy.drop_request(check, 1) };
             let error = soon(tx.commit()).await.unwrap_err();
@@ -363,7 +370,8 @@ async fn an_answer_lost_after_the_body_has_committed_by_itself_is_told<DB: Bench
     }
 }
 
-/// On PostgreSQL the driver rolls back the whole then, and what follows commits by itself.
+/// If a nested BEGIN is cancelled on PostgreSQL, sqlx rolls back the whole transaction, and later
+/// statements are autocommitted.
 async fn an_answer_lost_after_a_begin_cut_off_inside_is_told<DB: Bench>() {
     let (lab, direct, proxy) = behind::<DB>().await;
     let (hold, mut released) = lab.hold("/a");
@@ -437,7 +445,8 @@ async fn a_link_that_falls_silent_in_the_body<DB: Bench>() {
     assert!(matches!(error, Error::Overrun { .. }), "{error}");
     assert!(asked.elapsed() < Duration::from_secs(9), "{:?}", asked.elapsed());
     hold.release();
-    // The database's own limits are those of the lock: it ends the transaction though nobody can reach it.
+    // The database's timeouts match the lock's, so it ends the transaction even though zklock
+    // cannot reach it.
     until(|| direct.is_free()).await;
     assert!(hold.held_for() < Duration::from_secs(15), "{:?}", hold.held_for());
     proxy.heal().unwrap();
@@ -480,7 +489,8 @@ async fn a_link_that_falls_silent_under_a_joined_transaction<DB: Bench>() {
     }
 }
 
-/// It passes while the savepoint is released: the caller waits, or its process is stopped.
+/// A joined call's deadline passes while the guard savepoint is being released, because the reply
+/// is slow or the process is paused.
 async fn no_commit_after_the_deadline_of_what_has_joined<DB: Bench>() {
     for (spec, stopped) in [(FENCED, false), (UNFENCED, false), (UNFENCED, true)] {
         let (lab, direct, proxy) = behind::<DB>().await;
@@ -498,7 +508,8 @@ async fn no_commit_after_the_deadline_of_what_has_joined<DB: Bench>() {
         let commit = tokio::spawn(outer.commit());
         release.fired().await.unwrap();
         if stopped {
-            // The answer is there, and so is the end of the limit, when it goes on.
+            // Block the thread, so that both the reply and the deadline are due when the task
+            // resumes.
             release.release();
             std::thread::sleep(hold.deadline().remaining() + Duration::from_millis(100));
         }

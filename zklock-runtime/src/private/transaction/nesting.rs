@@ -1,0 +1,66 @@
+//! Refuses transactions that cannot safely run inside the transaction of an outer call.
+
+use sqlx::Pool;
+
+use crate::{
+    error::Error,
+    private::Call,
+    transaction::{self, Database, Running, Tx, TxSpec},
+};
+
+/// Refuses a second transaction on the same database within one call chain, unless `requires_new`
+/// allows it. The second transaction would not see the first one's writes, and could deadlock with
+/// it.
+pub(super) fn check_nesting<DB: Database>(call: &Call, spec: TxSpec, pool: &Pool<DB>) -> Result<(), Error> {
+    let hold = call.guard.hold();
+    let options = pool.connect_options();
+    let refused = call.frame.find_transaction(|outer, open| {
+        let around = open.running.downcast_ref::<Running<DB>>()?;
+        if !around.has_address(&options) {
+            return None;
+        }
+        let reason = if !spec.requires_new {
+            UNSEEN
+        } else if DB::ONE_WRITER {
+            "SQLite allows one writer at a time, so the new transaction would wait for the outer one"
+        } else if outer.shares_path_with(hold) && !spec.unfenced {
+            "both lock the same path, so the new transaction would wait for the fence row that the outer \
+             one has locked"
+        } else {
+            return None;
+        };
+        Some(Error::NestedTransaction { path: hold.path().clone(), outer: open.function, reason })
+    });
+    refused.map_or(Ok(()), Err)
+}
+
+pub(super) const UNSEEN: &str = "the new transaction would not see the outer one's writes (if that is intended, write \
+     `transactional(requires_new)`)";
+
+/// Repeats the check of `check_nesting` after BEGIN, using what the server reported about itself.
+/// This catches one database that is reached through different addresses.
+pub(super) fn nesting_error<DB: Database>(call: &Call, spec: TxSpec, tx: &Tx<'_, DB>) -> Option<Error> {
+    let running = tx.running().filter(|_| !spec.requires_new)?;
+    call.frame.find_transaction(|_, open| {
+        let around = open.running.downcast_ref::<Running<DB>>()?;
+        DB::is_same_database(&around.identity, &running.identity).then(|| Error::NestedTransaction {
+            path: call.guard.path().clone(),
+            outer: open.function,
+            reason: UNSEEN,
+        })
+    })
+}
+
+/// Refuses `unfenced` when joining a transaction that zklock did not begin. zklock cannot keep the
+/// lock until such a transaction ends, so only the fence row would make the next holder's
+/// transaction wait.
+pub(super) fn check_joining<DB: Database>(call: &Call, connection: &DB::Connection) -> Result<(), Error> {
+    let connection = transaction::connection_id::<DB>(connection);
+    call.frame.with_transaction_on(connection, |_, _| ()).ok_or_else(|| Error::Config {
+        reason: format!(
+            "lock \"{}\" would be released before the transaction that it joins is committed, because that \
+             transaction was not begun by `#[zk_lock]`; remove `unfenced`",
+            call.guard.path()
+        ),
+    })
+}

@@ -1,0 +1,150 @@
+//! The first statement of a PostgreSQL transaction. It advances the fence row, sets the time
+//! limits, and returns the identity of the server and the transaction.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use sqlx::{
+    AssertSqlSafe, PgConnection, Postgres, Row as _,
+    postgres::{PgArguments, PgRow},
+    query,
+};
+
+use super::{Identity, Origin};
+use crate::transaction::fence::Row;
+
+pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
+
+/// The first two result columns. The server's start time is decoded in its wire format, a number of
+/// microseconds.
+const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
+
+pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
+    let mut text = to(identity, row, "$3", "");
+    if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {
+        // BEGIN disabled sequential scans for this statement. Reset that setting for the body.
+        text.push_str(", set_config('enable_seqscan', NULL, true)");
+    }
+    text
+}
+
+/// Returns the UPDATE that advances the fence row to the SQL expression `token`, which may refer to
+/// the clause `from`. The caller can append more result columns.
+///
+/// The statement takes the identity's advisory lock before it waits for the row, so that the
+/// transaction can be found and aborted while it waits. It only tries that lock, because the only
+/// other holder would be a connection that is aborting us. A separate SELECT after BEGIN would have
+/// to be parsed and planned every time.
+pub(super) fn to(identity: Option<&Identity>, row: &Row, token: &str, from: &str) -> String {
+    format!(
+        "UPDATE {} SET token = {token}, attempt = $4, writer = $5, updated_at = now() {from} \
+         WHERE path = $1 AND ensemble = $2 AND (token < {token} OR (token = {token} AND attempt = $4)) \
+         AND pg_try_advisory_xact_lock($6) IS NOT FALSE \
+         RETURNING {IDENTITY}, txid_current(), tableoid, current_setting('transaction_isolation'), current_setting('role'){}",
+        row.table,
+        identity.map(|identity| identity.limits().columns(["$7", "$8"])).unwrap_or_default()
+    )
+}
+
+/// Builds the query for `text`, and binds the eight parameters of [`to`].
+pub(super) fn bound(text: String, identity: Option<&Identity>, row: &Row) -> Query {
+    // A joined call has no `identity`, and leaves the outer transaction's time limits unchanged.
+    let [statement, idle] = identity.map(|identity| identity.limits().values.clone()).unwrap_or_default();
+    query(AssertSqlSafe(text))
+        .bind(&row.key)
+        .bind(&row.ensemble[..])
+        .bind(&row.token[..])
+        .bind(&row.attempt[..])
+        .bind(&row.writer[..])
+        .bind(identity.map(|identity| identity.key))
+        .bind(statement)
+        .bind(idle)
+}
+
+/// Records the result of the fence update in `identity`, and makes sure that the time limits are
+/// set.
+pub(super) async fn record(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    advanced: &PgRow,
+) -> sqlx::Result<()> {
+    record_default(
+        identity.by_index.load(Ordering::Relaxed),
+        advanced.try_get::<&str, _>(4)? == "serializable",
+    );
+    let role = Some(advanced.try_get::<&str, _>(5)?).filter(|role| *role != "none").map(str::to_owned);
+    let origin = Origin {
+        xid: Some(advanced.try_get(2)?),
+        table: Some(advanced.try_get(3)?),
+        role,
+        ..origin(advanced)?
+    };
+    conclude(connection, identity, advanced, origin).await
+}
+
+/// Returns the first statement of an unfenced transaction. Its two parameters are the time limits.
+pub(super) fn identify(identity: &Identity) -> String {
+    format!("SELECT {IDENTITY}{}", identity.limits().columns(["$1", "$2"]))
+}
+
+/// Builds the query for `text`, and binds the two time limits of [`identify`].
+pub(super) fn with_limits(text: String, identity: &Identity) -> Query {
+    let [statement, idle] = identity.limits().values.clone();
+    query(AssertSqlSafe(text)).bind(statement).bind(idle)
+}
+
+/// Records the result of [`identify`] in `identity`, and makes sure that the time limits are set.
+pub(super) async fn record_identity(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    told: &PgRow,
+) -> sqlx::Result<()> {
+    conclude(connection, identity, told, origin(told)?).await
+}
+
+fn origin(first: &PgRow) -> sqlx::Result<Origin> {
+    Ok(Origin {
+        server: first.try_get_unchecked(0)?,
+        database: first.try_get(1)?,
+        xid: None,
+        table: None,
+        role: None,
+    })
+}
+
+async fn conclude(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    first: &PgRow,
+    origin: Origin,
+) -> sqlx::Result<()> {
+    *identity.origin() = Some(origin);
+    // Take the limits out, so that the updates of additional fence rows do not set them again.
+    let unset = std::mem::take(&mut *identity.limits());
+    unset.confirm(connection, first).await
+}
+
+/// Whether the default isolation level may be SERIALIZABLE, which a role, database or pool can
+/// configure. The value is learned from transactions and shared by the whole process. If it is
+/// wrong for one pool, the only cost is that some statements are planned again.
+static DEFAULT: AtomicU8 = AtomicU8::new(UNKNOWN);
+const UNKNOWN: u8 = 0;
+const LESS: u8 = 1;
+const SERIALIZABLE: u8 = 2;
+
+pub(super) fn default_may_be_serializable() -> bool {
+    DEFAULT.load(Ordering::Relaxed) != LESS
+}
+
+/// Learns the default isolation level. Asking for SERIALIZABLE sets `by_index`, so a serializable
+/// transaction without that flag got the level by default.
+fn record_default(by_index: bool, is_serializable: bool) {
+    match (by_index, is_serializable) {
+        (false, true) => DEFAULT.store(SERIALIZABLE, Ordering::Relaxed),
+        (true, false) => {
+            // Only replace `UNKNOWN`. Once any pool has been seen to default to SERIALIZABLE, that
+            // value stays.
+            let _ = DEFAULT.compare_exchange(UNKNOWN, LESS, Ordering::Relaxed, Ordering::Relaxed);
+        }
+        (true, true) | (false, false) => {}
+    }
+}

@@ -1,0 +1,110 @@
+//! Transaction locks on PostgreSQL. The lock is an advisory lock on the path, and is valid only if
+//! the path's queue is empty.
+//!
+//! The queue is read in a later statement than the one that takes the lock. A statement sees only
+//! what was committed before it started, so a single statement could miss a waiter that was granted
+//! the lock just before. For the same reason, this works only under READ COMMITTED.
+
+use sqlx::{
+    AssertSqlSafe, PgConnection, Postgres, Row as _, SqlSafeStr, postgres::PgTransactionManager, query_scalar,
+};
+use sqlx_core::transaction::TransactionManager;
+
+use super::{advance, limits::PendingLimits, once};
+use crate::{
+    store::postgres::{Keys, STARTED, token},
+    transaction::{
+        database::{GUARD, code},
+        own_lock::{Attempt, OwnLock, Parked, TakeOutcome},
+    },
+};
+
+pub(super) static PARKED: Parked<Postgres> = Parked::new();
+
+impl OwnLock for Postgres {
+    fn parked() -> &'static Parked<Self> {
+        &PARKED
+    }
+
+    async fn take(connection: &mut PgConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<TakeOutcome> {
+        let &Attempt { reservation, row, identity, limits, once, records } = attempt;
+        *identity.limits() = PendingLimits::new(limits, connection);
+        PgTransactionManager::begin(connection, Some(AssertSqlSafe(begin(attempt)).into_sql_str())).await?;
+        let session = reservation.expected.session.to_string();
+        let mut text = advance::to(Some(identity), row, "drawn.next", &drawn()) + ", drawn.run, drawn.number";
+        if once.is_some() {
+            text = once::claim_after(&text, 11, records);
+        }
+        let mut take = advance::bound(text, Some(identity), row)
+            .bind(&session)
+            .bind(reservation.path.as_str())
+            .bind(&reservation.expected.leaving);
+        if let Some(once) = once {
+            take = once::bind(take, once);
+        }
+        let Some(advanced) = take.fetch_optional(&mut *connection).await? else {
+            let fits = query_scalar(AssertSqlSafe(format!("SELECT {}", fits("$1")))).bind(&session);
+            return Ok(if fits.fetch_one(connection).await? {
+                TakeOutcome::Busy
+            } else {
+                TakeOutcome::Unsupported
+            });
+        };
+        advance::record(connection, identity, &advanced).await?;
+        let token = token(advanced.try_get("run")?, advanced.try_get("number")?)?
+            .fencing(reservation.expected.ensemble, 0);
+        Ok(TakeOutcome::Taken { token, is_claimed: once.is_some() && advanced.try_get("is_first")? })
+    }
+
+    fn is_permanent(error: &sqlx::Error) -> bool {
+        // Class 0A is an unsupported feature, 22 is an invalid value, and 42 covers missing tables
+        // and privileges.
+        code(error).is_some_and(|code| ["0A", "22", "42"].iter().any(|class| code.starts_with(class)))
+    }
+}
+
+/// Returns the BEGIN message, which also tries the advisory lock. sqlx discards this message's
+/// rows, so the setting `zklock.taken` tells the next statement that the lock was acquired.
+///
+/// A failed statement undoes everything after the guard savepoint, but the lock stays held. So the
+/// identity's lock and the idle timeout, which are needed to end a hung holder, are also set before
+/// the savepoint. A server that does not support `client_connection_check_interval` rejects this
+/// message, and its calls use the queue.
+fn begin(attempt: &Attempt<'_, Postgres>) -> String {
+    let limit = attempt.identity.limits().take_idle();
+    format!(
+        "BEGIN; SELECT set_config('zklock.taken', 'yes', true), pg_try_advisory_xact_lock({}), \
+         set_config('client_connection_check_interval', '50', true){limit} \
+         WHERE pg_try_advisory_xact_lock({}); SAVEPOINT {GUARD}",
+        attempt.identity.key,
+        Keys::of(&attempt.reservation.path).held,
+    )
+}
+
+/// Returns a FROM clause that yields a new token if we hold the lock and the queue is empty, and no
+/// row otherwise.
+///
+/// `$9` is our session, `$10` the path, and `$11` our own queue entries that are being removed. A
+/// server that has just started has no run yet, and yields no row. `next` is encoded like
+/// `FencingToken::to_bytes`.
+fn drawn() -> String {
+    format!(
+        "FROM (SELECT run, number, substr(int8send(run), 5) || substr(int8send(number), 3) || int4send(0) AS next \
+         FROM (SELECT run, nextval('zklock_ticket') AS number FROM zklock_run WHERE started = {STARTED} \
+         AND run = (SELECT run FROM zklock_server WHERE only_row AND uuid_send(ensemble) = $2) \
+         AND current_setting('zklock.taken', true) = 'yes' AND {} \
+         AND NOT EXISTS (SELECT FROM zklock_line WHERE path = $10 AND (session <> $9::uuid OR place <> ALL ($11)))\
+         ) numbered OFFSET 0) drawn",
+        fits("$9")
+    )
+}
+
+/// Returns the SQL condition under which transaction locks work: the level is READ COMMITTED, and
+/// our session is in this database. Checking the ensemble is not enough, because a copy of the
+/// database has the same one.
+fn fits(session: &str) -> String {
+    format!(
+        "current_setting('transaction_isolation') = 'read committed' \
+         AND EXISTS (SELECT FROM zklock_session WHERE id = {session}::uuid)"
+    )
+}

@@ -1,0 +1,33 @@
+//! Aborts a transaction, or looks up its outcome, from a separate connection.
+
+use std::time::Duration;
+
+use sqlx::{ConnectOptions, Connection, Sqlite, raw_sql, sqlite::SqliteConnectOptions};
+
+use super::Identity;
+use crate::transaction::{
+    database::{Driver, Verdict},
+    fence::{FenceTable, Row},
+};
+
+/// How long the separate connection waits for SQLite's write lock.
+const WAIT: Duration = Duration::from_secs(5);
+
+pub(super) async fn stop(options: &SqliteConnectOptions, identity: &Identity) -> sqlx::Result<bool> {
+    Sqlite::interrupt(identity);
+    // SQLite has one writer at a time, so getting the write lock proves that the transaction has
+    // ended. Only its owner can roll it back, because the owner has borrowed the connection.
+    let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
+    raw_sql("BEGIN IMMEDIATE; ROLLBACK").execute(&mut connection).await?;
+    let _ = connection.close().await;
+    Ok(true)
+}
+
+pub(super) async fn resolve(options: &SqliteConnectOptions, row: &Row) -> sqlx::Result<Option<Verdict>> {
+    let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
+    raw_sql("BEGIN IMMEDIATE").execute(&mut connection).await?;
+    let stored = Sqlite::read_row(&mut connection, &row.table, &row.key).await?;
+    let _ = connection.close().await;
+    // Getting the write lock proves that the transaction has ended, even if its fence row is missing.
+    Ok(Some(stored.map_or(Verdict::Unknown, |stored| row.verdict(&stored))))
+}

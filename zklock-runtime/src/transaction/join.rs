@@ -1,0 +1,451 @@
+//! Runs a call in a savepoint of the caller's transaction.
+
+use std::{sync::Arc, time::Duration};
+
+use sqlx::{Pool, Transaction};
+use sqlx_core::transaction::TransactionManager;
+use uuid::Uuid;
+
+use super::{
+    TxSpec,
+    begin::{failed, not_ready, refused},
+    commit::{IgnoredFailure, ended, undone},
+    database::{Database, ReadCounters, Visibility, unwind},
+    fence::{self, CreateIn, Fence, NotReady, Row},
+    once::{self, Claim, Once},
+    rollback,
+    savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
+    session,
+    stale_read::stale_read_error,
+    tables::{Names, Needs},
+    test_transaction::Outer,
+};
+use crate::{error::Error, hold::Hold};
+
+/// A savepoint in the caller's transaction. The caller controls that transaction's time limits,
+/// isolation level and commit.
+///
+/// The fence row stays locked until the outer transaction ends. If the lock is released or lost
+/// before then, the row lock makes the next holder's transaction wait.
+pub(crate) struct Joined<'a, DB: Database> {
+    connection: Outer<'a, DB>,
+    hold: Arc<Hold>,
+    /// sqlx's transaction depth before this savepoint was set.
+    outer_depth: usize,
+    /// Whether sqlx still counts this savepoint, so that `Drop` must roll it back.
+    open: bool,
+    /// Set if the outer transaction's snapshot is older than the previous holder's commit. The body
+    /// must then not read from the snapshot, which these counters detect.
+    stale_since: Option<ReadCounters>,
+    /// The claim on the `once` key, if the call has one. Its record commits with the outer
+    /// transaction.
+    pub(crate) claim: Option<Claim>,
+    /// How long the rollback waits for the connection to respond.
+    time_limit: Duration,
+}
+
+/// Who began the transaction that a call joins. This decides how zklock's tables are located.
+pub(crate) enum OuterOwner<DB: Database> {
+    /// An outer `#[zk_lock]` call began it, on a connection from this pool.
+    Ours(Pool<DB>),
+    /// It is a `TestTransaction`, whose connection resolves the unqualified table names.
+    Test,
+    /// The application began it. The field is the installed pool, if there is one.
+    Manual(Option<Pool<DB>>),
+}
+
+impl<'a, DB: Database> Joined<'a, DB> {
+    pub(crate) async fn begin(
+        mut connection: Outer<'a, DB>,
+        hold: &Arc<Hold>,
+        spec: TxSpec,
+        fence: &Fence,
+        outer_owner: OuterOwner<DB>,
+        once: Option<Arc<Once>>,
+    ) -> Result<Self, Error> {
+        if !DB::DEPTH_IS_CURRENT {
+            // sqlx still counts a just-dropped nested transaction until its queued rollback has
+            // run.
+            DB::settle(&mut connection).await.map_err(|error| failed(hold, error))?;
+        }
+        let outer_depth = DB::TransactionManager::get_transaction_depth(&connection);
+        if outer_depth == 0 {
+            return Err(failed(
+                hold,
+                "the connection to join is in no transaction; begin a transaction on it first, or pass a \
+                 pool instead",
+            ));
+        }
+        hold.check().map_err(|reason| hold.error(reason))?;
+        tokio::select! {
+            biased;
+            set = DB::savepoint(&mut connection) => set.map_err(|error| failed(hold, error))?,
+            reason = session::over(hold) => return Err(hold.error(reason)),
+        }
+        let time_limit = rollback::TIMEOUT;
+        let mut joined = Self {
+            connection,
+            hold: hold.clone(),
+            outer_depth,
+            open: true,
+            stale_since: None,
+            claim: None,
+            time_limit,
+        };
+        let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
+        let names = async {
+            match &outer_owner {
+                OuterOwner::Ours(pool) => fence.tables.locate(&mut *joined.connection, pool, needs).await,
+                OuterOwner::Test => Ok(Names::default()),
+                OuterOwner::Manual(pool) => {
+                    fence.tables.locate_manual(&mut *joined.connection, pool.as_ref(), needs).await
+                }
+            }
+        };
+        let Names { fence: table, once: records } = tokio::select! {
+            biased;
+            names = names => names.map_err(|error| failed(hold, error))?,
+            reason = session::over(hold) => return Err(hold.error(reason)),
+        };
+        let mut may_create = DB::TRANSACTIONAL_DDL && fence.migrates();
+        loop {
+            if !spec.unfenced {
+                tokio::select! {
+                    advanced = joined.advance(fence, table.clone()) => advanced?,
+                    reason = session::over(hold) => return Err(hold.error(reason)),
+                }
+            }
+            let Some(once) = &once else { return Ok(joined) };
+            let is_claimed = tokio::select! {
+                claimed = joined.claim(once, &records, may_create, (!spec.unfenced).then_some(&*table)) => claimed?,
+                reason = session::over(hold) => return Err(hold.error(reason)),
+            };
+            if is_claimed {
+                return Ok(joined);
+            }
+            may_create = false;
+        }
+    }
+
+    /// Claims the `once` key. Returns `false` if the table had to be created first. That rolls back
+    /// to the savepoint, so the caller must advance the fence rows and claim again.
+    async fn claim(
+        &mut self,
+        once: &Arc<Once>,
+        records: &Arc<str>,
+        may_create: bool,
+        fence_table: Option<&str>,
+    ) -> Result<bool, Error> {
+        match once::claim::<DB>(&mut self.connection, None, None, records, once).await {
+            Ok(claim) => {
+                self.claim = claim;
+                Ok(true)
+            }
+            Err(error) if DB::is_missing_once_table(&error) => {
+                if !may_create {
+                    return Err(once::no_table::<DB>(&self.hold, None));
+                }
+                self.return_to_savepoint().await?;
+                // The rollback also undid the fence table if this call had just created it.
+                // Recreate it now, because creating it later would roll back the `once` table in
+                // turn.
+                if let Some(table) = fence_table
+                    && let Err(sqlx::Error::Database(_)) = DB::create_table(&mut self.connection, table).await
+                {
+                    self.return_to_savepoint().await?;
+                }
+                match DB::create_once_table(&mut self.connection, records).await {
+                    Ok(()) => Ok(false),
+                    Err(error) if DB::is_forbidden(&error) => {
+                        Err(once::no_table::<DB>(&self.hold, Some(&error)))
+                    }
+                    // A concurrent `CREATE TABLE` can make this one fail. The next claim shows
+                    // whether the table exists.
+                    Err(sqlx::Error::Database(_)) => self.return_to_savepoint().await.map(|()| false),
+                    Err(error) => Err(self.to_error(error)),
+                }
+            }
+            Err(error) => Err(self.to_error(error)),
+        }
+    }
+
+    /// Rolls back to this call's savepoint, which recovers the transaction after a failed
+    /// statement.
+    async fn return_to_savepoint(&mut self) -> Result<(), Error> {
+        let savepoint = self.savepoint();
+        DB::return_to(&mut self.connection, &savepoint).await.map_err(|error| self.to_error(error))
+    }
+
+    /// Advances the fence row of every path that the call has locked.
+    async fn advance(&mut self, fence: &Fence, table: Arc<str>) -> Result<(), Error> {
+        let hold = self.hold.clone();
+        let mut stale_since = None;
+        for part in hold.parts() {
+            if self.advance_one(fence, part, table.clone()).await? {
+                stale_since = Some(part);
+            }
+        }
+        if let Some(part) = stale_since.filter(|_| hold.parts().len() > 1) {
+            // Advance a stale row once more to take fresh read counters. Otherwise our own
+            // statements for the later paths would count as reads by the body.
+            self.advance_one(fence, part, table).await?;
+        }
+        Ok(())
+    }
+
+    /// Advances the fence row of one path. Returns whether the transaction's snapshot is older than
+    /// the commit of that path's previous holder.
+    async fn advance_one(&mut self, fence: &Fence, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
+        let row = Row::new(hold, Uuid::new_v4(), table);
+        // Do not read anything before advancing the row. A read would take the snapshot now, and
+        // hide from the body any commit made while we wait for the row lock.
+        for tries in 0.. {
+            match DB::advance_joined(&mut self.connection, &row).await {
+                Ok(Some(Visibility::Current)) => return Ok(false),
+                Ok(Some(Visibility::Stale(reads))) => {
+                    self.stale_since = Some(reads);
+                    return Ok(true);
+                }
+                Ok(None) => {}
+                Err(error)
+                    if DB::TRANSACTIONAL_DDL
+                        && fence.migrates()
+                        && tries < 3
+                        && DB::is_missing_table(&error) =>
+                {
+                    self.create_table(&row).await?;
+                    continue;
+                }
+                Err(error) => return Err(self.to_error(error)),
+            }
+            let stored = DB::read_row(&mut self.connection, &row.table, &row.key).await;
+            let stored = stored.map_err(|error| self.to_error(error))?;
+            refused(hold, &row, stored.as_ref(), tries > 2)?;
+            if stored.is_none() {
+                // Create the missing row inside the outer transaction, because no other connection
+                // is available.
+                let ready = fence::create::<DB>(&mut self.connection, &row, CreateIn::Outer).await;
+                ready.map_err(|error| match error {
+                    NotReady::Failed(error) => self.to_error(error),
+                    error @ NotReady::NoTable(_) => not_ready::<DB>(hold, error),
+                })?;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Creates the fence table inside the outer transaction, because no other connection is
+    /// available. Other transactions that need the table wait until the outer one ends.
+    async fn create_table(&mut self, row: &Row) -> Result<(), Error> {
+        let savepoint = self.savepoint();
+        // The statement that hit the missing table may have failed the transaction, so roll back to
+        // the savepoint first. A concurrent `CREATE TABLE` can fail it again; the caller's next
+        // attempt shows whether the table exists.
+        let back = DB::return_to(&mut self.connection, &savepoint).await;
+        back.map_err(|error| self.to_error(error))?;
+        match DB::create_table(&mut self.connection, &row.table).await {
+            Err(error) if DB::is_forbidden(&error) => {
+                Err(not_ready::<DB>(&self.hold, NotReady::NoTable(Some(error))))
+            }
+            Err(sqlx::Error::Database(_)) => {
+                let back = DB::return_to(&mut self.connection, &savepoint).await;
+                back.map_err(|error| self.to_error(error))
+            }
+            created => created.map_err(|error| self.to_error(error)),
+        }
+    }
+
+    fn to_error(&self, error: sqlx::Error) -> Error {
+        if DB::ENDS_SILENTLY && DB::is_conflict(&error) {
+            // MySQL rolls back the whole outer transaction after a conflict, so what its owner
+            // writes next is autocommitted.
+            return ended(&self.hold, error);
+        }
+        let error =
+            if DB::is_missing_table(&error) { NotReady::NoTable(None) } else { NotReady::Failed(error) };
+        not_ready::<DB>(&self.hold, error)
+    }
+
+    pub(crate) fn connection(&mut self) -> &mut DB::Connection {
+        &mut self.connection
+    }
+
+    /// Begins a `sqlx::Transaction` nested in this savepoint.
+    pub(crate) async fn nested(&mut self) -> sqlx::Result<Transaction<'_, DB>> {
+        if !DB::IN_PROCESS {
+            return DB::nested(&mut self.connection).await;
+        }
+        // If a nested BEGIN fails or is cancelled, sqlx's SQLite driver rolls back one level too
+        // many, which is our savepoint. Clear `open` meanwhile, so that `Drop` does not roll back
+        // the outer transaction as well.
+        self.open = false;
+        let nested = DB::nested(&mut self.connection).await?;
+        self.open = true;
+        Ok(nested)
+    }
+
+    /// Returns the name that sqlx gave to this savepoint.
+    pub(crate) fn savepoint(&self) -> String {
+        format!("_sqlx_savepoint_{}", self.outer_depth)
+    }
+
+    pub(crate) fn is_test_transaction(&self) -> bool {
+        matches!(self.connection, Outer::Test { .. })
+    }
+
+    pub(crate) fn hold(&self) -> &Arc<Hold> {
+        &self.hold
+    }
+
+    /// Releases the savepoint. The work takes effect only if the outer transaction commits.
+    pub(crate) async fn commit(&mut self) -> Result<(), Error> {
+        let hold = self.hold.clone();
+        // Only check the hold, without marking it as committing. The lock is kept, and can still be
+        // lost, until the outer transaction commits.
+        if let Err(reason) = hold.check() {
+            return Err(hold.error(reason).with_rolled_back(self.undo().await));
+        }
+        if let Some(error) = self.stale_read_error().await {
+            let is_undone = self.undo().await;
+            return Err(if is_undone { error } else { error.with_more_standing() });
+        }
+        let released = tokio::select! {
+            biased;
+            released = self.release() => released,
+            // `Drop` queues the rollback to the savepoint.
+            reason = session::over(&hold) => return Err(hold.error(reason)),
+        };
+        let error = match released {
+            Ok(tidied) => return tidied.map_err(|error| ended(&hold, error)),
+            Err(error) => error,
+        };
+        let failed = match &error {
+            IgnoredFailure::Error(error) => Some(error),
+            IgnoredFailure::Depth => None,
+        };
+        let savepoint = self.savepoint();
+        let state = tokio::select! {
+            biased;
+            state = probe_savepoint::<DB>(&mut self.connection, &savepoint, failed) => state,
+            _ = session::over(&hold) => SavepointState::Unknown,
+        };
+        match state {
+            SavepointState::Intact => Err(undone::<DB>(&mut self.connection, &hold, error).await),
+            SavepointState::Gone | SavepointState::Unknown => Err(match error {
+                IgnoredFailure::Error(error) => ended(&hold, error),
+                error @ IgnoredFailure::Depth => ended(&hold, error),
+            }),
+        }
+    }
+
+    /// Returns an error if the body read from a snapshot that is older than its lock.
+    pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
+        let since = self.stale_since.take()?;
+        let error = stale_read_error::<DB>(&mut self.connection, &self.hold, since).await;
+        if let Some(Error::NotCommitted { .. }) = error {
+            // The connection has just replied, so no statement of the body is blocking it. The
+            // rollback can afford to wait longer for a busy server.
+            self.time_limit = session::RESTORE_TIMEOUT;
+        }
+        error
+    }
+
+    /// Rolls back to the savepoint, and returns whether all work since then is known to be undone.
+    /// A statement that is still running is not cancelled, because the connection belongs to the
+    /// caller.
+    pub(crate) async fn undo(&mut self) -> bool {
+        let (savepoint, time_limit) = (self.savepoint(), self.time_limit);
+        let mut is_undone = false;
+        let undo = async {
+            let levels = self.levels().await?.min(1);
+            // If deeper levels remain open, `Drop` rolls them back.
+            is_undone = unwind::<DB>(&mut self.connection, self.outer_depth + 1)
+                && probe_savepoint_with_retries::<DB>(&mut self.connection, &savepoint).await
+                    == SavepointState::Intact
+                && DB::has_undone_all(&mut self.connection).await?;
+            if is_undone && levels == 1 {
+                DB::pop_savepoint(&mut self.connection, &savepoint).await?;
+            }
+            Ok::<_, sqlx::Error>(())
+        };
+        // Once `is_undone` is set, a later error or timeout does not change the result.
+        let _ = tokio::time::timeout(time_limit, undo).await;
+        is_undone
+    }
+
+    /// Releases the savepoint. An outer `Ok` means that the work is now part of the outer
+    /// transaction, and the inner result is that of the cleanup afterwards.
+    async fn release(&mut self) -> Result<sqlx::Result<()>, IgnoredFailure> {
+        if self.levels().await.map_err(IgnoredFailure::Error)? != 1 {
+            return Err(IgnoredFailure::Depth);
+        }
+        let savepoint = self.savepoint();
+        DB::release(&mut self.connection, &savepoint).await.map_err(IgnoredFailure::Error)?;
+        // On SQLite, the release has already decremented sqlx's depth. Elsewhere a placeholder
+        // savepoint remains counted until `pop_savepoint`.
+        self.open = DB::DEPTH_IS_CURRENT;
+        Ok(DB::pop_savepoint(&mut self.connection, &savepoint).await)
+    }
+
+    /// Returns the number of open nesting levels, counting from this savepoint inwards.
+    async fn levels(&mut self) -> sqlx::Result<usize> {
+        DB::settle(&mut self.connection).await?;
+        let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
+        let levels = depth.saturating_sub(self.outer_depth);
+        // Zero levels means that a nested BEGIN was cancelled and sqlx rolled back our savepoint
+        // too.
+        self.open &= levels > 0;
+        Ok(levels)
+    }
+}
+
+/// Detects stale reads by a non-transactional call that receives the connection of `outer` as an
+/// argument.
+///
+/// This advances the call's fence rows inside `outer`. The call's body then owns the connection, so
+/// the read counters are left in `outer`, which checks them before it ends.
+#[cfg(feature = "mysql")]
+pub(crate) async fn watch_snapshot<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Arc<Hold>,
+    outer: &super::Running<DB>,
+    fence: &Fence,
+) -> Result<(), Error> {
+    const FENCED: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
+    let Some(Row { table, .. }) = outer.row.as_ref().filter(|_| !hold.kind().is_shared()) else {
+        return Ok(());
+    };
+    // Create the rows first. Updating a missing row takes a gap lock, which would block calls on
+    // other new paths.
+    for part in hold.parts() {
+        let row = Row::new(part, Uuid::nil(), table.clone());
+        match fence::create::<DB>(connection, &row, CreateIn::Outer).await {
+            Err(NotReady::Failed(error)) if DB::is_conflict(&error) => return Err(ended(hold, error)),
+            created => created.map_err(|error| not_ready::<DB>(hold, error))?,
+        }
+    }
+    let outer_owner = OuterOwner::Ours(outer.pool().clone());
+    let mut joined =
+        Joined::<DB>::begin(Outer::Given(connection), hold, FENCED, fence, outer_owner, None).await?;
+    if let Some(since) = joined.stale_since.take() {
+        outer.stale_since.get_or_init(|| since);
+    }
+    joined.commit().await
+}
+
+/// Queues the rollback to the savepoint, so that it runs before the outer transaction's next
+/// statement.
+impl<DB: Database> Drop for Joined<'_, DB> {
+    fn drop(&mut self) {
+        if !self.open {
+            return;
+        }
+        // Also roll back nested transactions that the body leaked. On SQLite the depth may be out
+        // of date, so only one level is rolled back.
+        let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
+        let levels = if DB::DEPTH_IS_CURRENT { depth.saturating_sub(self.outer_depth) } else { 1 };
+        for _ in 0..levels {
+            DB::TransactionManager::start_rollback(&mut self.connection);
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Looks up the outcome of a COMMIT whose reply was lost.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    abort::Running,
+    database::{Database, Verdict},
+    fence::{Row, Stored},
+};
+
+/// How long one lookup waits for the transaction to end by itself.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Finds out whether a COMMIT whose reply was lost took effect. Returns `None` if it is not even
+/// certain that the transaction has ended.
+pub(crate) async fn resolve<DB: Database>(running: &Arc<Running<DB>>) -> Option<Verdict> {
+    let verdict = query_outcome(running).await;
+    if verdict.is_some() {
+        return verdict;
+    }
+    // The transaction may still be open, if the server has not noticed that its client is gone.
+    // Abort it and look again. The abort does not undo a COMMIT that is already executing.
+    running.stop().await.ok()?;
+    Some(query_outcome(running).await.unwrap_or(Verdict::Unknown))
+}
+
+/// Looks up the outcome once. The query runs on zklock's background thread, because the caller's
+/// runtime may be shutting down.
+async fn query_outcome<DB: Database>(running: &Arc<Running<DB>>) -> Option<Verdict> {
+    running.row.as_ref()?;
+    let task_running = running.clone();
+    let task = running.background().handle().spawn(async move {
+        let row = task_running.row.as_ref()?;
+        let options = task_running.options();
+        let verdict = DB::resolve(&options, &task_running.identity, row);
+        match tokio::time::timeout(QUERY_TIMEOUT, verdict).await {
+            Ok(Ok(verdict)) => verdict,
+            Ok(Err(error)) => {
+                tracing::warn!(target: "zklock", key = row.key, %error, "could not look up whether a COMMIT with a lost reply succeeded");
+                None
+            }
+            Err(_) => None,
+        }
+    });
+    task.await.ok().flatten()
+}
+
+impl Row {
+    /// Infers the outcome of the transaction that wrote `self` from the fence row's current
+    /// contents. `stored` must have been read after that transaction ended.
+    pub(crate) fn verdict(&self, stored: &Stored) -> Verdict {
+        if stored.writer == self.writer {
+            Verdict::Committed
+        } else if stored.ensemble == self.ensemble && stored.token[..] < self.token[..] {
+            // Our transaction advanced the row, but the row now has a lower token, so the
+            // transaction was rolled back.
+            Verdict::NotCommitted
+        } else {
+            // The evidence is gone: a newer grant or another transaction of this grant overwrote
+            // the row, or another ensemble adopted it.
+            Verdict::Unknown
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Rolls back a call's own transaction, and verifies that its writes were undone.
+
+use std::time::Duration;
+
+use super::{
+    database::{Database, GUARD, unwind},
+    savepoint::{SavepointState, probe_savepoint_with_retries},
+    session::{Phase, Session},
+};
+
+/// How long a rollback waits for a running statement, before the statement or the transaction is
+/// aborted from another connection.
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a rollback waits after the running statement was cancelled. The server may need time to
+/// undo the statement.
+pub(crate) const TIMEOUT_AFTER_CANCEL: Duration = Duration::from_millis(500);
+/// How long a rollback waits on SQLite, where another connection cannot end the transaction.
+const TIMEOUT_IN_PROCESS: Duration = Duration::from_secs(5);
+
+/// Rolls back in a spawned task, so that dropping the caller does not cancel the rollback. Returns
+/// whether all of the transaction's writes are known to be undone.
+pub(crate) async fn roll_back<DB: Database>(session: Box<Session<DB>>) -> bool {
+    let handle = session.handle.clone();
+    // A join error means that the runtime has shut down. The session's `Drop` has then aborted the
+    // transaction.
+    handle.spawn(session.roll_back(true)).await.unwrap_or(false)
+}
+
+/// Rolls back a transaction whose body has not run. Dropping the caller does not cancel the
+/// rollback.
+pub(crate) async fn clean_up<DB: Database>(session: Box<Session<DB>>) {
+    let handle = session.handle.clone();
+    let _ = handle.spawn(session.roll_back(false)).await;
+}
+
+/// Starts a rollback without waiting for it.
+pub(crate) fn roll_back_in_background<DB: Database>(session: Box<Session<DB>>) {
+    let handle = session.handle.clone();
+    // The task can be detached, because the session keeps the lock until the rollback has finished.
+    drop(handle.spawn(session.roll_back(false)));
+}
+
+impl<DB: Database> Session<DB> {
+    /// Rolls back, and returns whether all of the transaction's writes are known to be undone. Pass
+    /// `verify = false` to skip the extra queries if the result is not needed.
+    async fn roll_back(mut self: Box<Self>, verify: bool) -> bool {
+        match self.phase {
+            Phase::Idle => {
+                self.conclude();
+                drop(self.connection.take());
+                return true;
+            }
+            Phase::Busy if !DB::IN_PROCESS => {
+                // Nothing was written, so closing the connection is enough. The server releases any
+                // database locks when it notices the disconnect.
+                self.cut();
+                self.conclude();
+                return true;
+            }
+            Phase::Busy | Phase::Open | Phase::Certain => {}
+        }
+        DB::interrupt(&self.running.identity);
+        let time_limit = if DB::IN_PROCESS { TIMEOUT_IN_PROCESS } else { TIMEOUT };
+        let mut undone = self.undo(time_limit, verify).await;
+        if matches!(undone, Undone::Late) && verify && !DB::IN_PROCESS {
+            // A statement is still running. Cancel only that statement first: after aborting the
+            // whole connection, we could no longer verify that the original transaction was still
+            // open.
+            self.running.cancel().await;
+            undone = self.undo(TIMEOUT_AFTER_CANCEL, verify).await;
+        }
+        if matches!(undone, Undone::Done) {
+            let is_certain = self.phase == Phase::Certain;
+            if self.conclude() {
+                self.give_back().await;
+            } else {
+                self.cut();
+            }
+            return is_certain;
+        }
+        let stopped = self.running.stop();
+        self.cut();
+        if stopped.await.is_err() {
+            // The session's `Drop` keeps retrying the abort.
+            return false;
+        }
+        self.conclude();
+        self.phase == Phase::Certain || DB::is_undone(&self.running.identity)
+    }
+
+    /// Rolls back on the transaction's own connection. With `verify`, it also sets the phase to
+    /// `Certain` if the original transaction was still open and all its writes were undone.
+    async fn undo(&mut self, time_limit: Duration, verify: bool) -> Undone {
+        let Some(connection) = self.connection.as_deref_mut() else { return Undone::Failed };
+        let phase = &mut self.phase;
+        // The check before COMMIT set `Certain` without looking for writes to non-transactional
+        // tables. On MySQL, look for them after the rollback.
+        let needs_warning_check = verify && *phase == Phase::Certain && !DB::UNDOES_ALL;
+        let undo = async {
+            DB::clear_interrupt(connection).await?;
+            if verify && *phase == Phase::Open {
+                DB::settle(connection).await?;
+                if unwind::<DB>(connection, 1)
+                    && probe_savepoint_with_retries::<DB>(connection, GUARD).await == SavepointState::Intact
+                    && DB::has_undone_all(connection).await?
+                {
+                    *phase = Phase::Certain;
+                }
+            }
+            if needs_warning_check {
+                *phase = Phase::Open;
+            }
+            DB::roll_back(connection).await?;
+            if needs_warning_check && DB::has_undone_all(connection).await? {
+                *phase = Phase::Certain;
+            }
+            Ok::<_, sqlx::Error>(())
+        };
+        match tokio::time::timeout(time_limit, undo).await {
+            Ok(Ok(())) => Undone::Done,
+            Ok(Err(_)) => Undone::Failed,
+            Err(_) => Undone::Late,
+        }
+    }
+}
+
+/// The result of a rollback on the transaction's own connection.
+enum Undone {
+    /// No transaction is open any more.
+    Done,
+    Failed,
+    Late,
+}

@@ -1,0 +1,37 @@
+//! Reports a body that read from a snapshot older than its lock, which can happen on MySQL.
+
+use std::sync::Arc;
+
+use super::{
+    begin::failed,
+    commit::not_committed,
+    database::{Database, ReadCounters},
+    session,
+};
+use crate::{error::Error, hold::Hold};
+
+/// Returns an error if the transaction has read from its stale snapshot after the counters `since`
+/// were taken.
+pub(super) async fn stale_read_error<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Arc<Hold>,
+    since: ReadCounters,
+) -> Option<Error> {
+    let has_read = tokio::select! {
+        biased;
+        has_read = DB::has_read(connection, since) => has_read,
+        reason = session::over(hold) => return Some(hold.error(reason)),
+    };
+    match has_read {
+        Ok(false) => None,
+        Ok(true) => Some(not_committed(hold, STALE_READ)),
+        Err(error) => Some(failed(hold, error)),
+    }
+}
+
+const STALE_READ: &str = "the body read from a snapshot that is older than its lock: the outer transaction \
+                          took the snapshot with an earlier read, and another holder of the lock has \
+                          committed since. Run the outer transaction again. To avoid this, read with FOR \
+                          UPDATE in the body, or run the outer transaction at READ COMMITTED \
+                          (`transactional(isolation = \"read committed\")`, or `SET TRANSACTION ISOLATION \
+                          LEVEL READ COMMITTED` before your own BEGIN)";
