@@ -1,4 +1,4 @@
-//! Tests of PostgreSQL behind PgBouncer in transaction mode, where each transaction may use a
+//! Tests of PostgreSQL behind `PgBouncer` in transaction mode, where each transaction may use a
 //! different server connection.
 
 use std::time::Duration;
