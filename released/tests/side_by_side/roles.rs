@@ -3,18 +3,18 @@ use std::env;
 use crate::{
     child::{ROLE, hear, say},
     support::Outcome,
-    versions::{CountUnder, Service, new, old},
+    versions::{CountUnder, Service, new, v6e8f078, v5800c38},
 };
 
-/// What a child is told.
+// The environment variables that configure a child process.
 pub(crate) const LOCKS: &str = "ZKLOCK_TEST_CHILD_LOCKS";
 pub(crate) const DATABASE: &str = "ZKLOCK_TEST_CHILD_DATABASE";
 pub(crate) const UNDER: &str = "ZKLOCK_TEST_CHILD_UNDER";
 
-/// How often each child counts.
+/// How many times each child increments the counter.
 pub(crate) const ROUNDS: usize = 50;
 
-/// The way into a child process; by itself it is no test.
+/// The entry point of a child process. It does nothing in a normal test run.
 #[test]
 fn child() -> Outcome {
     let Ok(role) = env::var(ROLE) else { return Ok(()) };
@@ -22,16 +22,20 @@ fn child() -> Outcome {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         match (role.as_str(), is_postgres) {
-            ("old", true) => count::<old::OnPostgres>().await,
-            ("old", false) => count::<old::OnMariaDb>().await,
+            ("6e8f078", true) => count::<v6e8f078::OnPostgres>().await,
+            ("6e8f078", false) => count::<v6e8f078::OnMariaDb>().await,
+            ("5800c38", true) => count::<v5800c38::OnPostgres>().await,
+            ("5800c38", false) => count::<v5800c38::OnMariaDb>().await,
             ("new", true) => count::<new::OnPostgres>().await,
-            _ => count::<new::OnMariaDb>().await,
+            ("new", false) => count::<new::OnMariaDb>().await,
+            _ => Err(format!("unknown version {role:?}").into()),
         }
     })
 }
 
 async fn count<S: Service>() -> Outcome {
-    let service = S::open(&env::var(LOCKS)?, &env::var(DATABASE)?, 2).await?;
+    let locks = env::var(LOCKS)?;
+    let service = S::open(&locks, &env::var(DATABASE)?, 2).await?;
     let under = match env::var(UNDER)?.as_str() {
         "fair lock and fence" => CountUnder::FairLockAndFence,
         "fair lock" => CountUnder::FairLock,
@@ -43,8 +47,8 @@ async fn count<S: Service>() -> Outcome {
     while left > 0 {
         match service.count(under, "all").await {
             Ok(()) => left -= 1,
-            // Granted by a lock of its own process alone, it comes too late for the fence row now and then.
-            Err(refused) if refused.is_retryable && refused.kind == "fenced" => {}
+            // In-memory locks do not exclude other processes, so the fence sometimes refuses a call.
+            Err(refused) if locks == "memory:" && refused.is_retryable && refused.kind == "fenced" => {}
             Err(refused) => return Err(refused.into()),
         }
     }

@@ -2,26 +2,27 @@ use std::{any::Any, fmt};
 
 use crate::support::Outcome;
 
-/// A service on one version of zklock, with one database. The tests are written once and run with the versions either way
-/// round.
+/// A service that uses one version of zklock and one database. This trait covers the features that
+/// every release has.
 pub(crate) trait Service: Sized {
     type Guard;
 
-    /// `connections` is how many its pool has.
+    /// Connects with a pool of `connections` connections. If `locks` equals `database`, the locks
+    /// are stored in the pool's database, so that transactions can take them directly.
     async fn open(locks: &str, database: &str, connections: u32) -> Outcome<Self>;
     async fn close(self);
 
     async fn acquire(&self, fair: bool) -> Outcome<Self::Guard>;
     async fn try_acquire(&self, fair: bool) -> Outcome<Option<Self::Guard>>;
     async fn release(guard: Self::Guard) -> Outcome;
-    /// The ensemble and the token of a grant, as text.
+    /// Returns the ensemble id and the fencing token as text. Tokens sort the same way as text.
     fn token(guard: &Self::Guard) -> (String, String);
-    /// How many locks it holds, and how many it waits for.
+    /// Returns how many locks the service holds, and how many it is waiting for.
     fn holds_and_waits(&self) -> (usize, usize);
-    /// How many stand in the queue of the fair lock, the holder included.
+    /// Returns the length of the fair lock's queue, including the holder.
     async fn queue(&self) -> Outcome<usize>;
 
-    /// Reads the counter, and writes what was read plus one.
+    /// Increments the counter with a separate read and write, so that overlapping calls lose updates.
     async fn count(&self, lock: CountUnder, name: &str) -> Result<(), Refused>;
     /// Takes a connection out of the pool until the value is dropped.
     async fn borrow_connection(&self) -> Outcome<Box<dyn Any>>;
@@ -32,7 +33,7 @@ pub(crate) trait Service: Sized {
     async fn adopt_fence(&self) -> Outcome<u64>;
 }
 
-/// What keeps two counts apart.
+/// The kind of lock that protects an increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CountUnder {
     FairLockAndFence,
@@ -40,7 +41,7 @@ pub(crate) enum CountUnder {
     UnfairLock,
 }
 
-/// Why a count did not happen.
+/// The error of a locked call, from any version of zklock.
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) kind: &'static str,
@@ -58,10 +59,11 @@ impl std::error::Error for Refused {}
 
 impl From<zklock::sqlx::Error> for Refused {
     fn from(error: zklock::sqlx::Error) -> Self {
-        Self { kind: "the body's own", is_retryable: false, text: error.to_string() }
+        Self { kind: "query in the body", is_retryable: false, text: error.to_string() }
     }
 }
 
+/// Defines the module `$version`, which has one [`Service`] for each database.
 macro_rules! version {
     ($version:ident, $zklock:ident) => {
         impl From<$zklock::Error> for Refused {
@@ -81,8 +83,8 @@ macro_rules! version {
 macro_rules! service {
     ($zklock:ident, $name:ident, $database:ident, $connection:ident) => {
         pub(crate) struct $name {
-            locks: $zklock::Locks,
-            pool: $zklock::sqlx::Pool<$zklock::sqlx::$database>,
+            pub(crate) locks: $zklock::Locks,
+            pub(crate) pool: $zklock::sqlx::Pool<$zklock::sqlx::$database>,
         }
 
         impl $name {
@@ -134,7 +136,7 @@ macro_rules! service {
             async fn open(locks: &str, database: &str, connections: u32) -> crate::support::Outcome<Self> {
                 let pool = $zklock::sqlx::pool::PoolOptions::new().max_connections(connections);
                 let pool = pool.connect(database).await?;
-                let locks = $zklock::Locks::builder(locks).pool(pool.clone()).default_wait(None);
+                let locks = builder!($zklock, locks, database, pool.clone()).default_wait(None);
                 Ok(Self { locks: locks.connect().await?, pool })
             }
 
@@ -206,6 +208,22 @@ macro_rules! service {
     };
 }
 
+/// Expands to the `LocksBuilder` that [`Service::open`] describes.
+macro_rules! builder {
+    // This release cannot store locks in a database.
+    (zklock_6e8f078, $locks:expr, $database:expr, $pool:expr) => {
+        zklock_6e8f078::Locks::builder($locks).pool($pool)
+    };
+    ($zklock:ident, $locks:expr, $database:expr, $pool:expr) => {
+        if $locks == $database {
+            $zklock::Locks::database($pool)
+        } else {
+            $zklock::Locks::builder($locks).pool($pool)
+        }
+    };
+}
+pub(crate) use builder;
+
 macro_rules! increment {
     ($zklock:ident, $tx:ident) => {{
         let read = $zklock::sqlx::query_scalar("SELECT value FROM counter");
@@ -216,5 +234,6 @@ macro_rules! increment {
     }};
 }
 
-version!(old, zklock_old);
+version!(v6e8f078, zklock_6e8f078);
+version!(v5800c38, zklock_5800c38);
 version!(new, zklock);

@@ -1,8 +1,10 @@
+//! Mutexes of 6e8f078 and of today's code on ZooKeeper.
+
 use tokio::{sync::Mutex, time::timeout, try_join};
 
 use crate::{
     support::{Outcome, SOON, chroot, until},
-    versions::{Service, new, old},
+    versions::{Service, new, v6e8f078 as old},
 };
 
 const NO_DATABASE: &str = "sqlite::memory:";
@@ -26,13 +28,13 @@ async fn waits_for<Waiter: Service, Holder: Service>() -> Outcome {
         let before = Holder::token(&first);
         assert!(waiter.try_acquire(fair).await?.is_none(), "two holders, fair: {fair}");
         let release = async {
-            until("the other to wait", async || waiter.holds_and_waits() == (0, 1)).await?;
+            until("the waiter to queue up", async || waiter.holds_and_waits() == (0, 1)).await?;
             Holder::release(first).await
         };
         let (second, ()) = try_join!(waiter.acquire(fair), release)?;
         assert!(holder.try_acquire(fair).await?.is_none(), "two holders, fair: {fair}");
         let after = Waiter::token(&second);
-        assert_eq!(before.0, after.0, "another ensemble, fair: {fair}");
+        assert_eq!(before.0, after.0, "the ensembles differ, fair: {fair}");
         assert!(before.1 < after.1, "{after:?} was granted after {before:?}, fair: {fair}");
         Waiter::release(second).await?;
     }
@@ -55,7 +57,7 @@ async fn are_in_order<One: Service, Other: Service>() -> Outcome {
     let held = first.acquire(true).await?;
     let served = Mutex::new(Vec::new());
     let queue_is = async |length| {
-        until("the next one to queue up", async || first.queue().await.is_ok_and(|queue| queue == length))
+        until("the next waiter to queue up", async || first.queue().await.is_ok_and(|queue| queue == length))
             .await
     };
     try_join!(

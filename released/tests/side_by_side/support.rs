@@ -4,17 +4,17 @@ use zklock_testkit::{Chroot, MariaDb, Postgres, ZooKeeper, wait_until};
 
 pub(crate) type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Far longer than anything takes that works.
+/// The deadline for every wait. Only a broken test should ever reach it.
 pub(crate) const SOON: Duration = Duration::from_mins(1);
 
-/// Waits for something that must come.
+/// Awaits `future`, and fails if it takes longer than [`SOON`].
 pub(crate) async fn soon<T, E>(what: &str, future: impl Future<Output = Result<T, E>>) -> Outcome<T>
 where
     E: std::error::Error + Send + Sync + 'static,
 {
     match tokio::time::timeout(SOON, future).await {
         Ok(result) => Ok(result?),
-        Err(_) => Err(format!("waited in vain for {what}").into()),
+        Err(_) => Err(format!("timed out waiting for {what}").into()),
     }
 }
 

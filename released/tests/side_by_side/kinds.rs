@@ -1,4 +1,4 @@
-//! A released mutex knows nothing of readers, writers, permits and TTLs, and still never holds beside them.
+//! 6e8f078 has no readers, writers, permits or TTLs. Its mutex must still exclude all of them.
 
 use tokio::time::timeout;
 use zklock::{Lock, Locks};
@@ -10,11 +10,11 @@ const PATH: &str = "/mixed";
 
 #[tokio::test]
 async fn g01_an_old_mutex_and_the_new_kinds_wait_for_each_other() -> Outcome {
-    // The shared server of the released testkit allows no nodes with a TTL.
+    // Locks with a TTL need the extended node types.
     let server = ZooKeeper::builder().extended_types(true).start().await?;
     let url = server.url();
     let new = Locks::builder(&url).default_timeout(None).connect().await?;
-    let old = zklock_old::Locks::builder(&url).default_timeout(None).connect().await?;
+    let old = zklock_6e8f078::Locks::builder(&url).default_timeout(None).connect().await?;
     let kinds = [
         (new.read(PATH), 4),
         (new.semaphore(PATH, 4), 4),
@@ -34,19 +34,23 @@ async fn g01_an_old_mutex_and_the_new_kinds_wait_for_each_other() -> Outcome {
     Ok(())
 }
 
-/// The new contenders stand between two mutexes of one old process, which must not hand the lock over in memory.
-async fn take_turns(old: &zklock_old::Locks, lock: Lock, holders: usize) -> Outcome {
-    let line_is = async |length| {
-        until("the line", async || old.inspect(PATH).await.is_ok_and(|line| line.len() == length)).await
+/// Queues new contenders between two mutexes of one old process. The old process must not pass the
+/// lock from its first mutex to its second in memory, because that would skip the new contenders.
+async fn take_turns(old: &zklock_6e8f078::Locks, lock: Lock, holders: usize) -> Outcome {
+    let queue_is = async |length| {
+        until("the expected queue length", async || {
+            old.inspect(PATH).await.is_ok_and(|queue| queue.len() == length)
+        })
+        .await
     };
     let first = old.mutex(PATH).acquire().await?;
     let mut waiters = Vec::new();
     for _ in 0..holders {
         waiters.push(tokio::spawn(lock.clone().acquire()));
-        line_is(1 + waiters.len()).await?;
+        queue_is(1 + waiters.len()).await?;
     }
     let last = tokio::spawn(old.mutex(PATH).acquire());
-    line_is(holders + 2).await?;
+    queue_is(holders + 2).await?;
     assert!(waiters.iter().all(|waiter| !waiter.is_finished()), "{lock:?} beside an old mutex");
     let mut tokens = vec![first.fencing_token().to_string()];
     first.release().await?;
@@ -55,9 +59,10 @@ async fn take_turns(old: &zklock_old::Locks, lock: Lock, holders: usize) -> Outc
         guards.push(waiter.await??);
     }
     tokens.extend(guards.iter().map(|guard| guard.fencing_token().to_string()));
-    // The nearest leaves first: that the old waiter's predecessor held and is gone does not make the lock free.
+    // Release the old waiter's direct predecessor first. The old waiter must not conclude that the
+    // lock is free, because earlier contenders still hold it.
     while let Some(guard) = guards.pop() {
-        line_is(guards.len() + 2).await?;
+        queue_is(guards.len() + 2).await?;
         assert!(!last.is_finished(), "an old mutex beside {lock:?}");
         guard.release().await?;
     }

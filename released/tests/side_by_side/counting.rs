@@ -1,0 +1,94 @@
+use crate::{
+    child::Child,
+    roles::{DATABASE, LOCKS, ROUNDS, UNDER},
+    support::{Outcome, chroot, mariadb, postgres, soon, until},
+    versions::{CountUnder, Service, new, v6e8f078, v5800c38},
+};
+
+/// Only the lock keeps the processes apart, because their transactions are unfenced.
+#[tokio::test]
+async fn g01_old_and_new_processes_count_exactly_without_a_fence() -> Outcome {
+    for under in ["fair lock", "unfair lock"] {
+        let children = ["6e8f078", "new", "6e8f078", "new"].map(|version| (version, under));
+        count::<new::OnPostgres>(&chroot().await?.url(), &postgres().await?, &children).await?;
+    }
+    Ok(())
+}
+
+/// Only the fence row keeps the processes apart, because each has its own in-memory locks.
+#[tokio::test]
+async fn g02_old_and_new_processes_count_exactly_without_a_common_lock() -> Outcome {
+    for old in ["6e8f078", "5800c38"] {
+        let children = [old, "new", old, "new"].map(|version| (version, "fair lock and fence"));
+        count::<new::OnPostgres>("memory:", &postgres().await?, &children).await?;
+        count::<new::OnMariaDb>("memory:", &mariadb().await?, &children).await?;
+    }
+    Ok(())
+}
+
+/// Lets child processes increment one counter concurrently, and checks that no update was lost.
+/// Each item of `roles` gives the version of a child and the kind of lock that it takes.
+pub(crate) async fn count<Observer: Service>(locks: &str, database: &str, roles: &[(&str, &str)]) -> Outcome {
+    let observer = counter::<Observer>("memory:", database).await?;
+    let mut children = Vec::new();
+    for &(version, under) in roles {
+        children.push(Child::start(version, &[(LOCKS, locks), (DATABASE, database), (UNDER, under)])?);
+    }
+    let counted = children.len() * ROUNDS;
+    tokio::task::spawn_blocking(move || {
+        for child in &children {
+            child.says("ready")?;
+        }
+        for child in &mut children {
+            child.tell("go")?;
+        }
+        for child in children {
+            child.says("done")?;
+            child.ends()?;
+        }
+        Outcome::Ok(())
+    })
+    .await??;
+    assert_eq!(observer.number("SELECT value FROM counter").await?, i64::try_from(counted)?, "{roles:?}");
+    observer.close().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_old_and_new_transactions_fence_each_other() -> Outcome {
+    fences::<v6e8f078::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
+    fences::<new::OnPostgres, v6e8f078::OnPostgres>(&postgres().await?).await?;
+    fences::<v6e8f078::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
+    fences::<new::OnMariaDb, v6e8f078::OnMariaDb>(&mariadb().await?).await?;
+    fences::<v5800c38::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
+    fences::<new::OnPostgres, v5800c38::OnPostgres>(&postgres().await?).await?;
+    fences::<v5800c38::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
+    fences::<new::OnMariaDb, v5800c38::OnMariaDb>(&mariadb().await?).await?;
+    Ok(())
+}
+
+/// `Late` gets its lock first, but cannot begin its transaction because its pool is empty. `Next`
+/// commits with a newer token in the meantime, so the fence must refuse `Late`.
+async fn fences<Late: Service, Next: Service>(database: &str) -> Outcome {
+    let late = counter::<Late>("memory:", database).await?;
+    let next = Next::open("memory:", database, 1).await?;
+    let borrowed = late.borrow_connection().await?;
+    let (refused, ()) = tokio::join!(late.count(CountUnder::FairLockAndFence, "one"), async {
+        until("the grant", async || late.holds_and_waits() == (1, 0)).await.unwrap();
+        soon("the newer holder's commit", next.count(CountUnder::FairLockAndFence, "one")).await.unwrap();
+        drop(borrowed);
+    });
+    assert_eq!(refused.unwrap_err().kind, "fenced");
+    assert_eq!(next.number("SELECT value FROM counter").await?, 1);
+    late.close().await;
+    next.close().await;
+    Ok(())
+}
+
+/// Opens a service and creates the `counter` table in its database.
+pub(crate) async fn counter<S: Service>(locks: &str, database: &str) -> Outcome<S> {
+    let service = S::open(locks, database, 1).await?;
+    service.execute("CREATE TABLE counter (value BIGINT NOT NULL)").await?;
+    service.execute("INSERT INTO counter VALUES (0)").await?;
+    Ok(service)
+}

@@ -1,0 +1,213 @@
+//! The checks that run on every store. `A` and `B` are different versions, and `A` connects first.
+
+use std::{cell::Cell, time::Duration};
+
+use tokio::{sync::oneshot, try_join};
+
+use super::{
+    Site,
+    service::{FullService, Kind},
+};
+use crate::{
+    counting::count,
+    support::{Outcome, postgres, until},
+    versions::{CountUnder::FairLockAndFence, Service},
+};
+
+/// While `A` holds a lock, `B` cannot take a conflicting one. When `A` releases the lock, `B` gets it
+/// with a higher token.
+pub(super) async fn queue_locks_exclude<A: FullService, B: FullService>(site: &Site) -> Outcome {
+    let (a, b) = (A::connect(site, "a").await?, B::connect(site, "b").await?);
+    let conflicts = [
+        (Kind::Mutex, Kind::Mutex),
+        (Kind::Unfair, Kind::Unfair),
+        (Kind::Write, Kind::Write),
+        (Kind::Write, Kind::Read),
+        (Kind::Read, Kind::Write),
+        (Kind::Read, Kind::Mutex),
+        (Kind::Permits(1), Kind::Permits(1)),
+        (Kind::Permits(2), Kind::Mutex),
+    ];
+    for (index, (held, wanted)) in conflicts.into_iter().enumerate() {
+        let path = &format!("/conflict-{index}");
+        let first = a.take(held, path).await?;
+        let before = A::token(&first);
+        assert!(b.try_take(wanted, path).await?.is_none(), "{wanted:?} was granted during {held:?}");
+
+        let released = Cell::new(false);
+        let wait = async {
+            let guard = b.take(wanted, path).await?;
+            assert!(released.get(), "{wanted:?} was granted during {held:?}");
+            Ok(guard)
+        };
+        let release = async {
+            match wanted {
+                // On ZooKeeper an unfair waiter has no queue entry.
+                Kind::Unfair => until("B to wait", async || b.holds_and_waits() == (0, 1)).await?,
+                _ => until("B to queue up", async || a.sees_queued("b", path).await).await?,
+            }
+            released.set(true);
+            A::release(first).await
+        };
+        let (second, ()) = try_join!(wait, release)?;
+        assert_grows(&before, &B::token(&second));
+        assert!(a.try_take(held, path).await?.is_none(), "{held:?} was granted during {wanted:?}");
+        B::release(second).await?;
+    }
+    close(a, b).await
+}
+
+/// Readers of both versions hold a path together, and both versions draw on the same permits.
+pub(super) async fn shared_locks_are_shared<A: FullService, B: FullService>(site: &Site) -> Outcome {
+    let (a, b) = (A::connect(site, "a").await?, B::connect(site, "b").await?);
+    for (path, shared, excluded) in
+        [("/readers", Kind::Read, Kind::Write), ("/permits", Kind::Permits(2), Kind::Permits(2))]
+    {
+        let (first, second) = (a.take(shared, path).await?, b.take(shared, path).await?);
+        let before = B::token(&second);
+        assert!(a.try_take(excluded, path).await?.is_none(), "A got a third lock on {path}");
+        assert!(b.try_take(excluded, path).await?.is_none(), "B got a third lock on {path}");
+        B::release(second).await?;
+        A::release(first).await?;
+        let third = a.take(excluded, path).await?;
+        assert_grows(&before, &A::token(&third));
+        A::release(third).await?;
+    }
+    close(a, b).await
+}
+
+/// A transactional call of `A` excludes both the queue locks and the transactional calls of `B`, and a
+/// queue lock of `A` excludes the transactional calls of `B`.
+pub(super) async fn transactions_exclude<A: FullService, B: FullService>(site: &Site) -> Outcome {
+    let (a, b) = (A::connect(site, "a").await?, B::connect(site, "b").await?);
+
+    // On a slow machine a transaction may fall back to a queue entry. Repeat with a new path until
+    // one has taken its lock directly. The caller's deadline ends the loop if none ever does.
+    for id in 1.. {
+        let was_queued = transaction_excludes(&a, &b, id).await?;
+        if !was_queued || !site.has_transaction_locks() {
+            break;
+        }
+    }
+
+    let held = a.take(Kind::Mutex, "/tx/0").await?;
+    let (_, before) = A::token(&held);
+    assert_is_busy(&b, 0).await;
+    A::release(held).await?;
+    let after = b.transaction(0, None, Box::pin(async {})).await?;
+    assert!(before < after, "{after} was granted after {before}");
+    let held = a.take(Kind::Mutex, "/tx/0").await?;
+    assert!(after < A::token(&held).1, "{:?} was granted after {after}", A::token(&held));
+    A::release(held).await?;
+    close(a, b).await
+}
+
+/// Pauses a transaction of `a` and checks that `b` stays out. Returns whether `a` held its lock
+/// through a queue entry.
+async fn transaction_excludes(a: &impl FullService, b: &impl FullService, id: u32) -> Outcome<bool> {
+    let path = &format!("/tx/{id}");
+    let ((enter, entered), (finish, may_finish)) = (oneshot::channel(), oneshot::channel());
+    let finished = Cell::new(false);
+    let first = async {
+        let body = async {
+            enter.send(()).expect("the test is waiting");
+            may_finish.await.expect("the test lets the body finish");
+            finished.set(true);
+        };
+        Outcome::Ok(a.transaction(id, None, Box::pin(body)).await?)
+    };
+    let second = async {
+        entered.await?;
+        let was_queued = b.sees_queued("a", path).await;
+        for kind in [Kind::Mutex, Kind::Read, Kind::Permits(2)] {
+            assert!(b.try_take(kind, path).await?.is_none(), "{kind:?} was granted during a transaction");
+        }
+        assert_is_busy(b, id).await;
+        let wait = async {
+            let body = async { assert!(finished.get(), "two transactions hold {path}") };
+            Outcome::Ok(b.transaction(id, None, Box::pin(body)).await?)
+        };
+        let release = async {
+            until("B to queue up", async || a.sees_queued("b", path).await).await?;
+            finish.send(()).expect("the body is waiting");
+            Ok(())
+        };
+        let (token, ()) = try_join!(wait, release)?;
+        Ok((token, was_queued))
+    };
+    let (before, (after, was_queued)) = try_join!(first, second)?;
+    assert!(before < after, "{after} was granted after {before}");
+    Ok(was_queued)
+}
+
+async fn assert_is_busy(service: &impl FullService, id: u32) {
+    let result = service.transaction(id, Some(Duration::ZERO), Box::pin(async {})).await;
+    assert_eq!(result.expect_err("the other version holds the lock").kind, "busy");
+}
+
+/// `A` stores a fence row, a `once` record and a number of permits, and stops. `B` must continue from
+/// all of them.
+pub(super) async fn stored_data_is_taken_over<A: FullService, B: FullService>(site: &Site) -> Outcome {
+    const FENCE_ROWS: &str = "SELECT count(*) FROM zklock_fence WHERE path NOT LIKE 'floor:%'";
+
+    let a = A::connect(site, "a").await?;
+    a.execute("CREATE TABLE counter (value BIGINT NOT NULL)").await?;
+    a.execute("INSERT INTO counter VALUES (0)").await?;
+    assert_eq!(a.pay("first", 10).await?, 10);
+    a.count(FairLockAndFence, "kept").await?;
+    a.set_permits("/permits", 2).await?;
+    let held = a.take(Kind::Mutex, "/held").await?;
+    let before = A::token(&held);
+    A::release(held).await?;
+    let fence_rows = a.number(FENCE_ROWS).await?;
+    a.close().await;
+
+    let b = B::connect(site, "b").await?;
+    let held = b.take(Kind::Mutex, "/held").await?;
+    assert_grows(&before, &B::token(&held));
+    B::release(held).await?;
+
+    b.count(FairLockAndFence, "kept").await?;
+    assert_eq!(b.number(FENCE_ROWS).await?, fence_rows, "the existing fence row is reused");
+
+    assert_eq!(b.pay("first", 10).await?, 10, "a repeat returns the stored result");
+    assert_eq!(b.pay("first", 11).await.expect_err("the amount differs").kind, "key reused");
+    assert_eq!(b.pay("second", 100).await?, 112);
+
+    // The stored number of permits, 2, overrides the declared one.
+    let permits = [b.take(Kind::Permits(5), "/permits").await?, b.take(Kind::Permits(5), "/permits").await?];
+    assert!(b.try_take(Kind::Permits(5), "/permits").await?.is_none(), "the stored permits were ignored");
+    for permit in permits {
+        B::release(permit).await?;
+    }
+    b.close().await;
+    Ok(())
+}
+
+/// Processes of both versions increment one counter. Half of them are unfenced and always wait in the
+/// queue. The others take transaction locks where the store has them.
+pub(super) async fn processes_count_exactly<Observer: Service>(site: &Site) -> Outcome {
+    // SQLite runs one transaction at a time, so a counter there would be exact even without a lock.
+    let database =
+        if site.database.starts_with("sqlite:") { postgres().await? } else { site.database.clone() };
+    let locks = site.locks.trim_end_matches("?mode=rwc");
+    let roles = [
+        ("5800c38", "fair lock"),
+        ("new", "fair lock"),
+        ("5800c38", "fair lock and fence"),
+        ("new", "fair lock and fence"),
+    ];
+    count::<Observer>(locks, &database, &roles).await
+}
+
+/// Asserts that two results of [`Service::token`] are of the same ensemble, and that `after` is higher.
+fn assert_grows(before: &(String, String), after: &(String, String)) {
+    assert_eq!(before.0, after.0, "the ensembles differ");
+    assert!(before.1 < after.1, "{after:?} was granted after {before:?}");
+}
+
+async fn close(a: impl Service, b: impl Service) -> Outcome {
+    a.close().await;
+    b.close().await;
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! Runs 5800c38 and today's code side by side on every store.
+//!
+//! `cases` has the checks, `service` adapts both versions to one trait, and this file runs each
+//! check on each store with the versions in both roles.
+
+mod cases;
+mod service;
+
+use zklock_testkit::{Folder, Redis};
+
+use crate::support::{Outcome, chroot, mariadb, postgres};
+
+/// An empty lock store and an empty database for one test.
+struct Site {
+    locks: String,
+    database: String,
+    /// Whether zklock creates its own tables.
+    migrate: bool,
+    /// Keeps a chroot or a folder alive until the test ends.
+    _resource: Box<dyn std::any::Any>,
+}
+
+impl Site {
+    fn new(locks: String, database: String, resource: impl std::any::Any) -> Self {
+        Self { locks, database, migrate: true, _resource: Box::new(resource) }
+    }
+
+    async fn zookeeper() -> Outcome<Self> {
+        let chroot = chroot().await?;
+        Ok(Self::new(chroot.url(), postgres().await?, chroot))
+    }
+
+    async fn redis() -> Outcome<Self> {
+        let server = Redis::shared().await?;
+        let url = server.new_database();
+        // A server that has just started would grant nothing for most of a session timeout.
+        server.backdate(&url)?;
+        Ok(Self::new(url, postgres().await?, ()))
+    }
+
+    async fn postgres() -> Outcome<Self> {
+        let url = postgres().await?;
+        Ok(Self::new(url.clone(), url, ()))
+    }
+
+    async fn mariadb() -> Outcome<Self> {
+        let url = mariadb().await?;
+        Ok(Self::new(url.clone(), url, ()))
+    }
+
+    async fn sqlite() -> Outcome<Self> {
+        let folder = Folder::create("released")?;
+        let url = format!("sqlite:{}?mode=rwc", folder.path().join("data.db").display());
+        Ok(Self::new(url.clone(), url, folder))
+    }
+
+    /// Returns the URL of the database that contains the lock tables, if the store has any.
+    fn lock_database(&self) -> Option<String> {
+        (self.locks == self.database).then(|| self.database.replace("data.db?", "data.db-locks?"))
+    }
+
+    /// Returns whether a transaction can take a lock by itself, without a queue entry.
+    fn has_transaction_locks(&self) -> bool {
+        self.locks == self.database && !self.locks.starts_with("sqlite:")
+    }
+}
+
+/// Defines one test for each case. `$service` names the database of the transactions.
+macro_rules! cases {
+    ($store:ident, $service:ident, $($test:ident => $case:ident),*) => {$(
+        #[tokio::test]
+        async fn $test() -> Outcome {
+            // The version that connects first creates the tables or nodes.
+            timeout(SOON, cases::$case::<old::$service, new::$service>(&Site::$store().await?)).await??;
+            timeout(SOON, cases::$case::<new::$service, old::$service>(&Site::$store().await?)).await??;
+
+            // An operator has created the tables from the SQL of the release, and zklock must not change them.
+            let site = Site { migrate: false, ..Site::$store().await? };
+            old::$service::create_tables(&site).await?;
+            timeout(SOON, cases::$case::<old::$service, new::$service>(&site)).await??;
+            let site = Site { migrate: false, ..Site::$store().await? };
+            old::$service::create_tables(&site).await?;
+            timeout(SOON, cases::$case::<new::$service, old::$service>(&site)).await?
+        }
+    )*};
+}
+
+/// Defines the tests of one store. `$counter` is the service that the counting processes use.
+macro_rules! store {
+    ($store:ident, $service:ident, $counter:ident) => {
+        mod $store {
+            use tokio::time::timeout;
+
+            use super::{Site, cases, service::FullService as _};
+            use crate::{
+                support::{Outcome, SOON},
+                versions::{new, v5800c38 as old},
+            };
+
+            cases!(
+                $store, $service,
+                g01_queue_locks_exclude_the_other_version => queue_locks_exclude,
+                g01_readers_and_permits_are_shared_with_the_other_version => shared_locks_are_shared,
+                g01_transactions_exclude_the_other_version => transactions_exclude,
+                g14_stored_data_is_taken_over_by_the_other_version => stored_data_is_taken_over
+            );
+
+            #[tokio::test]
+            async fn g01_old_and_new_processes_count_exactly() -> Outcome {
+                cases::processes_count_exactly::<new::$counter>(&Site::$store().await?).await
+            }
+        }
+    };
+}
+
+store!(zookeeper, OnPostgres, OnPostgres);
+store!(redis, OnPostgres, OnPostgres);
+store!(postgres, OnPostgres, OnPostgres);
+store!(mariadb, OnMariaDb, OnMariaDb);
+store!(sqlite, OnSqlite, OnPostgres);

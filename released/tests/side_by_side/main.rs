@@ -1,0 +1,22 @@
+//! Runs released and current code side by side. The tests check that the versions exclude each
+//! other, and that each version continues from the data that the other has stored.
+//!
+//! `versions` links every release into this binary behind common traits, so each test is written
+//! once and runs with the versions in either role. Every `Locks` has its own session, so two of
+//! them behave like two processes. The counting tests start real child processes.
+//!
+//! 6e8f078 supports only mutexes, on ZooKeeper and in memory. `every_store` and `ttl` cover what
+//! 5800c38 added.
+
+#[path = "../../../target/released/5800c38/tests/processes/child.rs"]
+#[allow(dead_code, reason = "these tests use only a part of the module")]
+mod child;
+mod counting;
+mod every_store;
+mod exclusion;
+mod kinds;
+mod roles;
+mod stored;
+mod support;
+mod ttl;
+mod versions;
