@@ -20,15 +20,18 @@ fn long() -> String {
 
 #[tokio::test]
 async fn what_6e8f078_has_stored_is_taken_over() -> Outcome {
-    all_is_taken_over::<v6e8f078::OnPostgres, v6e8f078::OnMariaDb, v6e8f078::OnSqlite>().await
+    all_is_taken_over::<v6e8f078::OnPostgres, v6e8f078::OnMariaDb, v6e8f078::OnSqlite>("fenced").await
 }
 
 #[tokio::test]
 async fn what_5800c38_has_stored_is_taken_over() -> Outcome {
-    all_is_taken_over::<v5800c38::OnPostgres, v5800c38::OnMariaDb, v5800c38::OnSqlite>().await
+    all_is_taken_over::<v5800c38::OnPostgres, v5800c38::OnMariaDb, v5800c38::OnSqlite>("foreign fence").await
 }
 
-async fn all_is_taken_over<OldPostgres: Service, OldMariaDb: Service, OldSqlite: Service>() -> Outcome {
+/// `refusal` is the kind of error with which the release reports a floor that an adoption has closed.
+async fn all_is_taken_over<OldPostgres: Service, OldMariaDb: Service, OldSqlite: Service>(
+    refusal: &str,
+) -> Outcome {
     // Start a new server, so that the old code creates the ensemble id.
     let zookeeper = ZooKeeper::start().await?;
     let url = zookeeper.url();
@@ -42,8 +45,8 @@ async fn all_is_taken_over<OldPostgres: Service, OldMariaDb: Service, OldSqlite:
     is_taken_over::<OldSqlite, new::OnSqlite>(&chroot("sqlite"), &sqlite).await?;
     assert_eq!(zookeeper.node(ENSEMBLE).await?.map(|node| (node.data, node.czxid)), ensemble);
     // Use no chroot here, so that a path has the same fence row on ZooKeeper as in memory.
-    is_adopted::<OldPostgres, new::OnPostgres>(&url, &postgres().await?).await?;
-    is_adopted::<OldMariaDb, new::OnMariaDb>(&url, &mariadb().await?).await
+    is_adopted::<OldPostgres, new::OnPostgres>(&url, &postgres().await?, refusal).await?;
+    is_adopted::<OldMariaDb, new::OnMariaDb>(&url, &mariadb().await?, refusal).await
 }
 
 async fn is_taken_over<Old: Service, New: Service>(locks: &str, database: &str) -> Outcome {
@@ -86,7 +89,7 @@ async fn is_taken_over<Old: Service, New: Service>(locks: &str, database: &str) 
 
 /// The old version locked in memory. The new version locks in `locks` and adopts the fence rows,
 /// after which the fence must refuse the old version.
-async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str) -> Outcome {
+async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str, refusal: &str) -> Outcome {
     let old = counter::<Old>("memory:", database).await?;
     for name in ["one", "another"] {
         soon("a count by the old version", old.count(FairLockAndFence, name)).await?;
@@ -97,7 +100,7 @@ async fn is_adopted<Old: Service, New: Service>(locks: &str, database: &str) -> 
     soon("a count by the new version", new.count(FairLockAndFence, "one")).await?;
     assert_eq!(old.count(FairLockAndFence, "another").await.unwrap_err().kind, "foreign fence");
     // The fence also refuses the old version on a path that had no row.
-    assert_eq!(old.count(FairLockAndFence, "third").await.unwrap_err().kind, "fenced");
+    assert_eq!(old.count(FairLockAndFence, "third").await.unwrap_err().kind, refusal);
     assert_eq!(new.number("SELECT value FROM counter").await?, 3);
     old.close().await;
     new.close().await;
