@@ -1,0 +1,3 @@
+//! The `zklock` command.
+
+fn main() {}
