@@ -1,7 +1,5 @@
 //! The link between a hold and its queue entry in the store, and the removal of that entry.
 
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-use std::any::{Any, TypeId};
 use std::{fmt, pin::Pin, sync::Arc};
 
 use uuid::Uuid;
@@ -30,12 +28,6 @@ pub(crate) trait Contender: Send + fmt::Debug {
     /// `release` may be called while that future is still running.
     fn downgrade(&mut self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
         Box::pin(async { Err(Error::Config { reason: "only a write lock can be downgraded".to_owned() }) })
-    }
-
-    /// Takes the connection of the transaction that took the lock, if it has the type `wanted`.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    fn connection(&mut self, _wanted: TypeId) -> Option<Box<dyn Any + Send>> {
-        None
     }
 }
 
@@ -125,16 +117,6 @@ impl Hold {
             None if self.is_nested() => self.mark_gone(),
             None => {}
         }
-    }
-
-    /// Takes the connection of the transaction that took the lock, unless it was taken already.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    pub(crate) fn take_connection<C: 'static>(&self) -> Option<C> {
-        let connection = match &mut self.slot().entry {
-            Some(StoreEntry::Contender(contender)) => contender.connection(TypeId::of::<C>()),
-            _ => None,
-        };
-        connection?.downcast().ok().map(|connection| *connection)
     }
 
     pub(crate) fn resume_id(&self) -> Option<Uuid> {

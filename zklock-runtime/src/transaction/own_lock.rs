@@ -204,12 +204,12 @@ impl<DB: OwnLock> Try<DB> {
                     attempt,
                     lease: Lease::unlimited(),
                 };
-                let (runtime, table) = (open.runtime.clone(), reservation.table.clone());
+                let (runtime, shared) = (open.runtime.clone(), reservation.shared.clone());
                 let parked = open.park(attempt);
                 let hold = Hold::new(grant, Box::new(TransactionLock { parked, reservation }));
                 // Check the grant's age after `Hold::new` has read the clock, so that a pause of
                 // the process cannot fall between the check and the start of `timeout`.
-                if table.watch(&hold) && sent.elapsed() < MAX_GRANT_AGE {
+                if shared.watch(&hold) && sent.elapsed() < MAX_GRANT_AGE {
                     return Some(hold);
                 }
                 Open::<DB> { begun: DB::parked().take(attempt), runtime }.roll_back().await;

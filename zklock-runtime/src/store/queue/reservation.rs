@@ -23,7 +23,7 @@ use crate::{background::clock::Tick, hold::Hold, path::LockPath, token::Ensemble
 /// at a time, and the other tasks wait in the queue.
 #[derive(Debug)]
 pub(crate) struct Reservation {
-    pub(crate) table: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     pub(crate) path: LockPath,
     pub(crate) expected: Expected,
 }
@@ -31,24 +31,24 @@ pub(crate) struct Reservation {
 impl Reservation {
     pub(crate) fn new(shared: &Arc<Shared>, path: &LockPath) -> Option<Self> {
         let expected = shared.reserve(path)?;
-        Some(Self { table: shared.clone(), path: path.clone(), expected })
+        Some(Self { shared: shared.clone(), path: path.clone(), expected })
     }
 
     /// Preserves the caller's position. If another task of this process starts to wait for the path
     /// during the attempt, it first puts `standby` into the queue.
     pub(crate) fn keep_turn(&self, standby: &Arc<Standby>) {
-        self.table.keep_turn(&self.path, standby);
+        self.shared.keep_turn(&self.path, standby);
     }
 
     /// Disables transaction locks for the rest of this session.
     pub(crate) fn mark_unfit(&self) {
-        self.table.mark_unfit(self.expected.session);
+        self.shared.mark_unfit(self.expected.session);
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.table.unreserve(&self.path);
+        self.shared.unreserve(&self.path);
     }
 }
 
