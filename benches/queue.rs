@@ -10,12 +10,12 @@ use uuid::Uuid;
 use self::order::{Before, Order, Waits};
 
 // No part of what the crate offers, and none of it speaks with a server.
-#[path = "../zklock-runtime/src/store/zookeeper/names.rs"]
+#[path = "../zklock-runtime/src/store/zookeeper/nodes/names.rs"]
 mod names;
-#[path = "../zklock-runtime/src/store/zookeeper/order.rs"]
+#[path = "../zklock-runtime/src/store/zookeeper/mutex/fair/order.rs"]
 mod order;
-#[path = "../zklock-runtime/src/store/zookeeper/queue.rs"]
-mod queue;
+#[path = "../zklock-runtime/src/store/zookeeper/mutex/fair/position.rs"]
+mod position;
 
 fn main() {
     divan::main();
@@ -29,7 +29,7 @@ impl Waits for Waiter {
         self.0 == name
     }
 
-    fn stir(&mut self) {}
+    fn notify(&mut self) {}
 }
 
 fn name(sequence: i32) -> String {
@@ -63,8 +63,8 @@ fn place_behind_others(bencher: Bencher<'_, '_>, others: i32) {
     let mut order = Order::default();
     order.enter(others, false, Waiter(own));
     bencher.bench_local(|| {
-        let number = order.start_survey();
-        order.finish_survey(number, false, &children);
+        let number = order.start_listing();
+        order.finish_listing(number, false, &children);
         assert!(matches!(order.before(others), Some(Before::Theirs(_))));
     });
 }

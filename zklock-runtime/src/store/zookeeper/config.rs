@@ -1,44 +1,48 @@
+//! The settings of the ZooKeeper store.
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use zookeeper_client as zk;
 
-use super::{address::Address, known::Known, share::Limit};
+use super::{address::Address, mutex::unfair::time_slice::Limit, session::known_servers::Known};
 use crate::error::{Cause, Error};
 
-/// How to connect.
+/// The settings for connecting to an ensemble.
 #[derive(Clone)]
 pub(crate) struct Config {
     pub(crate) address: Address,
-    /// What is asked for; the server may give another.
+    /// The requested session timeout. The server may negotiate a different one.
     pub(crate) session_timeout: Duration,
-    /// Who we are, written into every node.
+    /// The name of this process, which is written into every lock node.
     pub(crate) identity: Arc<str>,
-    /// Scheme and credentials, such as `digest` and `user:password`.
+    /// Pairs of scheme and credentials, such as `digest` and `user:password`.
     pub(crate) auth: Vec<(String, Vec<u8>)>,
     pub(crate) acl: Acl,
-    /// For how long an unfair lock stays with one process while others may be waiting for it.
+    /// How long one process may keep an unfair lock while other processes may be waiting.
     pub(crate) share: Limit,
-    /// How long a call waits for a session while there is none; `None` for as long as it waits for the lock.
+    /// How long a call waits for a session during an outage. With `None`, the call uses its whole
+    /// wait time.
     pub(crate) outage_wait: Option<Duration>,
     pub(crate) known: Known,
 }
 
-/// Who may use the nodes that a `Locks` makes on a server.
+/// The access control list of the nodes that a `Locks` creates on ZooKeeper.
 ///
-/// All services that share a lock must be able to delete each other's directories, so they need the same choice, and
-/// with [`Creator`](Self::Creator) the same credentials.
+/// Services that share a lock must be able to delete each other's directories. They must therefore
+/// use the same setting, and with [`Creator`](Self::Creator) also the same credentials.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Acl {
-    /// Everybody, which is ZooKeeper's own default.
+    /// Every client has full access. This is ZooKeeper's own default.
     #[default]
     Open,
-    /// Whoever has the credentials that were given with [`LocksBuilder::auth`](crate::LocksBuilder::auth).
+    /// Only clients with the credentials given to [`LocksBuilder::auth`](crate::LocksBuilder::auth)
+    /// have access.
     Creator,
 }
 
 impl Config {
-    pub(super) fn unavailable(&self, error: Option<zk::Error>) -> Error {
+    pub(crate) fn unavailable(&self, error: Option<zk::Error>) -> Error {
         Error::Unavailable {
             servers: self.address.servers(),
             waited: Duration::ZERO,
@@ -48,7 +52,7 @@ impl Config {
 }
 
 impl Acl {
-    pub(super) fn acls(&self) -> zk::Acls<'_> {
+    pub(crate) fn acls(&self) -> zk::Acls<'_> {
         match self {
             Self::Open => zk::Acls::anyone_all(),
             Self::Creator => zk::Acls::creator_all(),
@@ -56,7 +60,7 @@ impl Acl {
     }
 }
 
-/// Without the credentials.
+/// Omits the credentials.
 impl fmt::Debug for Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Config")

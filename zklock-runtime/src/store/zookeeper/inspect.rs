@@ -1,3 +1,5 @@
+//! Reads the queue and the holder of a lock, for `inspect` and for error messages.
+
 use std::{
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
@@ -6,34 +8,36 @@ use std::{
 use zookeeper_client as zk;
 
 use super::{
-    answer::{Setback, refused},
-    exists::is_held,
-    looks::Holder,
-    queue,
-    recipe::{line, permits},
-    session::Session,
-    tag::Tag,
+    errors::{AttemptError, refused},
+    mutex::fair::position,
+    nodes::{exists::is_held, tag::Tag},
+    session::{Session, read_limiter::Holder},
+    shared::{entries, permits},
 };
 use crate::{kind::Kind, path::LockPath, store::QueueEntry};
 
-/// How many contenders are read: operators look at the front of a queue.
+/// The maximum number of contenders to read. Operators care about the front of a queue.
 const MOST: usize = 1000;
 
-/// The queue of `path`, the holder first.
-pub(super) async fn queue_of(session: &Arc<Session>, path: &LockPath) -> Result<Vec<QueueEntry>, Setback> {
+/// Returns the queue of `path`, with the holder first.
+pub(crate) async fn queue_of(
+    session: &Arc<Session>,
+    path: &LockPath,
+) -> Result<Vec<QueueEntry>, AttemptError> {
     read(session, path, MOST).await
 }
 
-/// Who holds `path`, as far as it says so. Where a holder hangs, those behind it give up together: they are told by one
-/// look. Cancel-safe.
-pub(super) async fn holder_of(session: &Arc<Session>, path: &LockPath) -> Holder {
-    let (mut answer, teller) = session.looks.holder(path.shared());
+/// Returns the name that the holder of `path` wrote into its node. Concurrent callers share one
+/// query, because the waiters behind a hung holder tend to time out together. Cancel-safe.
+pub(crate) async fn holder_of(session: &Arc<Session>, path: &LockPath) -> Holder {
+    let (mut answer, teller) = session.read_limiter.holder(path.shared());
     if let Some(teller) = teller {
         let (asking, path) = (session.clone(), path.clone());
-        // The server answers even if nobody waits for it any more, and until then nobody else is to ask.
+        // Query in a separate task. The request stays in flight even if this caller gives up, and
+        // no second one should be sent until it is answered.
         session.tasks.spawn(async move {
             let holder = first_of(&asking, &path).await;
-            asking.looks.is_told_of(path.shared(), &teller, holder);
+            asking.read_limiter.publish_holder(path.shared(), &teller, holder);
         });
     }
     answer.changed().await.ok()?;
@@ -48,11 +52,11 @@ async fn first_of(session: &Arc<Session>, path: &LockPath) -> Holder {
     }
 }
 
-async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Vec<QueueEntry>, Setback> {
+async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Vec<QueueEntry>, AttemptError> {
     let node = path.as_str();
     let failed = |error| {
         let node = format!("{}{node}", session.config.address.chroot());
-        Setback::from(refused(Some(path), "READ", &node, error))
+        AttemptError::from(refused(Some(path), "READ", &node, error))
     };
     let answer = session
         .ask(|client| async move {
@@ -63,10 +67,11 @@ async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Ve
     match answer {
         Ok((data, stat)) if is_held(&stat) => return Ok(vec![entry(node, true, &data, &stat)]),
         Err(zk::Error::NoNode) => return Ok(Vec::new()),
-        // Children are listed with the same right; the list says so, if need be.
+        // Ignore errors here. Listing the children needs the same permission, and reports the error
+        // below.
         Ok(_) | Err(_) => {}
     }
-    let turn = session.looks.turn(node).await;
+    let turn = session.read_limiter.turn(node).await;
     let listed = session.ask(|client| async move { client.list_children(node).await }).await?;
     drop(turn);
     let children = match listed {
@@ -74,10 +79,10 @@ async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Ve
         Err(zk::Error::NoNode) => return Ok(Vec::new()),
         Err(error) => return Err(failed(error)),
     };
-    let line = line::read(&children);
-    let clear = queue::names_decide(&queue::in_order(&children));
+    let line = entries::read(&children);
+    let clear = position::names_decide(&position::in_order(&children));
     let most = if clear { most } else { MOST };
-    // With the transactions that made them.
+    // Each entry is paired with the transaction that created its node.
     let mut entries: Vec<(i64, Kind, QueueEntry)> = Vec::new();
     for contenders in line[..line.len().min(most)].chunks(100) {
         let answers = session
@@ -89,7 +94,7 @@ async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Ve
                     answers.push(match answer.await {
                         Ok(answer) => Some(Some(answer)),
                         Err(zk::Error::NoNode) => None,
-                        // Another program's contender, with rights of its own.
+                        // Another program created this contender, with an ACL that excludes us.
                         Err(zk::Error::NoAuth) => Some(None),
                         Err(error) => return Err(error),
                     });
@@ -105,7 +110,7 @@ async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Ve
                     entries.push((stat.czxid, kind, entry(name, false, &data, &stat)));
                 }
                 Some(None) => {
-                    // Where it stands is all that is known of it.
+                    // We may not read this node, so we know only its name and position.
                     let czxid = entries.last().map_or(0, |(czxid, ..)| *czxid);
                     let name = name.to_owned();
                     let unknown =

@@ -1,81 +1,51 @@
 //! Locks on a ZooKeeper ensemble.
 //!
-//! One session for a `Locks` ([`store`]), shared by all its locks ([`session`], kept by [`supervisor`]), which speaks with the server
-//! on a thread of its own ([`io`]); more of them where there are very many locks ([`sessions`]). Each [`call`] [`start`]s on the
-//! thread of its caller and has a [`task`] of its own only where it must do more than wait. A fair lock is a directory of contenders
-//! ([`fair`], whose decision is [`queue`]), an unfair one a plain node ([`plain`], wanted by the tasks of a session in a queue
-//! of their own, [`local`]). What was created ([`entry`]) is owned by a value ([`contender`]) that hands it to the
-//! [`janitor`] when dropped; what is written travels together ([`group`]). One persistent
-//! node at the root of the server is ours and stays, whatever the chroot: the id of the ensemble ([`ensemble::NODE`]).
+//! A `Locks` has one [`session`] for all of its locks, and opens more ([`sessions`]) only when it
+//! has very many. An acquire is a [`call`]. It starts on the caller's thread and gets a task only
+//! if it has more to do than wait. There are three protocols:
 //!
-//! Read-write locks, permits and locks with a TTL use the same sessions, and a simpler [`recipe`].
+//! - [`mutex`]: a fair lock is a directory of sequential nodes, and an unfair lock is a single
+//!   node. Writes are sent in a [`batch`], and the lock is handed over in memory within a process.
+//! - [`shared`]: read-write locks and semaphores use a simpler recipe, without batching.
+//! - [`ttl`]: locks with a TTL use that recipe with nodes that outlive the session.
 //!
-//! Imports point down, except among the files whose values own each other, so that a lock passes on without a task. A [`session`]
-//! owns its queues ([`directories`], [`local`], [`group`]). These keep the calls that wait ([`claim`], [`call`]) and their nodes
-//! ([`contender`], [`janitor`]), which keep their session ([`home`]). None of them imports the steps of an acquire.
-//! [`line`](mod@line) and [`bell`] stand below them: they are generic over who waits.
+//! Every node that we create is owned by a value that deletes it on drop ([`nodes`]). Only the node
+//! with the ensemble id stays, at the root of the server, outside any chroot. The store keeps G1
+//! (one holder), G5 (every exit releases), G7 (loss), G8 (no orphan) and G9 (FIFO). The tests in
+//! `model` explore every state of the fair queue.
 //!
-//! **Assumed**: all servers of an ensemble have the same limits for session timeouts (`minSessionTimeout`,
-//! `maxSessionTimeout`, `tickTime`). The timeout is agreed upon anew with each connection, and zookeeper-client (0.11.2)
-//! tells only what the first one agreed upon: a later server with a lower maximum would end a session while its locks
-//! still count as held.
+//! Some of these modules import each other, because a handover without a task needs a cycle: a
+//! session owns its queues, the queues own the waiting calls and their nodes, and each node keeps
+//! its session.
+//!
+//! # Assumption
+//!
+//! All servers of an ensemble must have the same `minSessionTimeout`, `maxSessionTimeout` and
+//! `tickTime`. Each connection negotiates the session timeout again, but zookeeper-client 0.11.2
+//! reports only the first result. A later server with a lower maximum would expire a session whose
+//! locks still count as held.
 
 mod address;
-mod answer;
-mod attempt;
 mod backoff;
-mod bell;
+mod batch;
 mod call;
-mod claim;
 mod config;
-mod contender;
-mod directories;
-mod ends;
-mod ensemble;
-mod entry;
-mod exists;
-mod fair;
-mod group;
-mod heard;
-mod home;
+mod errors;
 mod inspect;
-mod io;
-mod janitor;
-mod known;
-mod line;
-mod local;
-mod looks;
 #[cfg(test)]
 mod model;
-mod names;
-mod node;
-mod order;
-mod outlet;
-mod parents;
-mod plain;
-mod progress;
-mod queue;
-mod reach;
-mod recipe;
-mod reserved;
-mod room;
+mod mutex;
+mod nodes;
 mod session;
 mod sessions;
-mod share;
-mod start;
+mod shared;
 mod store;
-mod supervisor;
-mod tag;
-mod task;
 #[cfg(test)]
 mod tests;
-mod unread;
-mod valve;
-mod watched;
-mod weight;
-mod witness;
-mod worlds;
-mod write;
+mod ttl;
 
 pub use self::config::Acl;
-pub(crate) use self::{address::Address, config::Config, known::Known, sessions::Sessions, share::Limit};
+pub(crate) use self::{
+    address::Address, config::Config, mutex::unfair::time_slice::Limit, session::known_servers::Known,
+    sessions::Sessions,
+};

@@ -1,3 +1,5 @@
+//! Opens more sessions when one session cannot take any more nodes.
+
 use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -7,7 +9,11 @@ use std::{
 use uuid::Uuid;
 
 use super::{
-    answer::after, call::Call, config::Config, home::Home, outlet::Answer, store::ZooKeeper, weight::Full,
+    call::{Call, common::Common, reply::Reply},
+    config::Config,
+    errors::after,
+    session::weight::Full,
+    store::ZooKeeper,
 };
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
@@ -20,27 +26,29 @@ use crate::{
     store::{BoxFuture, Deletes, QueueEntry, Request, Store},
 };
 
-/// The locks of one process, in as many sessions as they need. One is enough for some ten thousand; why not for all,
-/// [`Weight`](super::weight::Weight) says.
+/// The ZooKeeper store, which spreads a process's locks over as many sessions as they need. One
+/// session fits about ten thousand locks. [`Weight`](super::session::weight::Weight) explains the
+/// limit.
 ///
-/// A further one is like another process to those before it: whoever waits there has its place among all that wait.
+/// The sessions treat each other like separate processes, so their waiters are ordered by the
+/// server.
 pub(crate) struct Sessions {
     first: ZooKeeper,
     more: Arc<More>,
 }
 
-/// Opened one after the other when those before are full, and kept.
+/// The additional sessions. Each is opened when all earlier ones are full, and then stays open.
 struct More {
     background: Arc<Background>,
     config: Config,
-    /// `None` when all is closed.
+    /// `None` once the store is closed.
     opened: Mutex<Option<Vec<ZooKeeper>>>,
-    /// Held by whoever opens the next one.
+    /// Held while a new session is being opened.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Sessions {
-    /// Connects, trying again until `wait_until`. Cancel-safe.
+    /// Connects, retrying until `wait_until`. Cancel-safe.
     pub(crate) async fn connect(
         background: Arc<Background>,
         config: Config,
@@ -51,56 +59,57 @@ impl Sessions {
         Ok(Self { first, more: Arc::new(More { background, config, opened, turn }) })
     }
 
-    /// How many there are.
+    /// Returns the number of sessions.
     #[cfg(test)]
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         1 + self.more.opened().as_ref().map_or(0, Vec::len)
     }
 }
 
 impl More {
-    /// In the first one that has room.
-    async fn acquire(&self, request: Request) -> Answer {
+    /// Acquires the lock in the first additional session that is not full.
+    async fn acquire(&self, request: Request) -> Reply {
         let mut number = 0;
         loop {
-            let home = self.home(number, request.wait_until).await?;
-            match Call::acquire(home, request.clone()).await {
+            let common = self.common(number, request.wait_until).await?;
+            match Call::acquire(common, request.clone()).await {
                 Err(error) if Full::is(&error) => number += 1,
                 answer => return answer,
             }
         }
     }
 
-    /// Opens it where it is missing.
-    async fn home(&self, number: usize, wait_until: Tick) -> Result<Arc<Home>, Error> {
-        /// One try is made where there is no time to wait.
+    /// Returns the state of additional session `number`, and opens that session if necessary.
+    async fn common(&self, number: usize, wait_until: Tick) -> Result<Arc<Common>, Error> {
+        /// The time allowed for connecting when the call has no wait time.
         const ONE_TRY: Duration = Duration::from_secs(1);
 
-        if let Some(home) = self.find(number)? {
-            return Ok(home);
+        if let Some(common) = self.find(number)? {
+            return Ok(common);
         }
         let started = Tick::now();
         let until = wait_until.max(started + ONE_TRY);
         let open = async {
             let _turn = self.turn.lock().await;
-            if let Some(home) = self.find(number)? {
-                return Ok(home);
+            if let Some(common) = self.find(number)? {
+                return Ok(common);
             }
             let next = ZooKeeper::connect(self.background.clone(), self.config.clone(), until).await?;
-            let home = next.home.clone();
+            let common = next.common.clone();
             self.opened().as_mut().ok_or(Error::Closed)?.push(next);
-            Ok(home)
+            Ok(common)
         };
         tokio::select! {
-            home = open => home,
-            // Somebody else opens it, and has more time.
+            common = open => common,
+            // Another call with a later deadline may be opening the session, so enforce our own
+            // deadline.
             () = self.background.sleep_until(until) => Err(after(started, self.config.unavailable(None))),
         }
     }
 
-    fn find(&self, number: usize) -> Result<Option<Arc<Home>>, Error> {
+    fn find(&self, number: usize) -> Result<Option<Arc<Common>>, Error> {
         let opened = self.opened();
-        Ok(opened.as_ref().ok_or(Error::Closed)?.get(number).map(|next| next.home.clone()))
+        Ok(opened.as_ref().ok_or(Error::Closed)?.get(number).map(|next| next.common.clone()))
     }
 
     fn opened(&self) -> MutexGuard<'_, Option<Vec<ZooKeeper>>> {
@@ -122,7 +131,7 @@ impl Store for Sessions {
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        let first = Call::acquire(self.first.home.clone(), request.clone());
+        let first = Call::acquire(self.first.common.clone(), request.clone());
         let more = self.more.clone();
         Box::pin(async move {
             match first.await {
@@ -164,7 +173,7 @@ impl Store for Sessions {
         let more = self.more.opened().take().unwrap_or_default();
         let closing: Vec<_> = std::iter::once(&self.first).chain(&more).map(ZooKeeper::close).collect();
         Box::pin(async move {
-            // They close beside each other, from now on.
+            // All sessions have already started closing, so they close concurrently.
             for closed in closing {
                 closed.await;
             }

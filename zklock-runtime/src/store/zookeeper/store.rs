@@ -1,3 +1,5 @@
+//! Implements [`Store`] on one session at a time.
+
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use tokio::sync::{oneshot, watch};
@@ -5,18 +7,19 @@ use uuid::Uuid;
 use zookeeper_client as zk;
 
 #[cfg(feature = "sqlx")]
-use super::witness;
+use super::session::marker;
 use super::{
-    answer::{Setback, after},
     backoff::Backoff,
-    call::Call,
+    call::{
+        Call,
+        common::{Common, Current},
+    },
     config::Config,
-    home::{Current, Home},
+    errors::{AttemptError, after},
     inspect,
-    io::Io,
-    recipe::{self, state::Recipe, ttl::resume::resume},
-    session::Session,
-    supervisor, worlds,
+    session::{Session, ensemble_check, io::Io, supervisor},
+    shared::{self, state::Recipe},
+    ttl::resume::resume,
 };
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
@@ -32,14 +35,15 @@ use crate::{
     store::{BoxFuture, Deletes, QueueEntry, Request, Store},
 };
 
-/// Locks on one ensemble.
+/// The store on a single session, which is replaced whenever it expires.
 pub(crate) struct ZooKeeper {
-    pub(super) home: Arc<Home>,
+    pub(crate) common: Arc<Common>,
     closing: watch::Sender<bool>,
 }
 
 impl ZooKeeper {
-    /// Connects, trying again until `wait_until`. Cancel-safe: nothing is left behind but a session that times out.
+    /// Connects, retrying until `wait_until`. Cancel-safe: at worst, an unused session is left to
+    /// expire.
     pub(crate) async fn connect(
         background: Arc<Background>,
         config: Config,
@@ -50,7 +54,7 @@ impl ZooKeeper {
         let started = Tick::now();
         let handle = background.handle().clone();
         let opening = config.clone();
-        let (tasks, current) = on_engine(&background, move |gone| async move {
+        let (tasks, current) = on_background(&background, move |gone| async move {
             let io = Io::start(&handle)
                 .map_err(|error| Error::Config { reason: format!("cannot start a thread: {error}") })?;
             let mut last = None;
@@ -63,7 +67,7 @@ impl ZooKeeper {
                 () = gone => Err(Error::Closed),
             };
             let first = opened.map_err(|error| after(started, error))?;
-            worlds::first_look(&first.0, wait_until).await?;
+            ensemble_check::check_at_connect(&first.0, wait_until).await?;
             let (current, receiver) = watch::channel(Current::Live(first.0.clone()));
             let tasks = io.tasks().clone();
             handle.spawn(supervisor::supervise(opening, first, io, current, closed));
@@ -71,12 +75,13 @@ impl ZooKeeper {
         })
         .await?;
         Ok(Self {
-            home: Arc::new(Home { background, tasks, config, current, recipe: Recipe::default() }),
+            common: Arc::new(Common { background, tasks, config, current, recipe: Recipe::default() }),
             closing,
         })
     }
 
-    /// Runs `task` on the engine's thread until a session answers it, for one session timeout at most.
+    /// Runs `task` on the background thread, and retries it on each new session, for at most one
+    /// session timeout.
     fn briefly<T, F>(
         &self,
         path: &LockPath,
@@ -84,15 +89,15 @@ impl ZooKeeper {
     ) -> BoxFuture<Result<T, Error>>
     where
         T: Send + 'static,
-        F: Future<Output = Result<T, Setback>> + Send,
+        F: Future<Output = Result<T, AttemptError>> + Send,
     {
-        let (home, path) = (self.home.clone(), path.clone());
+        let (common, path) = (self.common.clone(), path.clone());
         Box::pin(async move {
-            let (background, started) = (home.background.clone(), Tick::now());
-            on_engine(&background, move |gone| async move {
+            let (background, started) = (common.background.clone(), Tick::now());
+            on_background(&background, move |gone| async move {
                 tokio::select! {
-                    done = home.on_any_session(|session| task(session, path.clone())) => done,
-                    () = tokio::time::sleep(home.config.session_timeout) => Err(after(started, home.config.unavailable(None))),
+                    done = common.on_any_session(|session| task(session, path.clone())) => done,
+                    () = tokio::time::sleep(common.config.session_timeout) => Err(after(started, common.config.unavailable(None))),
                     () = gone => Err(Error::Closed),
                 }
             })
@@ -108,51 +113,51 @@ impl Store for ZooKeeper {
 
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
         self.briefly(path, move |session, path| async move {
-            recipe::permits::store(&session, &path, permits).await
+            shared::permits::store(&session, &path, permits).await
         })
     }
 
     fn resume(&self, request: Request, id: Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        let (tasks, resume) = (self.home.tasks.clone(), resume(self.home.clone(), request, id));
+        let (tasks, resume) = (self.common.tasks.clone(), resume(self.common.clone(), request, id));
         Box::pin(async move { tasks.run(resume).await.unwrap_or(Err(Error::Closed)) })
     }
 
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
-        Box::pin(Call::acquire(self.home.clone(), request))
+        Box::pin(Call::acquire(self.common.clone(), request))
     }
 
     #[cfg(feature = "sqlx")]
     fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<Ensemble, Error>> {
-        let (home, started) = (self.home.clone(), Tick::now());
+        let (common, started) = (self.common.clone(), Tick::now());
         Box::pin(async move {
             tokio::select! {
-                session = super::home::live(&home.current, None) => Ok(session?.home.ensemble),
-                () = home.background.sleep_until(wait_until) => Err(after(started, home.config.unavailable(None))),
+                session = super::call::common::live(&common.current, None) => Ok(session?.id_node.ensemble),
+                () = common.background.sleep_until(wait_until) => Err(after(started, common.config.unavailable(None))),
             }
         })
     }
 
     #[cfg(feature = "sqlx")]
     fn fence_key(&self, path: &LockPath) -> String {
-        format!("{}{path}", self.home.config.address.chroot())
+        format!("{}{path}", self.common.config.address.chroot())
     }
 
     #[cfg(feature = "sqlx")]
     fn in_use(&self) -> BoxFuture<Option<crate::store::InUse>> {
-        let current = self.home.current.clone();
+        let current = self.common.current.clone();
         Box::pin(async move {
-            let session = super::home::live(&current, None).await.ok()?;
+            let session = super::call::common::live(&current, None).await.ok()?;
             let client = zk::Client::clone(&*session.client().ok()?);
-            witness::in_use(client, &session.home).await
+            marker::in_use(client, &session.id_node).await
         })
     }
 
     fn deletes(&self) -> Deletes {
-        let deletes = match &*self.home.current.borrow() {
+        let deletes = match &*self.common.current.borrow() {
             Current::Live(session) => session.janitor.deletes(),
             Current::None(_) | Current::Closed => Deletes::default(),
         };
-        Deletes { pending: deletes.pending + self.home.recipe.pending_deletes(), ..deletes }
+        Deletes { pending: deletes.pending + self.common.recipe.pending_deletes(), ..deletes }
     }
 
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
@@ -160,34 +165,36 @@ impl Store for ZooKeeper {
     }
 
     fn close(&self) -> BoxFuture<()> {
-        /// How long the session stays open for the deletes of nodes with a TTL, which its end would leave behind.
+        /// How long the session stays open to delete TTL nodes, which closing it would leave
+        /// behind.
         const SETTLING: Duration = Duration::from_secs(5);
 
-        if self.home.recipe.has_persistent_nodes() {
-            let (home, closing) = (self.home.clone(), self.closing.clone());
-            self.home.tasks.spawn(async move {
-                let _ = tokio::time::timeout(SETTLING, home.recipe.settled()).await;
+        if self.common.recipe.has_persistent_nodes() {
+            let (common, closing) = (self.common.clone(), self.closing.clone());
+            self.common.tasks.spawn(async move {
+                let _ = tokio::time::timeout(SETTLING, common.recipe.settled()).await;
                 closing.send_replace(true);
             });
         } else {
             self.closing.send_replace(true);
         }
-        let mut current = self.home.current.clone();
+        let mut current = self.common.current.clone();
         Box::pin(async move {
-            // The supervisor closes the session within a bound, and then lets go of the other end.
+            // The supervisor closes the session within a time limit, and then drops the sender.
             while current.changed().await.is_ok() {}
         })
     }
 }
 
-/// Without a `close` before it, the session is closed in the background.
+/// Closes the session in the background if `close` was not called.
 impl Drop for ZooKeeper {
     fn drop(&mut self) {
         self.closing.send_replace(true);
     }
 }
 
-/// The first session, `last` being what the last try failed with.
+/// Opens the first session, retrying while the servers are unavailable. Stores the latest error in
+/// `last`.
 async fn open(
     config: &Arc<Config>,
     io: &Io,
@@ -203,9 +210,9 @@ async fn open(
     }
 }
 
-/// Runs a task on the engine's thread, for a caller that may be polled anywhere. The task is told when the caller
-/// is gone.
-async fn on_engine<T, F>(background: &Background, task: impl FnOnce(Gone) -> F) -> Result<T, Error>
+/// Runs `task` on the background thread, so that the caller can use any executor. `task` receives a
+/// future that resolves when the caller has gone.
+async fn on_background<T, F>(background: &Background, task: impl FnOnce(Gone) -> F) -> Result<T, Error>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, Error>> + Send + 'static,
@@ -213,16 +220,16 @@ where
     let (answer, answered) = oneshot::channel();
     let (here, gone) = oneshot::channel::<()>();
     let task = task(Box::pin(async move {
-        // Nothing is ever sent: this resolves when the other end is dropped.
+        // No value is ever sent. This returns when the sender is dropped.
         let _ = gone.await;
     }));
     background.handle().spawn(async move {
-        // If nobody takes the answer it is dropped here, and a hold with it, which gives it back.
+        // If the caller has gone, the result is dropped here, which releases any hold in it.
         let _ = answer.send(task.await);
     });
     let answer = answered.await;
     drop(here);
-    // Without an answer the engine has stopped.
+    // The sender is dropped without a reply only if the background thread has stopped.
     answer.unwrap_or(Err(Error::Closed))
 }
 
@@ -230,6 +237,6 @@ type Gone = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl fmt::Debug for ZooKeeper {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ZooKeeper").field("config", &self.home.config).finish_non_exhaustive()
+        f.debug_struct("ZooKeeper").field("config", &self.common.config).finish_non_exhaustive()
     }
 }

@@ -1,30 +1,35 @@
+//! Parses `zk://` addresses.
+//!
+//! The parser rejects anything that looks like a typo, because services with different chroots do
+//! not exclude each other (G1). [`spelling`] guesses the intended address for the error message.
+
 use self::spelling::{SCHEME, guess, is_blank, is_escaped, is_quote, repeats_its_path};
 
 mod spelling;
 
-/// What `zk://h1:2181,h2/chroot` names.
+/// A parsed address such as `zk://h1:2181,h2/chroot`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
-    /// `host:port`, as the client library and error messages want them.
+    /// The servers as `host:port`, the form that the client library and error messages use.
     servers: Vec<String>,
-    /// The node that all paths are below, without a slash at its end; empty for the root.
+    /// The path that prefixes all lock paths. It has no trailing slash, and is empty for the root.
     chroot: String,
 }
 
-/// Why an address is none.
+/// The reason why an address is invalid.
 struct Fault {
     reason: &'static str,
-    /// The chroot that zklock 0.1.0 took it for, where it took it.
+    /// The chroot that zklock 0.1.0 used for this address, if that release accepted it.
     taken_for: Option<String>,
 }
 
 impl Address {
     const DEFAULT_PORT: u16 = 2181;
 
-    /// Errors: what is wrong with `url`, and the right spelling.
+    /// Parses `url`. The error says what is wrong and suggests a correction.
     ///
-    /// A mistyped address must not name a chroot by accident: whoever uses it would hold the same locks as those who typed it
-    /// right.
+    /// A typo must not select a different chroot by accident. That service would then hold a lock
+    /// at the same time as the services with the correct address.
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
         let Fault { reason, taken_for } = match Self::read(url) {
             Ok(address) => return Ok(address),
@@ -33,24 +38,24 @@ impl Address {
         let right = Self::corrected(url);
         let meant = right.as_ref().and_then(|right| Self::read(right).ok());
         let mut message = match right {
-            Some(right) => format!("{reason}; write {right:?}, if that is what is meant"),
+            Some(right) => format!("{reason}; write {right:?} if that is what you meant"),
             None => format!("{reason}; write zk://host:port,host:port/path"),
         };
         if taken_for.is_some_and(|chroot| meant.is_none_or(|meant| meant.chroot != chroot)) {
             message.push_str(
-                ". Earlier releases took it for another path: where services run with it, all of them must be stopped \
-                 before it is corrected, since they lock elsewhere until then",
+                ". Earlier releases accepted this address but used a different path. If services run with it, all \
+                 of them must be stopped before you correct it, because old and new ones would not exclude each other",
             );
         }
         Err(message)
     }
 
-    /// The right spelling of what does not even begin like an address.
+    /// Suggests a ZooKeeper address for a `url` whose scheme is missing or misspelled.
     pub(crate) fn meant_by(url: &str) -> Option<String> {
         Self::corrected(url).filter(|_| url.contains([':', '/']))
     }
 
-    /// The address that `url` was most likely meant to be, if that can be told.
+    /// Returns the valid address that `url` was most likely meant to be, if there is one.
     fn corrected(url: &str) -> Option<String> {
         guess(url).filter(|right| right != url && Self::read(right).is_ok())
     }
@@ -59,8 +64,8 @@ impl Address {
         let wrong = |reason| Fault { reason, taken_for: None };
         let rest = url.strip_prefix(SCHEME).ok_or_else(|| wrong("it does not start with zk://"))?;
         if rest.contains('@') {
-            // Passwords in addresses end up in logs.
-            return Err(wrong("credentials do not belong in it, give them with `auth`"));
+            // Reject credentials, because addresses end up in logs.
+            return Err(wrong("it contains credentials, which must be set with `auth` instead"));
         }
         let (servers, chroot) = rest.find('/').map_or((rest, ""), |slash| rest.split_at(slash));
         let servers = servers.split(',').map(server).collect::<Result<Vec<_>, _>>().map_err(wrong)?;
@@ -69,9 +74,9 @@ impl Address {
             return Err(wrong("its path has an empty or relative segment"));
         }
         if chroot.chars().any(|c| !is_legal(c)) {
-            return Err(wrong("its path has a character that ZooKeeper does not take"));
+            return Err(wrong("its path has a character that ZooKeeper does not allow"));
         }
-        // Those above were refused by 0.1.0 too.
+        // Release 0.1.0 also rejected the faults above, but it accepted the following ones.
         let misread = servers.iter().find_map(|server| odd_host(server)).or_else(|| odd_path(chroot));
         match misread {
             Some(reason) => Err(Fault { reason, taken_for: Some(chroot.into()) }),
@@ -79,7 +84,7 @@ impl Address {
         }
     }
 
-    /// `h1:2181,h2:2181`: where to connect, and what errors name.
+    /// Returns the servers as `h1:2181,h2:2181`, for connecting and for error messages.
     pub(crate) fn servers(&self) -> String {
         self.servers.join(",")
     }
@@ -89,7 +94,7 @@ impl Address {
     }
 }
 
-/// What no host name has in it.
+/// Returns a reason if `server` contains a character that cannot be part of a host name.
 fn odd_host(server: &str) -> Option<&'static str> {
     let is_known = |c: char| {
         !c.is_ascii() || c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | ':' | '[' | ']')
@@ -97,22 +102,22 @@ fn odd_host(server: &str) -> Option<&'static str> {
     if server.contains(['?', '#']) {
         return Some(OPTIONS);
     }
-    (!server.chars().all(is_known)).then_some("a host has a character that no host name has")
+    (!server.chars().all(is_known)).then_some("a host name contains an invalid character")
 }
 
-/// What ZooKeeper takes in a path, and what was hardly meant to be in one.
+/// Returns a reason if `chroot` is legal in ZooKeeper but is almost certainly a typo.
 fn odd_path(chroot: &str) -> Option<&'static str> {
     let has_blank_edges = |segment: &str| segment.starts_with(is_blank) || segment.ends_with(is_blank);
     if chroot.contains([',', ';']) || repeats_its_path(chroot) {
-        Some("its path stands once, after all servers")
+        Some("its path must appear once, after all servers")
     } else if chroot.contains(['?', '#']) {
         Some(OPTIONS)
     } else if chroot.contains('\\') {
         Some("its path has a backslash")
     } else if is_escaped(chroot) {
-        Some("its path is taken as it stands, without percent escapes")
+        Some("its path contains a percent escape, which is not decoded")
     } else if chroot.split('/').any(has_blank_edges) || chroot.chars().any(|c| c != ' ' && is_blank(c)) {
-        Some("its path has a blank at an end, or a character that cannot be seen")
+        Some("its path has leading or trailing whitespace, or an invisible character")
     } else if chroot.ends_with(is_quote) {
         Some("its path ends with a quote")
     } else if chroot.contains(['{', '}', '<', '>']) || chroot.contains("/$") {
@@ -122,23 +127,23 @@ fn odd_path(chroot: &str) -> Option<&'static str> {
     }
 }
 
-const OPTIONS: &str = "options do not belong in it, give them to `Locks::builder(..)`";
+const OPTIONS: &str = "it contains options, which must be set on `Locks::builder(..)` instead";
 
-/// One server with its port.
+/// Parses one server into `host:port`, adding the default port if necessary.
 fn server(text: &str) -> Result<String, &'static str> {
     let (host, port) = if let Some(rest) = text.strip_prefix('[') {
         let (host, port) = rest.split_once(']').ok_or("a bracket is not closed")?;
         if host.parse::<std::net::Ipv6Addr>().is_err() {
-            return Err("what stands in brackets is not an IPv6 address");
+            return Err("the host in brackets is not an IPv6 address");
         }
         match port.strip_prefix(':') {
             _ if port.is_empty() => (host, None),
             Some(port) => (host, Some(port)),
-            None => return Err("after a bracket comes a colon with the port"),
+            None => return Err("only a colon and a port may follow a closing bracket"),
         }
     } else {
         match text.split_once(':') {
-            Some((_, port)) if port.contains(':') => return Err("an IPv6 address stands in brackets"),
+            Some((_, port)) if port.contains(':') => return Err("an IPv6 address must be in brackets"),
             Some((host, port)) => (host, Some(port)),
             None => (text, None),
         }
@@ -147,11 +152,11 @@ fn server(text: &str) -> Result<String, &'static str> {
         return Err("a host is missing");
     }
     if host.chars().any(|c| c.is_whitespace() || c.is_control()) {
-        return Err("a host has a blank in it");
+        return Err("a host name contains whitespace");
     }
     let port = match port {
         None => Address::DEFAULT_PORT,
-        // Not `parse` alone: it takes a leading plus.
+        // Check the digits first, because `parse` accepts a leading plus sign.
         Some(port) if port.bytes().all(|digit| digit.is_ascii_digit()) => {
             port.parse().ok().filter(|&port| port != 0).ok_or("a port is not between 1 and 65535")?
         }
@@ -160,7 +165,7 @@ fn server(text: &str) -> Result<String, &'static str> {
     Ok(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
 }
 
-/// What `PathUtils.validatePath` of the server lets through.
+/// Returns whether the server's `PathUtils.validatePath` accepts this character.
 fn is_legal(c: char) -> bool {
     !matches!(u32::from(c), 0..=0x1f | 0x7f..=0x9f | 0xd800..=0xf8ff | 0xfff0..=0xffff)
 }
@@ -200,24 +205,26 @@ mod tests {
             ("zk://a:x", "a port is not a number"),
             ("zk://::1", "in brackets"),
             ("zk://[::1", "not closed"),
-            ("zk://[::1]x", "comes a colon"),
+            ("zk://[::1]x", "only a colon and a port"),
             ("zk://[host]", "not an IPv6 address"),
-            ("zk://a b", "a blank"),
-            ("zk://a;b", "no host name has"),
+            ("zk://a b", "contains whitespace"),
+            ("zk://a;b", "an invalid character"),
             ("zk://me:secret@a", "credentials"),
             ("zk://a//x", "empty or relative"),
             ("zk://a/x//y", "empty or relative"),
             ("zk://a/../x", "empty or relative"),
-            ("zk://a/x\u{7}", "does not take"),
+            ("zk://a/x\u{7}", "does not allow"),
         ] {
             let message = Address::parse(url).unwrap_err();
             assert!(message.contains(reason), "{url}: {message}");
-            // They named no lock before either.
+            // No earlier release could lock with these addresses, so no service needs to be
+            // stopped.
             assert!(!message.contains("must be stopped"), "{url}: {message}");
         }
     }
 
-    /// Each of them named another chroot than the right one at its side, and both were locked at once.
+    /// Release 0.1.0 gave each left address a different chroot from the right one, so both could
+    /// hold the same lock.
     #[test]
     fn what_names_another_chroot_than_it_says_is_refused_with_the_right_spelling() {
         for (url, right) in [
@@ -278,7 +285,7 @@ mod tests {
             rng_seed: prop::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::with_cases(512)
         })]
 
-        /// As zklock 0.1.0 read them.
+        /// Valid addresses are parsed as in zklock 0.1.0.
         #[test]
         fn a_right_address_names_what_it_says(
             hosts in vec(("[a-z][a-z0-9_.-]{0,8}", 1_u16..), 1..4),

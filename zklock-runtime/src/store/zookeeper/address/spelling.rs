@@ -1,6 +1,9 @@
+//! Guesses what a mistyped address was meant to be.
+
 pub(super) const SCHEME: &str = "zk://";
 
-/// What `url` was most likely meant to be, which may be no address either. Nothing of a password is in it.
+/// Guesses the address that `url` was meant to be. The guess may still be invalid. It never
+/// contains credentials.
 pub(super) fn guess(url: &str) -> Option<String> {
     let text = url.trim_matches(|c: char| is_blank(c) || is_quote(c));
     let text = match text.split_once("://") {
@@ -30,13 +33,14 @@ pub(super) fn guess(url: &str) -> Option<String> {
     Some(format!("{SCHEME}{}{}", servers.join(","), unescaped(&path)?))
 }
 
-/// Whether `h1/shop h2/shop` stands there: a list, with blanks for commas.
+/// Returns whether `text` looks like `h1/shop h2/shop`, a server list that is separated by spaces
+/// and repeats its path.
 pub(super) fn repeats_its_path(text: &str) -> bool {
     let Some((first, more)) = text.split_once(' ') else { return false };
     first.find('/').is_some_and(|slash| first.len() > slash + 1 && more.ends_with(&first[slash..]))
 }
 
-/// Blanks, and what cannot be seen at all.
+/// Returns whether `c` is whitespace or an invisible character.
 pub(super) fn is_blank(c: char) -> bool {
     let is_invisible = matches!(c,
         '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
@@ -47,7 +51,7 @@ pub(super) fn is_quote(c: char) -> bool {
     matches!(c, '"' | '\'' | '`')
 }
 
-/// Whether there are percent escapes in it.
+/// Returns whether `text` contains a percent escape.
 pub(super) fn is_escaped(text: &str) -> bool {
     text.split('%').skip(1).any(|after| escape(after).is_some())
 }
@@ -63,7 +67,7 @@ fn unescaped(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// The byte that `%` stands for before `after`.
+/// Decodes the two hexadecimal digits at the start of `after`, the text that follows a `%`.
 fn escape(after: &str) -> Option<u8> {
     let digits = after.get(..2)?;
     digits.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| u8::from_str_radix(digits, 16).ok())?

@@ -1,17 +1,17 @@
-//! The steps of a call of `acquire`, as `fair` does them.
+//! The steps of an acquire, mirroring `mutex::fair`.
 
 use zookeeper_client as zk;
 
 use super::{
-    super::{
-        answer::{self, Kind},
-        witness,
-    },
     Action, State,
     contender::{Birth, Own, Phase, Turn},
     decide::{Decision, decide},
     server::{Name, Node, Part},
     setup::{Mutation, Proof, Setup},
+};
+use crate::store::zookeeper::{
+    errors::{self, Kind},
+    session::marker,
 };
 
 impl State {
@@ -19,7 +19,8 @@ impl State {
         for (who, contender) in self.contenders.iter().enumerate() {
             let client = usize::from(setup.client_of[who]);
             let is_disconnected = self.is_disconnected(client);
-            // What needs a majority, and what does not.
+            // Writes need a quorum (`is_alive`). Reads are also answered by an isolated leader
+            // (`is_answered`).
             let is_alive = self.server.is_alive(self.clients[client].session) && !is_disconnected;
             let is_answered = is_alive || is_disconnected;
             match contender.phase {
@@ -61,8 +62,8 @@ impl State {
         }
     }
 
-    /// Contenders that have done nothing are alike, so that of those of a process, and of processes that are alike,
-    /// the first starts first.
+    /// Returns whether `who` may start. Unstarted contenders are interchangeable, so they start in
+    /// index order to reduce the state space.
     fn may_start(&self, setup: &Setup, who: usize) -> bool {
         let are_strangers = setup.client_of == [0, 1, 2];
         (0..who)
@@ -76,7 +77,7 @@ impl State {
         self.contenders[who].phase = Phase::Birth { step: Birth::Ask { found }, cancelled: false };
     }
 
-    /// The server does what `who` has asked for.
+    /// Makes the server execute the pending request of `who`.
     pub(super) fn execute(&mut self, setup: &Setup, who: usize, past_the_end: bool) {
         let client = usize::from(setup.client_of[who]);
         match self.contenders[who].phase {
@@ -110,7 +111,7 @@ impl State {
                 self.contenders[who].phase = Phase::Birth { step: Birth::Made { own, alone }, cancelled };
             }
             Err((part, error)) => {
-                debug_assert_eq!(answer::kind(&error), Kind::Refusal);
+                debug_assert_eq!(errors::kind(&error), Kind::Refusal);
                 match part {
                     Part::Directory => self.clients[client].directory_exists = true,
                     Part::Contender => self.clients[client].directory_is_missing(),
@@ -120,14 +121,14 @@ impl State {
         }
     }
 
-    /// Nothing was made.
+    /// Retries a create that made no node, unless the call was cancelled.
     fn create_again(&mut self, setup: &Setup, who: usize, cancelled: bool) {
         if cancelled { self.leave(who) } else { self.start(setup, who) }
     }
 
-    /// The connection broke while `who` was waiting for what came of its create.
+    /// Handles a connection loss while `who` waits for the reply to its create.
     pub(super) fn lose_create(&mut self, setup: &Setup, who: usize, cancelled: bool) {
-        match answer::kind(&zk::Error::ConnectionLoss) {
+        match errors::kind(&zk::Error::ConnectionLoss) {
             Kind::Unknown if setup.has(Mutation::LostCreateForgotten) => {
                 if cancelled {
                     self.leave(who);
@@ -136,12 +137,12 @@ impl State {
                 }
             }
             Kind::Unknown => self.contenders[who].phase = Phase::Birth { step: Birth::Find, cancelled },
-            // An error for the caller.
+            // The caller gets an error.
             Kind::Refusal | Kind::SessionOver => self.leave(who),
         }
     }
 
-    /// Looks for the node whose creation was not answered.
+    /// Searches for the node of a create that got no reply.
     fn find(&mut self, setup: &Setup, who: usize, cancelled: bool) {
         let client = usize::from(setup.client_of[who]);
         if self.clients[client].at_follower && !setup.has(Mutation::NotThereWithoutSync) {
@@ -160,8 +161,9 @@ impl State {
             (Some(Mutation::AdoptWithoutOwner), _) => true,
             (Some(Mutation::AdoptForRecordedSession), _) => node.owner == self.clients[client].recorded,
             (_, Proof::EveryNode) => node.owner == self.clients[client].session,
-            // By the id that was recorded at first: whether the connection still has it is for the proof to say.
-            _ => witness::proves(self.clients[client].recorded.into(), Some(node.owner.into())),
+            // Compare with the id from the first connection. `prove` checks separately that the
+            // connection is still in that session.
+            _ => marker::proves(self.clients[client].recorded.into(), Some(node.owner.into())),
         };
         if is_ours {
             self.born(setup, who, own, false, cancelled);
@@ -170,7 +172,8 @@ impl State {
             if cancelled || setup.has(Mutation::StrayKeepsUuid) {
                 self.create_again(setup, who, cancelled);
             } else {
-                // Another uuid: under the old one the stray would be found again, and its delete could hit the next.
+                // Use a new UUID. With the old one, the stray would be found again, and its delete
+                // could hit the new node.
                 self.contenders[who].restart();
             }
         }
@@ -181,7 +184,7 @@ impl State {
         Own { name: node.name, czxid: node.czxid, directory, alone: false }
     }
 
-    /// The answer reaches `who`.
+    /// Delivers the pending reply to `who`.
     pub(super) fn deliver(&mut self, setup: &Setup, who: usize) {
         let client = usize::from(setup.client_of[who]);
         match self.contenders[who].phase {
@@ -209,7 +212,7 @@ impl State {
         }
     }
 
-    /// Its node is there, and its answer heard.
+    /// Continues after `who` has learned that its node exists.
     fn born(&mut self, setup: &Setup, who: usize, own: Own, alone: bool, cancelled: bool) {
         let client = &mut self.clients[usize::from(setup.client_of[who])];
         client.directory_exists = true;
@@ -233,7 +236,7 @@ impl State {
         }
     }
 
-    /// Our turn, if the session stands at this very moment.
+    /// Grants the lock to `who` if its session's lease is valid now.
     pub(super) fn grant(&mut self, setup: &Setup, who: usize, own: Own) {
         let is_valid = self.is_valid(setup.client_of[who].into());
         if is_valid || setup.has(Mutation::GrantWithoutValidity) {
@@ -249,7 +252,7 @@ impl State {
         self.contenders[who].phase = Phase::Held(own);
     }
 
-    /// Lists the queue.
+    /// Lists the directory and decides the contender's next step.
     fn look(&mut self, setup: &Setup, client: usize, mut own: Own, synced: bool) -> (Own, Turn) {
         if synced && self.clients[client].at_follower && !self.server.is_deserted {
             self.catch_up();
@@ -276,7 +279,7 @@ impl State {
         }
     }
 
-    /// Reads the node before ours and watches it in one step.
+    /// Reads and watches the predecessor's node in one step.
     fn watch(&mut self, setup: &Setup, client: usize, before: Name, next: bool) -> Turn {
         self.note_read(client);
         let is_there = self.view(client).iter().any(|node| node.name == before);
@@ -289,7 +292,7 @@ impl State {
         }
     }
 
-    /// Its node is gone, or what stands in its place is another one.
+    /// Handles the deletion or replacement of the node of `who`.
     pub(super) fn own_gone(&mut self, setup: &Setup, who: usize) {
         match self.contenders[who].phase {
             Phase::Held(own) => self.lose(setup, who, own),
@@ -298,7 +301,7 @@ impl State {
         self.forget_neighbour(setup, who);
     }
 
-    /// The caller goes away.
+    /// Cancels the call of `who`.
     pub(super) fn cancel(&mut self, setup: &Setup, who: usize) {
         self.faults.cancels -= 1;
         match self.contenders[who].phase {
@@ -312,7 +315,8 @@ impl State {
         self.view(client).iter().any(|node| node.name == own.name && node.czxid == own.czxid)
     }
 
-    /// A server answers to a write when it has done it itself, and all that was before.
+    /// Records that a client received the reply to a write. Its server has then applied that write
+    /// and all earlier ones.
     pub(super) fn hear_write(&mut self, client: usize) {
         if self.clients[client].at_follower {
             self.catch_up();
@@ -321,7 +325,8 @@ impl State {
         }
     }
 
-    /// Who has read from the leader what a lagging follower does not know is not taken by that one any more.
+    /// Records a read from the leader. A lagging follower refuses a client that has seen newer
+    /// data.
     fn note_read(&mut self, client: usize) {
         if !self.clients[client].at_follower
             && self.server.lagging.is_some_and(|lagging| lagging != self.server.nodes)

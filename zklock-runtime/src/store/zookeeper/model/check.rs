@@ -1,4 +1,5 @@
-//! Visits every state of a [`Setup`], breadth first, so that what is found is found by a shortest way.
+//! Visits every state of a [`Setup`] breadth first, so that each counterexample is as short as
+//! possible.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -12,14 +13,14 @@ use super::{
     setup::Setup,
 };
 
-/// What was explored.
+/// The result of an exploration.
 #[derive(Debug)]
 pub(super) struct Report {
     pub(super) states: usize,
     pub(super) outcome: Result<(), Counterexample>,
 }
 
-/// A promise that is broken, and the way there.
+/// A broken promise, and the steps that lead to it.
 pub(super) struct Counterexample {
     pub(super) broken: Promise,
     trace: Vec<(Action, State)>,
@@ -27,19 +28,20 @@ pub(super) struct Counterexample {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Promise {
-    /// At most one contender believes that it holds.
+    /// At most one contender believes that it holds the lock.
     OneHolder,
-    /// No node of a session that is in use is left without somebody who will take it away.
+    /// Every node of a session in use has an owner that will delete it.
     NoOrphan,
-    /// Nobody holds while a contender waits whose node is before its own.
+    /// No contender holds the lock while one with an earlier node is waiting.
     Order,
-    /// Each grant's token is above the one before.
+    /// Each grant has a higher token than the previous one.
     RisingTokens,
-    /// When faults stop, everybody is granted or has withdrawn, and nothing is left, whatever the order of steps.
+    /// Once the faults stop, every contender is granted the lock or has withdrawn, and no node
+    /// remains, in any order of steps.
     Progress,
 }
 
-/// Visits every state, up to the first that breaks a promise.
+/// Visits every state, and stops at the first one that breaks a promise.
 pub(super) fn explore(setup: &Setup) -> Report {
     let mut graph = Graph::default();
     graph.add(&State::new(setup), None);
@@ -60,7 +62,7 @@ pub(super) fn explore(setup: &Setup) -> Report {
     graph.report(setup, stuck)
 }
 
-/// What a single state can break.
+/// Returns the safety promise that `state` breaks, if any.
 fn broken(state: &State, setup: &Setup) -> Option<Promise> {
     let holders = (0..3).filter(|&who| {
         matches!(state.contenders[who].phase, Phase::Held(_)) && state.is_valid(setup.client_of[who].into())
@@ -89,7 +91,7 @@ fn broken(state: &State, setup: &Setup) -> Option<Promise> {
     None
 }
 
-/// Whether somebody still wants to be granted on this node.
+/// Returns whether contender `who` still waits for the lock with the node created in `czxid`.
 fn waits(state: &State, who: u8, czxid: u8) -> bool {
     match state.contenders[usize::from(who)].phase {
         Phase::Queue { own, .. } | Phase::Birth { step: Birth::Made { own, .. }, cancelled: false } => {
@@ -99,7 +101,7 @@ fn waits(state: &State, who: u8, czxid: u8) -> bool {
     }
 }
 
-/// Whether a contender, the task that created it or the janitor knows of the node.
+/// Returns whether a contender, its create request or the janitor is responsible for the node.
 fn is_cared_for(state: &State, name: super::server::Name) -> bool {
     let contender = &state.contenders[usize::from(name.who)];
     let by_its_task = match contender.phase {
@@ -119,14 +121,14 @@ fn is_settled(state: &State) -> bool {
         && state.server.directory.is_none()
 }
 
-/// The states found so far, and how.
+/// The states found so far, and the step that first led to each.
 #[derive(Default)]
 struct Graph {
     states: Vec<State>,
-    /// Where each state is, by its hash, or the next free number after it.
+    /// The index of each state by its hash. On a collision, the next free key is used.
     found: HashMap<u64, usize, BuildHasherDefault<Mix>>,
     from: Vec<Option<(usize, Action)>>,
-    /// Steps that need no fault.
+    /// The transitions that involve no fault.
     calm: Vec<(usize, usize)>,
 }
 
@@ -146,10 +148,10 @@ impl Graph {
         }
     }
 
-    /// A state from which some way without faults does not end well: it ends too early, or goes round in circles.
+    /// Returns a state from which some fault-free path deadlocks or loops forever.
     ///
-    /// Taken away from the end: first the states that are settled, then those all of whose calm steps lead to what
-    /// is taken away already. What remains is stuck.
+    /// The search works backwards. Settled states are good, and so is every state whose fault-free
+    /// steps all lead to good states. The remaining states are stuck.
     fn stuck(&self) -> Option<usize> {
         let mut ways = vec![0_u32; self.states.len()];
         let mut back = vec![Vec::new(); self.states.len()];
@@ -174,7 +176,7 @@ impl Graph {
         if remaining == 0 {
             return None;
         }
-        // The end of such a way tells more than its beginning.
+        // Prefer a dead end, which explains the problem better than the states that lead to it.
         let is_stuck = |&index: &usize| !is_good[index];
         (0..self.states.len())
             .filter(is_stuck)
@@ -225,7 +227,7 @@ impl fmt::Debug for Counterexample {
     }
 }
 
-/// A quick hash: states come from nobody who would make them collide.
+/// A fast hasher. The states are not adversarial, so it needs no collision resistance.
 #[derive(Default)]
 pub(super) struct Mix(u64);
 

@@ -1,36 +1,36 @@
-//! A process with its session: what the supervisor and the client library do.
+//! The state of a process, as its supervisor and the client library keep it.
 
 use super::server::{SessionId, Zxid};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "facts that do not depend on each other")]
 pub(super) struct Client {
-    /// The session that the connection is in.
+    /// The session that the connection is actually in.
     pub(super) session: SessionId,
-    /// The session as it was when it was opened: its id is what the library tells.
+    /// The session that was first opened, whose id the library keeps reporting.
     pub(super) recorded: SessionId,
-    /// Whose heartbeat `valid_until` rests on.
+    /// The session whose heartbeats the lease depends on.
     pub(super) valid_by: SessionId,
-    /// Connected again, and not known yet whether it is the session that it was.
+    /// The client has reconnected, but has not yet proven that its session is unchanged.
     pub(super) unproven: bool,
     pub(super) at_follower: bool,
-    /// It has seen what the lagging follower has not, which therefore does not take it.
+    /// The client has seen newer data than the lagging follower, which therefore refuses it.
     pub(super) ahead: bool,
     pub(super) crashed: bool,
-    /// What it knows of the directory, as [`Directories`](super::super::directories::Directories) does.
+    /// What the client's `Directories` cache knows about the directory.
     pub(super) directory_exists: bool,
     pub(super) directory_made: Option<Zxid>,
 }
 
 impl Client {
-    /// More sessions than one client goes through.
+    /// An upper bound for the number of sessions that one client uses.
     const SESSIONS: SessionId = 5;
 
     pub(super) fn new(index: u8) -> Self {
         Self::in_session(index * Self::SESSIONS)
     }
 
-    /// The same process in the session after this one, of which it knows nothing.
+    /// Returns this client in its next session, with nothing cached.
     pub(super) fn anew(&self) -> Self {
         Self::in_session(self.session + 1)
     }
@@ -49,12 +49,12 @@ impl Client {
         }
     }
 
-    /// Which client a session belongs or belonged to.
+    /// Returns the index of the client that opened `session`.
     pub(super) fn of(session: SessionId) -> usize {
         usize::from(session / Self::SESSIONS)
     }
 
-    /// Sessions of the same client from before.
+    /// Returns the sessions that the same client opened before `session`.
     pub(super) fn earlier(session: SessionId) -> std::ops::Range<SessionId> {
         session / Self::SESSIONS * Self::SESSIONS..session
     }

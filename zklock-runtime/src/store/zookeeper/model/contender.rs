@@ -1,19 +1,19 @@
-//! What a call of `acquire`, its hold, the task that creates for it and the janitor can be in the middle of.
+//! The phases of a call, its create request, its hold and its delete.
 
 use super::server::{Name, Zxid};
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Contender {
-    /// Tells the uuids of one caller apart.
+    /// Distinguishes the UUIDs of this contender's attempts.
     pub(super) attempt: u8,
     pub(super) phase: Phase,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Phase {
-    /// About to draw a uuid.
+    /// The contender is about to start an attempt with a new UUID.
     Idle,
-    /// The task that creates; its caller may be gone.
+    /// A create request is in progress. It continues even if the call is cancelled.
     Birth {
         step: Birth,
         cancelled: bool,
@@ -22,65 +22,67 @@ pub(super) enum Phase {
         own: Own,
         turn: Turn,
     },
-    /// Granted, and not released: whether it is held is for the clock to say.
+    /// The lock was granted and not yet released. It counts as held only while the lease is valid.
     Held(Own),
-    /// Lost with its session or its node, the body still being stopped.
+    /// The lock was lost with its session or its node, and the body has not stopped yet.
     Ended(Own),
     Done,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Birth {
-    /// Sent, and not done yet; together with the directory, or in one that is believed to stand.
+    /// The request was sent but not yet executed. `found` means that it also creates the directory.
     Ask { found: bool },
-    /// Done, the answer on its way: whether anybody else is there.
+    /// The node was created, and the reply is in flight. `alone` means that the directory had no
+    /// other children.
     Made { own: Own, alone: bool },
-    /// The answer was lost: `sync`, list, look at the owner.
+    /// The reply was lost, so the contender syncs, lists the directory and checks the node's owner.
     Find,
 }
 
 /// A waiting contender's next step.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Turn {
-    /// Lists, after a `sync` if it was not in the list before.
+    /// List the directory, after a `sync` if the last listing omitted our node.
     Look { synced: bool },
-    /// Asks which transactions made the nodes.
+    /// Read which transactions created the nodes.
     Transactions,
-    /// The answer on its way: we are the first.
+    /// A reply in flight says that we are first.
     First,
-    /// The answer on its way: somebody is before us, and maybe nobody before that one.
+    /// A reply in flight names our predecessor. `next` means that the predecessor is first.
     Behind { before: Name, next: bool },
-    /// The answer on its way: our node is not there.
+    /// A reply in flight says that our node is missing.
     Missing,
-    /// Asks for the node before ours, to be told of its end.
+    /// Set a watch on the predecessor's node.
     Watch { before: Name, next: bool },
-    /// The watch is set; not `armed` if the node was gone already and nobody looked.
+    /// Wait for the watch. It is not `armed` if the node was already gone and the contender ignored
+    /// that.
     Waits { before: Name, next: bool, armed: bool },
-    /// The event on its way: the only one before us is gone.
+    /// An event in flight says that the only node ahead of ours was deleted.
     Next,
-    /// The one before us is of this process.
+    /// Wait in memory for a predecessor in this process.
     Memory { before: Name },
-    /// Our turn, but the session has not been confirmed lately.
+    /// It is our turn, but the session's lease is not valid.
     Unconfirmed,
 }
 
-/// A node of ours.
+/// A contender's own node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Own {
     pub(super) name: Name,
     pub(super) czxid: Zxid,
-    /// The transaction that made its directory.
+    /// The transaction that created the node's directory.
     pub(super) directory: Zxid,
-    /// Nobody else was there when it was last looked at.
+    /// The directory had no other children when we last saw it.
     pub(super) alone: bool,
 }
 
-/// A delete that must happen.
+/// A pending delete.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Job {
     pub(super) client: u8,
     pub(super) name: Name,
-    /// Take the directory too, if it is left empty.
+    /// Delete the directory too, if it is left empty.
     pub(super) with_directory: bool,
 }
 
@@ -93,7 +95,7 @@ impl Contender {
         self.phase != Phase::Idle || self.attempt > 0
     }
 
-    /// Its node, as far as the answer to its creation was heard, while its session lives.
+    /// Returns the contender's node, if the contender knows of it and is waiting or holding.
     pub(super) fn own(&self) -> Option<Own> {
         match self.phase {
             Phase::Queue { own, .. } | Phase::Held(own) => Some(own),
@@ -101,7 +103,7 @@ impl Contender {
         }
     }
 
-    /// Starts anew, under another uuid.
+    /// Starts a new attempt with a new UUID.
     pub(super) fn restart(&mut self) {
         *self = Self { attempt: self.attempt + 1, phase: Phase::Idle };
     }

@@ -1,19 +1,19 @@
-//! The place in the queue, asked of the code that decides it on a real server.
+//! Finds a contender's position by calling the production code.
 
 use std::{cell::RefCell, collections::HashMap};
 
 use uuid::Uuid;
 
 use super::{
-    super::{
-        names,
-        queue::{self, Place},
-    },
     server::{Name, Nodes},
     setup::Mutation,
 };
+use crate::store::zookeeper::{
+    mutex::fair::position::{self, Position},
+    nodes::names,
+};
 
-/// [`Place`] in the model's names.
+/// A [`Position`], expressed with the model's names.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Decision {
     First,
@@ -23,11 +23,11 @@ pub(super) enum Decision {
 }
 
 thread_local! {
-    /// The same few lists come again and again, and names are long.
+    /// Caches decisions, because the same few listings recur and formatting their names is slow.
     static DECIDED: RefCell<HashMap<(Nodes, Name, bool), Decision>> = RefCell::default();
 }
 
-/// What the real decision makes of a list.
+/// Returns the position that the production code, or the given mutation, derives from a listing.
 pub(super) fn decide(mutation: Option<Mutation>, nodes: &Nodes, own: Name, by_transaction: bool) -> Decision {
     match mutation {
         Some(Mutation::SequencesAsText) => {
@@ -47,29 +47,29 @@ pub(super) fn decide(mutation: Option<Mutation>, nodes: &Nodes, own: Name, by_tr
     let stats: Vec<(String, i64)> =
         texts.iter().cloned().zip(nodes.iter().map(|node| i64::from(node.czxid))).collect();
     let place = |own: &str| {
-        if by_transaction { queue::by_transaction(&stats, own) } else { queue::place(&texts, own) }
+        if by_transaction { position::by_transaction(&stats, own) } else { position::locate(&texts, own) }
     };
     let decision = match place(&text(own)) {
-        Place::First => Decision::First,
-        Place::Missing => Decision::Missing,
-        Place::Unclear => Decision::Unclear,
-        Place::Behind(before) => {
+        Position::First => Decision::First,
+        Position::Missing => Decision::Missing,
+        Position::Unclear => Decision::Unclear,
+        Position::Behind(before) => {
             let index =
                 texts.iter().position(|text| text == before).expect("who is before us is in the list");
-            Decision::Behind { before: names[index], next: place(before) == Place::First }
+            Decision::Behind { before: names[index], next: place(before) == Position::First }
         }
     };
     DECIDED.with_borrow_mut(|decided| decided.insert(key, decision));
     decision
 }
 
-/// The name of a contender's node on a real server.
+/// Returns the name that the node would have on a real server.
 fn text(name: Name) -> String {
     let uuid = Uuid::from_u128(u128::from(name.who) << 8 | u128::from(name.attempt));
     format!("{}{:010}", names::prefix(uuid), name.sequence)
 }
 
-/// What a wrong decision makes of it.
+/// Returns the position that a faulty implementation finds by sorting with `key`.
 fn in_order_of<K: Ord>(nodes: &Nodes, own: Name, key: impl Fn(Name) -> K) -> Decision {
     if !nodes.iter().any(|node| node.name == own) {
         return Decision::Missing;

@@ -1,6 +1,8 @@
+//! A list with a fixed capacity.
+
 use std::fmt;
 
-/// A short list in place, so that a state is one flat value that is quickly copied and compared.
+/// A short inline list, which keeps a state flat and so cheap to copy and compare.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Fixed<T, const N: usize>([Option<T>; N]);
 
@@ -22,7 +24,7 @@ impl<T: Copy, const N: usize> Fixed<T, N> {
         removed
     }
 
-    /// Keeps the order.
+    /// Removes the items that fail `keep`, preserving the order of the others.
     pub(super) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
         for index in (0..N).rev() {
             if self.0[index].is_some_and(|item| !keep(&item)) {

@@ -1,33 +1,36 @@
-//! An exhaustive model of the fair queue: every interleaving of three contenders, the server, and the faults that a
-//! [`Setup`](setup::Setup) allows, is visited, and each state checked ([`check`]).
+//! An exhaustive model of the fair queue. It visits every interleaving of three contenders, the
+//! server and the faults that a [`Setup`] allows, and [`check`]s G1, G8 and G9 in each state.
 //!
-//! What decides is the real thing: [`queue`](super::queue) finds the place in the queue from names as
-//! [`nodes`](super::nodes) makes them, [`answer`](super::answer) sorts the errors. The steps around it are written
-//! down here a second time, since the code that does I/O cannot be taken back to an earlier state: [`server`] is
-//! ZooKeeper, [`client`] a process with its session, [`contender`] what a call is in the middle of, [`acquire`],
-//! [`release`] and [`session`] the steps of `fair`, of `janitor` with the hand-over, and of `supervisor`.
+//! The model calls the real code for decisions: `position` finds a contender's position, `names`
+//! formats node names, and `errors` classifies errors. The steps that do I/O are written again
+//! here, because real I/O cannot be rewound. [`server`] models ZooKeeper, [`client`] a process and
+//! its session, and [`contender`] the phases of a call. [`acquire`], [`release`] and [`session`]
+//! mirror the fair lock, the janitor with the handover, and the supervisor.
 //!
-//! **Time** is what each client may conclude from its last heartbeat: a session is *fresh* until `valid_until`, and
-//! the server ends only sessions that are not. That is what the margin of `valid_until` buys; without it
-//! ([`Mutation::NoMargin`](setup::Mutation::NoMargin)) two hold.
+//! **Time.** A session is *fresh* while its client's lease is valid, and the server expires only
+//! sessions that are not fresh. The lease's safety margin guarantees this. Without the margin
+//! (`Mutation::NoMargin`), the model finds two holders.
 //!
-//! **Hand-over in memory** is explored twice. [`line`] runs the real [`Order`](super::order::Order), with all that it knows
-//! and all steps that ask it. [`Setup::hand_over`](setup::Setup::hand_over) is the bare design together with everything
-//! else that can happen here: a contender with the next sequence after one of the same process, in the same
-//! directory by its czxid, waits for that one in memory; a hold that is still valid is passed on to it while the
-//! delete travels; whoever leaves the queue otherwise sends it to the server. A waiter that was second in its
-//! list is granted when the node before it goes, without another list.
+//! **Handover in memory** is explored twice. [`queue`] runs the real `Order`. `Setup::hand_over`
+//! adds a simplified version to this model, where it meets all other faults:
 //!
-//! Of two of its conditions, that the hold is valid and that the directory is the same, either alone would do;
-//! without both, and without the look of the one that is granted at its own session, order or tokens break.
+//! - A contender waits in memory if the previous sequence number in the same directory belongs to
+//!   its own process.
+//! - A valid hold passes to that contender while the delete is in flight. If the predecessor leaves
+//!   in any other way, the contender asks the server.
+//! - A waiter that was listed second is granted the lock when its predecessor's node goes, without
+//!   another listing.
 //!
-//! **A session that changes unsaid** is noticed for certain before its heartbeats count, since the proof is:
-//! [`witness`](super::witness) has the rule. Asking for one node that is known, or for all of them, is not certain: the
-//! tests have the ways in which that fails.
+//! A handover requires a valid hold and an unchanged directory, although either condition alone
+//! would be enough. Without both, and without the lease check at the grant, the order or the tokens
+//! break.
 //!
-//! **Left out**: more than one lock, rights, foreign children, several followers (the one there is jumps to the
-//! present when it catches up), and requests that outlive their connection: the server takes none from a
-//! connection once the session has moved to the next.
+//! **Silent session changes.** The session marker detects a changed session before its heartbeats
+//! count. The tests show how weaker proofs, from one or all of the known nodes, fail.
+//!
+//! **Not modelled:** several locks, ACLs, foreign children, several followers, partial catch-up of
+//! the follower, and requests that outlive their connection. The server rejects such requests once
+//! the session has moved to another connection.
 
 mod acquire;
 mod check;
@@ -35,7 +38,7 @@ mod client;
 mod contender;
 mod decide;
 mod fixed;
-mod line;
+mod queue;
 mod release;
 mod server;
 mod session;
@@ -50,7 +53,7 @@ use self::{
     setup::{Faults, Setup},
 };
 
-/// Everything there is at one moment.
+/// The complete state of the model at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct State {
     server: Server,
@@ -60,26 +63,27 @@ struct State {
     faults: Faults,
     /// The token of the last grant.
     granted: Zxid,
-    /// A grant had a token that was not above the one before.
+    /// Some grant had a token that was not higher than the previous one.
     regressed: bool,
 }
 
-/// One step of somebody. Numbers are contenders, clients, sessions or jobs.
+/// One step of the model. The numbers are indexes of contenders, clients, sessions or jobs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Action {
     Start(usize),
-    /// The server does what a contender asks for.
+    /// The server executes a contender's request.
     Execute(usize),
-    /// The same at the end of the server's counter, while another create is still being written.
+    /// The server executes a create with an overflowed counter, while another create is still being
+    /// written.
     ExecutePastTheEnd(usize),
-    /// The answer reaches the contender.
+    /// The reply reaches the contender.
     Deliver(usize),
     Cancel(usize),
     Release(usize),
-    /// The watch on a contender's own node reports that it is gone.
+    /// The watch on a contender's own node reports its deletion.
     OwnGone(usize),
     Delete(usize),
-    /// The delete is done, and its answer lost with the connection.
+    /// The server executes a delete, but the reply is lost with the connection.
     DeleteUnheard(usize),
     Break {
         client: usize,
@@ -90,10 +94,10 @@ enum Action {
     Confirm(usize),
     Lapse(SessionId),
     Expire(SessionId),
-    /// A client is told that its session is over.
+    /// A client learns that its session has ended.
     Learn(usize),
     Crash(usize),
-    /// A client's server is a leader that loses its followers.
+    /// A client's server is the leader, and loses its followers.
     Desert(usize),
     Lag,
     CatchUp,
@@ -123,7 +127,7 @@ impl State {
         }
     }
 
-    /// What can happen next.
+    /// Returns every action that is possible in this state.
     fn actions(&self, setup: &Setup) -> Vec<Action> {
         let mut actions = Vec::with_capacity(16);
         self.acquire_actions(setup, &mut actions);
@@ -141,7 +145,7 @@ impl State {
         actions
     }
 
-    /// Whether it goes on by itself, with no fault and no change of mind.
+    /// Returns whether `action` is normal progress, as opposed to a fault or a cancellation.
     fn is_calm(&self, action: Action) -> bool {
         match action {
             Action::Cancel(_)
@@ -151,7 +155,7 @@ impl State {
             | Action::Crash(_)
             | Action::Desert(_)
             | Action::Lag => false,
-            // Nobody beats for a session that was left behind.
+            // An abandoned session sends no heartbeats, so its expiry is not a fault.
             Action::Lapse(session) | Action::Expire(session) => !self.is_used(session),
             _ => true,
         }
@@ -199,7 +203,7 @@ impl State {
         next
     }
 
-    /// The children as a client's server shows them.
+    /// Returns the directory's children as the client's server sees them.
     fn view(&self, client: usize) -> &Nodes {
         match &self.server.lagging {
             Some(lagging) if self.clients[client].at_follower => lagging,
@@ -207,12 +211,12 @@ impl State {
         }
     }
 
-    /// Whether a client's server is a leader without followers.
+    /// Returns whether the client's server is a leader that has lost its followers.
     fn is_disconnected(&self, client: usize) -> bool {
         self.server.is_deserted && self.clients[client].at_follower
     }
 
-    /// The leader notices that it has no followers, and ends its connections.
+    /// Makes the isolated leader notice that it has no followers, and close its connections.
     fn step_down(&mut self, setup: &Setup) {
         self.server.is_deserted = false;
         for client in 0..self.clients.len() {
@@ -223,7 +227,7 @@ impl State {
         self.catch_up();
     }
 
-    /// The follower hears of everything, by itself or for a `sync`.
+    /// Brings the lagging follower up to date, as happens over time or on a `sync`.
     fn catch_up(&mut self) {
         self.server.lagging = None;
         for client in &mut self.clients {
@@ -231,8 +235,8 @@ impl State {
         }
     }
 
-    /// A node was read and is watched from that moment on, on whichever server its client is: so that the event
-    /// comes when that server does not show it any more.
+    /// Fires each watch whose node is no longer visible on the server that the watching client
+    /// uses.
     fn fire_watches(&mut self, setup: &Setup) {
         for who in 0..self.contenders.len() {
             if let Phase::Queue { own, turn: Turn::Waits { before, next, armed: true } } =
@@ -245,12 +249,12 @@ impl State {
         }
     }
 
-    /// Makes states the same that differ in nothing that matters: transactions are numbered from 1 in their order,
-    /// and what no future step looks at is set to one value.
+    /// Merges equivalent states. Renumbers the transactions from 1, and resets values that no later
+    /// step reads.
     fn normalize(&mut self, setup: &Setup) {
         for client in 0..self.clients.len() {
             if !setup.contenders_of(client).any(|who| self.is_present(who)) {
-                // Nobody of ours is left to take the directory away.
+                // This client has no contender left that could delete the directory.
                 self.clients[client].directory_made = None;
             }
             if self.is_finished(setup, client) {
@@ -281,7 +285,7 @@ impl State {
         self.server.zxid = highest;
     }
 
-    /// Whether nobody of a process wants anything any more, and its session has no node left.
+    /// Returns whether all of a client's contenders are done and its session has no nodes left.
     fn is_finished(&self, setup: &Setup, client: usize) -> bool {
         let Client { session, crashed, .. } = self.clients[client];
         setup.contenders_of(client).all(|who| self.contenders[who].phase == Phase::Done)

@@ -1,15 +1,15 @@
-//! How a contender leaves: the hand-over in memory, and the deletes that the janitor sees through.
+//! The steps by which a contender leaves: the handover in memory, and the janitor's deletes.
 
 use zookeeper_client as zk;
 
 use super::{
-    super::answer::{self, Kind},
     Action, State,
     client::Client,
     contender::{Job, Own, Phase, Turn},
     server::Name,
     setup::{Mutation, Setup},
 };
+use crate::store::zookeeper::errors::{self, Kind};
 
 impl State {
     pub(super) fn release_actions(&self, actions: &mut Vec<Action>) {
@@ -29,14 +29,14 @@ impl State {
         }
     }
 
-    /// The holder gives the lock back, or notices at last that it is lost.
+    /// Releases the lock of `who`, or finishes a hold that was already lost.
     pub(super) fn release(&mut self, setup: &Setup, who: usize) {
         let client = usize::from(setup.client_of[who]);
         match self.contenders[who].phase {
             Phase::Held(own) => {
                 let passes_on = self.is_valid(client) || setup.has(Mutation::HandOverUnchecked);
                 match self.neighbour_behind(setup, own.name) {
-                    // Both are of one session, so that the look at the one is a look at the other.
+                    // Both contenders share a session, so one lease check covers both.
                     Some((next, its)) if passes_on => {
                         self.take_away(setup, who, own);
                         self.hold(next, its);
@@ -48,7 +48,7 @@ impl State {
                     _ => self.withdraw(setup, who, own),
                 }
             }
-            // Its session or its node is gone, so that there is nothing to delete.
+            // The session or the node is gone, so there is nothing to delete.
             Phase::Ended(own) => {
                 let next = self.neighbour_behind(setup, own.name);
                 self.leave(who);
@@ -63,7 +63,7 @@ impl State {
         }
     }
 
-    /// Leaves the queue without passing anything on.
+    /// Removes `who` from the queue without a handover.
     pub(super) fn withdraw(&mut self, setup: &Setup, who: usize, own: Own) {
         let next = self.neighbour_behind(setup, own.name);
         self.take_away(setup, who, own);
@@ -75,12 +75,13 @@ impl State {
         self.forget_neighbour(setup, who);
     }
 
-    /// The hold is over, by the session or the node. How long its body takes to stop matters to neighbours only.
+    /// Ends a hold whose session or node is gone. The time until its body stops matters only with
+    /// handovers.
     pub(super) fn lose(&mut self, setup: &Setup, who: usize, own: Own) {
         self.contenders[who].phase = if setup.hand_over { Phase::Ended(own) } else { Phase::Done };
     }
 
-    /// Hands the node to the janitor.
+    /// Marks the contender as done and schedules the delete of its node.
     pub(super) fn take_away(&mut self, setup: &Setup, who: usize, own: Own) {
         let index = usize::from(setup.client_of[who]);
         self.leave(who);
@@ -93,7 +94,7 @@ impl State {
         self.jobs.push(Job { client: setup.client_of[who], name: own.name, with_directory });
     }
 
-    /// The same for a node that turns out not to be ours.
+    /// Schedules the delete of a node that turned out to belong to another session.
     pub(super) fn take_away_stray(&mut self, client: usize, own: Own) {
         let client = u8::try_from(client).expect("there are three");
         self.jobs.push(Job { client, name: own.name, with_directory: false });
@@ -103,38 +104,38 @@ impl State {
         self.contenders[who].phase = Phase::Done;
     }
 
-    /// Counted by its session as a contender in the directory.
+    /// Returns whether the session counts `who` as a contender in the directory.
     pub(super) fn is_present(&self, who: usize) -> bool {
         matches!(self.contenders[who].phase, Phase::Birth { .. } | Phase::Queue { .. } | Phase::Held(_))
     }
 
-    /// The janitor's request is done, and its answer heard.
+    /// Executes a pending delete and delivers its reply.
     pub(super) fn delete(&mut self, index: usize) {
         let Some(mut job) = self.jobs.remove(index) else { return };
         self.hear_write(job.client.into());
         match self.server.delete(job.name, job.with_directory) {
             Ok(()) | Err((_, zk::Error::NoNode)) => {}
             Err((_, error)) => {
-                debug_assert_eq!(answer::kind(&error), Kind::Refusal);
+                debug_assert_eq!(errors::kind(&error), Kind::Refusal);
                 job.with_directory = false;
                 self.jobs.push(job);
             }
         }
     }
 
-    /// The janitor's request is done, and its answer lost.
+    /// Executes a pending delete but loses its reply.
     pub(super) fn delete_unheard(&mut self, setup: &Setup, index: usize) {
         self.faults.breaks -= 1;
         let Some(mut job) = self.jobs.remove(index) else { return };
-        // Whatever came of it is not heard.
+        // The client never learns the result.
         let _ = self.server.delete(job.name, job.with_directory);
         job.with_directory = false;
         self.jobs.push(job);
         self.reconnect(setup, job.client.into(), false);
     }
 
-    /// The contender right before a new one, if it is of the same process and in the same directory. Numbers are
-    /// given one after the other, up to the end of the counter, so that nobody is between.
+    /// Returns the predecessor of a new contender if it is in the same process and directory.
+    /// Sequence numbers are consecutive until the counter overflows, so no node can be in between.
     pub(super) fn neighbour_before(&self, setup: &Setup, who: usize, own: Own) -> Option<Name> {
         if !setup.hand_over || own.name.sequence == i32::MAX || own.name.sequence < 0 {
             return None;
@@ -154,7 +155,7 @@ impl State {
         before.next()
     }
 
-    /// Who of the same process waits in memory for `before`.
+    /// Returns the contender of the same process that waits in memory for `before`.
     fn neighbour_behind(&self, setup: &Setup, before: Name) -> Option<(usize, Own)> {
         let client = usize::from(setup.client_of[usize::from(before.who)]);
         setup.contenders_of(client).find_map(|who| match self.contenders[who].phase {
@@ -163,12 +164,12 @@ impl State {
         })
     }
 
-    /// Whether `name` is that of a contender of this process which has not left the queue.
+    /// Returns whether `name` belongs to a contender of `client` that is still in the queue.
     pub(super) fn is_in_memory(&self, setup: &Setup, client: usize, name: Name) -> bool {
         setup.contenders_of(client).any(|who| self.contenders[who].own().is_some_and(|own| own.name == name))
     }
 
-    /// Who waited for a contender of this process that is not there any more asks the server.
+    /// Makes the waiters whose in-memory predecessor has left list the directory.
     pub(super) fn forget_neighbour(&mut self, setup: &Setup, who: usize) {
         let client = usize::from(setup.client_of[who]);
         for behind in setup.contenders_of(client) {
@@ -185,19 +186,20 @@ impl State {
         matches!(self.contenders[usize::from(name.who)].phase, Phase::Ended(own) if own.name == name)
     }
 
-    /// All deletes of a client whose answers were on their way are sent again.
+    /// Handles a client's deletes after a connection loss. They stay pending, unless the mutation
+    /// drops them.
     pub(super) fn lose_deletes(&mut self, setup: &Setup, client: usize) {
         if setup.has(Mutation::DeleteOnce) {
             self.forget_deletes(client);
         }
     }
 
-    /// They end with their session.
+    /// Drops a client's pending deletes, as happens when its session ends.
     pub(super) fn forget_deletes(&mut self, client: usize) {
         self.jobs.retain(|job| usize::from(job.client) != client);
     }
 
-    /// Whether a session has a client that still works with it.
+    /// Returns whether a running client still uses `session`.
     pub(super) fn is_used(&self, session: u8) -> bool {
         let client = &self.clients[Client::of(session)];
         client.session == session && !client.crashed

@@ -1,18 +1,19 @@
-//! ZooKeeper as far as a fair queue sees it: one directory, its contenders, sessions, and a follower that may lag.
-//! Each function is one step of the leader, so that steps interleave and their insides do not.
+//! ZooKeeper as a fair queue sees it: one directory, its contenders, the sessions, and a follower
+//! that may lag. Each function is one atomic step of the leader.
 
 use zookeeper_client as zk;
 
 use super::fixed::Fixed;
 
-/// A transaction. Only their order matters, so that they are numbered anew after each step: see
-/// [`State::normalize`](super::State::normalize).
+/// A transaction id. Only the order matters, so `State::normalize` renumbers the ids after each
+/// step.
 pub(super) type Zxid = u8;
 
-/// A session of the server; the sessions of one client are numbered upwards.
+/// A session id. Each client's sessions have increasing ids.
 pub(super) type SessionId = u8;
 
-/// What names a contender's node: `_c_<uuid>-lock-<sequence>`, the uuid being that of one attempt of one contender.
+/// The name of a contender's node, `_c_<uuid>-lock-<sequence>`. `who` and `attempt` stand for the
+/// UUID.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Name {
     pub(super) who: u8,
@@ -27,7 +28,7 @@ pub(super) struct Node {
     pub(super) czxid: Zxid,
 }
 
-/// The children of the directory, in the order of their creation.
+/// The children of the directory, in creation order.
 pub(super) type Nodes = Fixed<Node, 8>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -35,25 +36,25 @@ pub(super) struct Server {
     pub(super) zxid: Zxid,
     pub(super) directory: Option<Directory>,
     pub(super) nodes: Nodes,
-    /// What a follower shows that has stopped hearing of new transactions.
+    /// The children as the lagging follower sees them, if a follower is lagging.
     pub(super) lagging: Option<Nodes>,
-    /// The one that lags is a leader without followers. It answers whatever needs no majority, to sessions that the others have
-    /// ended too.
+    /// The lagging server is a leader without followers. It answers every request that needs no
+    /// quorum, even for sessions that the other servers have expired.
     pub(super) is_deserted: bool,
-    /// Sessions that are not over, a bit each.
+    /// A bit set of the sessions that have not expired.
     pub(super) alive: u16,
-    /// Sessions whose last heartbeat is so recent that their clients may trust in them.
+    /// A bit set of the sessions whose clients still have a valid lease.
     pub(super) fresh: u16,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Directory {
     pub(super) made: Zxid,
-    /// The sequence that the next contender is given.
+    /// The sequence number for the next contender.
     pub(super) counter: i32,
 }
 
-/// Which part of a create was refused.
+/// The part of a create that the server refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Part {
     Directory,
@@ -79,30 +80,31 @@ impl Server {
         self.fresh & 1 << session != 0
     }
 
-    /// So much time has passed without a heartbeat that the client stops believing in the session.
+    /// Lets enough time pass without a heartbeat for the client's lease to expire.
     pub(super) fn lapse(&mut self, session: SessionId) {
         self.fresh &= !(1 << session);
     }
 
-    /// A heartbeat is answered.
+    /// Renews the client's lease, as an answered heartbeat does.
     pub(super) fn confirm(&mut self, session: SessionId) {
         self.fresh |= 1 << session;
     }
 
-    /// Ends a session and takes its nodes away, in one transaction. Whoever believes in it is not told.
+    /// Expires a session and deletes its nodes in one transaction. The client is not notified.
     pub(super) fn expire(&mut self, session: SessionId) {
         self.alive &= !(1 << session);
         self.nodes.retain(|node| node.owner != session);
     }
 
-    /// Whether the next contender may be given the number past the end: the counter is stuck at its greatest value,
-    /// but counts on while a create is still being written.
+    /// Returns whether the next contender may get an overflowed number. The counter sticks at its
+    /// maximum, but wraps while another create is still being written.
     pub(super) fn may_pass_the_end(&self) -> bool {
         self.directory.is_some_and(|directory| directory.counter == i32::MAX)
             && self.nodes.iter().any(|node| node.name.sequence == i32::MAX)
     }
 
-    /// A multi of `create container` (if `found`), `create ephemeral-sequential`, and `set_data` of the directory.
+    /// Executes the multi that creates the directory (if `found`), creates the contender, and
+    /// writes to the directory.
     pub(super) fn create(
         &mut self,
         (who, attempt): (u8, u8),
@@ -121,7 +123,7 @@ impl Server {
         }
         let Some(directory) = &mut self.directory else { return Err((Part::Contender, zk::Error::NoNode)) };
         let sequence = if past_the_end { directory.counter.wrapping_add(1) } else { directory.counter };
-        // `DataTree.createNode` keeps the greater count, so that it never wraps.
+        // `DataTree.createNode` keeps the larger value, so the stored counter never wraps.
         directory.counter = directory.counter.max(sequence.wrapping_add(1));
         self.zxid = czxid;
         let node = Node { name: Name { who, attempt, sequence }, owner, czxid };
@@ -129,7 +131,8 @@ impl Server {
         Ok(node)
     }
 
-    /// Deletes a contender, with its directory if asked for: all or nothing, with the place of what failed.
+    /// Atomically deletes a contender, and its directory if requested. The error includes the index
+    /// of the failed operation.
     pub(super) fn delete(&mut self, name: Name, with_directory: bool) -> Result<(), (usize, zk::Error)> {
         if !self.nodes.iter().any(|node| node.name == name) {
             return Err((0, zk::Error::NoNode));
@@ -144,7 +147,7 @@ impl Server {
         Ok(())
     }
 
-    /// The server takes empty containers away.
+    /// Removes the empty directory, as the server does with containers.
     pub(super) fn sweep(&mut self) {
         self.directory = None;
     }

@@ -1,17 +1,17 @@
-//! Sessions and connections: what the supervisor does, and what is done to it.
+//! The supervisor's steps, and the faults of sessions and connections.
 
 use zookeeper_client as zk;
 
 use super::{
-    super::{
-        answer::{self, Kind},
-        witness,
-    },
     Action, State,
     client::Client,
     contender::{Birth, Phase, Turn},
     server::SessionId,
     setup::{Mutation, Proof, Setup},
+};
+use crate::store::zookeeper::{
+    errors::{self, Kind},
+    session::marker,
 };
 
 impl State {
@@ -22,20 +22,21 @@ impl State {
             }
             let is_disconnected = self.is_disconnected(index);
             if !self.server.is_alive(client.session) {
-                // From another server, which it comes to when this one steps down.
+                // An isolated leader does not know of the expiry. The client learns of it only
+                // after moving to another server.
                 if !is_disconnected {
                     actions.push(Action::Learn(index));
                 }
                 continue;
             }
             if is_disconnected {
-                // A heartbeat that counts needs a majority.
+                // A heartbeat needs a quorum to count, so this client cannot renew its lease.
             } else if client.unproven {
                 actions.push(Action::Prove(index));
             } else if !self.server.is_fresh(client.session) {
                 actions.push(Action::Confirm(index));
             }
-            // Faults of a client that has nothing to lose change nothing.
+            // Faults have no effect on a client without contenders or pending deletes.
             if !self.is_engaged(setup, index) {
                 continue;
             }
@@ -62,7 +63,8 @@ impl State {
             }
             let is_used = self.is_used(session);
             if self.server.is_fresh(session) {
-                // An earlier session of a client had its last heartbeat earlier.
+                // A client's older sessions had their last heartbeats earlier, so their leases
+                // expire first.
                 let is_next = Client::earlier(session).all(|earlier| !self.server.is_fresh(earlier));
                 if is_next && (!is_used || self.faults.lapses > 0 && self.is_engaged(setup, client)) {
                     actions.push(Action::Lapse(session));
@@ -81,7 +83,7 @@ impl State {
         }
     }
 
-    /// Until when the session stands has not passed, by the client's clock.
+    /// Returns whether the client's lease is still valid by its own clock.
     pub(super) fn is_valid(&self, client: usize) -> bool {
         self.server.is_fresh(self.clients[client].valid_by)
     }
@@ -103,7 +105,7 @@ impl State {
 
     pub(super) fn expire(&mut self, session: SessionId) {
         if self.is_used(session) && self.server.is_fresh(session) {
-            // Only where there is no margin.
+            // Only a mutation lets the server expire a session whose lease is valid.
             self.faults.lapses -= 1;
         }
         self.server.expire(session);
@@ -115,8 +117,8 @@ impl State {
         self.server.confirm(client.session);
     }
 
-    /// The connection breaks and is made again: what was answered is not heard, what was asked is asked again. The
-    /// library sets its watches again, in the same step.
+    /// Breaks and restores a client's connection. Replies in flight are lost and requests are
+    /// repeated. The library restores its watches in the same step.
     pub(super) fn reconnect(&mut self, setup: &Setup, client: usize, to_follower: bool) {
         self.clients[client].at_follower = to_follower;
         for who in setup.contenders_of(client) {
@@ -133,7 +135,7 @@ impl State {
         self.lose_deletes(setup, client);
     }
 
-    /// The connection comes back with another session.
+    /// Reconnects the client, silently giving it a different session.
     pub(super) fn change(&mut self, setup: &Setup, client: usize) {
         self.faults.changes -= 1;
         self.clients[client].session += 1;
@@ -142,7 +144,7 @@ impl State {
         self.reconnect(setup, client, false);
     }
 
-    /// Finds out whether the session is the one that made our nodes.
+    /// Checks whether the connection is still in the session that created our nodes.
     pub(super) fn prove(&mut self, setup: &Setup, client: usize) {
         let session = self.clients[client].session;
         let has_changed = match setup.proof {
@@ -151,11 +153,12 @@ impl State {
                 let has_witness = setup.proof == Proof::Identity && session == recorded;
                 let any = self.server.nodes.iter().map(|node| node.owner).find(|&owner| owner == session);
                 let owner = if has_witness { Some(recorded) } else { any };
-                !witness::proves(recorded.into(), owner.map(i64::from))
+                !marker::proves(recorded.into(), owner.map(i64::from))
             }
             Proof::EveryNode => !setup.contenders_of(client).all(|who| self.is_nothing_or_of(who, session)),
             Proof::SomeNode => {
-                // Which one is asked for is chance, so that it is the one that tells nothing.
+                // The client could ask about any of its nodes, so assume that it picks one which
+                // hides the change.
                 let owners: Vec<_> =
                     setup.contenders_of(client).filter_map(|who| self.owner_of(who)).collect();
                 !owners.is_empty() && !owners.contains(&session)
@@ -173,22 +176,22 @@ impl State {
         self.contenders[who].own().is_none() || self.owner_of(who) == Some(session)
     }
 
-    /// The session that has a contender's node.
+    /// Returns the session that owns a contender's node.
     fn owner_of(&self, who: usize) -> Option<SessionId> {
         let name = self.contenders[who].own()?.name;
         self.server.nodes.iter().find(|node| node.name == name).map(|node| node.owner)
     }
 
-    /// The session is over: all holds end, and everything that still asks starts anew on the next one.
+    /// Ends a client's session. All its holds end, and its waiters start again on the next session.
     pub(super) fn start_over(&mut self, setup: &Setup, client: usize) {
-        if answer::kind(&zk::Error::SessionExpired) != Kind::SessionOver {
+        if errors::kind(&zk::Error::SessionExpired) != Kind::SessionOver {
             return;
         }
         let before = self.clients[client];
         self.clients[client] = before.anew();
         self.server.open(self.clients[client].session);
-        // The library closes the session that its connection is in. Nobody believes in the one before any more, so
-        // that the server may end it whenever it likes.
+        // The library closes the session that its connection is in. The client no longer relies on
+        // the original session, so the server may expire that one at any time.
         if before.session != before.recorded {
             self.server.expire(before.session);
         }
@@ -205,8 +208,8 @@ impl State {
         }
     }
 
-    /// Nothing depends any more on the session of a process that has finished; what it left behind goes when it
-    /// times out.
+    /// Retires a client that has finished. Any nodes that it left behind go when their session
+    /// expires.
     pub(super) fn close(&mut self, client: usize) {
         let session = self.clients[client].session;
         self.clients[client] =

@@ -1,97 +1,104 @@
-//! What is explored: who takes part, which faults may happen and how often, and what is broken on purpose.
+//! Describes an exploration: its contenders, the faults that may happen, and a deliberate bug.
 
-/// One space of states.
+/// The parameters of one state space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setup {
     pub(super) name: &'static str,
     /// The process, and so the session, of each contender.
     pub(super) client_of: [u8; 3],
-    /// How many of them take part.
+    /// The number of contenders that take part.
     pub(super) contenders: usize,
     pub(super) faults: Faults,
-    /// The next sequence of a directory that stands already; else there is none at first.
+    /// The next sequence number of an existing directory. With `None`, the directory does not exist
+    /// at first.
     pub(super) counter: Option<i32>,
-    /// Neighbours of one process pass the lock on in memory.
+    /// Adjacent contenders of one process hand over the lock in memory.
     pub(super) hand_over: bool,
     pub(super) proof: Proof,
     pub(super) mutation: Option<Mutation>,
 }
 
-/// How often each fault may still happen.
+/// How many more times each fault may happen.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Faults {
-    /// A connection breaks: what was asked is done or not, and what was answered is not heard.
+    /// A connection breaks. Requests in flight may or may not be executed, and their replies are
+    /// lost.
     pub(super) breaks: u8,
-    /// No heartbeat is answered for so long that the client stops trusting in its session, and the server may end it.
+    /// Heartbeats go unanswered until the client's lease expires. The server may then end the
+    /// session.
     pub(super) lapses: u8,
-    /// A caller goes away while its contender waits.
+    /// A call is cancelled while it waits.
     pub(super) cancels: u8,
-    /// The connection comes back with another session, and nobody says so.
+    /// A reconnect silently gives the client a different session.
     pub(super) changes: u8,
-    /// A process ends without a word.
+    /// A process crashes.
     pub(super) crashes: u8,
-    /// A follower stops hearing of new transactions.
+    /// A follower stops receiving new transactions.
     pub(super) lags: u8,
-    /// The server of a client is the leader, and loses its followers, which elect another one.
+    /// A client's server is the leader and loses its followers, which elect a new leader.
     pub(super) deserts: u8,
 }
 
-/// How a client finds out, connected again, that its session is another one than before.
+/// How a client detects, after a reconnect, that its session has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Proof {
-    /// By a node that the session made when it was opened, as it is done.
+    /// The client checks its session marker, as the production code does.
     Identity,
-    /// By the owner of any node that the new connection's session has, as it is done where no such node may be made.
+    /// The client checks the owner of any ephemeral node of the connection, as the production code
+    /// does without a marker.
     Owner,
-    /// All nodes that it knows of, those of waiters included, must be this session's. It does not know of those whose
-    /// creation was not answered, so that only what the connection's session has is adopted.
+    /// The client checks that the connection's session owns all its known nodes. Nodes with a lost
+    /// create reply are not known, so one is adopted only if that session owns it.
     EveryNode,
-    /// By one of the nodes that it knows of, whichever; one that is gone tells nothing.
+    /// The client checks an arbitrary one of its known nodes. A deleted node proves nothing.
     SomeNode,
 }
 
-/// What is broken on purpose. Each must be found.
+/// A deliberate bug. The model must find each one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mutation {
-    /// The server may end a session that its client still believes in.
+    /// The server may expire a session whose lease is still valid.
     NoMargin,
-    /// A heartbeat counts that a leader without followers has answered.
+    /// A heartbeat counts even if a leader without followers answered it.
     AnswersCount,
-    /// A grant does not look at the clock.
+    /// A grant does not check the lease.
     GrantWithoutValidity,
-    /// A node found by its uuid is taken for ours, whichever session owns it.
+    /// A node that is found by its UUID is adopted, whichever session owns it.
     AdoptWithoutOwner,
-    /// The same, but for the session that the first connection had, where that is not what the proof is about.
+    /// A found node is adopted if the original session owns it, although the proof does not check
+    /// that session.
     AdoptForRecordedSession,
-    /// After a node of ours was found that another session owns, the create is tried again under the same uuid.
+    /// After finding a stray node of another session, the client retries the create with the same
+    /// UUID.
     StrayKeepsUuid,
-    /// What the server that we are on does not list was not made.
+    /// The client trusts a lagging server's listing when it searches for a node.
     NotThereWithoutSync,
-    /// A create whose answer was lost is tried anew under another uuid, and not looked for.
+    /// After a lost create reply, the client retries with a new UUID instead of searching for the
+    /// node.
     LostCreateForgotten,
-    /// A create whose caller is gone is not undone.
+    /// The node of a cancelled call is not deleted.
     CancelledCreateForgotten,
-    /// A delete is sent once.
+    /// A delete is not retried.
     DeleteOnce,
-    /// Sequences are compared as text.
+    /// Sequence numbers are compared as text.
     SequencesAsText,
-    /// Names decide although the server's counter is at its end.
+    /// Sequence numbers decide the order even after the server's counter has overflowed.
     NamesAtTheEnd,
-    /// The node before ours is watched, and the answer, which says that it is gone already, not looked at.
+    /// The waiter ignores a reply which says that the node it wants to watch is already gone.
     WatchUnread,
-    /// A hold that is over passes the lock on, to whoever has the next sequence in whichever directory of this path.
+    /// A lost hold is handed over to the next sequence number, even in a recreated directory.
     HandOverByRevoked,
-    /// A hold that is over passes the lock on within its directory, and the next one takes it without looking at its
-    /// own session.
+    /// A lost hold is handed over within its directory, and the successor does not check the lease.
     HandOverUnchecked,
-    /// A waiter that withdraws passes on what it does not have.
+    /// A waiter that withdraws hands over a lock that it does not hold.
     HandOverByWaiter,
-    /// The neighbour of this process is before us whatever stands between.
+    /// A contender waits in memory for an earlier one of its process, even if another process is in
+    /// between.
     HandOverOverForeign,
 }
 
 impl Setup {
-    /// Three processes with one contender each.
+    /// Returns a setup of three processes with one contender each.
     pub(super) fn strangers(name: &'static str, faults: Faults) -> Self {
         Self {
             name,
@@ -105,12 +112,12 @@ impl Setup {
         }
     }
 
-    /// Two contenders in one process, and one in another.
+    /// Returns a setup with two contenders in one process and one in another.
     pub(super) fn neighbours(name: &'static str, faults: Faults) -> Self {
         Self { client_of: [0, 0, 1], ..Self::strangers(name, faults) }
     }
 
-    /// With hand-over in memory.
+    /// Enables the handover in memory.
     pub(super) fn handing_over(self) -> Self {
         Self { hand_over: true, ..self }
     }

@@ -1,3 +1,5 @@
+//! Runs the model with each combination of faults, and checks that it finds each deliberate bug.
+
 use std::env;
 
 use super::{
@@ -7,7 +9,7 @@ use super::{
 
 const NONE: Faults = Faults { breaks: 0, lapses: 0, cancels: 0, changes: 0, crashes: 0, lags: 0, deserts: 0 };
 
-/// The last number that names can order by; the next one is given again and again.
+/// The last sequence number that can be ordered. The server repeats the following one forever.
 const NEAR_THE_END: i32 = i32::MAX - 1;
 
 #[test]
@@ -27,7 +29,7 @@ fn a_follower_lags() {
     keeps(&Setup::neighbours("lag, hand-over", Faults { lags: 1, breaks: 1, ..NONE }).handing_over());
 }
 
-/// The session may end, and its client goes on getting answers.
+/// The session may expire while its client keeps getting replies.
 #[test]
 fn a_leader_loses_its_followers() {
     let desert = Faults { deserts: 1, lapses: 1, ..NONE };
@@ -79,7 +81,8 @@ fn a_session_changes_unsaid() {
     keeps(&Setup::neighbours("change, by every node", change).of_two().proving(Proof::EveryNode));
 }
 
-/// Several faults together: minutes, and gigabytes. With `ZKLOCK_MODEL=deep`.
+/// Combines several faults. This takes minutes and gigabytes, so it runs only with
+/// `ZKLOCK_MODEL=deep`.
 #[test]
 fn deep() {
     if env::var_os("ZKLOCK_MODEL").is_none_or(|depth| depth != "deep") {
@@ -115,7 +118,8 @@ fn a_heartbeat_that_needs_no_majority_is_found() {
 #[test]
 fn a_grant_that_does_not_look_at_the_clock_is_found() {
     let lapse = Faults { lapses: 1, ..NONE };
-    // That such a hold is not held after all is seen by `is_held`; that it was granted, by its token.
+    // `is_held` is false for such a grant, so there is no second holder. The bug shows in the token
+    // order instead.
     breaks(
         &[Promise::RisingTokens],
         &Setup::strangers("clock", lapse).broken(Mutation::GrantWithoutValidity),
@@ -170,18 +174,21 @@ fn a_wrong_hand_over_is_found() {
 #[test]
 fn a_session_that_changed_needs_more_than_one_node_to_be_seen() {
     let change = Setup::neighbours("change", Faults { changes: 1, ..NONE }).of_two();
-    // What was created since the change speaks for the new session, and what is held rests on the old one.
+    // A node created after the change belongs to the new session, while the held lock depends on
+    // the old one.
     breaks(&[Promise::OneHolder], &change.proving(Proof::SomeNode));
-    // All that are known are not all: one that is found after the proof may be the old session's.
+    // Checking all known nodes is not enough, because a node found after the proof may belong to
+    // the old session.
     for mutation in [Mutation::AdoptWithoutOwner, Mutation::AdoptForRecordedSession] {
         breaks(&[Promise::OneHolder], &change.proving(Proof::EveryNode).broken(mutation));
     }
-    // The delete of the old session's node takes the next one, which has the same name in a directory made anew.
+    // The delete of the old session's node hits the new node, which has the same name in a
+    // recreated directory.
     let again = change.proving(Proof::EveryNode).broken(Mutation::StrayKeepsUuid);
     breaks(&[Promise::OneHolder], &again);
 }
 
-/// Every promise holds in every state.
+/// Asserts that every promise holds in every state.
 fn keeps(setup: &Setup) {
     let report = explore(setup);
     if let Err(found) = report.outcome {
@@ -190,7 +197,7 @@ fn keeps(setup: &Setup) {
     assert!(report.states > 1000, "{setup:?}: only {} states", report.states);
 }
 
-/// What is broken on purpose breaks one of these promises.
+/// Asserts that the setup's deliberate bug breaks one of `promises`.
 fn breaks(promises: &[Promise], setup: &Setup) {
     let found = explore(setup).outcome.expect_err("nothing was found");
     assert!(promises.contains(&found.broken), "{setup:?}: {found:?}");

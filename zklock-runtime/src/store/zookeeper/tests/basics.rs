@@ -1,11 +1,13 @@
+//! Tests of fair and unfair locks without faults.
+
 use std::{sync::Arc, time::Duration};
 
-use super::support::{Peer, SOON, chroot, config, fair, is_queued, plain, release, until, within};
+use super::support::{Peer, SOON, chroot, config, fair, release, unfair, until, wait_for_queue, within};
 use crate::{
     error::{Error, LostReason},
     hold::State,
     path::LockPath,
-    store::{Store, zookeeper::ensemble},
+    store::{Store, zookeeper::session::ensemble},
 };
 
 #[tokio::test]
@@ -27,12 +29,12 @@ async fn a_free_lock_is_granted_and_leaves_nothing_behind() {
 
 #[tokio::test]
 async fn a_free_lock_takes_one_request() {
-    // A server of its own, since requests are counted.
+    // Use a dedicated server, because the test counts requests.
     let server = zklock_testkit::ZooKeeper::start().await.unwrap();
     let peer = Peer::connect(&server.url(), "a").await;
     release(peer.lock("/a").await).await;
     let packets = async || server.metric("zk_packets_received").await.unwrap();
-    // Heartbeats, pings and this question itself are noise: the least of some tries counts.
+    // Heartbeats, pings and the metric query add noise, so take the minimum of several runs.
     let mut least = u64::MAX;
     for _ in 0..5 {
         let before = packets().await;
@@ -52,7 +54,7 @@ async fn waiters_are_served_in_order_across_processes() {
     let mut waiting = Vec::new();
     for i in 0..6 {
         waiting.push(peers[i % 2].start(fair("/a", SOON)));
-        is_queued(server, &chroot, "/a", i + 2).await;
+        wait_for_queue(server, &chroot, "/a", i + 2).await;
     }
     for next in waiting {
         let token = hold.token();
@@ -62,7 +64,7 @@ async fn waiters_are_served_in_order_across_processes() {
         assert!(hold.token() > token);
     }
     release(hold).await;
-    // The last one goes alone, and the first session made the directory.
+    // The last holder did not create the directory, so it may delete only its own node.
     until("the directory is gone or empty", async || {
         server.children(&format!("{}/a", chroot.path())).await.unwrap().is_empty()
     })
@@ -73,7 +75,7 @@ async fn waiters_are_served_in_order_across_processes() {
 async fn one_try_says_who_holds() {
     let (server, chroot) = chroot("try").await;
     let peer = Peer::connect(&chroot.url(), "holder-1").await;
-    for (path, request) in [("/a", fair as fn(&str, Duration) -> _), ("/b", plain)] {
+    for (path, request) in [("/a", fair as fn(&str, Duration) -> _), ("/b", unfair)] {
         let hold = peer.acquire(request(path, SOON)).await.unwrap();
         let error = peer.acquire(request(path, Duration::ZERO)).await.unwrap_err();
         let Error::Busy { holder, .. } = &error else { panic!("{error}") };
@@ -94,10 +96,10 @@ async fn one_try_says_who_holds() {
 async fn a_plain_lock_excludes_across_processes_and_tasks() {
     let (server, chroot) = chroot("plain").await;
     let peers = [Peer::connect(&chroot.url(), "a").await, Peer::connect(&chroot.url(), "b").await];
-    let hold = peers[0].run_for("/a/b").await;
+    let hold = peers[0].lock_unfair("/a/b").await;
     let node = server.node(&format!("{}/a/b", chroot.path())).await.unwrap().unwrap();
     assert!(hold.token().to_string().starts_with(&format!("{:016x}", node.czxid)));
-    let mut waiting: Vec<_> = (0..6).map(|i| peers[i % 2].start(plain("/a/b", SOON))).collect();
+    let mut waiting: Vec<_> = (0..6).map(|i| peers[i % 2].start(unfair("/a/b", SOON))).collect();
     let mut current = hold;
     while !waiting.is_empty() {
         assert!(waiting.iter().all(|waiter| !waiter.is_finished()));
@@ -125,21 +127,21 @@ async fn the_two_kinds_do_not_mix() {
     let (server, chroot) = chroot("kinds").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     let hold = peer.lock("/a").await;
-    let error = peer.acquire(plain("/a", SOON)).await.unwrap_err();
+    let error = peer.acquire(unfair("/a", SOON)).await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error}");
     release(hold).await;
-    let hold = peer.run_for("/a").await;
+    let hold = peer.lock_unfair("/a").await;
     let error = peer.acquire(fair("/a", SOON)).await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error}");
     release(hold).await;
     server.create_node(&format!("{}/p", chroot.path()), b"").await.unwrap();
-    let error = peer.acquire(plain("/p", SOON)).await.unwrap_err();
+    let error = peer.acquire(unfair("/p", SOON)).await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn a_plain_lock_waits_for_an_empty_directory_to_be_swept() {
-    // Long enough for what is looked at before the first sweep.
+    // Delay the first container sweep until the checks that need the directory are done.
     let sweep = "-Dznode.container.checkIntervalMs=4000";
     let server = zklock_testkit::ZooKeeper::builder().java_option(sweep).start().await.unwrap();
     let (a, b) = (Peer::connect(&server.url(), "a").await, Peer::connect(&server.url(), "b").await);
@@ -147,17 +149,17 @@ async fn a_plain_lock_waits_for_an_empty_directory_to_be_swept() {
     let second = b.start(fair("/q", SOON));
     until("both are queued", async || server.children("/q").await.unwrap().len() == 2).await;
     release(hold).await;
-    // Not of the session that made the directory, so it stays.
+    // This session did not create the directory, so it leaves the directory in place.
     release(second.await.unwrap().unwrap()).await;
-    let error = a.acquire(plain("/q", Duration::ZERO)).await.unwrap_err();
+    let error = a.acquire(unfair("/q", Duration::ZERO)).await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error}");
-    release(a.run_for("/q").await).await;
-    // Somebody's own directory is not touched.
+    release(a.lock_unfair("/q").await).await;
+    // A persistent directory that another client created is never deleted.
     server.create_node("/p", b"").await.unwrap();
     let hold = a.lock("/p/x").await;
     release(hold).await;
     until("it is empty", async || server.children("/p").await.unwrap().is_empty()).await;
-    let error = a.acquire(plain("/p", Duration::from_millis(300))).await.unwrap_err();
+    let error = a.acquire(unfair("/p", Duration::from_millis(300))).await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error}");
     assert!(server.node("/p").await.unwrap().is_some());
 }
@@ -169,9 +171,9 @@ async fn close_frees_at_once_and_ends_everything() {
     let other = Peer::connect(&chroot.url(), "b").await;
     let hold = peer.lock("/a").await;
     let waiting = peer.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     let next = other.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 3).await;
+    wait_for_queue(server, &chroot, "/a", 3).await;
     within(Duration::from_secs(1), peer.close()).await;
     assert_eq!(hold.state(), State::Ended(LostReason::Closed));
     assert!(matches!(waiting.await.unwrap(), Err(Error::Closed)));
@@ -188,7 +190,7 @@ async fn the_queue_can_be_read() {
     assert!(peers[0].inspect(&path).await.unwrap().is_empty());
     let hold = peers[0].lock("/a").await;
     let next = peers[1].start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     server.create_node(&format!("{}/a/config", chroot.path()), b"").await.unwrap();
     let queue = peers[1].inspect(&path).await.unwrap();
     let seen: Vec<_> = queue.iter().map(|entry| (entry.is_holder, entry.identity.as_deref())).collect();
@@ -196,7 +198,7 @@ async fn the_queue_can_be_read() {
     assert!(queue.iter().all(|entry| entry.since.is_some() && entry.function.as_deref() == Some("tests::f")));
     release(hold).await;
     release(next.await.unwrap().unwrap()).await;
-    let hold = peers[0].run_for("/plain").await;
+    let hold = peers[0].lock_unfair("/plain").await;
     let queue = peers[1].inspect(&LockPath::new("/plain").unwrap()).await.unwrap();
     assert_eq!(queue.len(), 1);
     assert!(queue[0].is_holder && queue[0].identity.as_deref() == Some("a") && queue[0].name == "plain");
@@ -220,7 +222,8 @@ async fn the_chroot_is_made_and_the_ensemble_has_one_id() {
     assert!(LockPath::new(ensemble::NODE).is_err(), "a lock could stand where the id is");
 }
 
-/// The row of a fence is found by the whole path, so that tokens of one lock must compare from wherever it is named.
+/// A fence row is keyed by the absolute path, so one lock's tokens must be comparable through every
+/// chroot.
 #[tokio::test]
 async fn a_lock_has_one_ensemble_from_whichever_chroot() {
     let (server, chroot) = chroot("alias").await;
@@ -246,7 +249,7 @@ async fn a_lock_has_one_ensemble_from_whichever_chroot() {
 
 #[tokio::test]
 async fn no_server_is_said_within_the_bound() {
-    // A port that is free, and one that accepts and says nothing.
+    // Try a port that accepts connections but never replies, and a closed port.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     for address in [silent.local_addr().unwrap(), free] {
@@ -268,8 +271,8 @@ async fn a_future_that_is_never_polled_does_nothing() {
     assert!(server.node(&format!("{}/a", chroot.path())).await.unwrap().is_none());
 }
 
-/// What travels with the delete of our last node in a directory need not ask which directory it is, which would be a write to
-/// it. One of them all must: it tells in which transaction they were made.
+/// A create that is batched with one of our deletes in the same directory needs no write to that
+/// directory. One such write per batch remains, to obtain the transaction id.
 #[tokio::test]
 async fn of_locks_taken_again_at_once_one_is_counted() {
     let (server, chroot) = chroot("again").await;
@@ -279,7 +282,7 @@ async fn of_locks_taken_again_at_once_one_is_counted() {
         (node.czxid, node.version)
     };
     let mut holds = (peer.lock("/a").await, peer.lock("/b").await);
-    // Whether they travel together is for the engine's thread to say, which is only slow to be woken.
+    // The writes share a batch only if the I/O thread wakes late enough, so repeat until they do.
     until("two that follow others, one of them uncounted", async || {
         let before = (seen("/a").await, seen("/b").await);
         let tokens = (holds.0.token(), holds.1.token());

@@ -1,3 +1,5 @@
+//! Tests that a call which is cancelled at any point leaves no node behind.
+
 use std::{
     future::Future,
     pin::Pin,
@@ -6,25 +8,27 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    super::{
-        answer::Setback,
-        attempt::Attempt,
-        call::Call,
-        fair as fair_lock, plain as plain_lock,
-        session::Session,
-        start::{start_fair, start_plain},
-    },
-    support::{Peer, SOON, chroot, count, release, request, until, within},
-};
+use super::support::{Peer, SOON, chroot, count, release, request, until, within};
 use crate::{
     background::clock::Tick,
     error::{Error, LostReason},
     hold::Hold,
-    store::{Request, Store},
+    store::{
+        Request, Store,
+        zookeeper::{
+            call::{
+                Call,
+                attempt::Attempt,
+                start::{start_fair, start_unfair},
+            },
+            errors::AttemptError,
+            mutex::{fair as fair_lock, unfair as unfair_lock},
+            session::Session,
+        },
+    },
 };
 
-/// Polls `future` so many times and then drops it.
+/// Polls `future` a given number of times and then drops it.
 struct Polls<F> {
     future: Option<Pin<Box<F>>>,
     left: u32,
@@ -42,15 +46,15 @@ impl<F: Future> Future for Polls<F> {
         if self.left > 0 {
             return Poll::Pending;
         }
-        // Here and now, in the thread that everything else runs on too.
+        // Drop the future immediately, on the I/O thread, before any other task can run.
         self.future = None;
         Poll::Ready(None)
     }
 }
 
-/// What the backend does for `request`, dropped at the given poll; `None` if it was, or if it was still waiting
-/// after a while.
-async fn cancelled(peer: &Peer, request: Request, polls: u32) -> Option<Result<Arc<Hold>, Setback>> {
+/// Runs the acquire for `request`, and drops it after `polls` polls. Returns `None` if it was
+/// dropped or is still waiting after 100 ms.
+async fn cancelled(peer: &Peer, request: Request, polls: u32) -> Option<Result<Arc<Hold>, AttemptError>> {
     let session = peer.session().unwrap();
     let tasks = session.tasks.clone();
     let (call, mut answer) = peer.call(request);
@@ -60,7 +64,7 @@ async fn cancelled(peer: &Peer, request: Request, polls: u32) -> Option<Result<A
             if call.request.options.kind.is_fair() {
                 fair_lock::acquire(&attempt, None).await
             } else {
-                plain_lock::acquire(&attempt, None).await
+                unfair_lock::acquire(&attempt, None).await
             }
         };
         let polls = Polls { future: Some(Box::pin(work)), left: polls };
@@ -76,18 +80,19 @@ async fn a_free_lock_cancelled_at_every_poll_leaves_nothing() {
     let server = zklock_testkit::ZooKeeper::builder().java_option(sweep).start().await.unwrap();
     let peer = Peer::connect(&server.url(), "a").await;
     for is_fair in [true, false] {
-        // Keeps the node above the parents, so that each round takes the same steps.
+        // This lock keeps the top directory in place, so that each round takes the same steps.
         let kept = peer.lock(&format!("/{is_fair}/kept")).await;
         let mut polls = 1;
         loop {
-            // A path of its own each time, so that the directory and its parent are made too.
+            // Use a new path each time, so that the directory and its parent must be created too.
             let path = format!("/{is_fair}/{polls}/x");
             let outcome = cancelled(&peer, request(&path, is_fair, SOON), polls).await;
             let is_done = outcome.is_some();
             if let Some(outcome) = outcome {
                 release(outcome.unwrap()).await;
             } else {
-                // Whatever was sent before it was dropped has been answered when this has.
+                // Replies arrive in order, so all earlier requests have been answered once this
+                // returns.
                 release(peer.lock("/other").await).await;
             }
             until("nothing is left", async || server.node(&path).await.unwrap().is_none()).await;
@@ -99,7 +104,8 @@ async fn a_free_lock_cancelled_at_every_poll_leaves_nothing() {
         let above = format!("/{is_fair}");
         until("the parents are swept", async || server.children(&above).await.unwrap() == ["kept"]).await;
         release(kept).await;
-        // While the contender is created in vain, its parent, the contender.
+        // The acquire waits at least three times: for the failed create, the parents, and the
+        // second create.
         assert!(polls > 3, "cancelled only before poll {polls}");
     }
     let session = peer.session().unwrap();
@@ -125,25 +131,26 @@ async fn a_wait_cancelled_at_every_poll_leaves_nothing_and_blocks_nobody() {
     }
 }
 
-/// Without a task: the caller itself asks, and waits behind one of its own session.
+/// Covers calls without a task, which send their own request and are parked behind a holder of the
+/// same session.
 #[tokio::test]
 async fn a_call_that_is_dropped_leaves_nothing_and_blocks_nobody() {
     let (server, chroot) = chroot("calls").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     for is_fair in [true, false] {
         let path = format!("/{is_fair}");
-        // While the answer is on its way.
+        // Drop calls while their replies are in flight.
         let (mut dropped, mut tries) = (0, 0..1000);
         while dropped < 20 {
             tries.next().expect("nearly each call is granted at once");
             let mut asking = peer.acquire(request(&path, is_fair, SOON));
             match polled(&mut asking).await {
-                // On a busy machine the grant may come during the first poll.
+                // On a busy machine, the grant may arrive during the first poll.
                 Some(granted) => release(granted.unwrap()).await,
                 None => dropped += 1,
             }
         }
-        // While it waits, in front of another one and behind it.
+        // Drop a call while it waits between the holder and another waiter.
         let hold = peer.acquired(&path, is_fair).await;
         let mut given_up = peer.acquire(request(&path, is_fair, SOON));
         assert!(polled(&mut given_up).await.is_none());
@@ -172,7 +179,7 @@ async fn a_call_that_is_dropped_leaves_nothing_and_blocks_nobody() {
     assert_eq!(session.local.count(), 0);
 }
 
-/// Without a timer, they hear of it only if they are told.
+/// These calls have no timer, so only a notification can wake them.
 #[tokio::test]
 async fn calls_that_wait_without_a_task_hear_of_the_end_of_the_session() {
     let (_, chroot) = chroot("parked").await;
@@ -184,7 +191,7 @@ async fn calls_that_wait_without_a_task_hear_of_the_end_of_the_session() {
         started(&call, &session);
         until("it waits", async || call.waits_without_a_task()).await;
         session.end(LostReason::SessionExpired);
-        // On the next session nobody is before it.
+        // In the next session, no contender is ahead of the call.
         let next = within(SOON, answer).await.unwrap().unwrap();
         assert!(!call.waits_without_a_task() && next.is_held());
         release(next).await;
@@ -192,7 +199,7 @@ async fn calls_that_wait_without_a_task_hear_of_the_end_of_the_session() {
     }
 }
 
-/// As it may be when the session ends at the moment of the call.
+/// This happens when a session ends just as a call starts.
 #[tokio::test]
 async fn calls_on_a_session_that_is_over_go_to_the_next_one() {
     let (_, chroot) = chroot("late").await;
@@ -213,7 +220,7 @@ async fn calls_on_a_session_that_is_over_go_to_the_next_one() {
     }
 }
 
-/// Its caller may leave between the answer of the server and the wait.
+/// A call can be cancelled after the server's reply but before it is parked.
 #[tokio::test]
 async fn who_has_left_is_not_kept_waiting() {
     let (server, chroot) = chroot("hasleft").await;
@@ -223,9 +230,9 @@ async fn who_has_left_is_not_kept_waiting() {
         let path = format!("/{is_fair}");
         let hold = peer.acquired(&path, is_fair).await;
         let (call, answer) = peer.call(request(&path, is_fair, SOON));
-        call.is_left();
+        call.drop_caller();
         started(&call, &session);
-        // Whatever was sent before has been answered when this has.
+        // Replies arrive in order, so all earlier requests have been answered once this returns.
         release(peer.lock("/other").await).await;
         assert!(!call.waits_without_a_task());
         if is_fair {
@@ -238,13 +245,13 @@ async fn who_has_left_is_not_kept_waiting() {
     }
 }
 
-/// Without a timer, it hears of it only if it is told.
+/// This call has no timer, so only a notification can wake it.
 #[tokio::test]
 async fn a_call_that_waits_without_a_task_hears_that_it_is_first_now() {
     let (_, chroot) = chroot("first").await;
     let [peer, other] = [Peer::connect(&chroot.url(), "a").await, Peer::connect(&chroot.url(), "b").await];
     let session = peer.session().unwrap();
-    let hold = other.run_for("/p").await;
+    let hold = other.lock_unfair("/p").await;
     let first = peer.start(request("/p", false, SOON));
     until("one waits", async || session.local.queue(&"/p".into()).waiting() == 1).await;
     let (call, answer) = peer.call(request("/p", false, SOON));
@@ -256,7 +263,7 @@ async fn a_call_that_waits_without_a_task_hears_that_it_is_first_now() {
     release(within(SOON, answer).await.unwrap().unwrap()).await;
 }
 
-/// Without a timer, it is answered only if it does not wait.
+/// This call has no timer, so it would hang if it were parked.
 #[tokio::test]
 async fn who_tries_once_does_not_wait_behind_one_of_ours() {
     let (_, chroot) = chroot("once").await;
@@ -272,30 +279,31 @@ async fn who_tries_once_does_not_wait_behind_one_of_ours() {
     }
 }
 
-/// Its timer may run out at the moment when the caller goes: set again, it would keep the call, second after second.
+/// A timer can fire just as the call is cancelled. If it were set again, it would keep the call
+/// alive forever.
 #[tokio::test]
 async fn nothing_keeps_a_call_whose_caller_has_left() {
     let (_, chroot) = chroot("left").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     let endless = Request { wait_until: Tick::NEVER, ..request("/a", true, SOON) };
     let (call, answer) = peer.call(endless);
-    call.is_left();
-    call.is_due();
+    call.drop_caller();
+    call.on_timer();
     let kept = Arc::downgrade(&call);
     drop((call, answer));
     assert!(kept.upgrade().is_none());
 }
 
-/// What the caller's thread does first, without the timer.
+/// Starts the call as the caller's thread does, but without setting its timer.
 fn started(call: &Arc<Call>, session: &Arc<Session>) {
     if call.request.options.kind.is_fair() {
         start_fair(call, session);
     } else {
-        start_plain(call, session);
+        start_unfair(call, session);
     }
 }
 
-/// Polls once.
+/// Polls `future` once.
 async fn polled<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     std::future::poll_fn(|context| {
         Poll::Ready(match Pin::new(&mut *future).poll(context) {
@@ -308,6 +316,6 @@ async fn polled<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
 
 impl Peer {
     async fn acquired(&self, path: &str, is_fair: bool) -> Arc<Hold> {
-        if is_fair { self.lock(path).await } else { self.run_for(path).await }
+        if is_fair { self.lock(path).await } else { self.lock_unfair(path).await }
     }
 }

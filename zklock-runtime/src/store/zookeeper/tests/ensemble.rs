@@ -1,14 +1,11 @@
-//! Three servers that do not always know the same.
+//! Tests on three servers that lag behind or are cut off from each other.
 
 use std::time::{Duration, Instant};
 
 use zklock_testkit::{Direction, Ensemble, Op, ZooKeeper as Server};
 
-use super::{
-    super::config::Config,
-    support::{Peer, SESSION, SOON, config, fair, plain, release, until, within},
-};
-use crate::error::LostReason;
+use super::support::{Peer, SESSION, SOON, config, fair, release, unfair, until, within};
+use crate::{error::LostReason, store::zookeeper::config::Config};
 
 fn url_of(ensemble: &Ensemble, members: &[usize]) -> String {
     let addresses: Vec<_> = members.iter().map(|&member| ensemble.proxy(member).addr().to_string()).collect();
@@ -19,7 +16,8 @@ async fn peer_at(ensemble: &Ensemble, members: &[usize], identity: &str) -> Peer
     Peer::connect(&url_of(ensemble, members), identity).await
 }
 
-/// A follower that is cut off from its leader answers reads for seconds after the leader has given the lock away.
+/// An isolated follower answers reads for seconds after the leader has let another client take the
+/// lock.
 #[tokio::test]
 async fn who_is_on_a_follower_that_is_cut_off_lets_go_before_the_next_one_holds() {
     let ensemble = Ensemble::start(3).await.unwrap();
@@ -27,8 +25,8 @@ async fn who_is_on_a_follower_that_is_cut_off_lets_go_before_the_next_one_holds(
     let follower = ensemble.followers().await.unwrap()[0];
     let peer = peer_at(&ensemble, &[follower], "a").await;
     let other = peer_at(&ensemble, &[leader], "b").await;
-    let holds = [peer.lock("/a").await, peer.run_for("/p").await];
-    let next = [other.start(fair("/a", 3 * SOON)), other.start(plain("/p", 3 * SOON))];
+    let holds = [peer.lock("/a").await, peer.lock_unfair("/p").await];
+    let next = [other.start(fair("/a", 3 * SOON)), other.start(unfair("/p", 3 * SOON))];
     until("both are queued", async || ensemble.member(leader).children("/a").await.unwrap().len() == 2).await;
     let start = Instant::now();
     ensemble.isolate(follower);
@@ -51,11 +49,11 @@ async fn who_is_on_a_follower_that_is_cut_off_lets_go_before_the_next_one_holds(
     release(again).await;
 }
 
-/// A leader that has lost its followers answers what needs no majority until it notices, while the others elect a new one,
-/// which gives the lock away.
+/// A leader that has lost its followers keeps answering requests that need no quorum. Meanwhile the
+/// followers elect a new leader, which lets another client take the lock.
 #[tokio::test]
 async fn who_is_on_a_leader_without_followers_lets_go_before_the_next_one_holds() {
-    // It notices after twenty seconds.
+    // With this setting, the leader takes twenty seconds to notice that it is isolated.
     let ensemble = Ensemble::start_with(3, &Server::builder().config_line("syncLimit=40")).await.unwrap();
     let leader = ensemble.leader().await.unwrap();
     let followers = ensemble.followers().await.unwrap();
@@ -64,8 +62,8 @@ async fn who_is_on_a_leader_without_followers_lets_go_before_the_next_one_holds(
         Peer::within(Config { session_timeout: SESSION / 2, ..config }, 3 * SOON).await.unwrap()
     };
     let (peer, other) = (connect(&[leader], "a").await, connect(&followers, "b").await);
-    let holds = [peer.lock("/a").await, peer.run_for("/p").await];
-    let next = [other.start(fair("/a", 6 * SOON)), other.start(plain("/p", 6 * SOON))];
+    let holds = [peer.lock("/a").await, peer.lock_unfair("/p").await];
+    let next = [other.start(fair("/a", 6 * SOON)), other.start(unfair("/p", 6 * SOON))];
     until("one is queued", async || ensemble.member(leader).children("/a").await.unwrap().len() == 2).await;
     ensemble.desert(leader).unwrap();
     for (hold, next) in holds.iter().zip(next) {
@@ -81,22 +79,23 @@ impl Peer {
     }
 }
 
-/// The answer to the create is lost, and the client comes back to a server that may not have heard of the node yet.
+/// The reply to a create is lost, and the client reconnects to a server that may not have seen the
+/// node yet.
 ///
-/// ZooKeeper 3.8.0 passes this without our `sync` too: the follower asks the leader about the session, and what the
-/// leader wrote before arrives before its answer.
+/// ZooKeeper 3.8.0 passes even without our `sync`. The follower revalidates the session with the
+/// leader, and receives the leader's earlier writes before that reply.
 #[tokio::test]
 async fn a_node_that_a_lagging_follower_does_not_list_is_found_all_the_same() {
     let ensemble = Ensemble::start(3).await.unwrap();
     let leader = ensemble.leader().await.unwrap();
     let followers = ensemble.followers().await.unwrap();
     let (near, far) = (followers[0], followers[1]);
-    // The client gives a connection up after two fifths of it: with a short one, a busy machine that adds to the lag would never
-    // let it through.
+    // The client drops a connection after two fifths of the session timeout. With a short timeout,
+    // the added lag on a busy machine would prevent any reconnect.
     let session_timeout = 3 * SESSION;
     let config = config(&url_of(&ensemble, &[near, far]), "a");
     let peer = Peer::with(Config { session_timeout, ..config }).await.unwrap();
-    // Wherever it starts, it must be on the near one before the far one lags.
+    // Force the client onto the near follower before the far one starts to lag.
     ensemble.proxy(far).refuse();
     ensemble.proxy(far).cut();
     release(peer.lock("/warm").await).await;
@@ -104,9 +103,9 @@ async fn a_node_that_a_lagging_follower_does_not_list_is_found_all_the_same() {
         ensemble.link(leader, far).delay(Duration::from_millis(700), Direction::ToServer);
         let op = if is_fair { Op::Multi } else { Op::Create };
         let lost = ensemble.proxy(near).swallow_reply(op, 1);
-        let asked = if is_fair { fair(path, 2 * SOON) } else { plain(path, 2 * SOON) };
+        let asked = if is_fair { fair(path, 2 * SOON) } else { unfair(path, 2 * SOON) };
         let waiting = peer.start(asked);
-        // Open the way to the far one, close the one to the near one.
+        // Move the client from the near follower to the far one.
         ensemble.proxy(far).heal().unwrap();
         lost.fired().await.unwrap();
         ensemble.proxy(near).refuse();
@@ -140,7 +139,7 @@ async fn a_new_leader_takes_the_sessions_over() {
     let next = other.start(fair("/a", 3 * SOON));
     until("both are queued", async || ensemble.member(leader).children("/a").await.unwrap().len() == 2).await;
     ensemble.member(leader).kill().unwrap();
-    // The election may take longer than a hold can go unconfirmed, or not.
+    // The election may or may not outlast the lease, so both outcomes are valid.
     let new = ensemble.leader().await.unwrap();
     assert_ne!(new, leader);
     if !hold.is_held() {

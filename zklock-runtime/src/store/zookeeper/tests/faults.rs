@@ -1,4 +1,4 @@
-//! A network that fails, down to a single reply.
+//! Tests with network faults, down to the loss of a single reply.
 
 use std::{
     sync::Arc,
@@ -13,20 +13,21 @@ use tokio::{
 use zklock_testkit::{Chroot, Direction, Op, Proxy, Request as Any, Rule, ZooKeeper as Server};
 use zookeeper_client as zk;
 
-use super::{
-    super::{ensemble, session::Session, share::Limit},
-    support::{
-        Peer, SESSION, SOON, chroot, count, fair, is_queued, is_watching, plain, release, request, until,
-        within,
-    },
+use super::support::{
+    Peer, SESSION, SOON, chroot, count, fair, release, request, unfair, until, wait_for_queue,
+    wait_for_watch, within,
 };
 use crate::{
     error::{Error, LostReason},
     hold::{Hold, State},
+    store::zookeeper::{
+        mutex::unfair::time_slice::Limit,
+        session::{Session, ensemble},
+    },
     token::FencingToken,
 };
 
-/// A peer behind a proxy, and one with a line of its own.
+/// One peer that connects through a fault proxy, and another that connects directly.
 struct Scene {
     server: &'static Server,
     chroot: Chroot,
@@ -56,7 +57,8 @@ impl Scene {
         self.server.node(&format!("{}{path}", self.chroot.path())).await.unwrap().is_some()
     }
 
-    /// The token is that of the one node that is there.
+    /// Asserts that `path` has exactly one contender, which matches the hold's token and the peer's
+    /// session.
     async fn assert_one_node(&self, path: &str, hold: &Hold) {
         let path = format!("{}{path}", self.chroot.path());
         let mut names = self.server.children(&path).await.unwrap();
@@ -69,9 +71,9 @@ impl Scene {
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// Done, but not answered.
+    /// The server executes the request, but its reply is lost.
     LostReply,
-    /// Not done.
+    /// The request never reaches the server.
     LostRequest,
 }
 
@@ -91,17 +93,17 @@ async fn a_lost_create_makes_one_node_and_no_other() {
     let scene = Scene::new("lostcreate").await;
     for (i, fault) in FAULTS.into_iter().enumerate() {
         let path = format!("/{i}/a");
-        // With its directory, whose parents have to be made first.
+        // Lose a create for a fair lock whose directory and parents do not exist yet.
         let rule = fault.strike(&scene.proxy, Op::Multi, 2);
         let hold = scene.peer.lock(&path).await;
         assert!(rule.has_fired());
         scene.assert_one_node(&path, &hold).await;
         release(hold).await;
         assert!(!scene.exists(&path).await, "the directory was made here and goes with its last contender");
-        // In a directory that is there.
+        // Lose a create in an existing directory.
         let kept = scene.other.lock(&path).await;
         let waiting = scene.peer.start(fair(&path, SOON));
-        is_queued(scene.server, &scene.chroot, &path, 2).await;
+        wait_for_queue(scene.server, &scene.chroot, &path, 2).await;
         release(kept).await;
         release(waiting.await.unwrap().unwrap()).await;
         let rule = fault.strike(&scene.proxy, Op::Multi, 1);
@@ -109,10 +111,10 @@ async fn a_lost_create_makes_one_node_and_no_other() {
         assert!(rule.has_fired());
         scene.assert_one_node(&path, &hold).await;
         release(hold).await;
-        // Plain.
+        // Lose the create of an unfair lock.
         let path = format!("/{i}/p");
         let rule = fault.strike(&scene.proxy, Op::Create, 1);
-        let hold = scene.peer.run_for(&path).await;
+        let hold = scene.peer.lock_unfair(&path).await;
         assert!(rule.has_fired() && hold.is_held());
         release(hold).await;
         assert!(!scene.exists(&path).await);
@@ -122,11 +124,12 @@ async fn a_lost_create_makes_one_node_and_no_other() {
 #[tokio::test]
 async fn a_lost_create_of_a_plain_node_is_not_taken_for_the_holders() {
     let scene = Scene::new("mine").await;
-    // Same session, same path: the holder's node is not the one whose answer was lost. Who waits does not ask while one
-    // of the same session holds, who tries once does.
-    let hold = scene.peer.run_for("/p").await;
+    // The holder's node has the same session and path, but must not be taken for the result of the
+    // lost create. Only a call with no wait time sends a create while its own session holds the
+    // lock.
+    let hold = scene.peer.lock_unfair("/p").await;
     let rule = scene.proxy.swallow_reply(Op::Create, 1);
-    let tried = scene.peer.start(plain("/p", Duration::ZERO));
+    let tried = scene.peer.start(unfair("/p", Duration::ZERO));
     rule.fired().await.unwrap();
     let refused = within(SOON, tried).await.unwrap().unwrap_err();
     assert!(matches!(refused, Error::Busy { .. } | Error::Unavailable { .. }), "{refused}");
@@ -135,7 +138,7 @@ async fn a_lost_create_of_a_plain_node_is_not_taken_for_the_holders() {
     assert!(hold.is_held() && scene.exists("/p").await);
     let token = hold.token();
     release(hold).await;
-    let next = scene.peer.run_for("/p").await;
+    let next = scene.peer.lock_unfair("/p").await;
     assert!(next.token() > token);
     release(next).await;
 }
@@ -144,19 +147,20 @@ async fn a_lost_create_of_a_plain_node_is_not_taken_for_the_holders() {
 async fn a_lost_delete_is_seen_through() {
     let scene = Scene::new("lostdelete").await;
     for (i, fault) in FAULTS.into_iter().enumerate() {
-        // With its directory.
+        // Lose a delete that includes the directory.
         let path = format!("/{i}/a");
         let hold = scene.peer.lock(&path).await;
         let rule = fault.strike(&scene.proxy, Op::Multi, 1);
         release(hold).await;
         assert!(rule.has_fired());
         assert_eq!(scene.count(&path).await, 0);
-        // Alone.
+        // Lose a delete of the node alone.
         let path = format!("/{i}/b");
         let hold = scene.peer.lock(&path).await;
         let next = scene.other.start(fair(&path, SOON));
-        is_queued(scene.server, &scene.chroot, &path, 2).await;
-        // The directory is tried first, and is not empty.
+        wait_for_queue(scene.server, &scene.chroot, &path, 2).await;
+        // The first request includes the directory and fails, because it is not empty. Lose the
+        // second request.
         let rule = fault.strike(&scene.proxy, Op::Delete, 1);
         release(hold).await;
         assert!(rule.has_fired());
@@ -172,13 +176,13 @@ async fn a_lost_delete_is_seen_through() {
 async fn a_lost_delete_of_a_plain_node_spares_the_next_holders() {
     let scene = Scene::new("spare").await;
     for fault in FAULTS {
-        let hold = scene.peer.run_for("/p").await;
-        let next = scene.other.start(plain("/p", SOON));
+        let hold = scene.peer.lock_unfair("/p").await;
+        let next = scene.other.start(unfair("/p", SOON));
         let others = scene.other.session().unwrap();
         confirmed(&others).await;
         assert!(!next.is_finished());
         let rule = fault.strike(&scene.proxy, Op::Delete, 1);
-        // Resolves when the janitor has looked again.
+        // This returns once the janitor has checked the node again.
         release(hold).await;
         assert!(rule.has_fired());
         let next = within(SOON, next).await.unwrap().unwrap();
@@ -194,18 +198,18 @@ async fn a_lost_delete_of_a_plain_node_spares_the_next_holders() {
 #[tokio::test]
 async fn who_tries_once_does_not_take_our_own_last_node_for_a_holders() {
     let scene = Scene::new("own-last").await;
-    let hold = scene.peer.run_for("/p").await;
+    let hold = scene.peer.lock_unfair("/p").await;
     let rule = scene.proxy.drop_request(Op::Delete, 1);
     hold.release();
     within(SOON, rule.fired()).await.unwrap();
-    // The delete is tried again a little later.
-    release(scene.peer.start(plain("/p", Duration::ZERO)).await.unwrap().unwrap()).await;
+    // The janitor retries the delete shortly, and this call must wait for that instead of failing.
+    release(scene.peer.start(unfair("/p", Duration::ZERO)).await.unwrap().unwrap()).await;
 }
 
-/// Any request at all may be the one that is lost.
+/// Loses each of the first ten requests in turn, whatever its type.
 #[tokio::test]
 async fn whatever_is_lost_one_holds_at_a_time_and_nothing_is_left() {
-    // Passed on once and then made again, where they are plain.
+    // With this limit, an unfair lock node is handed over once and then recreated.
     let scene = Scene::with("any", Limit { most: 2, ..Limit::default() }).await;
     for fault in FAULTS {
         for nth in 1..=10 {
@@ -230,7 +234,8 @@ async fn whatever_is_lost_one_holds_at_a_time_and_nothing_is_left() {
     }
 }
 
-/// Holds once, alone, with a higher token than the one before.
+/// Holds the lock once, and asserts that the hold is exclusive and has a higher token than the
+/// last.
 async fn hold_once(
     waiting: tokio::task::JoinHandle<Result<Arc<Hold>, Error>>,
     last: Arc<Mutex<Option<FencingToken>>>,
@@ -249,7 +254,7 @@ async fn hold_once(
 async fn who_is_gone_when_the_answer_comes_leaves_nothing() {
     let scene = Scene::new("gone").await;
     for (op, is_fair) in [(Op::Multi, true), (Op::Create, false)] {
-        // So that the parent is there.
+        // Take another lock first, so that the parent directory exists.
         release(scene.peer.lock("/b/other").await).await;
         let rule = scene.proxy.hold_reply(op, 1);
         let waiting = scene.peer.start(request("/a", is_fair, SOON));
@@ -259,7 +264,7 @@ async fn who_is_gone_when_the_answer_comes_leaves_nothing() {
         assert!(waiting.await.is_err());
         rule.release();
         until("the node that was answered late is gone", async || !scene.exists("/a").await).await;
-        // And when the answer never comes.
+        // Repeat with a reply that never arrives.
         let rule = scene.proxy.hold_reply(op, 1);
         let path = format!("/b/{is_fair}");
         let waiting = scene.peer.start(request(&path, is_fair, SOON));
@@ -280,32 +285,33 @@ async fn a_waiter_whose_watch_is_lost_with_the_connection_still_wakes() {
     let scene = Scene::new("rewatch").await;
     let hold = scene.other.lock("/a").await;
     let waiting = scene.peer.start(fair("/a", SOON));
-    is_queued(scene.server, &scene.chroot, "/a", 2).await;
-    // It is watching when nothing more is asked.
+    wait_for_queue(scene.server, &scene.chroot, "/a", 2).await;
+    // After the next heartbeat, the waiter has set its watch.
     let session = scene.peer.session().unwrap();
     confirmed(&session).await;
     scene.proxy.refuse();
     scene.proxy.cut();
-    until("disconnected", async || !session.validity.is_connected()).await;
+    until("disconnected", async || !session.lease.is_connected()).await;
     release(hold).await;
     scene.proxy.heal().unwrap();
     release(within(SOON, waiting).await.unwrap().unwrap()).await;
 }
 
-/// What becomes known to a waiter before it hears that its turn has come.
+/// How a waiter monitors its own node when that node is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
-    /// It has just come, and nobody has looked after its node.
+    /// The waiter has just arrived, and may not be watching its node yet.
     New,
-    /// There is no room for a watch on its node.
+    /// The watch budget is exhausted, so the node is not watched.
     NoRoom,
-    /// Its node is watched.
+    /// The node is watched.
     Watched,
-    /// Watched too, but by a connection that is lost before anything happens.
+    /// The node is watched, but the connection is lost before the delete.
     Reconnects,
 }
 
-/// Whoever stands behind it elsewhere sees that it is gone too, and holds when it hears of its turn.
+/// The waiter's successor in another process sees the deletion and takes the lock, so the waiter
+/// must not take it too.
 #[tokio::test]
 async fn a_waiter_whose_node_was_deleted_is_not_granted_when_its_turn_comes() {
     for known in [Known::New, Known::NoRoom, Known::Watched, Known::Reconnects] {
@@ -315,40 +321,40 @@ async fn a_waiter_whose_node_was_deleted_is_not_granted_when_its_turn_comes() {
         let hold = scene.other.lock("/a").await;
         let holder = queue().await.remove(0);
         let session = scene.peer.session().unwrap();
-        let take = || session.room.own.try_take(1);
+        let take = || session.watch_budget.own.try_take(1);
         let _no_room: Vec<_> = std::iter::from_fn(take).take_while(|_| known == Known::NoRoom).collect();
         let waiting = scene.peer.start(fair("/a", 3 * SOON));
-        is_watching(scene.server, &scene.peer, &format!("{directory}/{holder}")).await;
+        wait_for_watch(scene.server, &scene.peer, &format!("{directory}/{holder}")).await;
         let own = queue().await.into_iter().find(|name| *name != holder).unwrap();
         let own = format!("{directory}/{own}");
         if matches!(known, Known::Watched | Known::Reconnects) {
-            is_watching(scene.server, &scene.peer, &own).await;
+            wait_for_watch(scene.server, &scene.peer, &own).await;
         }
         let next = Peer::connect(&scene.chroot.url(), "next").await;
         let next = next.start(fair("/a", SOON));
-        is_queued(scene.server, &scene.chroot, "/a", 3).await;
-        // It hears of both at once.
+        wait_for_queue(scene.server, &scene.chroot, "/a", 3).await;
+        // Delay the events, so that the waiter learns of both deletions at once.
         match known {
             Known::New | Known::NoRoom | Known::Watched => scene.proxy.black_hole(Direction::ToClient),
             Known::Reconnects => {
                 scene.proxy.refuse();
                 scene.proxy.cut();
-                until("disconnected", async || !session.validity.is_connected()).await;
+                until("disconnected", async || !session.lease.is_connected()).await;
             }
         }
         scene.server.delete_node(&own).await.unwrap();
         release(hold).await;
         let next = within(SOON, next).await.unwrap().unwrap();
         scene.proxy.heal().unwrap();
-        is_queued(scene.server, &scene.chroot, "/a", 2).await;
+        wait_for_queue(scene.server, &scene.chroot, "/a", 2).await;
         assert!(next.is_held() && !waiting.is_finished(), "{known:?}: two holders");
         release(next).await;
         release(within(SOON, waiting).await.unwrap().unwrap()).await;
     }
 }
 
-/// The library cannot restore watches on paths of more than 128 KiB together: it never comes back to the session. So not all
-/// that is held or waited for is watched, and who waits hears of its turn all the same.
+/// The library cannot restore more than 128 KiB of watched paths after a reconnect. Some nodes
+/// therefore go unwatched, and their waiters must still get their turns.
 #[tokio::test]
 async fn who_looks_after_many_long_paths_survives_a_reconnect() {
     const EACH: usize = 120;
@@ -361,29 +367,29 @@ async fn who_looks_after_many_long_paths_survives_a_reconnect() {
         let path = |kind| format!("/{kind}{number:0>400}");
         holds.push(peer.lock(&path("held")).await);
         theirs.push(other.lock(&path("fair")).await);
-        theirs.push(other.run_for(&path("plain")).await);
+        theirs.push(other.lock_unfair(&path("plain")).await);
         let wait = Duration::from_mins(2);
         waiting.push(peer.start(fair(&path("fair"), wait)));
-        waiting.push(peer.start(plain(&path("plain"), wait)));
+        waiting.push(peer.start(unfair(&path("plain"), wait)));
     }
-    // Those that last longer than a second, as long as there is room.
+    // Locks are watched after one second, until the watch budget runs out.
     let session = peer.session().unwrap();
-    let is_full = || session.room.own.try_take(1_000).is_none();
+    let is_full = || session.watch_budget.own.try_take(1_000).is_none();
     until("no more can be watched", async || session.watched() == EACH || is_full()).await;
     confirmed(&session).await;
     proxy.cut();
-    until("disconnected", async || !session.validity.is_connected()).await;
-    until("connected again", async || session.validity.is_connected()).await;
+    until("disconnected", async || !session.lease.is_connected()).await;
+    until("connected again", async || session.lease.is_connected()).await;
     assert!(holds.iter().all(|hold| hold.is_held()));
-    // Those that came last find no room for a watch.
+    // Start with the last waiters, which got no watch.
     for hold in theirs.into_iter().rev() {
         release(hold).await;
     }
     for next in waiting.into_iter().rev() {
         release(within(SOON, next).await.unwrap().unwrap()).await;
     }
-    // That somebody else deletes a node is noticed although nobody watches it, and nobody will.
-    let _no_room: Vec<_> = std::iter::from_fn(|| session.room.own.try_take(1)).collect();
+    // Polling must detect the deletion of a held node that can never be watched.
+    let _no_room: Vec<_> = std::iter::from_fn(|| session.watch_budget.own.try_take(1)).collect();
     let node = session.not_watched().pop().expect("there was room for all");
     server.delete_node(&format!("{}{}", chroot.path(), node.path())).await.unwrap();
     until("it is noticed", async || !holds.iter().all(|hold| hold.is_held())).await;
@@ -393,9 +399,9 @@ async fn who_looks_after_many_long_paths_survives_a_reconnect() {
 async fn who_is_cut_off_lets_go_before_the_next_one_holds() {
     for direction in [Direction::ToServer, Direction::ToClient, Direction::Both] {
         let scene = Scene::new("cutoff").await;
-        let holds = [scene.peer.lock("/a").await, scene.peer.run_for("/p").await];
-        let next = [scene.other.start(fair("/a", 3 * SOON)), scene.other.start(plain("/p", 3 * SOON))];
-        is_queued(scene.server, &scene.chroot, "/a", 2).await;
+        let holds = [scene.peer.lock("/a").await, scene.peer.lock_unfair("/p").await];
+        let next = [scene.other.start(fair("/a", 3 * SOON)), scene.other.start(unfair("/p", 3 * SOON))];
+        wait_for_queue(scene.server, &scene.chroot, "/a", 2).await;
         let start = Instant::now();
         scene.proxy.black_hole(direction);
         for hold in &holds {
@@ -405,7 +411,8 @@ async fn who_is_cut_off_lets_go_before_the_next_one_holds() {
         assert!(next.iter().all(|next| !next.is_finished()), "two holders");
         for (hold, next) in holds.into_iter().zip(next) {
             let next = within(2 * SOON, next).await.unwrap().unwrap();
-            // The node of the old one is still to be deleted, by a session that is over.
+            // This release belongs to a session that has ended, and must not delete the new
+            // holder's node.
             hold.release();
             scene.proxy.heal().unwrap();
             let again = scene.peer.lock("/b").await;
@@ -420,7 +427,7 @@ async fn who_is_cut_off_lets_go_before_the_next_one_holds() {
 #[tokio::test]
 async fn a_directory_deleted_between_two_steps_is_made_again() {
     let scene = Scene::new("between").await;
-    // Known to be there, then gone when the contender is created.
+    // The directory is cached as existing, but is deleted before the contender is created.
     let directory = format!("{}/a", scene.chroot.path());
     scene.server.create_node(&directory, b"").await.unwrap();
     release(scene.peer.lock("/a").await).await;
@@ -430,7 +437,7 @@ async fn a_directory_deleted_between_two_steps_is_made_again() {
     assert!(scene.server.delete_node(&directory).await.unwrap());
     rule.release();
     release(within(SOON, waiting).await.unwrap().unwrap()).await;
-    // Gone with all contenders before the queue is listed.
+    // The directory and all contenders are deleted before the waiter's listing.
     let hold = scene.other.lock("/a").await;
     let rule = scene.proxy.hold_request(Op::GetChildren, 1);
     let waiting = scene.peer.start(fair("/a", SOON));
@@ -444,7 +451,7 @@ async fn a_directory_deleted_between_two_steps_is_made_again() {
     scene.assert_one_node("/a", &next).await;
     assert_eq!(within(SOON, hold.ended()).await, LostReason::NodeGone);
     release(next).await;
-    // Gone between the look at the predecessor and the watch on it.
+    // The predecessor is deleted between the listing and the watch.
     let hold = scene.other.lock("/b").await;
     let rule = scene.proxy.hold_request(Op::GetData, 1);
     let waiting = scene.peer.start(fair("/b", SOON));
@@ -462,9 +469,9 @@ async fn another_session_behind_the_same_connection_ends_the_holds() {
     let session = peer.session().unwrap();
     let other = Peer::connect(&chroot.url(), "b").await;
     let held_by_other = other.lock("/c").await;
-    let (first, second) = (peer.lock("/a").await, peer.run_for("/p").await);
+    let (first, second) = (peer.lock("/a").await, peer.lock_unfair("/p").await);
     let waiting = peer.start(fair("/c", 2 * SOON));
-    is_queued(server, &chroot, "/c", 2).await;
+    wait_for_queue(server, &chroot, "/c", 2).await;
     let start = Instant::now();
     swap.cut.send_replace(());
     for hold in [&first, &second] {
@@ -474,8 +481,9 @@ async fn another_session_behind_the_same_connection_ends_the_holds() {
     let again = peer.lock("/b").await;
     assert!(!Arc::ptr_eq(&session, &peer.session().unwrap()));
     release(again).await;
-    // Who waited must not be granted the node that it has in the old session: a new one stands behind it.
-    is_queued(server, &chroot, "/c", 3).await;
+    // The waiter must not be granted the lock on its node from the old session. It queues again
+    // behind that node.
+    wait_for_queue(server, &chroot, "/c", 3).await;
     release(held_by_other).await;
     let next = within(2 * SOON, waiting).await.unwrap().unwrap();
     let node = server.children(&format!("{}/c", chroot.path())).await.unwrap();
@@ -483,7 +491,8 @@ async fn another_session_behind_the_same_connection_ends_the_holds() {
     release(next).await;
 }
 
-/// Nodes that were made in the new session before it was asked for do not speak for the old one.
+/// Nodes created in the new session before the proof must not count as evidence for the old
+/// session.
 #[tokio::test]
 async fn what_another_session_has_made_does_not_prove_the_old_one() {
     let (server, chroot) = chroot("swapmade").await;
@@ -493,9 +502,9 @@ async fn what_another_session_has_made_does_not_prove_the_old_one() {
     let hold = peer.lock("/a").await;
     swap.open.send_replace(false);
     swap.cut.send_replace(());
-    until("disconnected", async || !session.validity.is_connected()).await;
-    // The next connection carries these first.
-    let made: Vec<_> = (0..8).map(|i| peer.start(plain(&format!("/b{i}"), 2 * SOON))).collect();
+    until("disconnected", async || !session.lease.is_connected()).await;
+    // These creates are the first requests on the next connection.
+    let made: Vec<_> = (0..8).map(|i| peer.start(unfair(&format!("/b{i}"), 2 * SOON))).collect();
     tokio::task::yield_now().await;
     let asked = session.tasks.run(async {
         for _ in 0..100 {
@@ -528,7 +537,8 @@ async fn a_node_of_a_session_that_was_changed_is_not_adopted() {
         assert!(rule.has_fired());
         let ended = tokio::time::timeout(SESSION / 2, hold.ended()).await;
         if let Ok(reason) = ended {
-            // It was found before the proof, and granted for as long as the old session surely lasts.
+            // The node was found before the proof failed, so it was granted under the old session's
+            // lease.
             assert_eq!(reason, LostReason::SessionExpired);
             release(hold).await;
             hold = lock().await;
@@ -546,7 +556,7 @@ async fn a_node_of_a_session_that_was_changed_is_not_adopted() {
     }
 }
 
-/// Where no witness may be made, what is held tells whose the connection is.
+/// If the session marker cannot be created, the owner of a held node identifies the session.
 #[tokio::test]
 async fn a_session_without_a_witness_is_known_by_its_nodes() {
     let server = Server::start().await.unwrap();
@@ -566,8 +576,8 @@ async fn a_session_without_a_witness_is_known_by_its_nodes() {
     let (hold, lost) = (peer.lock("/a").await, swapped.lock("/b").await);
     let session = peer.session().unwrap();
     proxy.cut();
-    until("disconnected", async || !session.validity.is_connected()).await;
-    until("proven", async || session.validity.is_connected()).await;
+    until("disconnected", async || !session.lease.is_connected()).await;
+    until("proven", async || session.lease.is_connected()).await;
     assert!(hold.is_held() && Arc::ptr_eq(&session, &peer.session().unwrap()));
     swap.cut.send_replace(());
     assert_eq!(within(SOON, lost.ended()).await, LostReason::SessionExpired);
@@ -576,11 +586,11 @@ async fn a_session_without_a_witness_is_known_by_its_nodes() {
     assert!(admin.list_children(ensemble::NODE).await.unwrap().is_empty());
 }
 
-/// Passes on what is said, but asks for a new session whenever a client comes back for its old one.
+/// A proxy that turns every reconnect into a request for a new session.
 struct Swap {
     address: String,
     cut: watch::Sender<()>,
-    /// Whether who comes back is let in.
+    /// Whether new connections are forwarded.
     open: watch::Sender<bool>,
 }
 
@@ -610,7 +620,8 @@ impl Swap {
 
 async fn pass(mut client: TcpStream, server: String) {
     let mut server = TcpStream::connect(server).await.unwrap();
-    // Length, version, last transaction, timeout, session, password: `ConnectRequest`.
+    // A `ConnectRequest` has a length, a version, the last zxid, a timeout, a session id and a
+    // password.
     let mut hello = [0; 4 + 4 + 8 + 4 + 8 + 4 + 16];
     if client.read_exact(&mut hello).await.is_err() {
         return;
@@ -621,14 +632,15 @@ async fn pass(mut client: TcpStream, server: String) {
     let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
 }
 
-/// Waits for a heartbeat that is sent and answered from now on: everything asked before has been answered too.
+/// Waits for a new heartbeat to be answered, by which time all earlier requests have been answered
+/// too.
 async fn confirmed(session: &Arc<Session>) {
     let now = crate::background::clock::Tick::now();
     until("the session is confirmed", async || session.last_confirmed() > now).await;
 }
 
-/// The servers answer all along: that the last answer is still on its way when the time is over does not make them
-/// unreachable.
+/// The servers are healthy throughout. A request in flight at the deadline must not turn `Busy`
+/// into `Unavailable`.
 #[tokio::test]
 async fn who_must_look_again_when_its_time_is_over_hears_that_the_lock_is_busy() {
     let (server, chroot) = chroot("lastlook").await;
@@ -637,11 +649,11 @@ async fn who_must_look_again_when_its_time_is_over_hears_that_the_lock_is_busy()
     let last = Peer::connect(&chroot.via(proxy.addr()).url(), "c").await;
     let hold = first.lock("/a").await;
     let between = second.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     let wait = Duration::from_secs(2);
     let waiting = last.start(fair("/a", wait));
-    is_queued(server, &chroot, "/a", 3).await;
-    // The one before it goes late in its wait, so that it must look who is before it now.
+    wait_for_queue(server, &chroot, "/a", 3).await;
+    // Remove the predecessor late in the wait, so that the waiter must list the directory again.
     tokio::time::sleep(wait * 3 / 4).await;
     let look = proxy.hold_reply(Op::GetChildren, 1);
     between.abort();

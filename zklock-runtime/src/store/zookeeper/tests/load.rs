@@ -1,4 +1,4 @@
-//! What many callers at a time ask of the server.
+//! Tests of the load that many concurrent calls put on the server.
 
 use std::{
     pin::pin,
@@ -8,17 +8,20 @@ use std::{
 
 use zklock_testkit::{Op, Proxy};
 
-use super::{
-    super::{config::Config, group::MANY, inspect, names},
-    support::{Peer, SOON, chroot, config, fair, is_queued, is_watching, release, until, within},
+use super::support::{
+    Peer, SOON, chroot, config, fair, release, until, wait_for_queue, wait_for_watch, within,
 };
-use crate::{error::Error, path::LockPath};
+use crate::{
+    error::Error,
+    path::LockPath,
+    store::zookeeper::{batch::MANY, config::Config, inspect, nodes::names},
+};
 
-/// So long that no answer which is kept back ends a connection.
+/// A session timeout so long that a delayed reply never breaks the connection.
 const LONG_SESSION: Duration = Duration::from_secs(10);
 
-/// While the servers elect a leader, callers come and give up by the thousand, and those who come later must not wait for
-/// their nodes.
+/// During a leader election, thousands of calls may time out. Later calls must not wait behind
+/// nodes created for them.
 #[tokio::test]
 async fn no_node_is_made_for_who_gave_up_before_it_was_asked_for() {
     let (server, chroot) = chroot("gave-up").await;
@@ -28,13 +31,14 @@ async fn no_node_is_made_for_who_gave_up_before_it_was_asked_for() {
     let other = Peer::connect(&chroot.url(), "b").await;
     let _above = other.lock("/a").await;
     let answers = proxy.hold_reply(Op::Multi, 1);
-    // As many requests as there may be: the others are only sent for many.
+    // Put the maximum number of batches in flight. The second and third start only when `MANY`
+    // writes are pending.
     let mut asked = vec![peer.start(fair("/a/x", SOON))];
-    is_queued(server, &chroot, "/a/x", 1).await;
+    wait_for_queue(server, &chroot, "/a/x", 1).await;
     for request in ["y", "z"] {
         let path = |number| format!("/a/{request}-{number}");
         asked.extend((0..MANY).map(|number| peer.start(fair(&path(number), SOON))));
-        is_queued(server, &chroot, &path(MANY - 1), 1).await;
+        wait_for_queue(server, &chroot, &path(MANY - 1), 1).await;
     }
     let start = |kind: &str, wait| {
         let start = |number| peer.start(fair(&format!("/a/{kind}-{number}"), wait));
@@ -55,7 +59,8 @@ async fn no_node_is_made_for_who_gave_up_before_it_was_asked_for() {
     for asked in asked {
         release(within(SOON, asked).await.unwrap().unwrap()).await;
     }
-    // The server numbers contenders by all that was ever made in their directory, which is one node for each of the others.
+    // The next sequence number counts all nodes ever created in the directory, so it shows that the
+    // cancelled calls created none.
     let _next = other.start(fair("/a", SOON));
     let mut last = Some(0);
     until("the next one is numbered", async || {
@@ -65,14 +70,14 @@ async fn no_node_is_made_for_who_gave_up_before_it_was_asked_for() {
     })
     .await;
     assert_eq!(last.and_then(|last| usize::try_from(last).ok()), Some(3 + 2 * MANY));
-    // Nor is anybody taken to be in a directory still: it goes with the next one.
+    // The cancelled calls no longer count as contenders, so the next holder deletes the directory.
     for path in ["/a/late-0", "/a/dropped-0"] {
         release(peer.lock(path).await).await;
         assert!(server.node(&format!("{}{path}", chroot.path())).await.unwrap().is_none());
     }
 }
 
-/// Those who waited behind one that hangs give up together, and each says who it is.
+/// The waiters behind a hung holder time out together, and each error names that holder.
 #[tokio::test]
 async fn many_who_ask_for_the_holder_at_a_time_ask_once() {
     let (server, chroot) = chroot("who-holds").await;
@@ -94,7 +99,7 @@ async fn many_who_ask_for_the_holder_at_a_time_ask_once() {
     assert_eq!(lists.seen(), 1);
 }
 
-/// After a reconnect a process may miss hundreds of them.
+/// After a reconnect, a process may have lost the replies to hundreds of creates.
 #[tokio::test]
 async fn who_looks_for_a_node_whose_answer_was_lost_waits_for_its_turn_to_list() {
     let (server, chroot) = chroot("lost-burst").await;
@@ -104,11 +109,11 @@ async fn who_looks_for_a_node_whose_answer_was_lost_waits_for_its_turn_to_list()
     let other = Peer::connect(&chroot.url(), "b").await;
     let _hold = other.lock("/a").await;
     let mut waiting = vec![peer.start(fair("/a", 3 * SOON))];
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     let answers = proxy.hold_reply(Op::Multi, 1);
     waiting.push(peer.start(fair("/x", SOON)));
-    is_queued(server, &chroot, "/x", 1).await;
-    // Gathered meanwhile, and sent as one.
+    wait_for_queue(server, &chroot, "/x", 1).await;
+    // These creates accumulate while the first reply is delayed, and are sent as one batch.
     waiting.extend((0..100).map(|_| peer.start(fair("/a", 3 * SOON))));
     let session = peer.session().unwrap();
     session.tasks.run(async {}).await.unwrap();
@@ -122,10 +127,10 @@ async fn who_looks_for_a_node_whose_answer_was_lost_waits_for_its_turn_to_list()
     }
     assert!(lists.seen() <= 2, "{} at a time", lists.seen());
     first.release();
-    is_queued(server, &chroot, "/a", 102).await;
+    wait_for_queue(server, &chroot, "/a", 102).await;
 }
 
-/// It would be one list a turn, of all who wait.
+/// Otherwise every handover would list the whole queue.
 #[tokio::test]
 async fn two_or_three_processes_that_take_turns_list_nothing_while_they_do() {
     let (server, chroot) = chroot("turns").await;
@@ -141,14 +146,15 @@ async fn two_or_three_processes_that_take_turns_list_nothing_while_they_do() {
             let turn = length % processes;
             let next = if turn == 0 { &peer } else { &others[turn - 1] };
             waiting.push(next.start(fair(&path, 3 * SOON)));
-            is_queued(server, &chroot, &path, length).await;
+            wait_for_queue(server, &chroot, &path, length).await;
             last = if turn == 0 { length - 1 } else { last };
         }
-        // When its last one has found its place, all of them have. Its own node is watched last.
+        // Wait until the peer's last contender watches its own node. That is its final step, so all
+        // contenders then know their positions.
         let directory = format!("{}{path}", chroot.path());
         let mut names = server.children(&directory).await.unwrap();
         names.sort_by_key(|name| names::sequence(name));
-        is_watching(server, &peer, &format!("{directory}/{}", names[last])).await;
+        wait_for_watch(server, &peer, &format!("{directory}/{}", names[last])).await;
         let lists = proxy.count(Op::GetChildren);
         release(hold).await;
         for waiting in waiting {

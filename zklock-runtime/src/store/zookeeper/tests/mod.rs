@@ -1,4 +1,7 @@
-//! Against a real server.
+//! Tests against real ZooKeeper servers.
+//!
+//! They cover G1, G5, G7, G8, G9 and G13 below the public API. `support` wraps the store in a
+//! `Peer`, which stands for one process, and the testkit's proxy injects the faults.
 
 mod basics;
 mod cancel;

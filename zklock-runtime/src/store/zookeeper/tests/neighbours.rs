@@ -1,8 +1,10 @@
+//! Tests with other programs and foreign nodes in a lock's directory.
+
 use tokio::task::JoinHandle;
 use zklock_testkit::{Op, Proxy};
 use zookeeper_client as zk;
 
-use super::support::{Peer, SOON, chroot, fair, is_queued, release, until, within};
+use super::support::{Peer, SOON, chroot, fair, release, until, wait_for_queue, within};
 use crate::error::Error;
 
 #[tokio::test]
@@ -17,15 +19,16 @@ async fn others_in_the_directory_do_not_count_and_keep_it() {
     }
     let hold = peer.lock("/a").await;
     let waiting = other.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 7).await;
+    wait_for_queue(server, &chroot, "/a", 7).await;
     assert!(!waiting.is_finished());
     release(hold).await;
     release(within(SOON, waiting).await.unwrap().unwrap()).await;
-    is_queued(server, &chroot, "/a", 5).await;
+    wait_for_queue(server, &chroot, "/a", 5).await;
     assert_eq!(server.node(&directory).await.unwrap().unwrap().data, b"settings");
 }
 
-/// Refused on the node above it, nobody is told that it is there.
+/// The create fails with `NoAuth` on the parent, so the client is never told that the directory
+/// exists.
 #[tokio::test]
 async fn data_is_kept_where_the_directory_may_not_be_made() {
     let (server, chroot) = chroot("joined").await;
@@ -45,7 +48,8 @@ async fn data_is_kept_where_the_directory_may_not_be_made() {
     assert_eq!(server.node(&directory).await.unwrap().unwrap().data, b"settings");
 }
 
-/// It had data, and the next one of that name is made with the lock and taken away with it.
+/// After a directory with data is deleted, its successor is an ordinary one that is created and
+/// deleted with the lock.
 #[tokio::test]
 async fn a_directory_whose_data_went_with_it_is_made_anew() {
     let (server, chroot) = chroot("dataless").await;
@@ -66,9 +70,9 @@ async fn a_foreign_child_keeps_a_directory_that_we_made() {
     let hold = peer.lock("/a").await;
     let kazoo = format!("{directory}/0f0e0d0c0b0a09080706050403020100__lock__0000000001");
     server.create_node(&kazoo, b"").await.unwrap();
-    // This one lists, and sees it.
+    // The second contender lists the directory and sees the foreign child.
     let second = peer.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 3).await;
+    wait_for_queue(server, &chroot, "/a", 3).await;
     release(hold).await;
     let second = within(SOON, second).await.unwrap().unwrap();
     server.delete_node(&kazoo).await.unwrap();
@@ -96,7 +100,7 @@ async fn locks_nest_in_the_tree() {
     }
 }
 
-/// Curator's layout by another client: it holds, we wait; we hold, it is behind us.
+/// Another client uses Curator's layout. Each side must wait while the other holds the lock.
 #[tokio::test]
 async fn another_client_with_the_same_layout_is_waited_for() {
     let (server, chroot) = chroot("curator").await;
@@ -108,7 +112,7 @@ async fn another_client_with_the_same_layout_is_waited_for() {
     let lock = || zk::LockPrefix::new_curator("/a", "lock-").unwrap();
     let theirs = curator.lock(lock(), b"10.0.0.1", options.clone()).await.unwrap();
     let waiting = peer.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     assert!(!waiting.is_finished());
     drop(theirs);
     let ours = within(SOON, waiting).await.unwrap().unwrap();
@@ -116,7 +120,7 @@ async fn another_client_with_the_same_layout_is_waited_for() {
         let curator = curator.clone();
         async move { curator.lock(lock(), b"10.0.0.1", options).await.map(zk::LockClient::into_owned) }
     });
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     assert!(!theirs.is_finished());
     release(ours).await;
     drop(within(SOON, theirs).await.unwrap().unwrap());
@@ -126,7 +130,7 @@ async fn another_client_with_the_same_layout_is_waited_for() {
     .await;
 }
 
-/// Others are being served at that moment, and what is asked then keeps the server from it.
+/// Other waiters are being granted the lock at that moment, and extra requests would delay them.
 #[tokio::test]
 async fn who_knows_all_that_are_before_it_asks_nothing_when_they_go() {
     let (server, chroot) = chroot("moves-up").await;
@@ -135,10 +139,10 @@ async fn who_knows_all_that_are_before_it_asks_nothing_when_they_go() {
     let (first, second) = (Peer::connect(&chroot.url(), "a").await, Peer::connect(&chroot.url(), "b").await);
     let hold = first.lock("/a").await;
     let waiting = second.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     let (lists, reads) = (proxy.count(Op::GetChildren), proxy.count(Op::GetData));
     let queued = last.start(fair("/a", SOON));
-    // The directory is listed, and then each of the two is watched.
+    // The waiter lists the directory, then sets one child watch and one data watch.
     until("both are watched", async || (lists.seen(), reads.seen()) == (2, 1)).await;
     release(hold).await;
     release(within(SOON, waiting).await.unwrap().unwrap()).await;
@@ -146,7 +150,8 @@ async fn who_knows_all_that_are_before_it_asks_nothing_when_they_go() {
     assert_eq!((lists.seen(), reads.seen()), (2, 1));
 }
 
-/// The limit is one of requests: the server sends a list of any length, and the client takes it.
+/// `jute.maxbuffer` limits only requests. The server sends a listing of any length, and the client
+/// accepts it.
 #[tokio::test]
 async fn a_list_longer_than_the_servers_buffer_is_read() {
     let server = zklock_testkit::ZooKeeper::builder().jute_max_buffer(4096).start().await.unwrap();
@@ -162,7 +167,7 @@ async fn a_list_longer_than_the_servers_buffer_is_read() {
     release(within(SOON, waiting).await.unwrap().unwrap()).await;
 }
 
-/// Nobody may do so while it is in use; but if somebody does, nobody waits for ever.
+/// Operators must not delete a directory that is in use. If one does, no waiter may hang forever.
 #[tokio::test]
 async fn a_directory_that_was_deleted_and_made_anew_unseen_is_not_taken_for_the_old_one() {
     let (server, chroot) = chroot("anew").await;
@@ -174,34 +179,36 @@ async fn a_directory_that_was_deleted_and_made_anew_unseen_is_not_taken_for_the_
     let mut waiting = vec![];
     for length in 2..5 {
         waiting.push(peer.start(fair("/a", SOON)));
-        is_queued(server, &chroot, "/a", length).await;
+        wait_for_queue(server, &chroot, "/a", length).await;
     }
-    // While this is not answered, what is wanted is gathered.
+    // While this reply is delayed, further writes accumulate in one batch.
     let answers = proxy.hold_reply(Op::Multi, 1);
     waiting.push(peer.start(fair("/x", SOON)));
-    is_queued(server, &chroot, "/x", 1).await;
+    wait_for_queue(server, &chroot, "/x", 1).await;
     for name in server.children(&directory).await.unwrap() {
         server.delete_node(&format!("{directory}/{name}")).await.unwrap();
     }
     server.delete_node(&directory).await.unwrap();
     let theirs = other.lock("/a").await;
-    // It gets the sequence of one that still waits, by all that is known in its process.
+    // In the new directory, this contender gets the same sequence number as one that its process
+    // believes is still waiting.
     waiting.push(peer.start(fair("/a", SOON)));
     waiting.push(peer.start(fair("/b", SOON)));
-    // In the thread that both of them were sent from.
+    // Run an empty task on the I/O thread, so that both creates are queued before the reply is
+    // released.
     peer.session().unwrap().tasks.run(async {}).await.unwrap();
     answers.release();
-    is_queued(server, &chroot, "/b", 1).await;
+    wait_for_queue(server, &chroot, "/b", 1).await;
     assert!(theirs.is_held());
     release(theirs).await;
-    // Those whose nodes were deleted stand behind it, in whichever order they noticed.
+    // The waiters whose nodes were deleted queue again in any order, so serve them concurrently.
     let serve = async |waiting: JoinHandle<Result<_, Error>>| release(waiting.await.unwrap().unwrap()).await;
     for served in waiting.into_iter().map(|waiting| tokio::spawn(serve(waiting))).collect::<Vec<_>>() {
         within(SOON, served).await.unwrap();
     }
 }
 
-/// Requests that are gathered together stay below what a server takes, also where that is little.
+/// A burst of writes must succeed even if the server accepts only small requests.
 #[tokio::test]
 async fn a_burst_gets_through_to_a_server_that_takes_little() {
     let server = zklock_testkit::ZooKeeper::builder().jute_max_buffer(4096).start().await.unwrap();

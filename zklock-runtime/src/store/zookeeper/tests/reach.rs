@@ -1,4 +1,5 @@
-//! Servers that are not one ensemble, not there, or busy: what is told, and how soon.
+//! Tests of the errors for servers that are unreachable, busy or not one ensemble, and of how soon
+//! they are reported.
 
 use std::{
     sync::Arc,
@@ -8,13 +9,21 @@ use std::{
 use tokio::runtime::Handle;
 use zklock_testkit::{Direction, Ensemble, Proxy, ZooKeeper as Server};
 
-use super::{
-    super::{config::Config, io::Io, reach},
-    support::{Peer, SESSION, SOON, chroot, config, fair, release, until, within},
+use super::support::{Peer, SESSION, SOON, chroot, config, fair, release, until, within};
+use crate::{
+    error::Error,
+    path::LockPath,
+    store::{
+        Store,
+        zookeeper::{
+            config::Config,
+            session::{connect, io::Io},
+        },
+    },
 };
-use crate::{error::Error, path::LockPath, store::Store};
 
-/// What is wrong with the address. Where a server is slow to answer, it is told after the connection.
+/// Returns the reason of the `Config` error for `url`. If a server is slow to reply, the error
+/// comes from an acquire instead of the connect.
 async fn refusal(url: &str) -> String {
     match Peer::with(config(url, "a")).await {
         Err(Error::Config { reason }) => reason,
@@ -37,18 +46,19 @@ async fn refusal(url: &str) -> String {
 async fn g01_two_servers_with_locks_of_their_own_are_no_ensemble() {
     let (one, other) = (Server::start().await.unwrap(), Server::start().await.unwrap());
     let url = format!("zk://{},{}/shop", one.connect_string(), other.connect_string());
-    // Whichever answers first, and whether the other one has an id already.
+    // Repeat, because the result must not depend on which server replies first or already has an
+    // id.
     for _ in 0..3 {
         let reason = refusal(&url).await;
         assert!(reason.contains("one ensemble only"), "{reason}");
     }
-    // Each by itself is one, also where it is named twice.
+    // A single server is one ensemble, even if it is listed twice.
     let twice = format!("zk://{0},{0}/shop", one.connect_string());
     let peer = Peer::connect(&twice, "a").await;
     release(peer.lock("/a").await).await;
 }
 
-/// One of them is away when the address is connected to, and comes back while locks are held.
+/// One server is unreachable during the connect, and returns while a lock is held.
 #[tokio::test]
 async fn g01_a_server_that_comes_back_with_locks_of_its_own_ends_the_session() {
     let (one, other) = (Server::start().await.unwrap(), Server::start().await.unwrap());
@@ -60,14 +70,14 @@ async fn g01_a_server_that_comes_back_with_locks_of_its_own_ends_the_session() {
     within(3 * SOON, hold.ended()).await;
     let Err(Error::Config { reason }) = peer.acquire(fair("/a", SOON)).await else { panic!("two holders") };
     assert!(reason.contains(&proxy.addr().to_string()), "{reason}");
-    // Served again when the other one is gone.
+    // Locks work again once the foreign server is gone.
     proxy.refuse();
     proxy.cut();
     until("a session", async || peer.session().is_some()).await;
     release(peer.lock("/a").await).await;
 }
 
-/// All have another id then, and are one ensemble as before.
+/// After the wipe, all servers share a new id and are still one ensemble.
 #[tokio::test]
 async fn servers_that_were_wiped_together_are_used_again() {
     let server = Server::start().await.unwrap();
@@ -95,23 +105,24 @@ async fn a_server_that_does_not_answer_delays_nobody_for_long() {
     release(peer.lock("/a").await).await;
 }
 
-/// The client library resolves the name too, and finds only the dead address.
+/// The client library also resolves the name, and finds only the dead address.
 #[tokio::test]
 async fn a_name_whose_first_address_is_dead_is_reached_by_the_next() {
     let server = Server::shared().await.unwrap();
     let live = Proxy::start(server.connect_string()).await.unwrap();
     let io = Io::start(&Handle::current()).unwrap();
-    // The library shuffles the servers: again, until it has begun with the dead one and gone on from there.
+    // The library shuffles the servers, so repeat until it tries the dead address first and then
+    // moves on.
     within(12 * SOON, async {
         loop {
             let dead = Proxy::start(server.connect_string()).await.unwrap();
             dead.black_hole(Direction::Both);
             let config = config(&format!("zk://localhost:{}", dead.addr().port()), "a");
             let addresses = [dead.addr(), live.addr()];
-            let servers = reach::servers_by(&config.address, move |_| addresses.to_vec()).await;
-            match reach::connect(&config, io.tasks(), &Arc::default(), &servers).await {
+            let servers = connect::servers_by(&config.address, move |_| addresses.to_vec()).await;
+            match connect::connect(&config, io.tasks(), &Arc::default(), &servers).await {
                 Ok(client) if dead.connections() > 0 => break client.sync("/").await.unwrap(),
-                // A slow machine may run out of time for one pass, which a session repeats too.
+                // On a slow machine one pass may time out. The store retries in that case too.
                 Ok(_) | Err(Error::Unavailable { .. }) => {}
                 Err(error) => panic!("{error:?}"),
             }
@@ -132,7 +143,7 @@ async fn g13_an_outage_is_told_soon_where_that_is_asked_for() {
     let waits = patient.start(fair("/b", long));
     release(within(SOON, waits).await.unwrap().unwrap()).await;
     server.kill().unwrap();
-    // As long as the session may still live, it is waited for.
+    // While the session may still be alive, calls keep waiting for it.
     let asked = quick.start(fair("/b", long));
     within(SOON, hold.ended()).await;
     let waits = patient.start(fair("/b", long));
@@ -152,19 +163,20 @@ async fn g13_an_outage_is_told_soon_where_that_is_asked_for() {
     release(quick.lock("/b").await).await;
 }
 
-/// As when thousands want one path: what was asked has no answer yet, and heartbeats have.
+/// Simulates thousands of calls on one path: heartbeats are answered, but this call's request is
+/// not.
 #[tokio::test]
 async fn g13_a_busy_server_is_not_called_silent() {
     let (_, chroot) = chroot("busy").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     let hold = peer.lock("/a").await;
     let wait = Duration::from_millis(1500);
-    // Never sent, so that no answer comes.
+    // The call is never started, so it gets no reply.
     let (call, answer) = peer.call(fair("/a", wait));
     let session = peer.session().unwrap();
     until("heartbeats", async || call.started.elapsed() > wait && session.last_confirmed() > call.started)
         .await;
-    call.is_due();
+    call.on_timer();
     match within(SOON, answer).await.unwrap() {
         Err(Error::Busy { holder, .. }) => assert!(holder.is_some_and(|holder| holder.starts_with('a'))),
         other => panic!("{other:?}"),

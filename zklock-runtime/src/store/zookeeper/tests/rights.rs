@@ -1,15 +1,20 @@
+//! Tests with ACLs that deny some permissions.
+
 use std::time::Duration;
 
 use uuid::Uuid;
 use zookeeper_client::{self as zk, Permission as P};
 
-use super::{
-    super::{config::Acl, share::Limit},
-    support::{Peer, SOON, chroot, config, fair, plain, release, until, within},
+use super::support::{Peer, SOON, chroot, config, fair, release, unfair, until, within};
+use crate::{
+    error::Error,
+    store::{
+        Store,
+        zookeeper::{config::Acl, mutex::unfair::time_slice::Limit},
+    },
 };
-use crate::{error::Error, store::Store};
 
-/// A client with all rights, to set up what the peer may not do.
+/// Connects a client with all permissions, to set up restrictions for the peer.
 async fn admin(server: &zklock_testkit::ZooKeeper, chroot: &zklock_testkit::Chroot) -> zk::Client {
     let client =
         zk::Client::connector().with_auth("digest", b"admin:secret").connect(server.connect_string()).await;
@@ -30,7 +35,7 @@ fn assert_refused(error: &Error, right: &str, node: &str) {
     let message = error.to_string();
     assert!(matches!(error, Error::Refused { .. }), "{message}");
     assert!(
-        message.contains(&format!("the right {right} on node \"")) && message.contains(node),
+        message.contains(&format!("the {right} permission on node \"")) && message.contains(node),
         "{message}"
     );
 }
@@ -45,10 +50,14 @@ async fn a_missing_right_is_named_and_nothing_is_left() {
     for node in ["/read", "/none"] {
         assert_refused(&peer.acquire(fair(node, SOON)).await.unwrap_err(), "CREATE", node);
         assert_refused(&peer.acquire(fair(&format!("{node}/x"), SOON)).await.unwrap_err(), "CREATE", node);
-        assert_refused(&peer.acquire(plain(&format!("{node}/x"), SOON)).await.unwrap_err(), "CREATE", node);
-        assert_refused(&peer.acquire(plain(&format!("{node}/x/y"), SOON)).await.unwrap_err(), "CREATE", node);
+        assert_refused(&peer.acquire(unfair(&format!("{node}/x"), SOON)).await.unwrap_err(), "CREATE", node);
+        assert_refused(
+            &peer.acquire(unfair(&format!("{node}/x/y"), SOON)).await.unwrap_err(),
+            "CREATE",
+            node,
+        );
     }
-    // Alone it works without reading, behind another process it does not.
+    // An uncontended lock needs no READ permission, but waiting behind another process does.
     make(&admin, "/unread", P::CREATE | P::DELETE | P::WRITE).await;
     let hold = peer.lock("/unread").await;
     let other = Peer::connect(&chroot.url(), "b").await;
@@ -57,7 +66,8 @@ async fn a_missing_right_is_named_and_nothing_is_left() {
     release(hold).await;
 }
 
-/// Not listed, the node whose answer was lost is still found, and with the error that comes it goes.
+/// A node whose create reply was lost is found without a listing, and is deleted when the acquire
+/// then fails.
 #[tokio::test]
 async fn a_lost_create_that_may_not_be_looked_for_leaves_nothing() {
     let (server, chroot) = chroot("lostunread").await;
@@ -66,7 +76,7 @@ async fn a_lost_create_that_may_not_be_looked_for_leaves_nothing() {
     let peer = Peer::connect(&chroot.via(proxy.addr()).url(), "a").await;
     make(&admin, "/unread", P::CREATE | P::DELETE | P::WRITE).await;
     release(peer.lock("/unread").await).await;
-    // Somebody else was there since, so that the place in line is not known without a look.
+    // Let another process use the lock, so that the peer needs a listing to find its position.
     release(Peer::connect(&chroot.url(), "b").await.lock("/unread").await).await;
     let session = peer.session().unwrap();
     let rule = proxy.swallow_reply(zklock_testkit::Op::Multi, 1);
@@ -88,7 +98,7 @@ async fn a_lost_answer_that_another_has_the_lock_costs_nothing_where_its_node_ma
     admin.create("/p", b"", &zk::CreateMode::Ephemeral.with_acls(zk::Acls::new(&acls))).await.unwrap();
     let rule = proxy.swallow_reply(zklock_testkit::Op::Create, 1);
     let reads = proxy.count(zklock_testkit::Op::GetData);
-    let waiting = peer.start(plain("/p", SOON));
+    let waiting = peer.start(unfair("/p", SOON));
     rule.fired().await.unwrap();
     until("it has been looked for, and then waited for", async || reads.seen() >= 1).await;
     admin.delete("/p", None).await.unwrap();
@@ -114,7 +124,8 @@ async fn a_directory_that_may_not_be_written_still_locks() {
     assert!(admin.list_children("/a").await.unwrap().is_empty());
 }
 
-/// Another program's, which have rights of their own: the server does not tell us when they go.
+/// Another program's nodes may have their own ACLs, and the server then sends us no event when they
+/// are deleted.
 #[tokio::test]
 async fn nodes_that_may_not_be_read_are_waited_for() {
     let (server, chroot) = chroot("unreadable").await;
@@ -140,7 +151,7 @@ async fn nodes_that_may_not_be_read_are_waited_for() {
     release(within(SOON, waiting).await.unwrap().unwrap()).await;
     admin.create("/p", b"", &zk::CreateMode::Ephemeral.with_acls(zk::Acls::new(&acls))).await.unwrap();
     let looks = proxy.count(zklock_testkit::Op::Exists);
-    let waiting = peer.start(plain("/p", SOON));
+    let waiting = peer.start(unfair("/p", SOON));
     until("it is watched", async || looks.seen() >= 1).await;
     admin.delete("/p", None).await.unwrap();
     release(within(SOON, waiting).await.unwrap().unwrap()).await;
@@ -157,12 +168,13 @@ async fn a_delete_that_is_refused_is_neither_silent_nor_waited_for() {
     release(hold).await;
     assert!(session.janitor.deletes().refused >= 1);
     assert_eq!(session.janitor.deletes().pending, 1);
-    // The node that cannot go is ours, so here it is as good as gone. For others the lock stays taken.
+    // The undeletable node is ours, so this process can acquire the lock again. Other processes
+    // cannot.
     peer.lock("/a").await.release();
     let other = Peer::connect(&chroot.url(), "b").await;
     let error = other.acquire(fair("/a", Duration::from_millis(300))).await.unwrap_err();
     assert!(matches!(error, Error::Busy { .. }), "{error}");
-    // Granted later, the right is used: nothing is forgotten.
+    // The janitor keeps retrying, so the nodes go once the permission is granted.
     let acls = anyone(P::ALL);
     admin.set_acl("/a", &acls, None).await.unwrap();
     until("the nodes are gone", async || admin.list_children("/a").await.unwrap().is_empty()).await;
@@ -171,7 +183,7 @@ async fn a_delete_that_is_refused_is_neither_silent_nor_waited_for() {
     release(peer.lock("/a").await).await;
 }
 
-/// The next holder's node has the same name.
+/// The next holder's node has the same path, so a retried delete could remove it.
 #[tokio::test]
 async fn a_refused_delete_of_an_unfair_lock_keeps_nobody_waiting_and_takes_no_other_node() {
     let (server, chroot) = chroot("nodeleteplain").await;
@@ -180,15 +192,15 @@ async fn a_refused_delete_of_an_unfair_lock_keeps_nobody_waiting_and_takes_no_ot
     let peer = Peer::sharing(&chroot.url(), "a", share).await;
     make(&admin, "/a", P::CREATE | P::READ | P::WRITE).await;
     let session = peer.session().unwrap();
-    release(peer.acquire(plain("/a/b", SOON)).await.unwrap()).await;
+    release(peer.acquire(unfair("/a/b", SOON)).await.unwrap()).await;
     assert_eq!(session.janitor.deletes().pending, 1);
-    // It gives way first, which does not mean to wait for a delete that may never be.
-    let error = peer.acquire(plain("/a/b", Duration::from_secs(4))).await.unwrap_err();
+    // The peer gives way first, but must not wait for a delete that may never succeed.
+    let error = peer.acquire(unfair("/a/b", Duration::from_secs(4))).await.unwrap_err();
     assert!(matches!(error, Error::Busy { .. }), "{error}");
 
     admin.delete("/a/b", None).await.unwrap();
     let other = Peer::connect(&chroot.url(), "b").await;
-    let theirs = other.acquire(plain("/a/b", SOON)).await.unwrap();
+    let theirs = other.acquire(unfair("/a/b", SOON)).await.unwrap();
     admin.set_acl("/a", &anyone(P::ALL), None).await.unwrap();
     until("the janitor is done", async || session.janitor.deletes().pending == 0).await;
     assert!(admin.check_stat("/a/b").await.unwrap().is_some(), "it took the node of the next holder");
@@ -204,7 +216,7 @@ async fn a_chroot_without_rights_is_refused_at_once() {
     let error = within(SOON, Peer::with(asked)).await.err().unwrap();
     assert!(matches!(error, Error::Refused { .. }), "{error}");
     assert!(error.to_string().contains("CREATE") && error.to_string().contains("/mine"), "{error}");
-    // With the right password it works, and only for those who have it.
+    // The chroot works with the right password, and only with it.
     let mut ours = config(&format!("{}/mine", chroot.url()), "a");
     ours.auth.push(("digest".into(), b"admin:secret".to_vec()));
     ours.acl = Acl::Creator;
@@ -219,7 +231,7 @@ async fn a_chroot_without_rights_is_refused_at_once() {
     assert_refused(&stranger.acquire(fair("/a", SOON)).await.unwrap_err(), "CREATE", "/mine");
 }
 
-/// To look whether a node stands takes the right READ on newer servers.
+/// On newer servers, even checking that a node exists needs the READ permission.
 #[tokio::test]
 async fn a_chroot_that_may_not_be_read_is_one() {
     let (server, chroot) = chroot("blindchroot").await;
@@ -228,17 +240,17 @@ async fn a_chroot_that_may_not_be_read_is_one() {
     let peer = Peer::connect(&format!("{}/mine", chroot.url()), "a").await;
     for path in ["/a", "/b/c"] {
         release(peer.lock(path).await).await;
-        release(peer.run_for(path).await).await;
+        release(peer.lock_unfair(path).await).await;
     }
 }
 
-/// It is not the node of the holder any more, whatever may be seen of it.
+/// The holder's node has been replaced, although the holder cannot read the new one.
 #[tokio::test]
 async fn a_holder_hears_that_an_unreadable_node_stands_in_place_of_its_own() {
     let (server, chroot) = chroot("replaced").await;
     let admin = admin(server, &chroot).await;
     let peer = Peer::connect(&chroot.url(), "a").await;
-    let hold = peer.run_for("/p").await;
+    let hold = peer.lock_unfair("/p").await;
     let acls = anyone(P::NONE);
     let mut change = admin.new_multi_writer();
     change.add_delete("/p", None).unwrap();
@@ -265,7 +277,7 @@ async fn a_root_without_rights_has_the_id_below_the_chroot() {
     assert_eq!(admin.get_data("/ours/_c_zklock_ensemble").await.unwrap().0, id.to_string().as_bytes());
     release(hold).await;
     assert_eq!(b.lock("/x").await.token().ensemble(), id);
-    // Where it can be in neither place, that is said at once.
+    // If the id can be stored in neither place, the connect fails at once.
     let error = within(SOON, Peer::with(config(&format!("{}/none", server.url()), "a"))).await.err().unwrap();
     assert!(matches!(error, Error::Refused { .. }), "{error}");
     assert!(error.to_string().contains("CREATE") && error.to_string().contains("/none"), "{error}");

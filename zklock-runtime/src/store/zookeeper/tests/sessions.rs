@@ -1,3 +1,5 @@
+//! Tests of session expiry, outages and nodes that an operator deletes.
+
 use std::{
     task::Context,
     time::{Duration, Instant},
@@ -6,28 +8,30 @@ use std::{
 use zklock_testkit::{Direction, Op, Proxy, Rule, ZooKeeper as Server};
 use zookeeper_client as zk;
 
-use super::{
-    super::{
-        config::Config,
-        contender::{OwnNode, Place},
-        group,
-        janitor::OLD,
-        session::Session,
-    },
-    support::{
-        Peer, SESSION, SOON, chroot, config, count, fair, is_queued, is_watching, made_up, panicking, plain,
-        release, request, until, within,
-    },
+use super::support::{
+    Peer, SESSION, SOON, chroot, config, count, fair, made_up, panicking, release, request, unfair, until,
+    wait_for_queue, wait_for_watch, within,
 };
 use crate::{
     background::clock::Tick,
     error::{Error, LostReason},
     hold::State,
-    store::Store,
+    store::{
+        Store,
+        zookeeper::{
+            batch,
+            config::Config,
+            nodes::{
+                janitor::OLD,
+                own::{Membership, OwnNode},
+            },
+            session::Session,
+        },
+    },
 };
 
-/// Ends the session behind the peer's back: a second client takes it over and closes it. The peer is kept away
-/// meanwhile, since two clients of one session take it from each other for as long as they live.
+/// Expires the peer's session by taking it over with a second client and closing it. The peer is
+/// blocked meanwhile, because two clients of one session keep taking it from each other.
 async fn expire(server: &Server, proxy: &Proxy, peer: &Peer) {
     let session = peer.session().unwrap();
     let info = session.client().unwrap().session().clone();
@@ -47,16 +51,16 @@ async fn an_expired_session_ends_its_holds_and_is_replaced() {
     let proxy = Proxy::start(server.connect_string()).await.unwrap();
     let peer = Peer::connect(&chroot.via(proxy.addr()).url(), "a").await;
     let other = Peer::connect(&chroot.url(), "b").await;
-    let (fair_hold, plain_hold) = (peer.lock("/a").await, peer.run_for("/p").await);
+    let (fair_hold, plain_hold) = (peer.lock("/a").await, peer.lock_unfair("/p").await);
     let held_by_other = other.lock("/b").await;
-    // These two wait in the session that ends, and must get their locks in the next one.
+    // These two calls wait in the session that expires, and must get their locks in the next one.
     let (behind_own, behind_other) = (peer.start(fair("/a", SOON)), peer.start(fair("/b", SOON)));
-    is_queued(server, &chroot, "/a", 2).await;
-    is_queued(server, &chroot, "/b", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/b", 2).await;
     let id = peer.session().unwrap().id();
     expire(server, &proxy, &peer).await;
     for hold in [&fair_hold, &plain_hold] {
-        // The second only on a machine so busy that all of this took seconds.
+        // `Unconfirmed` occurs only if the machine is so busy that the lease expires first.
         let reason = within(SOON, hold.ended()).await;
         assert!(matches!(reason, LostReason::SessionExpired | LostReason::Unconfirmed));
         assert!(!hold.is_held());
@@ -64,10 +68,10 @@ async fn an_expired_session_ends_its_holds_and_is_replaced() {
     let hold = within(SOON, behind_own).await.unwrap().unwrap();
     assert!(hold.is_held() && hold.token() > fair_hold.token());
     assert_ne!(peer.session().unwrap().id(), id);
-    // A late release of the old hold takes nothing from the new one.
+    // A late release of an old hold must not affect the new one.
     release(fair_hold).await;
     release(plain_hold).await;
-    let again = peer.run_for("/p").await;
+    let again = peer.lock_unfair("/p").await;
     assert!(hold.is_held() && again.is_held());
     assert_eq!(count(server, &chroot, "/a").await, 1);
     release(held_by_other).await;
@@ -76,13 +80,14 @@ async fn an_expired_session_ends_its_holds_and_is_replaced() {
     release(again).await;
 }
 
-/// All holds of a session are told of its end, by the one who is to build the next.
+/// The supervisor wakes all holders when a session ends, and must survive that to open the next
+/// session.
 #[tokio::test]
 async fn a_waker_that_panics_does_not_keep_the_next_session_away() {
     let (server, chroot) = chroot("panics").await;
     let proxy = Proxy::start(server.connect_string()).await.unwrap();
     let peer = Peer::connect(&chroot.via(proxy.addr()).url(), "a").await;
-    let holds = [peer.lock("/a").await, peer.lock("/b").await, peer.run_for("/p").await];
+    let holds = [peer.lock("/a").await, peer.lock("/b").await, peer.lock_unfair("/p").await];
     let waker = panicking();
     let mut all: Vec<_> = holds.iter().map(|hold| Box::pin(hold.ended())).collect();
     for ended in &mut all {
@@ -93,14 +98,15 @@ async fn a_waker_that_panics_does_not_keep_the_next_session_away() {
     assert!(holds.iter().all(|hold| matches!(hold.state(), State::Ended(_))));
 }
 
-/// Else nothing would be written any more, and its nodes would stand for as long as the process lives.
+/// Otherwise no more writes would be sent, and the session's nodes would remain until the process
+/// exits.
 #[tokio::test]
 async fn a_sender_that_panics_ends_the_session() {
     let (_, chroot) = chroot("sender-panics").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     let hold = peer.lock("/a").await;
     let session = peer.session().unwrap();
-    group::spawn(&session, async { panic!("a library that panics") });
+    batch::spawn(&session, async { panic!("a library that panics") });
     assert_eq!(within(SOON, hold.ended()).await, LostReason::SessionExpired);
     drop(session);
     release(peer.lock("/a").await).await;
@@ -110,7 +116,7 @@ async fn a_sender_that_panics_ends_the_session() {
 async fn a_silent_server_costs_the_locks_before_the_session_can_be_given_away() {
     let server = Server::start().await.unwrap();
     let peer = Peer::connect(&server.url(), "a").await;
-    let (first, second) = (peer.lock("/a").await, peer.run_for("/p").await);
+    let (first, second) = (peer.lock("/a").await, peer.lock_unfair("/p").await);
     let session = peer.session().unwrap();
     assert_eq!(session.timeout, SESSION);
     let paused = Instant::now();
@@ -121,25 +127,25 @@ async fn a_silent_server_costs_the_locks_before_the_session_can_be_given_away() 
     let took = paused.elapsed();
     assert!(took < SESSION * 3 / 4, "held for {took:?} without a confirmation");
     assert!(took > SESSION / 2, "given up after {took:?} already");
-    assert!(!session.validity.is_connected());
-    // Nothing is granted, however it came by its node.
-    let own = OwnNode::new(session.clone(), made_up("/x"), Place::nobodys());
+    assert!(!session.lease.is_connected());
+    // Without a valid lease, no lock is granted even to a call that has a node.
+    let own = OwnNode::new(session.clone(), made_up("/x"), Membership::nobodys());
     let (call, _answer) = peer.call(fair("/x", SOON));
     let (_, own) = call.claim(uuid::Uuid::nil()).grant(own).unwrap_err();
-    own.node().is_seen_gone();
+    own.node().mark_gone();
     let start = Instant::now();
     let error = peer.acquire(fair("/b", Duration::from_millis(300))).await.unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
     assert!(start.elapsed() < Duration::from_millis(600));
     server.resume().unwrap();
-    // Whether the session survived or not: what ended stays ended, and its nodes go.
+    // Whether or not the session survived, lost holds stay lost and their nodes are deleted.
     let third = peer.lock("/c").await;
     assert_eq!(first.state(), State::Ended(LostReason::Unconfirmed));
     release(first).await;
     release(second).await;
     let again = peer.lock("/a").await;
     assert!(third.is_held() && again.is_held());
-    release(peer.run_for("/p").await).await;
+    release(peer.lock_unfair("/p").await).await;
     until("the node of what timed out is gone", async || server.node("/b").await.unwrap().is_none()).await;
 }
 
@@ -150,11 +156,12 @@ async fn a_short_silence_costs_nothing() {
     let hold = peer.lock("/a").await;
     let id = peer.session().unwrap().id();
     server.pause().unwrap();
-    // Longer than the library's own patience, which is two fifths of the session timeout.
+    // Wait until the library drops the connection, which it does after two fifths of the session
+    // timeout.
     let session = peer.session().unwrap();
-    until("disconnected", async || !session.validity.is_connected()).await;
+    until("disconnected", async || !session.lease.is_connected()).await;
     assert!(hold.is_held() && hold.may_commit().is_err());
-    // Sent into the silence: done when the server goes on.
+    // This call starts during the pause, and completes when the server resumes.
     let waiting = peer.start(fair("/b", SOON));
     server.resume().unwrap();
     let other = within(SOON, waiting).await.unwrap().unwrap();
@@ -163,11 +170,12 @@ async fn a_short_silence_costs_nothing() {
     assert_eq!(peer.session().unwrap().id(), id);
     release(hold).await;
     release(other).await;
-    // Nor did the silence leave a second node.
+    // The pause must not have left a duplicate node.
     until("nothing is left", async || server.node("/b").await.unwrap().is_none()).await;
 }
 
-/// The leader counts from when it was asked.
+/// The leader's timeout starts when it receives the connect request, not when the client gets the
+/// reply.
 #[tokio::test]
 async fn an_answer_to_a_connect_that_comes_late_does_not_make_the_session_last_longer() {
     let (server, chroot) = chroot("late").await;
@@ -175,16 +183,16 @@ async fn an_answer_to_a_connect_that_comes_late_does_not_make_the_session_last_l
     let held = async |answer: Rule| {
         answer.fired().await.unwrap();
         let asked = Tick::now();
-        // The library waits for two fifths of the session timeout.
+        // Stay just below the library's limit of two fifths of the session timeout.
         tokio::time::sleep(SESSION * 7 / 20).await;
         let came = Instant::now();
         answer.release();
         (asked, came)
     };
     let is_in_time = |session: &Session, (asked, came): (Tick, Instant)| {
-        let until = session.validity.valid_until();
-        // By then heartbeats may have been reported to the leader; or the answer came too late, and the session is that of
-        // the next try.
+        let until = session.lease.valid_until();
+        // The lease may be longer if heartbeats have had time to reach the leader, or if the reply
+        // came too late and a later attempt opened the session.
         let may_last_longer = came.elapsed() > SESSION / 4 || session.asked > asked;
         assert!(until <= asked + SESSION || may_last_longer, "{:?}", until.since(asked));
     };
@@ -199,7 +207,8 @@ async fn an_answer_to_a_connect_that_comes_late_does_not_make_the_session_last_l
     is_in_time(&session, back);
 }
 
-/// Else locks that are taken at once could be lost before its first heartbeats count.
+/// Otherwise a lock acquired right after the connect could be lost before the first heartbeats
+/// count.
 #[tokio::test]
 async fn a_server_that_was_long_in_coming_gives_a_session_that_lasts() {
     let (server, chroot) = chroot("coming").await;
@@ -212,7 +221,7 @@ async fn a_server_that_was_long_in_coming_gives_a_session_that_lasts() {
         proxy.heal().unwrap();
         came
     });
-    assert!(peer.session().unwrap().validity.valid_until() > came + SESSION / 2);
+    assert!(peer.session().unwrap().lease.valid_until() > came + SESSION / 2);
 }
 
 #[tokio::test]
@@ -220,7 +229,7 @@ async fn a_lock_that_is_granted_after_a_connect_past_silent_servers_is_kept() {
     let (server, chroot) = chroot("silent").await;
     let proxy = Proxy::start(server.connect_string()).await.unwrap();
     proxy.black_hole(Direction::Both);
-    // To the library these are three servers. It gives each two fifths of the session timeout.
+    // The library treats these as three servers, and gives each two fifths of the session timeout.
     let addr = proxy.addr();
     let url = chroot.via(format!("{addr},{addr},{addr}")).url();
     let (peer, ()) = tokio::join!(Peer::connect(&url, "a"), async {
@@ -238,13 +247,14 @@ async fn a_lock_that_is_granted_after_an_outage_is_kept() {
     let hold = peer.lock("/a").await;
     proxy.refuse();
     proxy.cut();
-    // The server keeps the session for a while yet.
+    // The lease expires first. The server keeps the session a little longer.
     within(SOON, hold.ended()).await;
     proxy.heal().unwrap();
     is_given_what_lasts(&peer, "/b").await;
 }
 
-/// Writes are what a server has least of. And what is held needs them.
+/// Write capacity is scarce, so an idle session must not write. A session with locks must, to renew
+/// its lease.
 #[tokio::test]
 async fn only_who_holds_or_waits_has_the_servers_write() {
     let server = Server::start().await.unwrap();
@@ -257,11 +267,11 @@ async fn only_who_holds_or_waits_has_the_servers_write() {
     };
     let opened = last_write().await;
     until("no write counts any more", async || {
-        session.validity.verdict(Tick::now()) == Some(LostReason::Unconfirmed)
+        session.lease.verdict(Tick::now()) == Some(LostReason::Unconfirmed)
     })
     .await;
     assert_eq!(last_write().await, opened);
-    for hold in [peer.lock("/a").await, peer.run_for("/p").await] {
+    for hold in [peer.lock("/a").await, peer.lock_unfair("/p").await] {
         let granted = Tick::now();
         until("it is written for", async || session.unwritten_for() < granted.elapsed() / 2).await;
         assert!(hold.is_held());
@@ -269,7 +279,7 @@ async fn only_who_holds_or_waits_has_the_servers_write() {
     }
 }
 
-/// Its requests arrive, and the server counts each of them as a sign of life.
+/// The client's requests still arrive, and each one would extend the session on the server.
 #[tokio::test]
 async fn who_gets_no_answers_stops_asking_when_it_has_given_up_its_locks() {
     let server = Server::start().await.unwrap();
@@ -277,7 +287,8 @@ async fn who_gets_no_answers_stops_asking_when_it_has_given_up_its_locks() {
     let peer = Peer::connect(&format!("zk://{}", proxy.addr()), "a").await;
     let hold = peer.lock("/a").await;
     let id = format!("0x{:x}", peer.session().unwrap().id());
-    // When the server is going to end the session, as it says itself; `None` when that is done.
+    // Returns the session's expiry time as the server reports it, or `None` once the session has
+    // expired.
     let ends = async || {
         let dump = server.word("dump").await.unwrap();
         let mut bucket = None;
@@ -301,12 +312,13 @@ async fn who_gets_no_answers_stops_asking_when_it_has_given_up_its_locks() {
         now.is_none()
     })
     .await;
-    // One request may have been on its way.
+    // Allow for one extension by a request that was already in flight.
     assert!(seen.len() <= 3, "kept alive: {seen:?}");
 }
 
-/// The bound is taken on the server's clock: a second session falls silent after the holder has given up, so the server ends
-/// that one a timeout later, rounded up to its tick. The holder's must not end after it.
+/// Measures the bound on the server's clock. A second session goes silent after the holder has
+/// given up, so it expires one timeout later, rounded up to a tick. The holder's session must not
+/// outlast it.
 #[tokio::test]
 async fn g08_a_one_way_link_keeps_a_lock_no_longer_than_a_timeout_and_a_tick() {
     let server = Server::start().await.unwrap();
@@ -334,13 +346,15 @@ async fn g08_a_one_way_link_keeps_a_lock_no_longer_than_a_timeout_and_a_tick() {
     release(Peer::connect(&server.url(), "b").await.lock("/a").await).await;
 }
 
-/// At which of the ticks that `dump` lists, earliest first, the server ends the session. `None` if it has.
+/// Returns the index of the tick in `dump` at which the session expires, or `None` if it already
+/// has.
 fn tick_of_end(dump: &str, session: i64) -> Option<usize> {
     let id = format!("{session:#x}");
     dump.split("expire at").position(|tick| tick.lines().any(|line| line.trim() == id))
 }
 
-/// It would stand first, and could not have the lock.
+/// Its node would be first in the queue and would block other processes, although it cannot be
+/// granted the lock.
 #[tokio::test]
 async fn who_cannot_have_the_lock_yet_does_not_queue_for_it() {
     let (server, chroot) = chroot("unready").await;
@@ -350,9 +364,9 @@ async fn who_cannot_have_the_lock_yet_does_not_queue_for_it() {
     let session = peer.session().unwrap();
     proxy.refuse();
     proxy.cut();
-    until("it is not confirmed any more", async || session.validity.verdict(Tick::now()).is_some()).await;
+    until("it is not confirmed any more", async || session.lease.verdict(Tick::now()).is_some()).await;
     proxy.heal().unwrap();
-    // One that went by before counts for nothing yet.
+    // Delay the heartbeat that would prove the new connection.
     let (heartbeat, creates) = (proxy.hold_reply(Op::Check, 1), proxy.count(Op::Multi));
     heartbeat.fired().await.unwrap();
     let error = peer.acquire(fair("/b", Duration::ZERO)).await.unwrap_err();
@@ -367,7 +381,7 @@ async fn who_cannot_have_the_lock_yet_does_not_queue_for_it() {
 async fn is_given_what_lasts(peer: &Peer, path: &str) {
     let hold = peer.lock(path).await;
     let session = peer.session().unwrap();
-    until("heartbeats count", async || session.validity.valid_until().remaining() > SESSION / 2).await;
+    until("heartbeats count", async || session.lease.valid_until().remaining() > SESSION / 2).await;
     assert!(hold.is_held());
     release(hold).await;
 }
@@ -387,7 +401,7 @@ async fn a_dead_server_is_survived() {
     drop(session);
     let waiting = peer.start(fair("/a", 3 * SOON));
     server.restart().await.unwrap();
-    // The server starts all sessions' time anew, so the old node stays for that long.
+    // A restarted server gives every session a full timeout, so the old node remains for that long.
     let again = within(2 * SOON, waiting).await.unwrap().unwrap();
     assert!(again.token() > hold.token());
     release(again).await;
@@ -417,7 +431,7 @@ async fn a_deleted_chroot_is_made_again_for_the_same_ensemble() {
         server.delete_node(&format!("{}/x/{node}", chroot.path())).await.unwrap();
     }
     assert!(server.delete_node(&format!("{}/x", chroot.path())).await.unwrap());
-    for hold in [peer.lock("/a/b/c").await, peer.run_for("/p/q").await] {
+    for hold in [peer.lock("/a/b/c").await, peer.lock_unfair("/p/q").await] {
         release(hold).await;
     }
     let other = Peer::connect(&url, "b").await;
@@ -428,9 +442,9 @@ async fn a_deleted_chroot_is_made_again_for_the_same_ensemble() {
 async fn a_deleted_node_ends_its_hold() {
     let (server, chroot) = chroot("gone").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
-    let (first, second) = (peer.lock("/a").await, peer.run_for("/p").await);
+    let (first, second) = (peer.lock("/a").await, peer.lock_unfair("/p").await);
     let directory = format!("{}/a", chroot.path());
-    // Watched only when they have lasted for a second.
+    // Held nodes are watched only after one second.
     let session = peer.session().unwrap();
     until("both are watched", async || session.watched() == 2).await;
     for name in server.children(&directory).await.unwrap() {
@@ -440,9 +454,9 @@ async fn a_deleted_node_ends_its_hold() {
     for hold in [&first, &second] {
         assert_eq!(within(SOON, hold.ended()).await, LostReason::NodeGone);
     }
-    // The next holder's node has the same name, and must survive the release of the lost hold.
+    // The next holder's node has the same path, and must survive the release of the lost hold.
     let other = Peer::connect(&chroot.url(), "b").await;
-    let next = other.run_for("/p").await;
+    let next = other.lock_unfair("/p").await;
     release(second).await;
     release(first).await;
     release(peer.lock("/x").await).await;
@@ -450,19 +464,20 @@ async fn a_deleted_node_ends_its_hold() {
     release(next).await;
 }
 
-/// Else one node that is deleted by hand would have two hold for as long as others wait, one pair after the other.
+/// Otherwise one manual delete would cause an endless chain of double holders, each deleting the
+/// next one's node.
 #[tokio::test]
 async fn who_has_lost_its_node_unnoticed_spares_that_of_the_next_holder() {
     let (server, chroot) = chroot("chain").await;
     let [peer, other] = [Peer::connect(&chroot.url(), "a").await, Peer::connect(&chroot.url(), "b").await];
     let node = format!("{}/p", chroot.path());
-    let (mut lost, mut next) = (peer.run_for("/p").await, &other);
-    // Whichever version the node of the last holder had.
+    let (mut lost, mut next) = (peer.lock_unfair("/p").await, &other);
+    // Repeat, to cover each version that the previous holder's node can have.
     for _ in 0..4 {
-        let waiting = next.start(plain("/p", SOON));
-        is_watching(server, next, &node).await;
+        let waiting = next.start(unfair("/p", SOON));
+        wait_for_watch(server, next, &node).await;
         let before = server.node(&node).await.unwrap().unwrap();
-        // Nobody watches it yet for its holder.
+        // The holder is not watching its node yet, so it does not notice this delete.
         server.delete_node(&node).await.unwrap();
         let hold = within(SOON, waiting).await.unwrap().unwrap();
         release(lost).await;
@@ -475,15 +490,15 @@ async fn who_has_lost_its_node_unnoticed_spares_that_of_the_next_holder() {
     assert!(server.node(&node).await.unwrap().is_none());
 }
 
-/// The next holder had never seen it.
+/// The next holder never saw the old node, so the versions may be equal.
 #[tokio::test]
 async fn who_has_long_lost_its_node_unnoticed_spares_that_of_the_next_holder() {
     let (server, chroot) = chroot("long").await;
     let [peer, other] = [Peer::connect(&chroot.url(), "a").await, Peer::connect(&chroot.url(), "b").await];
     let node = format!("{}/p", chroot.path());
-    let lost = peer.run_for("/p").await;
+    let lost = peer.lock_unfair("/p").await;
     server.delete_node(&node).await.unwrap();
-    let next = other.run_for("/p").await;
+    let next = other.lock_unfair("/p").await;
     tokio::time::sleep(OLD).await;
     release(lost).await;
     let stands = server.node(&node).await.unwrap().expect("the next holder's node is there");
@@ -491,7 +506,8 @@ async fn who_has_long_lost_its_node_unnoticed_spares_that_of_the_next_holder() {
     release(next).await;
 }
 
-/// It is not looked at first, being so young.
+/// The node is too young to be checked before the delete, so only its version protects the other
+/// client's node.
 #[tokio::test]
 async fn a_delete_spares_a_node_that_has_another_version() {
     let (server, chroot) = chroot("version").await;
@@ -502,25 +518,26 @@ async fn a_delete_spares_a_node_that_has_another_version() {
     let ephemeral = zk::CreateMode::Ephemeral.with_acls(zk::Acls::anyone_all());
     other.create(&node, b"", &ephemeral).await.unwrap();
     other.set_data(&node, b"", None).await.unwrap();
-    drop(OwnNode::new(session.clone(), made_up("/p"), Place::nobodys()));
+    drop(OwnNode::new(session.clone(), made_up("/p"), Membership::nobodys()));
     until("the janitor is done", async || session.janitor.deletes().pending == 0).await;
     assert!(server.node(&node).await.unwrap().is_some());
 }
 
-/// Somebody has written to it.
+/// An operator's write changes the version of our own node.
 #[tokio::test]
 async fn a_plain_node_with_another_version_is_deleted_all_the_same() {
     let (server, chroot) = chroot("written").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     let node = format!("{}/p", chroot.path());
-    let hold = peer.run_for("/p").await;
+    let hold = peer.lock_unfair("/p").await;
     let operator = zk::Client::connect(server.connect_string()).await.unwrap();
     operator.set_data(&node, b"mine", None).await.unwrap();
     release(hold).await;
     assert!(server.node(&node).await.unwrap().is_none());
 }
 
-/// Its own node is not watched yet, and went with the holder's.
+/// The waiter's node is deleted together with the holder's, before the waiter has started to watch
+/// it.
 #[tokio::test]
 async fn who_has_lost_its_node_does_not_pass_the_lock_on() {
     let (server, chroot) = chroot("lostboth").await;
@@ -530,7 +547,7 @@ async fn who_has_lost_its_node_does_not_pass_the_lock_on() {
     let session = peer.session().unwrap();
     until("it is watched", async || session.watched() == 1).await;
     let waiting = peer.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     for name in server.children(&directory).await.unwrap() {
         server.delete_node(&format!("{directory}/{name}")).await.unwrap();
     }
@@ -544,7 +561,8 @@ async fn who_has_lost_its_node_does_not_pass_the_lock_on() {
     release(next).await;
 }
 
-/// Its body may be long in ending; the directory is not the one any more in which it stood.
+/// The lost holder's body may take long to stop, and must not block waiters in the recreated
+/// directory.
 #[tokio::test]
 async fn who_has_lost_its_node_keeps_nobody_waiting_in_a_directory_made_anew() {
     let (server, chroot) = chroot("lostdir").await;
@@ -560,7 +578,7 @@ async fn who_has_lost_its_node_keeps_nobody_waiting_in_a_directory_made_anew() {
     assert_eq!(within(SOON, lost.ended()).await, LostReason::NodeGone);
     let theirs = other.lock("/a").await;
     let waiting = peer.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 2).await;
+    wait_for_queue(server, &chroot, "/a", 2).await;
     release(theirs).await;
     let next = within(SOON, waiting).await.unwrap().unwrap();
     assert!(next.is_held() && !lost.is_held());
@@ -578,8 +596,8 @@ async fn waiters_survive_what_an_operator_deletes() {
     let hold = peer.lock("/a").await;
     let holder = server.children(&directory).await.unwrap().remove(0);
     let waiting = other.start(fair("/a", SOON));
-    is_queued(server, &chroot, "/a", 2).await;
-    // The waiter's own node, first.
+    wait_for_queue(server, &chroot, "/a", 2).await;
+    // First delete the waiter's own node.
     let names = server.children(&directory).await.unwrap();
     let own = names.iter().find(|name| **name != holder).unwrap();
     server.delete_node(&format!("{directory}/{own}")).await.unwrap();
@@ -588,7 +606,8 @@ async fn waiters_survive_what_an_operator_deletes() {
         names.len() == 2 && !names.contains(own)
     })
     .await;
-    // Then everything, the directory included; at once, since the waiter comes back.
+    // Then delete all nodes and the directory. Do it atomically, because the waiter keeps queueing
+    // again.
     let operator = zk::Client::connect(server.connect_string()).await.unwrap();
     until("all of it is gone", async || {
         let names = server.children(&directory).await.unwrap();
@@ -612,7 +631,7 @@ async fn sessions_are_closed_with_their_peers() {
     let server = Server::start().await.unwrap();
     for round in 0..10 {
         let peer = Peer::connect(&server.url(), "a").await;
-        let (hold, other) = (peer.lock("/a").await, peer.run_for("/p").await);
+        let (hold, other) = (peer.lock("/a").await, peer.lock_unfair("/p").await);
         if round % 2 == 0 {
             within(Duration::from_secs(1), peer.close()).await;
         }
@@ -647,7 +666,7 @@ async fn many_take_turns_and_some_give_up() {
             tasks.spawn(async move {
                 let mut done = 0;
                 for (k, asked) in asked.into_iter().enumerate() {
-                    // Every third one gives up, after anything from nothing to some milliseconds.
+                    // Every third call gives up after 0 to 7 ms.
                     let patience = Duration::from_micros((i * 997 + k as u64 * 331) % 7_000);
                     let hold = if k % 3 == 2 {
                         match tokio::time::timeout(patience, asked).await {
@@ -685,23 +704,23 @@ async fn many_take_turns_and_some_give_up() {
     }
 }
 
-/// Who hears nothing for longer than a second is not told that others have the lock.
+/// A call that gets no reply for more than a second must fail with `Unavailable`, not `Busy`.
 #[tokio::test]
 async fn a_server_that_does_not_answer_is_not_somebody_else() {
     let server = Server::start().await.unwrap();
-    // So long that the connection still counts as good when the wait is over.
+    // With this long timeout, the connection still counts as up when the wait ends.
     let config = Config { session_timeout: 10 * SESSION, ..config(&server.url(), "a") };
     let peer = Peer::with(config).await.unwrap();
     release(peer.lock("/fair").await).await;
-    release(peer.run_for("/plain").await).await;
+    release(peer.lock_unfair("/plain").await).await;
     server.pause().unwrap();
     let wait = Duration::from_secs(2);
-    let (fair, plain) = tokio::join!(
+    let (fair, unfair) = tokio::join!(
         within(SOON, peer.acquire(fair("/fair", wait))),
-        within(SOON, peer.acquire(plain("/plain", wait)))
+        within(SOON, peer.acquire(unfair("/plain", wait)))
     );
-    assert!(peer.session().unwrap().validity.is_connected());
-    for error in [fair.unwrap_err(), plain.unwrap_err()] {
+    assert!(peer.session().unwrap().lease.is_connected());
+    for error in [fair.unwrap_err(), unfair.unwrap_err()] {
         assert!(matches!(error, Error::Unavailable { .. }), "{error}");
     }
     server.resume().unwrap();

@@ -1,3 +1,5 @@
+//! Helpers that the ZooKeeper tests share.
+
 use std::{
     ops::Deref,
     panic::Location,
@@ -9,45 +11,44 @@ use std::{
 use tokio::sync::oneshot;
 use zklock_testkit::{Chroot, ZooKeeper as Server};
 
-use super::super::{
-    address::Address,
-    call::Call,
-    config::{Acl, Config},
-    home::Current,
-    known::Known,
-    node::Node,
-    outlet::Answer,
-    session::Session,
-    share::Limit,
-    store::ZooKeeper,
-    write::Created,
-};
 use crate::{
     background::{clock::Tick, thread::Background},
     error::Error,
     hold::Hold,
     options::LockOptions,
     path::LockPath,
-    store::{Request, Store},
+    store::{
+        Request, Store,
+        zookeeper::{
+            address::Address,
+            batch::write::Created,
+            call::{Call, common::Current, reply::Reply},
+            config::{Acl, Config},
+            mutex::unfair::time_slice::Limit,
+            nodes::node::Node,
+            session::{Session, known_servers::Known},
+            store::ZooKeeper,
+        },
+    },
 };
 
 pub(super) const SESSION: Duration = Duration::from_secs(4);
 
-/// For what comes at once if it comes.
+/// The deadline for events that normally happen at once.
 pub(super) const SOON: Duration = Duration::from_secs(10);
 
-/// A node of its own on the server that these tests share.
+/// Creates a private chroot on the server that these tests share.
 pub(super) async fn chroot(name: &str) -> (&'static Server, Chroot) {
     let server = Server::shared().await.unwrap();
     let chroot = server.chroot(name).await.unwrap();
     (server, chroot)
 }
 
-/// One process, so to speak.
+/// Stands for one process, with its own store and background thread.
 pub(super) struct Peer {
     pub(super) locks: ZooKeeper,
-    // Dropped last: it ends the thread.
-    _engine: Arc<Background>,
+    // This field is dropped last, because dropping it stops the background thread.
+    _background: Arc<Background>,
 }
 
 impl Peer {
@@ -55,7 +56,7 @@ impl Peer {
         Self::with(config(url, identity)).await.unwrap()
     }
 
-    /// Keeps an unfair lock to itself for so long.
+    /// Connects with `share` as the time slice for unfair locks.
     pub(super) async fn sharing(url: &str, identity: &str, share: Limit) -> Self {
         Self::with(Config { share, ..config(url, identity) }).await.unwrap()
     }
@@ -67,29 +68,29 @@ impl Peer {
     pub(super) async fn within(config: Config, wait: Duration) -> Result<Self, Error> {
         let background = Arc::new(Background::start().unwrap());
         let locks = ZooKeeper::connect(background.clone(), config, Tick::now() + wait).await?;
-        Ok(Self { locks, _engine: background })
+        Ok(Self { locks, _background: background })
     }
 
     pub(super) async fn lock(&self, path: &str) -> Arc<Hold> {
         self.acquire(fair(path, SOON)).await.unwrap()
     }
 
-    pub(super) async fn run_for(&self, path: &str) -> Arc<Hold> {
-        self.acquire(plain(path, SOON)).await.unwrap()
+    pub(super) async fn lock_unfair(&self, path: &str) -> Arc<Hold> {
+        self.acquire(unfair(path, SOON)).await.unwrap()
     }
 
-    /// What [`Store::acquire`] returns, started.
+    /// Runs [`Store::acquire`] in a new task.
     pub(super) fn start(&self, request: Request) -> tokio::task::JoinHandle<Result<Arc<Hold>, Error>> {
         tokio::spawn(self.acquire(request))
     }
 
-    /// A call that nothing is done for yet.
-    pub(super) fn call(&self, request: Request) -> (Arc<Call>, oneshot::Receiver<Answer>) {
-        Call::new(self.home.clone(), request)
+    /// Creates a call without starting it.
+    pub(super) fn call(&self, request: Request) -> (Arc<Call>, oneshot::Receiver<Reply>) {
+        Call::new(self.common.clone(), request)
     }
 
     pub(super) fn session(&self) -> Option<Arc<Session>> {
-        match &*self.home.current.borrow() {
+        match &*self.common.current.borrow() {
             Current::Live(session) => Some(session.clone()),
             Current::None(_) | Current::Closed => None,
         }
@@ -121,7 +122,7 @@ pub(super) fn fair(path: &str, wait: Duration) -> Request {
     request(path, true, wait)
 }
 
-pub(super) fn plain(path: &str, wait: Duration) -> Request {
+pub(super) fn unfair(path: &str, wait: Duration) -> Request {
     request(path, false, wait)
 }
 
@@ -135,15 +136,15 @@ pub(super) fn request(path: &str, fair: bool, wait: Duration) -> Request {
     Request { path: LockPath::new(path).unwrap(), options, wait_until: Tick::now() + wait, overseer: None }
 }
 
-/// Gives it back and waits until the server has heard.
+/// Releases the lock and waits until the release has completed.
 pub(super) async fn release(hold: Arc<Hold>) {
     hold.release();
     within(SOON, hold.gone()).await;
 }
 
-/// A plain node that the server has never seen.
+/// Returns a node that does not exist on the server.
 pub(super) fn made_up(path: &str) -> Arc<Node> {
-    Node::plain(path.into(), Created { czxid: 1, place: 0, version: 0 })
+    Node::at(path.into(), Created { czxid: 1, slot: 0, version: 0 })
 }
 
 #[track_caller]
@@ -155,7 +156,7 @@ pub(super) fn within<T>(time: Duration, what: impl Future<Output = T>) -> impl F
     }
 }
 
-/// What an executor of somebody else may come with.
+/// Returns a waker that panics, as one from a user's executor might.
 pub(super) fn panicking() -> Waker {
     struct Panics;
     impl Wake for Panics {
@@ -166,7 +167,7 @@ pub(super) fn panicking() -> Waker {
     Waker::from(Arc::new(Panics))
 }
 
-/// Looks until it is so.
+/// Polls `is_so` until it returns true, and panics after `SOON`.
 pub(super) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !is_so().await {
@@ -175,18 +176,18 @@ pub(super) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// The queue of a path, as an operator would count it.
+/// Returns the number of children of `path` on the server.
 pub(super) async fn count(server: &Server, chroot: &Chroot, path: &str) -> usize {
     server.children(&format!("{}{path}", chroot.path())).await.unwrap().len()
 }
 
-pub(super) async fn is_queued(server: &Server, chroot: &Chroot, path: &str, length: usize) {
+pub(super) async fn wait_for_queue(server: &Server, chroot: &Chroot, path: &str, length: usize) {
     until(&format!("{length} in the queue of {path}"), async || count(server, chroot, path).await == length)
         .await;
 }
 
-/// The server has a watch of this process on `node`.
-pub(super) async fn is_watching(server: &Server, peer: &Peer, node: &str) {
+/// Waits until the server has a watch of `peer` on `node`.
+pub(super) async fn wait_for_watch(server: &Server, peer: &Peer, node: &str) {
     let session = format!("0x{:x}", peer.session().unwrap().id());
     until("it watches", async || {
         let watches = server.word("wchp").await.unwrap();

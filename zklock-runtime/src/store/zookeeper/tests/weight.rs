@@ -1,23 +1,21 @@
-//! More locks than the servers can take away at once.
+//! Tests with more locks than one session may hold.
 
 use std::{sync::Arc, time::Duration};
 
 use zklock_testkit::ZooKeeper as Server;
 
-use super::{
-    super::sessions::Sessions,
-    support::{Peer, SOON, chroot, config, fair, plain, release, request, until, within},
-};
+use super::support::{Peer, SOON, chroot, config, fair, release, request, unfair, until, within};
 use crate::{
     background::{clock::Tick, thread::Background},
-    store::Store,
+    store::{Store, zookeeper::sessions::Sessions},
 };
 
-/// The end of a session is one transaction that names all of its nodes. When it is longer than what a server reads, the
-/// server never starts again.
+/// Closing a session is one transaction that lists all its nodes. If that is larger than the server
+/// can read, the server cannot restart.
 #[tokio::test]
 async fn servers_survive_the_end_of_a_process_that_has_thousands_of_locks() {
-    // It reads twice as much at a time: more than one session may have, and less than all of these.
+    // The server reads twice this size, which is enough for one full session but not for all 3,000
+    // locks.
     let server = Server::builder().jute_max_buffer(550_000).start().await.unwrap();
     let background = Arc::new(Background::start().unwrap());
     let locks = Sessions::connect(background, config(&server.url(), "a"), Tick::now() + SOON).await.unwrap();
@@ -43,7 +41,7 @@ async fn what_is_given_back_counts_no_more() {
     let (server, chroot) = chroot("weight").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     let session = peer.session().unwrap();
-    for request in [fair, plain] {
+    for request in [fair, unfair] {
         let hold = peer.acquire(request("/a", SOON)).await.unwrap();
         assert!(!session.weight.is_nothing());
         let (next, late) =
@@ -53,8 +51,8 @@ async fn what_is_given_back_counts_no_more() {
         release(within(SOON, next).await.unwrap().unwrap()).await;
         until("all is given back", async || session.weight.is_nothing()).await;
     }
-    // By somebody else.
-    let hold = peer.run_for("/b").await;
+    // The weight is also released if another client deletes the node.
+    let hold = peer.lock_unfair("/b").await;
     server.delete_node(&format!("{}/b", chroot.path())).await.unwrap();
     within(SOON, hold.ended()).await;
     release(hold).await;

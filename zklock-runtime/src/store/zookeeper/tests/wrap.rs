@@ -1,15 +1,17 @@
-//! The end of the sequence: a real server whose counter stands just before 2147483647, put there by a change to its
-//! transaction log.
+//! Tests the overflow of sequence numbers on a real server. Its transaction log is edited to put
+//! the counter just below 2147483647.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use zklock_testkit::ZooKeeper as Server;
 
-use super::{
-    super::names,
-    support::{Peer, SOON, fair, release, until, within},
+use super::support::{Peer, SOON, fair, release, until, within};
+use crate::{
+    error::Error,
+    hold::Hold,
+    path::LockPath,
+    store::{Store, zookeeper::nodes::names},
 };
-use crate::{error::Error, hold::Hold, path::LockPath, store::Store};
 
 #[tokio::test]
 async fn order_holds_where_the_servers_counter_ends() {
@@ -40,14 +42,14 @@ async fn order_holds_where_the_servers_counter_ends() {
         let new = after.into_iter().find(|name| !before.contains(name)).unwrap();
         sequences.push(names::sequence(&new).unwrap());
         queue.push_back(new);
-        // Operators are shown the queue as it is, too.
+        // `inspect` must show the queue in the right order too.
         let shown = peers[0].inspect(&LockPath::new("/a").unwrap()).await.unwrap();
         assert_eq!(
             shown.iter().map(|entry| &entry.name).collect::<Vec<_>>(),
             queue.iter().collect::<Vec<_>>()
         );
         assert!(shown.iter().enumerate().all(|(place, entry)| entry.is_holder == (place == 0)));
-        // A queue of some length all the time, so that the wrap is in its midst.
+        // Keep several contenders queued, so that the overflow happens in the middle of the queue.
         if waiting.len() > 4 {
             hold = pass_on(hold, &mut waiting).await;
             queue.pop_front();
@@ -57,7 +59,7 @@ async fn order_holds_where_the_servers_counter_ends() {
         hold = pass_on(hold, &mut waiting).await;
     }
     release(hold).await;
-    // What makes it hard: the counter does not go on, or goes back and forth.
+    // Check that the counter really got stuck or wrapped.
     assert!(
         sequences.iter().filter(|&&sequence| sequence == i32::MAX || sequence < 0).count() > 8,
         "{sequences:?}"
@@ -67,7 +69,7 @@ async fn order_holds_where_the_servers_counter_ends() {
 
 type Waiting = tokio::task::JoinHandle<Result<Arc<Hold>, Error>>;
 
-/// Only the first in line may get it.
+/// Releases `hold`, and asserts that only the first waiter gets the lock.
 async fn pass_on(hold: Arc<Hold>, waiting: &mut VecDeque<Waiting>) -> Arc<Hold> {
     assert!(hold.is_held() && waiting.iter().all(|waiter| !waiter.is_finished()), "two holders");
     release(hold).await;

@@ -1,0 +1,43 @@
+//! Decides whether to delay a delete so that the next write can share its request.
+
+use std::time::Duration;
+
+/// Learns whether it pays to delay a delete briefly.
+///
+/// A caller that releases a lock often acquires the next one at once, and both writes can then
+/// share a request. A second request would be held back by the kernel until the first is
+/// acknowledged, because the client library does not set `TCP_NODELAY`. But if no write follows,
+/// the delay only slows down the next holder. So we linger only if it has worked recently, and
+/// otherwise try it occasionally.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Linger {
+    hopes: u8,
+    since_tried: u8,
+}
+
+impl Linger {
+    pub(super) const LONGEST: Duration = Duration::from_micros(50);
+    const MOST: u8 = 8;
+    pub(super) const TRIES: u8 = 16;
+
+    pub(super) fn is_worth_it(self) -> bool {
+        self.hopes > 0 || self.since_tried == 0
+    }
+
+    /// Records whether a write arrived during a delay. A delay that overran counts as a failure. On
+    /// a busy core, yielding can take a thousand times longer than intended, and some write always
+    /// arrives in that time.
+    pub(super) fn learns(&mut self, is_joined: bool, lasted: Duration) {
+        self.hopes = if is_joined && lasted <= 2 * Self::LONGEST {
+            (self.hopes + 2).min(Self::MOST)
+        } else {
+            self.hopes.saturating_sub(1)
+        };
+        self.since_tried = 1;
+    }
+
+    /// Records a delete that was sent without a delay.
+    pub(super) fn passes(&mut self) {
+        self.since_tried = (self.since_tried + 1) % Self::TRIES;
+    }
+}

@@ -1,0 +1,489 @@
+//! Client-side group commit. Writes that arrive while a request is in flight are sent together as
+//! one multi, so they share a round trip and the server's disk sync.
+//!
+//! A lone write is sent at once, except that a delete which no session waits for may [`linger`]
+//! briefly. Normally one request is in flight. More are sent only for a delete that another session
+//! waits for, or when [`MANY`] writes are pending.
+//!
+//! A [`plan`] turns the [`write`](mod@write)s into operations, and [`single`] sends a lone write
+//! without one. A multi is atomic, so one failing write aborts the batch. That write gets its error
+//! and the others are sent again. A write that has been aborted twice is sent alone, which keeps
+//! its wait bounded (G13).
+
+mod linger;
+mod plan;
+mod schedule;
+mod single;
+pub(super) mod write;
+
+use std::{
+    collections::VecDeque,
+    fmt,
+    panic::{self, AssertUnwindSafe},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use zookeeper_client as zk;
+
+use self::{
+    linger::Linger,
+    plan::{Op, Plan},
+    write::{Failure, Step, Write, Written},
+};
+use super::{
+    call::Call,
+    errors::{Kind, kind},
+    session::Session,
+};
+use crate::{background::clock::Tick, error::LostReason};
+
+/// The callback that receives a write's result on the I/O thread.
+type Then = Box<dyn FnOnce(Result<Written, Failure>) + Send + Sync>;
+
+struct PendingWrite {
+    write: Write,
+    then: Then,
+    /// The call that needs this write. If it is cancelled before the write is sent, the write is
+    /// dropped.
+    caller: Option<Arc<Call>>,
+    /// The write is likely to fail, and to abort its batch.
+    is_risky: bool,
+    /// How many batches containing this write were aborted by other writes.
+    failures: u8,
+}
+
+/// The pending writes of one session.
+#[derive(Default)]
+pub(crate) struct Batcher(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<PendingWrite>,
+    /// The number of sender tasks.
+    senders: usize,
+    /// A sender has started but has not yet taken its batch.
+    starting: bool,
+    /// The number of upcoming risky writes to send alone, because one recently aborted a batch.
+    caution: u32,
+    linger: Linger,
+    /// The size of the last batch. Its callers may soon send more writes.
+    last: usize,
+    /// The last batch deferred some contenders. Two batches in a row never do so.
+    has_left_some: bool,
+    /// The session has ended, so no more writes are accepted.
+    is_over: bool,
+}
+
+/// The maximum number of batches in flight. With three, the server can prepare one and sync another
+/// to disk while the third is in transit.
+const SENDERS: usize = 3;
+/// The number of pending writes that justifies another concurrent batch. Fewer writes finish sooner
+/// by waiting for the next batch, because the server syncs to disk for each one.
+pub(crate) const MANY: usize = 128;
+/// After a batch of at least this size, the sender briefly waits for that batch's callers to send
+/// their next writes.
+const CROWD: usize = 6;
+/// The sender stops gathering writes when none has arrived for this long.
+const LULL: Duration = Duration::from_micros(20);
+/// The maximum time that the sender spends gathering writes.
+const LONGEST_GATHERING: Duration = Duration::from_micros(400);
+/// The size limit of a batch. It is well below the server's `jute.maxbuffer` of 1 MiB, because the
+/// paths in the reply count too.
+const MOST_BYTES: usize = 128 * 1024;
+const MOST_WRITES: usize = 256;
+/// The number of aborted batches after which a write is sent alone.
+const MOST_FAILURES: u8 = 2;
+const CAUTION: u32 = 64;
+
+impl Batcher {
+    /// Fails all pending writes because the session has ended. The senders cannot do this, since
+    /// the I/O thread may be about to stop.
+    pub(crate) fn end(&self) {
+        let waiting = {
+            let mut state = self.state();
+            state.is_over = true;
+            std::mem::take(&mut state.waiting)
+        };
+        waiting.into_iter().for_each(PendingWrite::fails_too_late);
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Queues a write, from any thread. `then` receives the result on the I/O thread, or immediately if
+/// the session has ended. If the I/O thread stops, `then` is dropped.
+pub(crate) fn write(
+    session: &Arc<Session>,
+    write: Write,
+    is_risky: bool,
+    then: impl FnOnce(Result<Written, Failure>) + Send + Sync + 'static,
+) {
+    push(session, PendingWrite { write, then: Box::new(then), caller: None, is_risky, failures: 0 });
+}
+
+/// Like [`write()`], but skips the write if `caller` is cancelled before it is sent. Otherwise,
+/// after an outage, new calls would wait behind the nodes of all calls that had timed out.
+pub(crate) fn write_for(
+    caller: &Arc<Call>,
+    session: &Arc<Session>,
+    write: Write,
+    is_risky: bool,
+    then: impl FnOnce(Result<Written, Failure>) + Send + Sync + 'static,
+) {
+    let caller = Some(caller.clone());
+    push(session, PendingWrite { write, then: Box::new(then), caller, is_risky, failures: 0 });
+}
+
+fn push(session: &Arc<Session>, pending: PendingWrite) {
+    let mut state = session.batcher.state();
+    if state.is_over {
+        drop(state);
+        return pending.fails_too_late();
+    }
+    let is_awaited = pending.write.is_awaited();
+    state.waiting.push_back(pending);
+    if state.adds_sender(is_awaited) {
+        drop(state);
+        start(session);
+    }
+}
+
+fn start(session: &Arc<Session>) {
+    spawn(session, send_all(session.clone()));
+}
+
+/// Spawns a sender task. If the task panics, the outcome of its writes is unknown and no sender
+/// replaces it, so the session is ended to remove its nodes.
+pub(crate) fn spawn(session: &Arc<Session>, task: impl Future<Output = ()> + Send + 'static) {
+    let ends = EndsIfItPanics(session.clone());
+    session.tasks.spawn(async move {
+        let _ends = ends;
+        task.await;
+    });
+}
+
+struct EndsIfItPanics(Arc<Session>);
+
+impl Drop for EndsIfItPanics {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            let session = self.0.clone();
+            // End the session in another task. Ending it wakes the holders, and a waker that
+            // panicked during this unwind would abort the process.
+            self.0.tasks.spawn(async move { session.end(LostReason::SessionExpired) });
+        }
+    }
+}
+
+/// Runs one sender, which sends batches until no writes are left for it.
+async fn send_all(session: Arc<Session>) {
+    loop {
+        if session.batcher.state().last >= CROWD {
+            gather(&session).await;
+        }
+        if session.batcher.state().start_linger() {
+            let since = Tick::now();
+            let is_joined = linger(&session).await;
+            session.batcher.state().linger.learns(is_joined, since.elapsed());
+        }
+        let Next { together, alone, unwanted } = {
+            let mut state = session.batcher.state();
+            state.starting = false;
+            if state.waiting.is_empty() || state.is_one_too_many() {
+                state.senders -= 1;
+                return;
+            }
+            let next = state.take();
+            if state.adds_sender(false) {
+                start(&session);
+            }
+            next
+        };
+        unwanted.into_iter().for_each(PendingWrite::fails_unsent);
+        for pending in alone {
+            let sending = session.clone();
+            spawn(&session, async move { send(&sending, vec![pending]).await });
+        }
+        if !together.is_empty() {
+            send(&session, together).await;
+        }
+    }
+}
+
+/// Waits briefly for as long as new writes keep arriving. Returns at once if no write is pending.
+async fn gather(session: &Session) {
+    let begun = Tick::now();
+    let mut last = begun;
+    let mut came = session.batcher.state().waiting.len();
+    while came > 0 && last.elapsed() < LULL && begun.elapsed() < LONGEST_GATHERING {
+        // Yield the thread too, because the callers may need this CPU core.
+        thread::yield_now();
+        tokio::task::yield_now().await;
+        let now = session.batcher.state().waiting.len();
+        if now > came {
+            came = now;
+            last = Tick::now();
+        }
+    }
+}
+
+/// Delays the pending deletes briefly. Returns whether an urgent write arrived in that time.
+async fn linger(session: &Session) -> bool {
+    let until = Tick::now() + Linger::LONGEST;
+    loop {
+        if session.batcher.state().waiting.iter().any(|pending| pending.write.is_urgent()) {
+            return true;
+        }
+        if Tick::now() >= until {
+            return false;
+        }
+        // Yield the thread, because the caller that released the lock may need this CPU core to
+        // request the next one.
+        thread::yield_now();
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The writes that a sender has taken from the pending list.
+#[derive(Default)]
+struct Next {
+    /// The writes to send as one batch.
+    together: Vec<PendingWrite>,
+    /// The writes to send in separate, concurrent requests.
+    alone: Vec<PendingWrite>,
+    /// The writes of cancelled calls, which are not sent.
+    unwanted: Vec<PendingWrite>,
+}
+
+/// Sends `writes` as one request, and passes each result to its callback.
+async fn send(session: &Arc<Session>, mut writes: Vec<PendingWrite>) {
+    let sent = Tick::now();
+    if let [pending] = &writes[..]
+        && let Some(answer) = session
+            .answer(single::ask(session.client().ok(), session.config.acl, &pending.write))
+            .await
+            .unwrap_or_else(|| Some(Err(single::too_late())))
+    {
+        if answer.is_ok() {
+            session.wrote(sent);
+        }
+        let Some(pending) = writes.pop() else { return };
+        return pending.answer(answer);
+    }
+    let plan = Plan::of(&writes.iter().map(|pending| &pending.write).collect::<Vec<_>>());
+    let answer = session.answer(ask(session, &writes, &plan)).await;
+    match answer.unwrap_or(Err((None, zk::Error::SessionExpired))) {
+        Ok(written) => {
+            session.wrote(sent);
+            writes.into_iter().zip(written).for_each(|(pending, written)| pending.answer(Ok(written)));
+        }
+        Err((op, error)) => fail(session, writes, &plan, op, &error),
+    }
+}
+
+/// Commits the multi. Returns one result per write, or the error together with the failed
+/// operation. There is no operation if the whole request failed.
+async fn ask(
+    session: &Session,
+    writes: &[PendingWrite],
+    plan: &Plan,
+) -> Result<Vec<Written>, (Option<Op>, zk::Error)> {
+    let client = session.client().map_err(|_| (None, zk::Error::SessionExpired))?;
+    let mut writer = client.new_multi_writer();
+    let write_of = |index: usize| writes.get(index).map(|pending| &pending.write);
+    for op in plan.ops() {
+        op.add(write_of, plan, &mut writer, session.config.acl.acls()).map_err(|error| (Some(*op), error))?;
+    }
+    let results = writer.commit().await.map_err(|error| match error {
+        zk::MultiWriteError::OperationFailed { index, source } => (plan.ops().get(index).copied(), source),
+        zk::MultiWriteError::RequestFailed { source } => (None, source),
+    })?;
+    // If the results do not match the plan, report an unknown outcome, so that each caller searches
+    // for its node.
+    plan.read(results).ok_or((None, zk::Error::RuntimeInconsistent))
+}
+
+/// Reports the error to the writes that caused it, and requeues the other writes.
+fn fail(session: &Session, writes: Vec<PendingWrite>, plan: &Plan, op: Option<Op>, error: &zk::Error) {
+    // If the whole request was refused, resend each write alone to find the cause. A lost reply or
+    // throttling fails all writes, because more requests would not help.
+    let is_refused = kind(error) == Kind::Refusal && *error != zk::Error::Throttled;
+    let is_for_all = writes.len() == 1 || (op.is_none() && !is_refused);
+    let step = op.map_or(Step::Node, Op::step);
+    let mut again = Vec::new();
+    let mut has_spoiled = false;
+    for (index, mut pending) in writes.into_iter().enumerate() {
+        let slot = plan.slot(index);
+        if is_for_all || op.is_some_and(|op| plan.fails_with(index, op, &pending.write, error)) {
+            has_spoiled |= !is_for_all && pending.is_risky;
+            pending.fails(step, error.clone(), slot);
+        } else {
+            pending.failures = if op.is_none() { MOST_FAILURES } else { pending.failures + 1 };
+            again.push(pending);
+        }
+    }
+    let mut state = session.batcher.state();
+    if has_spoiled {
+        state.caution = CAUTION;
+    }
+    if state.is_over {
+        drop(state);
+        return again.into_iter().for_each(PendingWrite::fails_too_late);
+    }
+    for pending in again.into_iter().rev() {
+        state.waiting.push_front(pending);
+    }
+}
+
+impl PendingWrite {
+    fn is_wanted(&self) -> bool {
+        self.caller.as_ref().is_none_or(|caller| !caller.reply.is_over())
+    }
+
+    fn fails_unsent(self) {
+        // Report `Throttled`, which tells the callback that nothing was written and no node needs
+        // to be searched for.
+        self.fails(Step::Node, zk::Error::Throttled, 0);
+    }
+
+    /// Runs the callback and catches panics. A caller's waker may panic, and the sender must still
+    /// deliver the other results.
+    fn answer(self, answer: Result<Written, Failure>) {
+        let then = self.then;
+        let _ = panic::catch_unwind(AssertUnwindSafe(move || then(answer)));
+    }
+
+    fn fails_too_late(self) {
+        self.fails(Step::Node, zk::Error::SessionExpired, 0);
+    }
+
+    fn fails(self, step: Step, error: zk::Error, slot: u16) {
+        self.answer(Err(Failure { step, error, slot }));
+    }
+}
+
+impl fmt::Debug for Batcher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = self.state();
+        f.debug_struct("Group")
+            .field("waiting", &state.waiting.len())
+            .field("senders", &state.senders)
+            .finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{write::Way, *};
+
+    fn pending(write: Write) -> PendingWrite {
+        PendingWrite { write, then: Box::new(drop), caller: None, is_risky: false, failures: 0 }
+    }
+
+    fn delete(path: &str, is_awaited: bool) -> Write {
+        Write::Delete { path: path.into(), made_in: None, version: None, is_awaited }
+    }
+
+    fn create(path: &str) -> Write {
+        Write::Unfair { path: path.into(), tag: Vec::new(), unlike: None }
+    }
+
+    #[test]
+    fn what_others_wait_for_goes_first_and_without_who_comes_back_to_it() {
+        let sent = |writes: &[Write]| {
+            let mut state =
+                State { waiting: writes.iter().cloned().map(pending).collect(), ..State::default() };
+            let mut requests = Vec::new();
+            while !state.waiting.is_empty() {
+                requests
+                    .push(state.take().together.into_iter().map(|pending| pending.write).collect::<Vec<_>>());
+            }
+            requests
+        };
+        let join = |directory: &str, prefix: &str| Write::Contender {
+            directory: directory.into(),
+            prefix: prefix.into(),
+            tag: Vec::new(),
+            way: Way::Joins,
+        };
+        let (back, other) = (join("/a", "1"), join("/b", "2"));
+        let (awaited, elsewhere) = (delete("/a/1", true), delete("/b/0", false));
+        let delete = delete("/a/0", false);
+        let all = [back.clone(), delete.clone()];
+        assert_eq!(sent(&all), [all], "nobody else waits");
+        assert_eq!(
+            sent(&[back.clone(), other.clone(), elsewhere.clone(), delete.clone(), awaited.clone()]),
+            [vec![delete, awaited.clone(), other, elsewhere], vec![back.clone()]],
+            "who waits for one may have to wait for all of them",
+        );
+        let several = [awaited.clone(), back.clone(), join("/a", "3")];
+        assert_eq!(sent(&several), [several], "they come back together");
+        // A contender is deferred only once, however many deletes arrive.
+        let mut state = State::default();
+        let mut take = |writes: &[&Write]| {
+            state.waiting.extend(writes.iter().map(|&write| pending(write.clone())));
+            state.take().together.into_iter().map(|pending| pending.write).collect::<Vec<_>>()
+        };
+        assert_eq!(take(&[&back, &awaited]), std::slice::from_ref(&awaited));
+        assert_eq!(take(&[&awaited]), [back, awaited]);
+    }
+
+    #[test]
+    fn a_request_goes_beside_another_only_for_many_or_for_who_is_awaited() {
+        let mut state = State::default();
+        let comes = |state: &mut State, write: Write| {
+            state.starting = false;
+            let is_awaited = write.is_awaited();
+            state.waiting.push_back(pending(write));
+            state.adds_sender(is_awaited)
+        };
+        assert!(comes(&mut state, create("/a")));
+        assert!(!comes(&mut state, delete("/b/0", false)), "they go with the next one");
+        assert!(comes(&mut state, delete("/c/0", true)), "somebody waits for it");
+        assert!(!state.adds_sender(true), "the one that starts takes all");
+        assert!(!state.is_one_too_many(), "it has that to send");
+        state.waiting.pop_back();
+        assert!(state.is_one_too_many());
+        let added = (0..MANY).filter(|number| comes(&mut state, create(&format!("/{number}")))).count();
+        assert_eq!((added, state.senders), (1, SENDERS));
+        assert!(!state.is_one_too_many());
+    }
+
+    #[test]
+    fn who_panics_when_told_does_not_stop_the_sender() {
+        let then = Box::new(|_| panic!("a waker that panics"));
+        PendingWrite { then, ..pending(delete("/a/0", false)) }.answer(Ok(Written::Gone));
+    }
+
+    /// The callers of the last batch often send new writes just after they release their locks.
+    #[test]
+    fn a_sender_is_patient_with_deletes_alone_and_nobody_starts_beside_it() {
+        let mut state = State { senders: 1, ..State::default() };
+        assert!(!state.start_linger(), "there is nothing to keep back");
+        state.waiting.push_back(pending(delete("/a/0", false)));
+        assert!(state.start_linger() && state.starting);
+        state.starting = false;
+        for other in [create("/b"), delete("/a/1", true)] {
+            state.waiting.push_back(pending(other));
+            assert!(!state.start_linger() && !state.starting, "somebody waits for it");
+            state.waiting.truncate(1);
+        }
+        // After an unsuccessful delay, the sender lingers only occasionally.
+        state.linger.learns(false, Duration::ZERO);
+        let tries = (0..2 * Linger::TRIES).filter(|_| {
+            let is_patient = state.start_linger();
+            if is_patient {
+                // A write that arrived while this thread was descheduled does not count as a
+                // success.
+                state.linger.learns(true, Duration::from_millis(7));
+            }
+            is_patient
+        });
+        let tries = tries.count();
+        assert_eq!(tries, 2);
+    }
+}

@@ -1,0 +1,413 @@
+//! Turns a batch of writes into one multi request.
+
+use std::{collections::HashMap, sync::Arc};
+
+use zookeeper_client as zk;
+
+use super::write::{Created, Step, Way, Write, Written};
+
+/// Maps a batch of writes to the operations of one multi, and maps the results back.
+///
+/// Deletes come first, so that a create for a just-released lock finds it free. Each directory's
+/// children are counted once, after all creates in it, and the count for each contender is derived
+/// from that. The count is skipped if the same transaction deletes one of our nodes in that
+/// directory. The delete proves that it is the directory we know, so the sequence number alone
+/// gives the position.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    ops: Vec<Op>,
+    /// For each write, its index among the nodes that the batch creates.
+    slots: Vec<u16>,
+    /// The directories in which the batch creates contenders.
+    directories: Vec<Entered>,
+}
+
+#[derive(Debug)]
+struct Entered {
+    path: Arc<str>,
+    /// The indexes of the writes that create a contender in this directory, in order.
+    items: Vec<usize>,
+    /// The transaction that created the directory, if it is known in advance.
+    made_in: Option<i64>,
+}
+
+/// One operation of a multi, with the index of its write or its directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Op {
+    Delete(usize),
+    DeleteDirectory(usize),
+    MakeDirectory(usize),
+    Contender(usize),
+    Unfair(usize),
+    /// Writes the data of a new unfair lock node. In a multi, a create does not return the
+    /// transaction id (ZOOKEEPER-4026), but a data write does.
+    Time(usize),
+    Count(usize),
+}
+
+impl Plan {
+    pub(super) fn of(writes: &[&Write]) -> Self {
+        let mut plan = Self::default();
+        // If this transaction deletes one of our nodes, that node's directory cannot have been
+        // recreated.
+        let left: HashMap<&str, i64> = writes.iter().filter_map(|write| write.leaves()).collect();
+        let mut known: HashMap<&str, usize> = HashMap::new();
+        let mut creates = Vec::new();
+        let mut slot = 0_u16;
+        for (index, write) in writes.iter().enumerate() {
+            plan.slots.push(slot);
+            match write {
+                Write::Delete { .. } => plan.ops.push(Op::Delete(index)),
+                Write::DeleteLast { .. } => {
+                    plan.ops.extend([Op::Delete(index), Op::DeleteDirectory(index)]);
+                }
+                Write::Unfair { unlike, .. } => {
+                    creates.extend([Op::Unfair(index), Op::Time(index)]);
+                    if *unlike == Some(1) {
+                        creates.push(Op::Time(index));
+                    }
+                    slot = slot.saturating_add(1);
+                }
+                Write::Contender { directory, way, .. } => {
+                    let number = *known.entry(directory).or_insert_with(|| {
+                        let made_in = left.get(&**directory).copied();
+                        plan.directories.push(Entered {
+                            path: directory.clone(),
+                            items: Vec::new(),
+                            made_in,
+                        });
+                        plan.directories.len() - 1
+                    });
+                    let entered = &mut plan.directories[number];
+                    // Only the first contender that needs the directory creates it.
+                    if *way == Way::Founds && !creates.contains(&Op::MakeDirectory(number)) {
+                        creates.push(Op::MakeDirectory(number));
+                        entered.made_in = None;
+                    }
+                    entered.items.push(index);
+                    creates.push(Op::Contender(index));
+                    slot = slot.saturating_add(1);
+                }
+            }
+        }
+        plan.ops.append(&mut creates);
+        // The multi needs at least one data write, because only its result contains the transaction
+        // id.
+        let counted =
+            |(number, entered): (usize, &Entered)| entered.made_in.is_none().then_some(Op::Count(number));
+        plan.ops.extend(plan.directories.iter().enumerate().filter_map(counted));
+        if !plan.directories.is_empty() && !plan.ops.iter().any(|op| matches!(op, Op::Count(_) | Op::Time(_)))
+        {
+            plan.ops.push(Op::Count(0));
+        }
+        plan
+    }
+
+    pub(super) fn ops(&self) -> &[Op] {
+        &self.ops
+    }
+
+    pub(super) fn slot(&self, item: usize) -> u16 {
+        self.slots.get(item).copied().unwrap_or_default()
+    }
+
+    /// Returns whether the error of `op`, the first operation that failed, also applies to the
+    /// write at index `item`.
+    pub(super) fn fails_with(&self, item: usize, op: Op, write: &Write, error: &zk::Error) -> bool {
+        let enters =
+            |number: usize| self.directories.get(number).is_some_and(|entered| entered.items.contains(&item));
+        match op {
+            Op::Delete(index) | Op::DeleteDirectory(index) | Op::Unfair(index) | Op::Time(index) => {
+                index == item
+            }
+            Op::MakeDirectory(number) => {
+                enters(number) && matches!(write, Write::Contender { way: Way::Founds, .. })
+            }
+            Op::Count(number) => enters(number),
+            // If the directory is missing for one contender, it is missing for all contenders in
+            // it.
+            Op::Contender(index) if *error == zk::Error::NoNode => self
+                .directories
+                .iter()
+                .any(|entered| entered.items.contains(&index) && entered.items.contains(&item)),
+            Op::Contender(index) => index == item,
+        }
+    }
+
+    /// Returns the result of each write, or `None` if `results` do not match the plan.
+    pub(super) fn read(&self, results: Vec<zk::MultiWriteResult>) -> Option<Vec<Written>> {
+        if results.len() != self.ops.len() {
+            return None;
+        }
+        let mut written: Vec<Option<Written>> = self.slots.iter().map(|_| None).collect();
+        let mut paths: HashMap<usize, String> = HashMap::new();
+        let mut counts: HashMap<usize, zk::Stat> = HashMap::new();
+        let mut zxid = None;
+        for (op, result) in self.ops.iter().zip(results) {
+            match (*op, result) {
+                (Op::Delete(item), zk::MultiWriteResult::Delete) => written[item] = Some(Written::Gone),
+                (Op::DeleteDirectory(_), zk::MultiWriteResult::Delete)
+                | (Op::MakeDirectory(_) | Op::Unfair(_), zk::MultiWriteResult::Create { .. }) => {}
+                (Op::Contender(item), zk::MultiWriteResult::Create { path, .. }) => {
+                    paths.insert(item, path);
+                }
+                (Op::Time(item), zk::MultiWriteResult::SetData { stat }) => {
+                    zxid = Some(stat.mzxid);
+                    let created = Created { czxid: stat.czxid, slot: self.slot(item), version: stat.version };
+                    written[item] = Some(Written::Unfair(created));
+                }
+                (Op::Count(number), zk::MultiWriteResult::SetData { stat }) => {
+                    zxid = Some(stat.mzxid);
+                    counts.insert(number, stat);
+                }
+                _ => return None,
+            }
+        }
+        for (number, entered) in self.directories.iter().enumerate() {
+            let stat = counts.get(&number);
+            for (later, &item) in entered.items.iter().rev().enumerate() {
+                let later = i32::try_from(later).ok()?;
+                written[item] = Some(Written::Contender {
+                    path: paths.remove(&item)?,
+                    created: Created { czxid: zxid?, slot: self.slot(item), version: 0 },
+                    directory: stat.map(|stat| stat.czxid).or(entered.made_in)?,
+                    children: stat.map(|stat| stat.num_children - later),
+                });
+            }
+        }
+        written.into_iter().collect()
+    }
+}
+
+impl Write {
+    /// For the delete of a contender, returns its directory and the transaction that created that
+    /// directory.
+    fn leaves(&self) -> Option<(&str, i64)> {
+        match self {
+            Self::Delete { path, made_in, .. } => Some((path.rsplit_once('/')?.0, (*made_in)?)),
+            // `DeleteLast` removes the directory too, so it proves nothing about a later one.
+            Self::DeleteLast { .. } | Self::Unfair { .. } | Self::Contender { .. } => None,
+        }
+    }
+}
+
+impl Op {
+    pub(super) fn step(self) -> Step {
+        match self {
+            Self::MakeDirectory(_) | Self::DeleteDirectory(_) => Step::Directory,
+            Self::Delete(_) | Self::Contender(_) | Self::Unfair(_) | Self::Time(_) => Step::Node,
+            Self::Count(_) => Step::Count,
+        }
+    }
+
+    /// Adds this operation to a multi. `write_of` returns the write at an index.
+    pub(super) fn add<'a>(
+        self,
+        write_of: impl Fn(usize) -> Option<&'a Write>,
+        plan: &Plan,
+        writer: &mut zk::MultiWriter<'_>,
+        acls: zk::Acls<'_>,
+    ) -> Result<(), zk::Error> {
+        let unfit = || zk::Error::BadArguments(&"not what was planned");
+        let directory =
+            |number: usize| plan.directories.get(number).map(|entered| &*entered.path).ok_or_else(unfit);
+        let write = |item: usize| write_of(item).ok_or_else(unfit);
+        match self {
+            Self::MakeDirectory(number) => {
+                writer.add_create(directory(number)?, b"", &zk::CreateMode::Container.with_acls(acls))
+            }
+            Self::Count(number) => writer.add_set_data(directory(number)?, b"", None),
+            Self::Delete(item) => match write(item)? {
+                Write::Delete { path, version, .. } => writer.add_delete(path, *version),
+                Write::DeleteLast { path, .. } => writer.add_delete(path, None),
+                _ => Err(unfit()),
+            },
+            Self::DeleteDirectory(item) => match write(item)? {
+                Write::DeleteLast { directory, .. } => writer.add_delete(directory, None),
+                _ => Err(unfit()),
+            },
+            Self::Contender(item) => match write(item)? {
+                Write::Contender { prefix, tag, .. } => {
+                    writer.add_create(prefix, tag, &zk::CreateMode::EphemeralSequential.with_acls(acls))
+                }
+                _ => Err(unfit()),
+            },
+            Self::Unfair(item) => match write(item)? {
+                Write::Unfair { path, .. } => {
+                    writer.add_create(path, b"", &zk::CreateMode::Ephemeral.with_acls(acls))
+                }
+                _ => Err(unfit()),
+            },
+            Self::Time(item) => match write(item)? {
+                Write::Unfair { path, tag, .. } => writer.add_set_data(path, tag, None),
+                _ => Err(unfit()),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::zookeeper::batch::single;
+
+    fn enters(directory: &str, founds: bool) -> Write {
+        let way = if founds { Way::Founds } else { Way::Joins };
+        let prefix = format!("{directory}/_c_-lock-");
+        Write::Contender { directory: directory.into(), prefix, tag: Vec::new(), way }
+    }
+
+    fn deletes(path: &str) -> Write {
+        Write::Delete { path: path.into(), made_in: None, version: None, is_awaited: false }
+    }
+
+    fn plan(writes: &[Write]) -> Plan {
+        Plan::of(&writes.iter().collect::<Vec<_>>())
+    }
+
+    fn stat(czxid: i64, mzxid: i64, num_children: i32) -> zk::Stat {
+        zk::Stat { czxid, mzxid, num_children, ..unset() }
+    }
+
+    fn unset() -> zk::Stat {
+        zk::Stat {
+            czxid: -1,
+            mzxid: -1,
+            ctime: 0,
+            mtime: 0,
+            version: 0,
+            cversion: 0,
+            aversion: 0,
+            ephemeral_owner: 0,
+            data_length: 0,
+            num_children: 0,
+            pzxid: 0,
+        }
+    }
+
+    fn created(path: &str) -> zk::MultiWriteResult {
+        zk::MultiWriteResult::Create { path: path.into(), stat: unset() }
+    }
+
+    #[test]
+    fn deletes_come_first_and_a_directory_is_made_and_counted_once() {
+        let last = Write::DeleteLast { path: "/a/3".into(), directory: "/a".into() };
+        let plan =
+            plan(&[enters("/a", true), enters("/b", false), last, enters("/a", true), deletes("/b/1")]);
+        assert_eq!(
+            plan.ops(),
+            [
+                Op::Delete(2),
+                Op::DeleteDirectory(2),
+                Op::Delete(4),
+                Op::MakeDirectory(0),
+                Op::Contender(0),
+                Op::Contender(1),
+                Op::Contender(3),
+                Op::Count(0),
+                Op::Count(1),
+            ]
+        );
+    }
+
+    #[test]
+    fn each_learns_how_many_were_there_with_it_and_no_two_have_one_place() {
+        let plan = plan(&[enters("/a", false), enters("/b", false), deletes("/a/1"), enters("/a", false)]);
+        let results = vec![
+            zk::MultiWriteResult::Delete,
+            created("/a/7"),
+            created("/b/3"),
+            created("/a/8"),
+            zk::MultiWriteResult::SetData { stat: stat(5, 90, 4) },
+            zk::MultiWriteResult::SetData { stat: stat(6, 90, 1) },
+        ];
+        let contender = |path: &str, slot, directory, children| Written::Contender {
+            path: path.into(),
+            created: Created { czxid: 90, slot, version: 0 },
+            directory,
+            children: Some(children),
+        };
+        assert_eq!(
+            plan.read(results),
+            Some(vec![
+                contender("/a/7", 0, 5, 3),
+                contender("/b/3", 1, 6, 1),
+                Written::Gone,
+                contender("/a/8", 2, 5, 4),
+            ])
+        );
+    }
+
+    #[test]
+    fn a_contender_means_the_same_alone_as_in_company() {
+        let plan = plan(&[enters("/a", false)]);
+        assert_eq!(plan.ops(), [Op::Contender(0), Op::Count(0)]);
+        let results = || vec![created("/a/7"), zk::MultiWriteResult::SetData { stat: stat(5, 90, 4) }];
+        assert_eq!(single::joined(results()).map(|written| vec![written]), plan.read(results()));
+    }
+
+    #[test]
+    fn a_plain_node_has_another_version_than_the_last_one_that_was_seen() {
+        for (unlike, version) in [(None, 1), (Some(0), 1), (Some(1), 2), (Some(2), 1)] {
+            let plan = plan(&[deletes("/b"), Write::Unfair { path: "/a".into(), tag: Vec::new(), unlike }]);
+            let writes = plan.ops().iter().filter(|op| matches!(op, Op::Time(1))).count();
+            assert_eq!(writes, version, "after {unlike:?}");
+        }
+    }
+
+    #[test]
+    fn a_directory_that_a_node_of_ours_leaves_is_the_one_we_know() {
+        let leaving =
+            || Write::Delete { path: "/a/7".into(), made_in: Some(5), version: None, is_awaited: false };
+        // Our delete in /a identifies that directory, but /b must still be counted.
+        let some = plan(&[enters("/a", false), enters("/b", false), leaving()]);
+        assert_eq!(some.ops(), [Op::Delete(2), Op::Contender(0), Op::Contender(1), Op::Count(1)]);
+        // The delete of an unfair lock node under /a does not identify the directory.
+        assert!(
+            plan(&[enters("/a", false), enters("/b", false), deletes("/a/7")]).ops().contains(&Op::Count(0))
+        );
+        let results = vec![
+            zk::MultiWriteResult::Delete,
+            created("/a/8"),
+            created("/b/1"),
+            zk::MultiWriteResult::SetData { stat: stat(70, 90, 2) },
+        ];
+        let written = some.read(results).unwrap();
+        let contender = |path: &str, slot, directory, children| {
+            let created = Created { czxid: 90, slot, version: 0 };
+            Written::Contender { path: path.into(), created, directory, children }
+        };
+        assert_eq!(written[0], contender("/a/8", 0, 5, None));
+        assert_eq!(written[1], contender("/b/1", 1, 70, Some(2)));
+        // A delete that also removes the directory does not identify the next one. And one count is
+        // always needed for the transaction id.
+        let last = Write::DeleteLast { path: "/a/7".into(), directory: "/a".into() };
+        assert!(plan(&[last, enters("/a", false), enters("/b", false)]).ops().contains(&Op::Count(0)));
+        assert!(plan(&[leaving(), enters("/a", false)]).ops().contains(&Op::Count(0)));
+        // A directory that the same batch creates is not the one that we know.
+        let made = plan(&[leaving(), enters("/a", false), enters("/a", true), enters("/b", false)]);
+        assert!(made.ops().contains(&Op::Count(0)));
+    }
+
+    #[test]
+    fn results_that_do_not_fit_are_not_believed() {
+        let plan = plan(&[deletes("/a"), enters("/b", false)]);
+        assert_eq!(plan.read(vec![zk::MultiWriteResult::Delete]), None);
+        let swapped = vec![created("/b/1"), zk::MultiWriteResult::Delete, zk::MultiWriteResult::Delete];
+        assert_eq!(plan.read(swapped), None);
+    }
+
+    #[test]
+    fn only_those_fail_for_whom_the_reason_holds() {
+        let writes = [enters("/a", true), enters("/a", false), enters("/b", true), deletes("/a/1")];
+        let plan = plan(&writes);
+        let failing = |op, error: zk::Error| -> Vec<usize> {
+            (0..writes.len()).filter(|&item| plan.fails_with(item, op, &writes[item], &error)).collect()
+        };
+        assert_eq!(failing(Op::MakeDirectory(0), zk::Error::NodeExists), [0]);
+        assert_eq!(failing(Op::Contender(1), zk::Error::NoNode), [0, 1]);
+        assert_eq!(failing(Op::Contender(1), zk::Error::InvalidAcl), [1]);
+        assert_eq!(failing(Op::Count(0), zk::Error::NoAuth), [0, 1]);
+        assert_eq!(failing(Op::Delete(3), zk::Error::NoNode), [3]);
+    }
+}

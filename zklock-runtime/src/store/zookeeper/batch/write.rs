@@ -1,0 +1,80 @@
+//! The writes that can be batched, and their results.
+
+use std::sync::Arc;
+
+use zookeeper_client as zk;
+
+/// One atomic write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Write {
+    /// Creates an ephemeral sequential node whose path starts with `prefix`.
+    Contender { directory: Arc<str>, prefix: String, tag: Vec<u8>, way: Way },
+    /// Creates an ephemeral node at `path`, and ensures that its version differs from `unlike`.
+    Unfair { path: Arc<str>, tag: Vec<u8>, unlike: Option<i32> },
+    /// Deletes a node.
+    Delete {
+        path: Arc<str>,
+        /// The transaction that created the contender's directory, if known. If the delete
+        /// succeeds, that directory still exists.
+        made_in: Option<i64>,
+        /// If set, the node is deleted only if it has this version.
+        version: Option<i32>,
+        /// Another session may be waiting for this delete.
+        is_awaited: bool,
+    },
+    /// Deletes the last contender in a directory, and the directory with it.
+    DeleteLast { path: Arc<str>, directory: Arc<str> },
+}
+
+/// Whether a contender's directory must be created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// The directory is created together with the contender.
+    Founds,
+    /// The directory already exists.
+    Joins,
+}
+
+/// The result of a successful write.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Written {
+    Contender {
+        path: String,
+        created: Created,
+        /// The transaction that created the directory.
+        directory: i64,
+        /// The number of children in the directory including this one, if the batch counted them.
+        children: Option<i32>,
+    },
+    Unfair(Created),
+    Gone,
+}
+
+/// The metadata of a newly created node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Created {
+    pub(crate) czxid: i64,
+    /// The node's index among the nodes that its transaction created.
+    pub(crate) slot: u16,
+    /// The node's data version, which counts the writes since its creation.
+    pub(crate) version: i32,
+}
+
+/// The reason why a write failed or has an unknown outcome.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) step: Step,
+    pub(crate) error: zk::Error,
+    /// The index that the node has within its transaction, if the transaction was committed after
+    /// all.
+    pub(crate) slot: u16,
+}
+
+/// The step of a write that failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Directory,
+    Node,
+    /// The write to the directory, whose reply contains the number of children.
+    Count,
+}

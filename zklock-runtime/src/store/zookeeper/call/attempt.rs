@@ -1,0 +1,53 @@
+//! A call paired with the session that it currently uses.
+
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::{Call, progress::Stage};
+use crate::{
+    error::Error,
+    path::LockPath,
+    store::zookeeper::{errors::AttemptError, nodes::tag::Tag, session::Session},
+};
+
+/// One attempt to acquire a lock, on one session.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt<'a> {
+    pub(crate) session: &'a Arc<Session>,
+    pub(crate) call: &'a Arc<Call>,
+}
+
+impl Attempt<'_> {
+    pub(crate) fn path(&self) -> &LockPath {
+        &self.call.request.path
+    }
+
+    /// Returns the path of the lock's node, relative to the chroot.
+    pub(crate) fn node(&self) -> &Arc<str> {
+        self.path().shared()
+    }
+
+    /// Prefixes `node` with the chroot, for use in messages and fence keys.
+    pub(crate) fn full(&self, node: &str) -> String {
+        format!("{}{node}", self.session.config.address.chroot())
+    }
+
+    pub(crate) fn tag(&self, uuid: Uuid) -> Vec<u8> {
+        Tag::new(&self.session.config.identity, &self.call.request.options, uuid).to_bytes()
+    }
+
+    /// Records what the call is now waiting for.
+    pub(crate) fn set_stage(&self, stage: Stage) {
+        self.call.progress.set_stage(stage);
+    }
+
+    /// Called when other contenders are ahead. Returns [`Error::Busy`] if the call has no time to
+    /// wait for them.
+    pub(crate) fn must_wait(&self, holder: Option<String>) -> Result<(), AttemptError> {
+        if !self.call.tries_once() {
+            return Ok(());
+        }
+        Err(Error::Busy { path: self.path().clone(), waited: self.call.started.elapsed(), holder }.into())
+    }
+}

@@ -1,0 +1,89 @@
+//! Delivers the result of a call to its caller.
+
+use std::{
+    fmt,
+    future::poll_fn,
+    panic::{self, AssertUnwindSafe},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::Poll,
+};
+
+use tokio::sync::oneshot;
+
+use crate::{error::Error, hold::Hold};
+
+/// The slot for the single reply to one `acquire`. Several threads may try to send a grant or an
+/// error, and the first one wins.
+pub(crate) struct ReplySlot {
+    sender: Mutex<Option<oneshot::Sender<Reply>>>,
+    is_over: AtomicBool,
+}
+
+pub(crate) type Reply = Result<Arc<Hold>, Error>;
+
+impl ReplySlot {
+    pub(crate) fn new() -> (Self, oneshot::Receiver<Reply>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self { sender: Mutex::new(Some(sender)), is_over: AtomicBool::new(false) }, receiver)
+    }
+
+    /// Takes the sender, and with it the sole right to reply.
+    pub(crate) fn take(&self) -> Option<oneshot::Sender<Reply>> {
+        self.close();
+        self.sender().take()
+    }
+
+    /// Records that no further reply is wanted.
+    pub(crate) fn close(&self) {
+        self.is_over.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the call was answered or cancelled. This takes no mutex, so it is cheap to
+    /// check for a whole batch.
+    pub(crate) fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::Relaxed)
+    }
+
+    /// Sends the reply unless one was already sent. An undelivered reply is dropped, which releases
+    /// its hold.
+    pub(crate) fn answer(&self, answer: Reply) {
+        if let Some(sender) = self.take() {
+            let _ = sender.send(answer);
+        }
+    }
+
+    /// Returns whether the caller is still waiting for the reply.
+    pub(crate) fn is_open(&self) -> bool {
+        self.sender().as_ref().is_some_and(|sender| !sender.is_closed())
+    }
+
+    /// Waits until the caller no longer waits for the reply. Only one task may call this at a time.
+    /// Cancel-safe.
+    pub(crate) async fn closed(&self) {
+        poll_fn(|context| match &mut *self.sender() {
+            Some(sender) => sender.poll_closed(context),
+            None => Poll::Ready(()),
+        })
+        .await;
+    }
+
+    fn sender(&self) -> MutexGuard<'_, Option<oneshot::Sender<Reply>>> {
+        self.sender.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for ReplySlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Outlet").field("is_open", &self.is_open()).finish()
+    }
+}
+
+/// Runs `grant` and treats a panic as success. A caller's waker or a tracing subscriber may panic,
+/// and the other waiters must still get their turns. By then the hold has been delivered, or its
+/// drop has released the lock.
+pub(crate) fn unless_it_panics<E>(grant: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+    panic::catch_unwind(AssertUnwindSafe(grant)).unwrap_or(Ok(()))
+}

@@ -1,0 +1,208 @@
+//! The task of a call that has more to do than wait. It retries on each new session, and chooses
+//! the error if the call fails.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    Call, ONE_TRY, Parked,
+    attempt::Attempt,
+    common::{Current, live},
+    progress::Stage,
+};
+use crate::{
+    error::{Cause, Error},
+    kind::Kind,
+    store::zookeeper::{
+        errors::AttemptError,
+        inspect,
+        mutex::{fair, unfair},
+        session::Session,
+        shared,
+    },
+};
+
+/// The progress that a call made before it got a task.
+pub(crate) enum First {
+    Fair(fair::First),
+    Unfair(unfair::First),
+}
+
+impl First {
+    fn fair(self) -> Option<fair::First> {
+        if let Self::Fair(first) = self { Some(first) } else { None }
+    }
+
+    fn unfair(self) -> Option<unfair::First> {
+        if let Self::Unfair(first) = self { Some(first) } else { None }
+    }
+}
+
+impl From<Parked> for First {
+    fn from(parked: Parked) -> Self {
+        match parked {
+            Parked::Fair(parked) => Self::Fair(fair::First::Parked(parked)),
+            Parked::Unfair(handle) => Self::Unfair(unfair::First { handle, tried: None }),
+        }
+    }
+}
+
+/// The time limit for looking up the holder's name for an error message.
+const LOOK_UP: Duration = Duration::from_millis(250);
+
+impl Call {
+    /// Continues the call in a task on the I/O thread.
+    pub(crate) fn spawn_task(self: &Arc<Self>, first: Option<(Arc<Session>, First)>) {
+        let task_guard = self.task_guard();
+        self.common.tasks.spawn(async move { task_guard.0.run(first).await });
+    }
+
+    /// Gives a parked call a task after a notification. This only spawns, so it is safe on any
+    /// thread and under any mutex.
+    pub(crate) fn on_notified(self: &Arc<Self>) {
+        let call = self.clone();
+        self.common.tasks.spawn(async move {
+            if let Some((session, parked)) = call.unpark() {
+                let task_guard = call.task_guard();
+                task_guard.0.run(Some((session, parked.into()))).await;
+            }
+        });
+    }
+
+    /// Cancels the call's timer, because the task has its own, and returns the task's guard.
+    fn task_guard(self: &Arc<Self>) -> TaskGuard {
+        let timer = self.idle().timer.take();
+        drop(timer);
+        TaskGuard(self.clone())
+    }
+
+    /// Runs the call until it is granted, fails, times out or is cancelled. Dropping the attempt is
+    /// enough to withdraw, because each node's owner deletes it on drop.
+    async fn run(self: &Arc<Self>, first: Option<(Arc<Session>, First)>) {
+        let until = self.until();
+        let failed = tokio::select! {
+            contended = self.contend(first) => match contended {
+                Ok(()) => return,
+                Err(error) => error,
+            },
+            () = self.reply.closed() => return,
+            () = async { tokio::time::sleep(until.remaining()).await } => self.timed_out(),
+        };
+        self.reply.answer(Err(self.with_holder(failed).await));
+    }
+
+    async fn contend(self: &Arc<Self>, first: Option<(Arc<Session>, First)>) -> Result<(), Error> {
+        let mut last = None;
+        let mut first = first;
+        loop {
+            let (session, first) = match first.take() {
+                Some((session, first)) => (session, Some(first)),
+                None => (self.session(last.as_ref()).await?, None),
+            };
+            let attempt = Attempt { session: &session, call: self };
+            let tried = match self.request.options.kind {
+                Kind::Fair => fair::acquire(&attempt, first.and_then(First::fair)).await,
+                Kind::Unfair => unfair::acquire(&attempt, first.and_then(First::unfair)).await,
+                // Box this future, so that it does not enlarge the task of every mutex waiter.
+                _ => Box::pin(shared::acquire(&attempt)).await,
+            };
+            match tried {
+                Ok(()) => return Ok(()),
+                Err(AttemptError::Failed(error)) => return Err(error),
+                Err(AttemptError::SessionOver) => {
+                    self.progress.set_stage(Stage::Asking);
+                    last = Some(session);
+                }
+            }
+        }
+    }
+
+    /// Waits for a session other than `last`. During an outage, fails after `outage_wait` if that
+    /// is set.
+    async fn session(&self, last: Option<&Arc<Session>>) -> Result<Arc<Session>, Error> {
+        let next = live(&self.common.current, last);
+        let Some(longest) = self.common.config.outage_wait else { return next.await };
+        match tokio::time::timeout(longest, next).await {
+            Ok(session) => session,
+            Err(_) => Err(self.unanswered()),
+        }
+    }
+
+    /// Chooses the error for a timeout: `Busy` if other contenders caused it, and `Unavailable` if
+    /// the server did.
+    pub(crate) fn timed_out(&self) -> Error {
+        let waited = self.started.elapsed();
+        let config = &self.common.config;
+        let answers = match &*self.common.current.borrow() {
+            // If the session cannot be granted any lock, as just after an outage, other contenders
+            // are not the cause.
+            Current::Live(session) => {
+                let is_there = session.lease.is_connected() && session.may_ask();
+                is_there.then(|| session.last_confirmed())
+            }
+            Current::None(_) => None,
+            Current::Closed => return Error::Closed,
+        };
+        let Some(answered) = answers else { return self.unanswered() };
+        let asked_for = self.progress.lasts();
+        // A call with no wait time reports `Busy` only if the server has shown that the lock is
+        // taken.
+        let is_try = self.request.wait_until <= self.started;
+        match self.progress.stage() {
+            Stage::BeforeDirectory => {
+                let node = format!("{}{}", config.address.chroot(), self.request.path);
+                unfair::a_directory(&self.request.path, &node)
+            }
+            // Do not blame the server if the request is less than a second old. Nor if it has
+            // answered a heartbeat since the request: it is then reachable but busy, as when
+            // thousands of calls want one path.
+            stage
+                if stage == Stage::Queueing
+                    || !is_try && (asked_for < ONE_TRY || answered.elapsed() < asked_for) =>
+            {
+                Error::Busy { path: self.request.path.clone(), waited, holder: None }
+            }
+            _ => self.unanswered(),
+        }
+    }
+
+    /// Builds an `Unavailable` error, with its cause if that is known.
+    fn unanswered(&self) -> Error {
+        let source = match &*self.common.current.borrow() {
+            Current::Live(session) if session.last_confirmed() > self.started => {
+                Some(Cause::new("the server answers heartbeats, but the request takes too long"))
+            }
+            Current::Live(_) | Current::Closed => None,
+            Current::None(Some(Error::Unavailable { source, .. })) => source.clone(),
+            Current::None(error) => error.clone().map(Cause::new),
+        };
+        let servers = self.common.config.address.servers();
+        Error::Unavailable { servers, waited: self.started.elapsed(), source }
+    }
+
+    /// Adds the holder's name to a `Busy` error that lacks one.
+    pub(crate) async fn with_holder(&self, error: Error) -> Error {
+        match error {
+            Error::Busy { path, waited, holder: None } => {
+                Error::Busy { holder: self.holder().await, path, waited }
+            }
+            error => error,
+        }
+    }
+
+    async fn holder(&self) -> Option<String> {
+        let session = match &*self.common.current.borrow() {
+            Current::Live(session) => session.clone(),
+            Current::None(_) | Current::Closed => return None,
+        };
+        tokio::time::timeout(LOOK_UP, inspect::holder_of(&session, &self.request.path)).await.ok()?
+    }
+}
+
+/// Closes the reply slot when a call's task is dropped, so that the caller does not wait forever.
+struct TaskGuard(Arc<Call>);
+
+impl Drop for TaskGuard {
+    fn drop(&mut self) {
+        drop(self.0.reply.take());
+    }
+}

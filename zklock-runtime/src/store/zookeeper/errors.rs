@@ -1,0 +1,143 @@
+//! Classifies the errors of the client library, and turns refusals into errors for the caller.
+
+use zookeeper_client as zk;
+
+use crate::{
+    background::clock::Tick,
+    error::{Cause, Error},
+    path::LockPath,
+};
+
+/// What an error of the client library implies about the request that caused it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The server received the request and did not apply it.
+    Refusal,
+    /// The request may or may not have been applied, because the reply was lost or is unreadable.
+    Unknown,
+    /// The session has ended, and its ephemeral nodes are gone.
+    SessionOver,
+}
+
+/// Classifies an error of the client library. Any error that is not a known refusal counts as
+/// unknown, because a lost reply has many forms, such as `ConnectionLoss` and `Custom` (a broken or
+/// silent connection).
+pub(crate) fn kind(error: &zk::Error) -> Kind {
+    match error {
+        zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => Kind::SessionOver,
+        zk::Error::NoNode
+        | zk::Error::NoAuth
+        | zk::Error::BadVersion
+        | zk::Error::BadArguments(_)
+        | zk::Error::NoChildrenForEphemerals
+        | zk::Error::NodeExists
+        | zk::Error::NotEmpty
+        | zk::Error::InvalidAcl
+        | zk::Error::NotReadOnly
+        | zk::Error::NoWatcher
+        | zk::Error::QuotaExceeded
+        | zk::Error::Throttled
+        | zk::Error::MarshallingError
+        | zk::Error::Unimplemented
+        | zk::Error::ReconfigDisabled => Kind::Refusal,
+        // This includes `SessionMoved`. That request was not applied, but it must be retried like
+        // one whose reply was lost.
+        _ => Kind::Unknown,
+    }
+}
+
+/// The reason why an attempt to acquire a lock stopped.
+#[derive(Debug)]
+pub(crate) enum AttemptError {
+    /// The session has ended. The call starts again on the next session.
+    SessionOver,
+    /// An error to return to the caller.
+    Failed(Error),
+}
+
+impl From<Error> for AttemptError {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Builds the caller's error for a request on `node` that the server refused. `right` names the ACL
+/// permission that the request needs.
+pub(crate) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: zk::Error) -> Error {
+    match error {
+        zk::Error::NoAuth => Error::Refused {
+            path: path.cloned(),
+            reason: format!(
+                "the {right} permission on node \"{node}\" is missing; grant it, or connect with credentials \
+                 (`auth`) that have it"
+            ),
+        },
+        zk::Error::InvalidAcl => Error::Refused {
+            path: path.cloned(),
+            reason: format!(
+                "ZooKeeper rejected the ACL for node \"{node}\"; `Acl::Creator` needs credentials, so set them \
+                 with `auth`"
+            ),
+        },
+        zk::Error::NoChildrenForEphemerals => match path {
+            Some(path) => Error::WrongKind {
+                path: path.clone(),
+                found: format!("\"{node}\" or a node above it is held as a lock with `fair = false`"),
+            },
+            None => Error::Config {
+                reason: format!(
+                    "\"{node}\" is an ephemeral node and cannot have children; use another chroot"
+                ),
+            },
+        },
+        zk::Error::BadArguments(reason) => match path {
+            Some(path) => {
+                Error::InvalidPath { path: path.to_string(), argument: None, reason: (*reason).to_string() }
+            }
+            None => Error::Config { reason: format!("\"{node}\": {reason}") },
+        },
+        zk::Error::Unimplemented => Error::Backend {
+            path: path.cloned(),
+            source: Cause::new(format!(
+                "the server does not support a request for \"{node}\"; zklock needs ZooKeeper 3.6 or newer"
+            )),
+        },
+        error => Error::Backend { path: path.cloned(), source: Cause::new(error) },
+    }
+}
+
+/// Sets `waited` in an [`Error::Unavailable`] to the time since `started`. Other errors are
+/// returned unchanged.
+pub(crate) fn after(started: Tick, error: Error) -> Error {
+    match error {
+        Error::Unavailable { servers, source, .. } => {
+            Error::Unavailable { servers, waited: started.elapsed(), source }
+        }
+        error => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_surely_refused_is_unknown() {
+        assert_eq!(kind(&zk::Error::ConnectionLoss), Kind::Unknown);
+        assert_eq!(kind(&zk::Error::Timeout), Kind::Unknown);
+        assert_eq!(kind(&zk::Error::SessionMoved), Kind::Unknown);
+        assert_eq!(kind(&zk::Error::RuntimeInconsistent), Kind::Unknown);
+        assert_eq!(kind(&zk::Error::UnexpectedErrorCode(-4)), Kind::Unknown);
+        assert_eq!(kind(&zk::Error::NoNode), Kind::Refusal);
+        assert_eq!(kind(&zk::Error::SessionExpired), Kind::SessionOver);
+    }
+
+    #[test]
+    fn the_missing_right_is_named() {
+        let path = LockPath::new("/orders/42").unwrap();
+        let message = refused(Some(&path), "CREATE", "/shop/orders", zk::Error::NoAuth).to_string();
+        assert!(
+            message.contains("CREATE") && message.contains("/shop/orders") && message.contains("/orders/42")
+        );
+    }
+}

@@ -1,0 +1,384 @@
+//! Creates a contender's node, and finds it again if the reply is lost.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tracing::debug;
+use uuid::Uuid;
+use zookeeper_client as zk;
+
+use super::{
+    directories::{Presence, Way},
+    order::is_in_order,
+    queue::FairQueue,
+};
+use crate::{
+    background::clock::Tick,
+    error::{Cause, Error, LostReason},
+    store::zookeeper::{
+        backoff::Backoff,
+        batch::{
+            self,
+            write::{self, Created, Failure, Step, Write, Written},
+        },
+        call::{attempt::Attempt, claim::Claimant, progress::Stage},
+        errors::{AttemptError, Kind, kind, refused},
+        nodes::{
+            exists::is_held,
+            names::{self, Name},
+            node::Node,
+            own::{Membership, OwnNode},
+            parents,
+        },
+        session::{Session, reserved::Reserved},
+    },
+};
+
+/// The result of one create request.
+pub(crate) type Tried = Result<CreateOutcome, AttemptError>;
+
+/// Sends one request to create our contender, from any thread. `then` receives the result, either
+/// on the I/O thread or immediately.
+pub(crate) fn try_once(attempt: &Attempt<'_>, then: impl FnOnce(Tried) + Send + Sync + 'static) {
+    let presence = attempt.session.directories.enter(attempt.node());
+    let uuid = crate::store::attempt::attempt();
+    send_create(attempt, presence.way(), presence, uuid, then);
+}
+
+/// Creates our contender, and its directory if that is missing. `first` is the result of a request
+/// that was already sent. Cancel-safe.
+pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result<Contender, AttemptError> {
+    attempt.set_stage(Stage::Asking);
+    let session = attempt.session;
+    let path = attempt.path();
+    let directory = attempt.node();
+    let presence = session.directories.enter(directory);
+    let mut first = first;
+    let mut uuid = crate::store::attempt::attempt();
+    // Set when we may not create the directory, so we can only join one that another client
+    // created.
+    let mut only_join = false;
+    let mut backoff = Backoff::of_request();
+    for round in 0_u32.. {
+        if round > 3 {
+            // Another client keeps deleting what we create, so slow down.
+            backoff.pause().await;
+        }
+        let tried = if let Some(tried) = first.take() {
+            tried
+        } else {
+            let way = match presence.way() {
+                Way::Found if only_join => Way::Join,
+                way => way,
+            };
+            // Wait until the session can be granted a lock. Until then, our node would only block
+            // other processes.
+            session.answers().await?;
+            let (sender, answered) = oneshot::channel();
+            send_create(attempt, way, session.directories.enter(directory), uuid, move |tried| {
+                let _ = sender.send(tried);
+            });
+            // The sender is dropped without a reply only if the I/O thread has stopped.
+            answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?
+        };
+        match tried? {
+            CreateOutcome::Created(contender) => return Ok(contender),
+            // Use a new UUID. With the old one, a later search would find the stray node instead of
+            // the new node. In a recreated directory the new node could even get the stray's name,
+            // and be deleted in its place.
+            CreateOutcome::Stray => uuid = crate::store::attempt::attempt(),
+            CreateOutcome::NotMade | CreateOutcome::Refused(_, zk::Error::Throttled) => backoff.pause().await,
+            CreateOutcome::Refused(Step::Directory, error @ (zk::Error::NodeExists | zk::Error::NoAuth)) => {
+                check_for_data(session, &presence).await?;
+                if error == zk::Error::NodeExists {
+                    presence.mark_present();
+                } else {
+                    only_join = true;
+                }
+            }
+            CreateOutcome::Refused(Step::Directory, zk::Error::NoNode) => {
+                parents::make(session, path, directory).await?;
+            }
+            CreateOutcome::Refused(Step::Node, zk::Error::NoNode) if only_join => {
+                let above = attempt.full(directory.rsplit_once('/').map_or("/", |(above, _)| above));
+                return Err(refused(Some(path), "CREATE", &above, zk::Error::NoAuth).into());
+            }
+            CreateOutcome::Refused(Step::Node, zk::Error::NoNode) => {
+                let read_only = presence.is_read_only();
+                presence.mark_missing();
+                if read_only {
+                    // `Way::Found` would be refused again, because we may not write to directories
+                    // that we create. Create the directory separately.
+                    presence.mark_read_only();
+                    parents::make_directory(session, path, directory).await?;
+                }
+            }
+            CreateOutcome::Refused(Step::Count, zk::Error::NoAuth) => presence.mark_read_only(),
+            CreateOutcome::Refused(Step::Directory, error) => {
+                let above = attempt.full(directory.rsplit_once('/').map_or("/", |(above, _)| above));
+                return Err(refused(Some(path), "CREATE", &above, error).into());
+            }
+            CreateOutcome::Refused(Step::Node, error) => {
+                return Err(refused(Some(path), "CREATE", &attempt.full(directory), error).into());
+            }
+            CreateOutcome::Refused(Step::Count, error) => {
+                return Err(refused(Some(path), "WRITE", &attempt.full(directory), error).into());
+            }
+        }
+    }
+    Err(AttemptError::SessionOver)
+}
+
+/// Checks whether a directory that we did not create has data. If so, marks it so that we never
+/// overwrite that data.
+async fn check_for_data(session: &Session, presence: &Presence) -> Result<(), AttemptError> {
+    let _turn = session.read_limiter.node_permit().await;
+    if presence.way() != Way::Found {
+        // Another of our contenders checked the directory while we waited for the permit.
+        return Ok(());
+    }
+    let directory = &**presence.path();
+    let looked = session.ask(|client| async move { client.check_stat(directory).await }).await?;
+    // A directory that we may not read cannot be listed either. Writing to it is then the only way
+    // to count its children.
+    if matches!(looked, Ok(Some(stat)) if !is_held(&stat) && stat.data_length > 0) {
+        presence.mark_has_data();
+    }
+    Ok(())
+}
+
+pub(crate) enum CreateOutcome {
+    Created(Contender),
+    Refused(Step, zk::Error),
+    /// The reply was lost, and the node was not created.
+    NotMade,
+    /// The reply was lost, and a node with our UUID exists, or may exist, outside our session.
+    Stray,
+}
+
+/// A contender whose node the server has created.
+pub(crate) struct Contender {
+    pub(crate) own: OwnNode,
+    pub(crate) queue: Arc<FairQueue<Claimant>>,
+    pub(crate) name: Name,
+    /// The directory had no other children when the node was created.
+    pub(crate) is_alone: bool,
+}
+
+/// What the server reported about a new contender node.
+struct NewNode {
+    path: String,
+    created: Created,
+    /// The transaction that created the directory, if known.
+    directory: Option<i64>,
+    is_alone: bool,
+}
+
+impl NewNode {
+    fn contender(
+        self,
+        session: Arc<Session>,
+        presence: Presence,
+        way: Way,
+        uuid: Uuid,
+    ) -> Result<CreateOutcome, AttemptError> {
+        if way == Way::Found && self.directory == Some(self.created.czxid) {
+            presence.mark_created(self.created.czxid);
+        } else {
+            presence.mark_present();
+        }
+        let name = Name::read(self.path.rsplit('/').next().unwrap_or_default());
+        let Some(name) = name.filter(|name| name.uuid == uuid) else {
+            let source = Cause::new(format!(
+                "ZooKeeper created a lock node with the unexpected name \"{}\"",
+                self.path
+            ));
+            return Err(Error::Backend { path: None, source }.into());
+        };
+        let sequence = name.sequence;
+        let node = Node::contender(presence.path().clone(), name, self.created);
+        // A contender can share a queue with our others only if we know which directory it is in
+        // and its sequence number has not overflowed.
+        let queue =
+            self.directory.filter(|_| is_in_order(sequence)).map(|directory| presence.queue(directory));
+        // If the sequence number is not higher than all earlier ones, the directory may have been
+        // recreated without our noticing. The contender then gets a queue of its own.
+        let is_known = queue.as_ref().is_none_or(|queue| queue.takes(sequence));
+        let alone = || Arc::new(FairQueue::of(self.directory.filter(|_| is_known)));
+        let queue = queue.filter(|_| is_known).unwrap_or_else(alone);
+        let membership = Membership::Fair { presence, queue: queue.clone(), sequence };
+        let own = OwnNode::new(session, node, membership);
+        Ok(CreateOutcome::Created(Contender { own, queue, name, is_alone: self.is_alone }))
+    }
+}
+
+/// Sends one create request and passes the result to `then`. If the reply is lost, searches for the
+/// node first. A contender that `then` drops is deleted.
+fn send_create(
+    attempt: &Attempt<'_>,
+    way: Way,
+    presence: Presence,
+    uuid: Uuid,
+    then: impl FnOnce(Tried) + Send + Sync + 'static,
+) {
+    let session = attempt.session;
+    let tag = attempt.tag(uuid);
+    let directory = presence.path().clone();
+    let prefix = names::prefix_in(&directory, uuid);
+    let reserved = match Reserved::of(session, &directory, true) {
+        Ok(reserved) => reserved,
+        Err(full) => return then(Err(full)),
+    };
+    let asking = session.clone();
+    let answered = move |answer: Result<NewNode, Failure>| match answer {
+        Ok(new_node) => {
+            then(new_node.contender(asking, presence, way, uuid));
+            drop(reserved);
+        }
+        Err(Failure { step, error, slot }) => match kind(&error) {
+            Kind::SessionOver => then(Err(AttemptError::SessionOver)),
+            Kind::Refusal => then(Ok(CreateOutcome::Refused(step, error))),
+            Kind::Unknown => {
+                debug!(target: "zklock", directory = &**presence.path(), %error, "the reply to a create request was lost");
+                asking.tasks.clone().spawn(async move {
+                    let prefix = names::prefix_in(presence.path(), uuid);
+                    then(match find(&asking, presence.path(), &prefix, slot).await {
+                        Ok(Found::Ours(new_node)) => new_node.contender(asking, presence, way, uuid),
+                        Ok(Found::Nothing) => Ok(CreateOutcome::NotMade),
+                        Ok(Found::Stray) => Ok(CreateOutcome::Stray),
+                        Err(setback) => Err(setback),
+                    });
+                    drop(reserved);
+                });
+            }
+        },
+    };
+    match way {
+        Way::Bare => {
+            let creating = session.clone();
+            session.tasks.spawn(async move { answered(create(&creating, &prefix, &tag).await) });
+        }
+        Way::Join | Way::Found => {
+            let founds = way == Way::Found;
+            let way = if founds { write::Way::Founds } else { write::Way::Joins };
+            let write = Write::Contender { directory, prefix, tag, way };
+            batch::write_for(attempt.call, session, write, founds, move |answer| {
+                answered(answer.and_then(|written| match written {
+                    Written::Contender { path, created, directory, children } => Ok(NewNode {
+                        path,
+                        created,
+                        directory: Some(directory),
+                        is_alone: children == Some(1),
+                    }),
+                    // The reply does not match the request. Treat it as lost, so that we search for
+                    // the node.
+                    Written::Unfair(_) | Written::Gone => {
+                        Err(Failure { step: Step::Node, error: zk::Error::RuntimeInconsistent, slot: 0 })
+                    }
+                }));
+            });
+        }
+    }
+}
+
+/// Creates a contender without writing to its directory.
+async fn create(session: &Session, prefix: &str, tag: &[u8]) -> Result<NewNode, Failure> {
+    let failed = |error| Failure { step: Step::Node, error, slot: 0 };
+    let client = session.client().map_err(|_| failed(zk::Error::SessionExpired))?;
+    let options = zk::CreateMode::EphemeralSequential.with_acls(session.config.acl.acls());
+    let sent = Tick::now();
+    let created = session.answer(client.create(prefix, tag, &options)).await;
+    let (stat, sequence) = created.unwrap_or(Err(zk::Error::SessionExpired)).map_err(failed)?;
+    session.wrote(sent);
+    let created = Created { czxid: stat.czxid, slot: 0, version: 0 };
+    Ok(NewNode { path: format!("{prefix}{sequence}"), created, directory: None, is_alone: false })
+}
+
+/// The outcome of a create request whose reply was lost.
+enum Found {
+    Ours(NewNode),
+    /// The node was not created and never will be, because the request was lost with its
+    /// connection.
+    Nothing,
+    /// The node belongs, or may belong, to another session.
+    Stray,
+}
+
+/// Searches for a contender whose create request got no reply.
+///
+/// A node owned by `session.id()` is ours only while the connection is in that session. The session
+/// marker proves this for each new connection before the connection is trusted.
+async fn find(
+    session: &Arc<Session>,
+    directory: &str,
+    prefix: &str,
+    slot: u16,
+) -> Result<Found, AttemptError> {
+    let name = prefix.rsplit('/').next().unwrap_or_default();
+    let found = session
+        .ask(|client| async move {
+            // Commit a write first, because our current server may not have seen the create yet. A
+            // `sync` is not enough, since a leader that has lost its quorum still answers one.
+            session.check_quorum(&client).await?;
+            // Listing our own ephemeral nodes needs no permission, unlike listing the directory.
+            // Servers before 3.6 do not support the request.
+            let own = match client.list_ephemerals(prefix).await {
+                Err(zk::Error::Unimplemented) => None,
+                own => Some(own?.into_iter().next()),
+            };
+            let is_known = own.is_some();
+            let path = if let Some(path) = own.flatten() {
+                path
+            } else {
+                // Limit concurrent listings, because hundreds of calls can get here after a
+                // reconnect.
+                let _turn = session.read_limiter.turn(directory).await;
+                if session.is_over() {
+                    // Return now to drop our client. The library closes the session only when its
+                    // last client is dropped.
+                    return Err(zk::Error::SessionExpired);
+                }
+                // We may have reconnected to another server while waiting for the permit.
+                client.sync(directory).await?;
+                match client.list_children(directory).await {
+                    Err(zk::Error::NoNode) => return Ok(Err(Found::Nothing)),
+                    Err(zk::Error::NoAuth) if is_known => return Ok(Err(Found::Stray)),
+                    children => match children?.iter().find(|child| child.starts_with(name)) {
+                        Some(name) => format!("{directory}/{name}"),
+                        None => return Ok(Err(Found::Nothing)),
+                    },
+                }
+            };
+            // Check the directory before the node. If the node still exists afterwards, the
+            // directory cannot have been recreated in between.
+            let directory = match client.check_stat(directory).await {
+                Err(zk::Error::NoAuth) => None,
+                stat => stat?,
+            };
+            let Some(stat) = client.check_stat(&path).await? else { return Ok(Err(Found::Stray)) };
+            Ok(Ok((path, stat, directory.map(|directory| directory.czxid))))
+        })
+        .await?;
+    match found {
+        Ok(Ok((path, stat, directory))) => {
+            let created = Created { czxid: stat.czxid, slot, version: stat.version };
+            let new_node = NewNode { path, created, directory, is_alone: false };
+            if stat.ephemeral_owner == session.id() {
+                return Ok(Found::Ours(new_node));
+            }
+            // The node belongs to a session that is no longer ours. Try to delete it. If we may
+            // not, it goes when that session expires.
+            let stray = Node::at(new_node.path.into(), created);
+            drop(OwnNode::new(session.clone(), stray, Membership::nobodys()));
+            Ok(Found::Stray)
+        }
+        Ok(Err(found)) => Ok(found),
+        Err(error) => {
+            // The node may exist, but we cannot learn its name to delete it. Only ending the
+            // session removes it.
+            session.end(LostReason::SessionExpired);
+            let node = format!("{}{directory}", session.config.address.chroot());
+            Err(refused(None, "READ", &node, error).into())
+        }
+    }
+}

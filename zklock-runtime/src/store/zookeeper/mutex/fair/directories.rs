@@ -1,0 +1,337 @@
+//! Caches what a session knows about the directories of fair locks.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use super::queue::FairQueue;
+use crate::store::zookeeper::call::claim::Claimant;
+
+/// A session's cache of the directories of fair locks. With it, a typical acquire takes one round
+/// trip, and a directory that the session created is deleted together with its last contender.
+///
+/// Other clients also create and delete directories, so any entry may be stale. The cache only
+/// chooses which request to try first.
+#[derive(Debug, Default)]
+pub(crate) struct Directories(Mutex<Known>);
+
+#[derive(Debug)]
+struct Known {
+    all: HashMap<Arc<str>, Directory>,
+    /// The size at which directories without contenders are evicted. It grows with the number of
+    /// directories in use. Otherwise, with many locks held, every acquire would scan the whole map.
+    most: usize,
+}
+
+impl Default for Known {
+    fn default() -> Self {
+        Self { all: HashMap::new(), most: Directories::MOST }
+    }
+}
+
+impl Known {
+    fn make_room(&mut self) {
+        if self.all.len() >= self.most {
+            self.all.retain(|_, directory| directory.contenders > 0);
+            self.most = Directories::MOST.max(2 * self.all.len());
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Directory {
+    exists: bool,
+    /// This session created the directory as a container, in the transaction that `queue` records.
+    /// The flag is cleared if we leave the directory in place, because other clients may then rely
+    /// on it (kazoo remembers that a directory exists).
+    is_ours: bool,
+    /// Set if we create nodes in the directory but must not write its data.
+    unwritten: Option<Unwritten>,
+    use_of_it: Use,
+    /// The number of this session's contenders in the directory, including those still being
+    /// created.
+    contenders: u32,
+    /// The queue of our contenders. It also records the transaction that created the directory.
+    queue: Option<Arc<FairQueue<Claimant>>>,
+}
+
+/// The reason why we do not write a directory's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unwritten {
+    /// We lack the WRITE permission.
+    Refused,
+    /// The directory already had data, which our write would erase.
+    HasData,
+}
+
+/// Tracks whether this session uses a directory repeatedly.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Use {
+    #[default]
+    First,
+    /// We deleted the directory.
+    Left,
+    /// We deleted the directory and then needed it again. From now on we leave it to the server,
+    /// which removes empty containers.
+    Again,
+}
+
+/// How to create a contender's node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// Create the directory and the node together.
+    Found,
+    /// Create the node in an existing directory.
+    Join,
+    /// Create the node without writing to the directory. Only a listing can then show the other
+    /// contenders.
+    Bare,
+}
+
+/// Counts as one contender of this session in a directory until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Presence {
+    directories: Arc<Directories>,
+    path: Arc<str>,
+}
+
+impl Directories {
+    /// The number of unused directories that the cache keeps.
+    const MOST: usize = 4096;
+
+    pub(crate) fn enter(self: &Arc<Self>, path: &Arc<str>) -> Presence {
+        let mut known = self.lock();
+        known.make_room();
+        let directory = known.all.entry(path.clone()).or_default();
+        directory.contenders += 1;
+        if directory.use_of_it == Use::Left {
+            directory.use_of_it = Use::Again;
+        }
+        Presence { directories: self.clone(), path: path.clone() }
+    }
+
+    /// Records that other clients use the directory, so it exists and we must not delete it.
+    pub(crate) fn mark_shared(&self, path: &str) {
+        if let Some(directory) = self.lock().all.get_mut(path) {
+            directory.exists = true;
+            directory.is_ours = false;
+        }
+    }
+
+    /// Returns the queues of all cached directories.
+    pub(crate) fn queues(&self) -> Vec<Arc<FairQueue<Claimant>>> {
+        self.lock().all.values().filter_map(|directory| directory.queue.clone()).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Directory {
+    /// Returns the cache entry as it should be after the directory was deleted.
+    fn forgotten(&self) -> Self {
+        Self { contenders: self.contenders, use_of_it: self.use_of_it, ..Self::default() }
+    }
+
+    /// Returns the queue of the directory that transaction `czxid` created. Returns `None` if a
+    /// newer directory is already known, which means that the reply was late.
+    fn queue(&mut self, czxid: i64) -> Option<&Arc<FairQueue<Claimant>>> {
+        let last = self.queue.as_ref().and_then(|queue| queue.made_in());
+        if last > Some(czxid) {
+            return None;
+        }
+        if last != Some(czxid) {
+            self.is_ours = false;
+            self.queue = Some(Arc::new(FairQueue::of(Some(czxid))));
+        }
+        self.queue.as_ref()
+    }
+}
+
+impl Presence {
+    pub(crate) fn path(&self) -> &Arc<str> {
+        &self.path
+    }
+
+    fn with<T>(&self, look: impl FnOnce(&mut Directory) -> T) -> T {
+        look(self.directories.lock().all.entry(self.path.clone()).or_default())
+    }
+
+    #[cfg(test)]
+    fn exists(&self) -> bool {
+        self.with(|directory| directory.exists)
+    }
+
+    /// Chooses how to create a contender in this directory.
+    pub(crate) fn way(&self) -> Way {
+        self.with(|directory| match (directory.unwritten, directory.exists) {
+            (Some(_), _) => Way::Bare,
+            (None, true) => Way::Join,
+            (None, false) => Way::Found,
+        })
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.with(|directory| directory.unwritten == Some(Unwritten::Refused))
+    }
+
+    pub(crate) fn mark_present(&self) {
+        self.with(|directory| directory.exists = true);
+    }
+
+    pub(crate) fn mark_missing(&self) {
+        self.with(|directory| {
+            *directory = directory.forgotten();
+        });
+    }
+
+    pub(crate) fn mark_created(&self, czxid: i64) {
+        self.with(|directory| {
+            directory.exists = true;
+            directory.is_ours |= directory.queue(czxid).is_some();
+        });
+    }
+
+    /// Returns the queue of our contenders in the directory that transaction `czxid` created.
+    pub(crate) fn queue(&self, czxid: i64) -> Arc<FairQueue<Claimant>> {
+        let queue = self.with(|directory| directory.queue(czxid).cloned());
+        queue.unwrap_or_else(|| Arc::new(FairQueue::of(Some(czxid))))
+    }
+
+    pub(crate) fn mark_read_only(&self) {
+        self.with(|directory| directory.unwritten = Some(Unwritten::Refused));
+    }
+
+    pub(crate) fn mark_has_data(&self) {
+        self.with(|directory| directory.unwritten = Some(Unwritten::HasData));
+    }
+
+    /// Decides whether to delete the directory, created in transaction `czxid`, together with this
+    /// contender. Returns `true` if this session created it, no other contender is known, and we do
+    /// not use it repeatedly. The cache then forgets the directory, so that the next acquire
+    /// creates it again.
+    pub(crate) fn leave_last(&self, czxid: i64) -> bool {
+        self.with(|directory| {
+            let last = directory.contenders == 1
+                && directory.is_ours
+                && directory.queue.as_ref().and_then(|queue| queue.made_in()) == Some(czxid)
+                && directory.use_of_it == Use::First;
+            if last {
+                *directory = Directory { use_of_it: Use::Left, ..directory.forgotten() };
+            }
+            last
+        })
+    }
+}
+
+impl Drop for Presence {
+    fn drop(&mut self) {
+        let all = &mut self.directories.lock().all;
+        if let Some(directory) = all.get_mut(&self.path) {
+            directory.contenders = directory.contenders.saturating_sub(1);
+            if directory.contenders == 0 {
+                // We have no contender left that could notice another client's child or delete the
+                // directory.
+                directory.is_ours = false;
+                if !directory.exists && directory.use_of_it == Use::First {
+                    all.remove(&self.path);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_contender_takes_away_what_was_made_here() {
+        let directories = Arc::new(Directories::default());
+        let first = directories.enter(&"/a".into());
+        assert!(!first.exists());
+        first.mark_created(5);
+        let second = directories.enter(&"/a".into());
+        assert!(second.exists());
+        assert!(!first.leave_last(5));
+        drop(first);
+        assert!(second.leave_last(5));
+        drop(second);
+        assert!(!directories.enter(&"/a".into()).exists());
+    }
+
+    #[test]
+    fn where_we_come_back_it_is_left_to_the_server() {
+        let directories = Arc::new(Directories::default());
+        for (czxid, is_once) in [(5, true), (6, false), (7, false)] {
+            let presence = directories.enter(&"/a".into());
+            presence.mark_created(czxid);
+            assert_eq!(presence.leave_last(czxid), is_once);
+            // Simulate the server removing the empty container.
+            presence.mark_missing();
+        }
+        let other = directories.enter(&"/b".into());
+        other.mark_created(8);
+        assert!(other.leave_last(8));
+    }
+
+    #[test]
+    fn what_others_made_or_use_stays() {
+        let directories = Arc::new(Directories::default());
+        let found = directories.enter(&"/a".into());
+        found.mark_present();
+        assert!(!found.leave_last(5));
+        let other_incarnation = directories.enter(&"/b".into());
+        other_incarnation.mark_created(5);
+        assert!(!other_incarnation.leave_last(6));
+        let shared = directories.enter(&"/c".into());
+        shared.mark_created(5);
+        directories.mark_shared("/c");
+        assert!(!shared.leave_last(5));
+        // A directory that we created but left in place is no longer ours, because other clients
+        // may have used it since.
+        let later = directories.enter(&"/b".into());
+        assert!(later.exists());
+        assert!(!later.leave_last(5));
+    }
+
+    #[test]
+    fn a_line_is_of_one_directory_and_a_late_answer_does_not_bring_an_old_one_back() {
+        let directories = Arc::new(Directories::default());
+        let presence = directories.enter(&"/a".into());
+        let old = presence.queue(5);
+        assert!(Arc::ptr_eq(&old, &directories.enter(&"/a".into()).queue(5)));
+        let new = presence.queue(7);
+        assert!(!Arc::ptr_eq(&old, &new));
+        let late = presence.queue(5);
+        assert!(!Arc::ptr_eq(&late, &old) && !Arc::ptr_eq(&late, &new));
+        assert!(Arc::ptr_eq(&new, &presence.queue(7)));
+    }
+
+    #[test]
+    fn no_more_than_so_many_are_remembered() {
+        let directories = Arc::new(Directories::default());
+        let kept = directories.enter(&"/kept".into());
+        for i in 0..3 * Directories::MOST {
+            directories.enter(&format!("/{i}").into()).mark_present();
+        }
+        assert!(directories.lock().all.len() <= Directories::MOST);
+        assert!(directories.lock().all.contains_key(kept.path()));
+    }
+
+    #[test]
+    fn with_many_held_not_all_are_gone_through_for_each() {
+        let directories = Arc::new(Directories::default());
+        let mut held = Vec::new();
+        let mut times = 0;
+        for i in 0..4 * Directories::MOST {
+            let most = directories.lock().most;
+            held.push(directories.enter(&format!("/{i}").into()));
+            times += usize::from(directories.lock().most != most);
+        }
+        assert!((1..=3).contains(&times), "{times} times");
+        assert_eq!(directories.lock().all.len(), held.len());
+    }
+}

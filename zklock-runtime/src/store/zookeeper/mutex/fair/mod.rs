@@ -1,0 +1,315 @@
+//! The fair lock: a directory of ephemeral sequential nodes, in which the lowest number holds the
+//! lock (G1, G9).
+//!
+//! [`create`] adds a contender's node, guided by the cache in [`directories`]. The session's
+//! contenders in one directory form a [`queue`], whose decisions are made without I/O in [`order`]
+//! and [`position`]. This file does the I/O for a waiter: it lists the directory and watches the
+//! predecessor.
+
+pub(crate) mod create;
+pub(crate) mod directories;
+pub(crate) mod order;
+pub(crate) mod position;
+pub(crate) mod queue;
+
+use std::{pin::Pin, sync::Arc};
+
+use tracing::debug;
+use zookeeper_client as zk;
+
+use self::{
+    create::Contender,
+    order::{Ahead, Before, Theirs, is_in_order},
+    position::Position,
+    queue::{FairQueue, QueueHandle, Status},
+};
+use crate::{
+    background::clock::Tick,
+    error::{Cause, Error},
+    store::zookeeper::{
+        call::{Call, FairWaiter, attempt::Attempt, claim::Claimant, progress::Stage},
+        errors::{AttemptError, refused},
+        nodes::{
+            names,
+            node::Node,
+            watches::{self, Own, Turn, Watched},
+        },
+        session::Session,
+    },
+};
+
+/// The progress that a call made before it got a task.
+pub(crate) enum First {
+    Parked(FairWaiter),
+    /// The result of the first create request.
+    Tried(create::Tried),
+}
+
+/// Waits in the queue of a fair lock until the lock is granted through the call's reply slot.
+/// Dropping the future withdraws the contender and deletes its node, even if the create request is
+/// still in flight.
+pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Result<(), AttemptError> {
+    let (mut parked, mut tried) = match first {
+        Some(First::Parked(parked)) => (Some(parked), None),
+        Some(First::Tried(tried)) => (None, Some(tried)),
+        None => (None, None),
+    };
+    loop {
+        let parked = match parked.take() {
+            Some(parked) => parked,
+            None => enter(attempt.call, create::enter(attempt, tried.take()).await?),
+        };
+        if queue_up(attempt, &parked).await? {
+            return Ok(());
+        }
+        debug!(target: "zklock", path = %attempt.path(), "another client deleted a waiter's node; queueing again");
+    }
+}
+
+/// Adds the contender to our queue, which grants the lock at once if the contender is first.
+pub(crate) fn enter(call: &Arc<Call>, contender: Contender) -> FairWaiter {
+    let Contender { own, queue, name, is_alone } = contender;
+    let node = own.node().clone();
+    let handle = queue.enter(name.sequence, is_alone, Claimant { claim: call.claim(name.uuid), own });
+    FairWaiter { handle, node, sequence: name.sequence, since: Tick::now() }
+}
+
+/// Waits until the lock is granted. Returns `false` if our node was deleted first.
+async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, AttemptError> {
+    let FairWaiter { handle, node, sequence, since } = parked;
+    let (node, sequence) = (&**node, *sequence);
+    let gone = watches::gone(attempt.session, node, *since);
+    let over = attempt.session.ended();
+    tokio::pin!(gone, over);
+    let mut ahead = Watched::default();
+    let mut next = Watched::default();
+    let mut own = Own::default();
+    // A lagging server may omit our node from a listing, so we list again after a `sync` before we
+    // believe that the node is gone.
+    let mut is_missed = false;
+    loop {
+        let before = match handle.status() {
+            Status::Granted => return Ok(true),
+            Status::Gone => return Ok(false),
+            Status::Behind(before) => before,
+        };
+        is_missed &= before == Before::Missing;
+        match before {
+            Before::Unknown if is_in_order(sequence) => list_for_all(attempt, handle.queue(), false).await?,
+            Before::Unknown => {
+                if !locate_by_listing(attempt, handle, node).await? {
+                    return Ok(withdraw_deleted(attempt, handle, node).await);
+                }
+            }
+            // After a reconnect, our server may not have seen our node yet. If we believed its
+            // listing, we would abandon the node and queue a second one behind it.
+            Before::Missing if !is_missed => {
+                is_missed = true;
+                list_for_all(attempt, handle.queue(), true).await?;
+            }
+            Before::Missing => return Ok(withdraw_deleted(attempt, handle, node).await),
+            Before::Unconfirmed => {
+                // The server may have expired the session. Wait until the lease is valid again,
+                // then list the directory again.
+                attempt.set_stage(Stage::Asking);
+                attempt.session.stands().await?;
+                handle.set_before(Before::Unknown);
+            }
+            Before::Ours(_) => {
+                attempt.must_wait(None)?;
+                attempt.set_stage(Stage::Queueing);
+                // Drop the old watches. One that is still waiting for watch budget would block
+                // other waiters even if it is never polled.
+                (ahead, next) = Default::default();
+                tokio::select! {
+                    () = handle.changed() => {}
+                    () = &mut over => return Err(AttemptError::SessionOver),
+                    is_gone = own_node_deleted(&mut own, gone.as_mut()) => if is_gone {
+                        return Ok(withdraw_deleted(attempt, handle, node).await);
+                    },
+                }
+            }
+            Before::Theirs(theirs) => {
+                attempt.must_wait(None)?;
+                // Set the three watches concurrently, so that they take one round trip.
+                let (next_stands, ahead_stands, ()) = tokio::try_join!(
+                    next.ensure_watch(attempt, Some(&theirs.name), Turn::First),
+                    ahead.ensure_watch(attempt, theirs.ahead(), Turn::Later),
+                    own.watch(attempt.session, node),
+                )?;
+                if own.is_watched() {
+                    // Replace the `gone` future. It may be queued for a permit, and would block
+                    // other waiters now that it is no longer polled.
+                    gone.set(watches::gone(attempt.session, node, *since));
+                }
+                if !next_stands {
+                    settle(attempt, parked, &theirs, &mut own).await?;
+                    continue;
+                }
+                if !ahead_stands {
+                    handle.moves_up(theirs);
+                    continue;
+                }
+                attempt.set_stage(Stage::Queueing);
+                tokio::select! {
+                    // Handle deletions in queue order when several arrive together. Otherwise we
+                    // would need another listing.
+                    biased;
+                    is_gone = own_node_deleted(&mut own, gone.as_mut()) => if is_gone {
+                        return Ok(withdraw_deleted(attempt, handle, node).await);
+                    },
+                    event = ahead.changed() => match event {
+                        zk::EventType::NodeDeleted => handle.moves_up(theirs),
+                        _ => handle.set_before(Before::Unknown),
+                    },
+                    event = next.changed() => match event {
+                        zk::EventType::NodeDeleted => settle(attempt, parked, &theirs, &mut own).await?,
+                        _ => handle.set_before(Before::Unknown),
+                    },
+                    () = handle.changed() => {}
+                    () = &mut over => return Err(AttemptError::SessionOver),
+                }
+            }
+        }
+    }
+}
+
+/// Waits for an event on our own node, using `gone` if the node has no watch. Returns `true` if the
+/// node was deleted, and `false` if its watch was lost.
+async fn own_node_deleted(own: &mut Own, gone: Pin<&mut impl Future<Output = ()>>) -> bool {
+    if own.is_watched() {
+        return own.gone().await;
+    }
+    gone.await;
+    true
+}
+
+/// Withdraws a contender whose node was deleted. Returns `true` if the lock had already been
+/// granted to it.
+async fn withdraw_deleted(attempt: &Attempt<'_>, handle: &QueueHandle<Claimant>, node: &Node) -> bool {
+    attempt.session.on_node_deleted(node);
+    !handle.on_node_deleted().await
+}
+
+/// Handles the deletion of our predecessor's node. If the predecessor was first and our node still
+/// exists, we are now first, because later contenders queue behind us. Otherwise the directory must
+/// be listed again.
+async fn settle(
+    attempt: &Attempt<'_>,
+    parked: &FairWaiter,
+    theirs: &Theirs,
+    own: &mut Own,
+) -> Result<(), AttemptError> {
+    if theirs.is_first() && own.stood(attempt.session, &parked.node).await? {
+        parked.handle.mark_first();
+    } else {
+        parked.handle.set_before(Before::Unknown);
+    }
+    Ok(())
+}
+
+/// Lists the directory once for all our contenders in it. Contenders that arrive while a listing is
+/// in flight share the next one.
+async fn list_for_all(
+    attempt: &Attempt<'_>,
+    queue: &Arc<FairQueue<Claimant>>,
+    synced: bool,
+) -> Result<(), AttemptError> {
+    attempt.set_stage(Stage::Asking);
+    let wanted = queue.next_listing();
+    let turn = queue.turn();
+    let _turn = turn.lock().await;
+    if queue.is_listed(wanted, synced) {
+        return Ok(());
+    }
+    let number = queue.start_listing();
+    let children = list(attempt, synced).await?;
+    queue.finish_listing(number, synced, &children);
+    Ok(())
+}
+
+async fn list(attempt: &Attempt<'_>, synced: bool) -> Result<Vec<String>, AttemptError> {
+    let directory = attempt.node();
+    let session = attempt.session;
+    let turn = session.read_limiter.turn(directory).await;
+    let answer = session
+        .ask(|client| async move {
+            if synced {
+                client.sync(directory).await?;
+            }
+            client.list_children(directory).await
+        })
+        .await?;
+    drop(turn);
+    match answer {
+        Ok(children) => Ok(children),
+        Err(zk::Error::NoNode) => Ok(Vec::new()),
+        Err(error) => Err(refused(Some(attempt.path()), "READ", &attempt.full(directory), error).into()),
+    }
+}
+
+/// Finds the position of a contender whose sequence number has overflowed. Returns `false` if its
+/// node is gone.
+async fn locate_by_listing(
+    attempt: &Attempt<'_>,
+    handle: &QueueHandle<Claimant>,
+    node: &Node,
+) -> Result<bool, AttemptError> {
+    attempt.set_stage(Stage::Asking);
+    let Some(name) = node.name() else { return Ok(false) };
+    let name = name.to_string();
+    for synced in [false, true] {
+        let children = list(attempt, synced).await?;
+        let contenders;
+        let position = match position::locate(&children, &name) {
+            Position::Unclear => {
+                contenders = transactions(attempt.session, attempt.node(), &children).await?;
+                position::by_transaction(&contenders, &name)
+            }
+            position => position,
+        };
+        match position {
+            Position::First => {
+                handle.mark_first();
+                return Ok(true);
+            }
+            Position::Behind(before) => {
+                handle.set_before(Before::Theirs(Theirs { name: before.into(), ahead: Ahead::Unknown }));
+                return Ok(true);
+            }
+            Position::Missing | Position::Unclear => {}
+        }
+    }
+    Ok(false)
+}
+
+/// Returns each contender's name with the transaction that created it, omitting nodes that have
+/// been deleted since the listing.
+async fn transactions(
+    session: &Session,
+    directory: &str,
+    children: &[String],
+) -> Result<Vec<(String, i64)>, AttemptError> {
+    let mut contenders = Vec::new();
+    // Work in chunks, so that a long queue does not flood the connection.
+    for names in position::in_order(children).chunks(200) {
+        let stats = session
+            .ask(|client| async move {
+                // The library sends a request when its future is created, so the whole chunk takes
+                // one round trip.
+                let asked: Vec<_> =
+                    names.iter().map(|name| client.check_stat(&format!("{directory}/{name}"))).collect();
+                let mut stats = Vec::with_capacity(asked.len());
+                for answer in asked {
+                    stats.push(answer.await?);
+                }
+                Ok(stats)
+            })
+            .await?
+            .map_err(|error| Error::Backend { path: None, source: Cause::new(error) })?;
+        let found =
+            names.iter().zip(stats).filter_map(|(name, stat)| Some(((*name).to_owned(), stat?.czxid)));
+        contenders.extend(found);
+    }
+    Ok(contenders)
+}

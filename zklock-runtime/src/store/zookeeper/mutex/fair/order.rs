@@ -1,0 +1,496 @@
+//! The state machine that decides which of our contenders is next.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{names, position};
+
+/// Decides whose turn it is among one session's contenders in one directory. This type does no I/O.
+/// [`FairQueue`](super::queue::FairQueue) acts on its decisions, and the model checker explores its
+/// states.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Order<W> {
+    /// The highest sequence number admitted so far.
+    taken: Option<i32>,
+    /// All contenders up to and including this sequence number have finished.
+    done: Option<i32>,
+    /// Our contender that holds the lock or is being granted it.
+    holder: Option<i32>,
+    /// The waiters are boxed, because a `BTreeMap` allocates space for eleven values at a time.
+    waiting: BTreeMap<i32, Box<Waiter<W>>>,
+    /// A listing has shown contenders of other sessions. `has_foreign` records children that are
+    /// not contenders.
+    has_others: bool,
+    has_foreign: bool,
+    /// Allocated by the first listing. An uncontended lock never lists.
+    listings: Option<Box<Listings>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Waiter<W> {
+    who: W,
+    before: Before,
+    /// The number of listings that had started when this waiter entered.
+    since: u64,
+}
+
+/// What [`Order`] needs from a waiter.
+pub(crate) trait Waits {
+    /// Returns whether the waiter's node has this name.
+    fn is_named(&self, name: &str) -> bool;
+
+    /// Tells the waiter that its predecessor may have changed.
+    fn notify(&mut self);
+}
+
+/// The predecessor of a contender, as far as we know it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Before {
+    Unknown,
+    /// The contender itself was missing from the last listing.
+    Missing,
+    /// The contender's turn came while the session's lease was not valid.
+    Unconfirmed,
+    /// The predecessor is our own contender, which is waiting, holding, or the last to have
+    /// finished. No watch is needed, because any change to it also updates its successor.
+    Ours(i32),
+    Theirs(Theirs),
+}
+
+/// A predecessor that belongs to another session.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Theirs {
+    pub(crate) name: Arc<str>,
+    pub(crate) ahead: Ahead,
+}
+
+/// The contenders that are ahead of a predecessor from another session.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Ahead {
+    /// That contender is first, so its deletion makes ours first.
+    Nobody,
+    /// `name` is directly ahead of that contender. Any earlier contenders have sequence numbers up
+    /// to `last`.
+    Next {
+        name: Arc<str>,
+        last: Option<i32>,
+    },
+    Unknown,
+}
+
+impl Theirs {
+    pub(crate) fn is_first(&self) -> bool {
+        self.ahead == Ahead::Nobody
+    }
+
+    /// Returns the name of the contender directly ahead of this one, if known.
+    pub(crate) fn ahead(&self) -> Option<&Arc<str>> {
+        match &self.ahead {
+            Ahead::Next { name, .. } => Some(name),
+            Ahead::Nobody | Ahead::Unknown => None,
+        }
+    }
+}
+
+/// Counters that number the listings of a directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Listings {
+    started: u64,
+    finished: u64,
+    finished_synced: u64,
+}
+
+/// Returns whether `sequence` can be used for ordering, which is not so once the server's counter
+/// has overflowed. See [`position::locate`].
+pub(crate) fn is_in_order(sequence: i32) -> bool {
+    (0..i32::MAX).contains(&sequence)
+}
+
+impl<W> Default for Order<W> {
+    fn default() -> Self {
+        Self {
+            taken: None,
+            done: None,
+            holder: None,
+            waiting: BTreeMap::new(),
+            has_others: false,
+            has_foreign: false,
+            listings: None,
+        }
+    }
+}
+
+impl<W: Waits> Order<W> {
+    /// Reserves `sequence` for a contender that is about to enter. Returns `false` unless it is
+    /// higher than all earlier numbers, in which case the reply was late or the directory was
+    /// recreated. Such a contender must not enter, because it could replace a waiter with the same
+    /// number.
+    pub(crate) fn takes(&mut self, sequence: i32) -> bool {
+        let is_later = self.taken < Some(sequence);
+        self.taken = self.taken.max(Some(sequence));
+        is_later
+    }
+
+    /// Adds a waiter. `is_first` means that the directory had no other children when its node was
+    /// created.
+    pub(crate) fn enter(&mut self, sequence: i32, is_first: bool, who: W) {
+        self.taken = self.taken.max(Some(sequence));
+        let previous = sequence.wrapping_sub(1);
+        if is_first {
+            self.finish_up_to(previous);
+        }
+        let before = Some(previous)
+            .filter(|_| is_in_order(sequence) && self.done < Some(sequence))
+            .and_then(|previous| self.ours(previous))
+            .map_or(Before::Unknown, Before::Ours);
+        self.insert(sequence, before, who);
+    }
+
+    /// Removes the waiter whose turn it is, marks it as the holder and returns it.
+    pub(crate) fn next(&mut self) -> Option<(i32, W)> {
+        if self.holder.is_some() {
+            return None;
+        }
+        let done = self.done?;
+        let next = done.wrapping_add(1);
+        let (&sequence, waiter) = self.waiting.get_key_value(&next).or_else(|| {
+            // A waiter whose predecessor has finished is next, even if another of our contenders
+            // held the lock in between.
+            let is_next =
+                |waiter: &Waiter<W>| matches!(waiter.before, Before::Ours(before) if before <= done);
+            self.waiting.range(next..).next().filter(|(_, waiter)| is_next(waiter))
+        })?;
+        // Do not grant to an unconfirmed or missing waiter. Its node may be gone, and other
+        // sessions would then not wait for it.
+        if matches!(waiter.before, Before::Unconfirmed | Before::Missing) {
+            return None;
+        }
+        self.holder = Some(sequence);
+        self.take(sequence).map(|waiter| (sequence, waiter.who))
+    }
+
+    /// Requeues a waiter whose grant failed because the session's lease was not valid.
+    pub(crate) fn put_back(&mut self, sequence: i32, mut who: W) {
+        self.holder = None;
+        who.notify();
+        self.insert(sequence, Before::Unconfirmed, who);
+    }
+
+    /// Releases the lock held by `sequence`. `passes` means that the holder's node still exists as
+    /// far as we know. If it does not, all nodes may have been deleted, so the successor must list
+    /// the directory to check its own node.
+    pub(crate) fn leave(&mut self, sequence: i32, passes: bool) {
+        if self.holder != Some(sequence) {
+            return;
+        }
+        self.holder = None;
+        if passes {
+            self.finish_up_to(sequence);
+        } else {
+            self.relink(sequence, Before::Unknown);
+        }
+    }
+
+    /// Removes a waiter that was cancelled or, if `is_gone` is set, whose node was deleted.
+    pub(crate) fn withdraw(&mut self, sequence: i32, is_gone: bool) -> Option<W> {
+        let waiter = self.take(sequence)?;
+        match waiter.before {
+            _ if is_gone => self.relink(sequence, Before::Unknown),
+            _ if self.done == Some(sequence.wrapping_sub(1)) && is_in_order(sequence) => {
+                self.finish_up_to(sequence);
+            }
+            before @ (Before::Ours(_) | Before::Theirs(_)) => self.relink(sequence, before),
+            Before::Unknown | Before::Missing | Before::Unconfirmed => self.relink(sequence, Before::Unknown),
+        }
+        Some(waiter.who)
+    }
+
+    /// Records that no contender is ahead of `sequence` on the server.
+    pub(crate) fn mark_first(&mut self, sequence: i32) {
+        let Some(waiter) = self.waiting.get_mut(&sequence) else { return };
+        let previous = sequence.wrapping_sub(1);
+        self.done = Some(previous);
+        // One of our contenders may still hold the lock although its node was deleted. Make the
+        // waiter wait for that holder in memory, instead of listing the directory again and again.
+        if matches!(waiter.before, Before::Unknown | Before::Theirs(_)) {
+            waiter.before = Before::Ours(previous);
+        }
+    }
+
+    /// Records that the node ahead of `theirs`, the predecessor of `sequence`, was deleted. If all
+    /// earlier contenders have finished, `theirs` is now first. This saves a listing per handover
+    /// when processes take turns.
+    pub(crate) fn moves_up(&mut self, sequence: i32, theirs: Theirs) {
+        let before = match theirs.ahead {
+            Ahead::Next { last, .. } if last <= self.done => {
+                Before::Theirs(Theirs { ahead: Ahead::Nobody, ..theirs })
+            }
+            Ahead::Nobody => Before::Theirs(theirs),
+            Ahead::Next { .. } | Ahead::Unknown => Before::Unknown,
+        };
+        self.set_before(sequence, before);
+    }
+
+    /// Returns the predecessor of `sequence`, or `None` if that contender is not waiting.
+    pub(crate) fn before(&self, sequence: i32) -> Option<&Before> {
+        self.waiting.get(&sequence).map(|waiter| &waiter.before)
+    }
+
+    pub(crate) fn set_before(&mut self, sequence: i32, before: Before) {
+        if let Some(waiter) = self.waiting.get_mut(&sequence) {
+            waiter.before = before;
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = &W> {
+        self.waiting.values().map(|waiter| &waiter.who)
+    }
+
+    /// Makes all waiters check their status again.
+    pub(crate) fn notify(&mut self) {
+        self.waiting.values_mut().for_each(|waiter| waiter.who.notify());
+    }
+
+    /// Returns whether one of our contenders holds the lock or is being granted it.
+    pub(crate) fn is_held(&self) -> bool {
+        self.holder.is_some()
+    }
+
+    /// Returns whether we have seen no other client in the directory.
+    pub(crate) fn is_only_ours(&self) -> bool {
+        !self.has_others && !self.has_foreign
+    }
+
+    /// Returns the number of the first listing that starts after this call.
+    pub(crate) fn next_listing(&self) -> u64 {
+        self.listings().started + 1
+    }
+
+    /// Returns whether listing `number`, or a later one, has finished. With `synced`, only listings
+    /// that followed a `sync` count.
+    pub(crate) fn is_listed(&self, number: u64, synced: bool) -> bool {
+        let listings = self.listings();
+        number <= if synced { listings.finished_synced } else { listings.finished }
+    }
+
+    /// Records that a listing is about to be requested, and returns its number.
+    pub(crate) fn start_listing(&mut self) -> u64 {
+        let listings = self.listings.get_or_insert_default();
+        listings.started += 1;
+        listings.started
+    }
+
+    /// Updates each waiter's predecessor from the result of listing `number`. Returns whether the
+    /// listing shows other sessions' contenders.
+    pub(crate) fn finish_listing(&mut self, number: u64, synced: bool, children: &[String]) -> bool {
+        let listings = self.listings.get_or_insert_default();
+        listings.finished = number;
+        if synced {
+            listings.finished_synced = number;
+        }
+        self.has_foreign |= position::has_foreign(children);
+        let names = position::in_order(children);
+        let mut listed = 0;
+        let mut found: Vec<(i32, Before)> = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            let Some(sequence) = names::sequence(name) else { continue };
+            let is_waiting = self.waiting.get(&sequence).is_some_and(|waiter| waiter.who.is_named(name));
+            listed += usize::from(is_waiting || self.holder == Some(sequence));
+            if !is_waiting {
+                continue;
+            }
+            let ahead = |distance: usize| names.get(index.checked_sub(distance)?).copied();
+            let before = match ahead(1) {
+                None => {
+                    self.done = Some(sequence.wrapping_sub(1));
+                    Before::Ours(sequence.wrapping_sub(1))
+                }
+                Some(name) => {
+                    let theirs = || {
+                        let last = ahead(3).and_then(names::sequence);
+                        let ahead =
+                            ahead(2).map_or(Ahead::Nobody, |name| Ahead::Next { name: name.into(), last });
+                        Before::Theirs(Theirs { name: name.into(), ahead })
+                    };
+                    names::sequence(name)
+                        .and_then(|previous| self.ours(previous))
+                        .map_or_else(theirs, Before::Ours)
+                }
+            };
+            found.push((sequence, before));
+        }
+        let has_others = listed < names.len();
+        self.has_others |= has_others;
+        let mut found = found.into_iter().peekable();
+        for (sequence, waiter) in &mut self.waiting {
+            while found.next_if(|(earlier, _)| earlier < sequence).is_some() {}
+            let before = match found.next_if(|(same, _)| same == sequence) {
+                Some((_, before)) => before,
+                // The waiter entered after this listing was requested, so its absence means
+                // nothing.
+                None if waiter.since >= number => continue,
+                None => Before::Missing,
+            };
+            waiter.set_before(before);
+        }
+        has_others
+    }
+
+    #[cfg(test)]
+    pub(crate) fn heard(&mut self, sequence: i32, hear: impl FnOnce(&mut W)) {
+        if let Some(waiter) = self.waiting.get_mut(&sequence) {
+            hear(&mut waiter.who);
+        }
+    }
+
+    /// Resets the listing counters. No listing may be in flight.
+    #[cfg(test)]
+    pub(crate) fn forget_listings(&mut self) {
+        self.listings = None;
+        self.waiting.values_mut().for_each(|waiter| waiter.since = 0);
+    }
+
+    fn insert(&mut self, sequence: i32, before: Before, who: W) {
+        self.waiting.insert(sequence, Box::new(Waiter { who, before, since: self.listings().started }));
+    }
+
+    fn listings(&self) -> Listings {
+        self.listings.as_deref().copied().unwrap_or_default()
+    }
+
+    fn take(&mut self, sequence: i32) -> Option<Box<Waiter<W>>> {
+        let waiter = self.waiting.remove(&sequence);
+        if self.waiting.is_empty() {
+            // Replace the map to free its memory, which an emptied `BTreeMap` keeps.
+            self.waiting = BTreeMap::new();
+        }
+        waiter
+    }
+
+    fn finish_up_to(&mut self, up_to: i32) {
+        self.done = Some(self.done.map_or(up_to, |done| done.max(up_to)));
+    }
+
+    /// Gives the waiter behind `sequence`, if we have one, a new predecessor.
+    fn relink(&mut self, sequence: i32, before: Before) {
+        let behind =
+            self.waiting.range_mut(sequence..).find(|(_, waiter)| waiter.before == Before::Ours(sequence));
+        if let Some((_, waiter)) = behind {
+            waiter.set_before(before);
+        }
+    }
+
+    /// Returns the number that the successor of `sequence` waits for in memory, or `None` if
+    /// `sequence` is another session's unfinished contender.
+    fn ours(&self, sequence: i32) -> Option<i32> {
+        if let Some(done) = self.done.filter(|done| is_in_order(sequence) && sequence <= *done) {
+            return Some(done);
+        }
+        (self.holder == Some(sequence) || self.waiting.contains_key(&sequence)).then_some(sequence)
+    }
+}
+
+impl<W: Waits> Waiter<W> {
+    fn set_before(&mut self, before: Before) {
+        if self.before != before {
+            self.before = before;
+            self.who.notify();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Named(String);
+
+    impl Waits for Named {
+        fn is_named(&self, name: &str) -> bool {
+            self.0 == name
+        }
+
+        fn notify(&mut self) {}
+    }
+
+    /// A waiter that wrongly takes its predecessor to be first would hold the lock alongside
+    /// another holder.
+    #[test]
+    fn only_who_saw_nobody_else_takes_its_predecessor_for_the_first() {
+        let name = |sequence| format!("_c_0f0e0d0c-0b0a-0908-0706-05040302010{sequence}-lock-{sequence:010}");
+        for others in 1..5 {
+            let mut order = Order::default();
+            order.enter(others, false, Named(name(others)));
+            let number = order.start_listing();
+            order.finish_listing(number, false, &(0..=others).map(name).collect::<Vec<_>>());
+            let Some(Before::Theirs(theirs)) = order.before(others).cloned() else { panic!("{others}") };
+            assert_eq!(*theirs.name, name(others - 1));
+            assert_eq!(theirs.is_first(), others == 1);
+            assert_eq!(theirs.ahead().map(ToString::to_string), (others > 1).then(|| name(others - 2)));
+            order.moves_up(others, theirs);
+            match order.before(others) {
+                Some(Before::Theirs(theirs)) => assert!(others <= 2 && theirs.is_first(), "of {others}"),
+                before => assert!(others > 2 && before == Some(&Before::Unknown), "of {others}"),
+            }
+        }
+    }
+
+    /// Our holder's node was deleted, so another session's contender acquired the lock in the
+    /// meantime.
+    #[test]
+    fn who_is_first_on_the_server_waits_for_one_of_ours_that_still_holds() {
+        let name = |sequence| format!("_c_0f0e0d0c-0b0a-0908-0706-05040302010{sequence}-lock-{sequence:010}");
+        let mut order = Order::default();
+        order.enter(3, true, Named(name(3)));
+        assert_eq!(order.next().map(|(sequence, _)| sequence), Some(3));
+        order.enter(5, false, Named(name(5)));
+        let number = order.start_listing();
+        order.finish_listing(number, false, &[name(4), name(5)]);
+        assert!(matches!(order.before(5), Some(Before::Theirs(theirs)) if theirs.is_first()));
+        order.mark_first(5);
+        assert!(order.next().is_none());
+        assert_eq!(
+            order.before(5),
+            Some(&Before::Ours(4)),
+            "it would look for the other one again and again"
+        );
+        order.leave(3, false);
+        assert_eq!(order.next().map(|(sequence, _)| sequence), Some(5));
+    }
+
+    /// The waiter's node is first on the server, so it would block every process if it were not
+    /// granted the lock.
+    #[test]
+    fn who_was_listed_behind_one_that_is_over_is_next_after_a_holder_whose_node_was_deleted() {
+        let name = |sequence| format!("_c_0f0e0d0c-0b0a-0908-0706-05040302010{sequence}-lock-{sequence:010}");
+        let mut order = Order::default();
+        order.enter(3, true, Named(name(3)));
+        assert_eq!(order.next().map(|(sequence, _)| sequence), Some(3));
+        order.enter(4, false, Named(name(4)));
+        order.leave(3, true);
+        assert_eq!(order.next().map(|(sequence, _)| sequence), Some(4));
+        // Number 5 belonged to another session. The delete of number 3 is still in flight.
+        order.enter(6, false, Named(name(6)));
+        let number = order.start_listing();
+        order.finish_listing(number, false, &[name(3), name(6)]);
+        assert!(order.next().is_none(), "4 still holds");
+        order.leave(4, true);
+        assert_eq!(order.next().map(|(sequence, _)| sequence), Some(6));
+    }
+
+    /// A successor in another process also sees that the node is gone, and takes the lock.
+    #[test]
+    fn who_is_listed_as_gone_is_not_served_before_it_is_found_again() {
+        let name = |sequence| format!("_c_0f0e0d0c-0b0a-0908-0706-05040302010{sequence}-lock-{sequence:010}");
+        let mut order = Order::default();
+        order.enter(1, true, Named(name(1)));
+        order.enter(2, false, Named(name(2)));
+        assert_eq!(order.next().map(|(sequence, _)| sequence), Some(1));
+        for (names, next) in [(vec![name(1), name(3)], None), (vec![name(2), name(3)], Some(2))] {
+            let number = order.start_listing();
+            order.finish_listing(number, true, &names);
+            order.leave(1, true);
+            assert_eq!(order.next().map(|(sequence, _)| sequence), next);
+        }
+    }
+}

@@ -1,0 +1,560 @@
+//! Hands a fair lock from one of our contenders to the next.
+
+use std::{
+    fmt,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU8, Ordering},
+    },
+};
+
+use super::order::{Before, Order, Theirs, Waits};
+use crate::store::zookeeper::{
+    call::{notifier::Notifier, reply::unless_it_panics},
+    nodes::node::Node,
+};
+
+/// This session's contenders in one directory, ordered by sequence number, so that the lock can be
+/// handed over in memory.
+///
+/// The server assigns consecutive sequence numbers in a directory. No contender can appear between
+/// two consecutive numbers, or ahead of one that has been first. So when our holder releases the
+/// lock and the next number is also ours, we grant the lock at once and delete the old node
+/// afterwards. A contender behind another session's node watches that node on the server. The order
+/// among all processes is still the order of the nodes.
+///
+/// Every grant first checks the session's lease (`Session::grant`). While the lease is valid, the
+/// server has all our nodes, so no other process can have acquired the lock in between.
+pub(crate) struct FairQueue<C: Candidate> {
+    /// The transaction that created the directory, if known.
+    made_in: Option<i64>,
+    state: Mutex<State<C>>,
+}
+
+struct State<C: Candidate> {
+    order: Order<Entrant<C>>,
+    /// A thread is running `advance`. Other threads leave any new grants to that thread.
+    is_advancing: bool,
+    /// Our last listing showed contenders of other sessions.
+    has_others: bool,
+    /// Serializes listings. It is created on first use, because most queues have one contender and
+    /// never list.
+    turn: Option<Arc<tokio::sync::Mutex<()>>>,
+}
+
+/// A waiting contender.
+struct Entrant<C: Candidate> {
+    candidate: C,
+    signal: Arc<Signal<C>>,
+}
+
+/// A contender that can be granted the lock.
+pub(crate) trait Candidate: Sized {
+    /// The type that listens on the contender's notifier while it has no task.
+    type Call;
+
+    fn node(&self) -> &Arc<Node>;
+
+    /// Grants the lock to this contender. Returns the contender if its session's lease is not valid
+    /// now.
+    fn grant(self) -> Result<(), Self>;
+}
+
+impl<C: Candidate> Waits for Entrant<C> {
+    fn is_named(&self, name: &str) -> bool {
+        self.candidate.node().is_named(name)
+    }
+
+    fn notify(&mut self) {
+        self.signal.notifier.notify();
+    }
+}
+
+/// Notifies a waiter of changes, and records how its wait ended.
+struct Signal<C: Candidate> {
+    notifier: Arc<Notifier<C::Call>>,
+    state: AtomicU8,
+}
+
+const WAITS: u8 = 0;
+const GRANTED: u8 = 1;
+const GONE: u8 = 2;
+/// The contender's handle was dropped during a grant. This state is set with the queue's mutex
+/// held.
+const LEFT: u8 = 3;
+
+impl<C: Candidate> Signal<C> {
+    fn new() -> Self {
+        Self { notifier: Arc::default(), state: AtomicU8::new(WAITS) }
+    }
+
+    fn mark_granted(&self) {
+        self.state.store(GRANTED, Ordering::Release);
+        self.notifier.finish();
+    }
+
+    fn mark_gone(&self) {
+        self.state.store(GONE, Ordering::Release);
+        self.notifier.notify();
+    }
+
+    fn state(&self) -> u8 {
+        self.state.load(Ordering::Acquire)
+    }
+}
+
+impl<C: Candidate> FairQueue<C> {
+    /// Creates an empty queue for the directory that transaction `made_in` created.
+    pub(crate) fn of(made_in: Option<i64>) -> Self {
+        let state = State { order: Order::default(), is_advancing: false, has_others: false, turn: None };
+        Self { made_in, state: Mutex::new(state) }
+    }
+
+    /// Returns the transaction that created the directory, if known.
+    pub(crate) fn made_in(&self) -> Option<i64> {
+        self.made_in
+    }
+
+    /// Reserves `sequence` in this queue. Returns `false` unless it is higher than all earlier
+    /// numbers, in which case the reply was late or the directory was recreated.
+    pub(crate) fn takes(&self, sequence: i32) -> bool {
+        self.state().order.takes(sequence)
+    }
+
+    /// Adds the contender with number `sequence`. `is_first` means that the directory had no other
+    /// children when its node was created.
+    pub(crate) fn enter(self: &Arc<Self>, sequence: i32, is_first: bool, candidate: C) -> QueueHandle<C> {
+        let signal = Arc::new(Signal::new());
+        let entrant = Entrant { candidate, signal: signal.clone() };
+        if is_first {
+            self.state().has_others = false;
+        }
+        self.change(|order| order.enter(sequence, is_first, entrant));
+        QueueHandle { queue: self.clone(), sequence, signal }
+    }
+
+    /// Releases the lock held by `sequence`. `passes` means that the holder's node still exists as
+    /// far as we know, so the lock may be handed over in memory.
+    pub(crate) fn leave(self: &Arc<Self>, sequence: i32, passes: bool) {
+        self.change(|order| order.leave(sequence, passes));
+    }
+
+    /// Returns whether we have seen no other client in the directory.
+    pub(crate) fn is_ours(&self) -> bool {
+        self.state().order.is_only_ours()
+    }
+
+    /// Returns whether another session may be waiting for one of our deletes. That is so if our
+    /// last listing showed other sessions, and none of our contenders holds the lock.
+    pub(crate) fn may_be_awaited(&self) -> bool {
+        let state = self.state();
+        state.has_others && !state.order.is_held()
+    }
+
+    /// Grants the lock to the contender whose turn it is. This loops instead of recursing, because
+    /// a grant to a cancelled call is released again from inside `grant`.
+    fn advance(self: &Arc<Self>) {
+        let mut state = self.state();
+        if state.is_advancing {
+            return;
+        }
+        state.is_advancing = true;
+        while let Some((sequence, Entrant { candidate, signal })) = state.order.next() {
+            let node = candidate.node().clone();
+            drop(state);
+            let granted =
+                if node.is_gone() { Err(candidate) } else { unless_it_panics(|| candidate.grant()) };
+            if granted.is_ok() {
+                signal.mark_granted();
+            }
+            state = self.state();
+            match granted {
+                Ok(()) => {}
+                Err(candidate) if node.is_gone() => {
+                    state.order.leave(sequence, false);
+                    signal.mark_gone();
+                    state = self.drop_unlocked(state, candidate);
+                }
+                // The waiter withdrew during the failed grant, so no task would retry it. Remove
+                // the contender.
+                Err(candidate) if signal.state() == LEFT => {
+                    state.order.leave(sequence, true);
+                    state = self.drop_unlocked(state, candidate);
+                }
+                Err(candidate) => state.order.put_back(sequence, Entrant { candidate, signal }),
+            }
+        }
+        state.is_advancing = false;
+    }
+
+    /// Drops `dropped` with the mutex released, because its `Drop` locks this queue again.
+    fn drop_unlocked<'a>(&'a self, state: MutexGuard<'a, State<C>>, dropped: C) -> MutexGuard<'a, State<C>> {
+        drop(state);
+        drop(dropped);
+        self.state()
+    }
+
+    /// Applies `change` to the order, then grants the lock if a contender's turn has come.
+    fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut Order<Entrant<C>>) -> T) -> T {
+        let changed = change(&mut self.state().order);
+        self.advance();
+        changed
+    }
+
+    /// Makes all waiters check their status again.
+    pub(crate) fn notify(&self) {
+        self.state().order.notify();
+    }
+
+    /// Returns the mutex that a contender holds while it lists the directory for the whole queue.
+    pub(crate) fn turn(&self) -> Arc<tokio::sync::Mutex<()>> {
+        self.state().turn.get_or_insert_default().clone()
+    }
+
+    /// Returns the number of the first listing that starts after this call.
+    pub(crate) fn next_listing(&self) -> u64 {
+        self.state().order.next_listing()
+    }
+
+    /// Returns whether listing `number`, or a later one, has finished.
+    pub(crate) fn is_listed(&self, number: u64, synced: bool) -> bool {
+        self.state().order.is_listed(number, synced)
+    }
+
+    /// Records that a listing is about to be requested, and returns its number.
+    pub(crate) fn start_listing(&self) -> u64 {
+        self.state().order.start_listing()
+    }
+
+    /// Applies the result of listing `number` to all waiters.
+    pub(crate) fn finish_listing(self: &Arc<Self>, number: u64, synced: bool, children: &[String]) {
+        let has_others = self.change(|order| order.finish_listing(number, synced, children));
+        self.state().has_others = has_others;
+    }
+
+    fn state(&self) -> MutexGuard<'_, State<C>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A contender's handle in its queue. Dropping it withdraws the contender, unless the lock was
+/// granted.
+pub(crate) struct QueueHandle<C: Candidate> {
+    queue: Arc<FairQueue<C>>,
+    sequence: i32,
+    signal: Arc<Signal<C>>,
+}
+
+/// The status of a contender in a fair queue.
+pub(crate) enum Status {
+    Granted,
+    /// The contender's node was deleted.
+    Gone,
+    Behind(Before),
+}
+
+impl<C: Candidate> QueueHandle<C> {
+    pub(crate) fn queue(&self) -> &Arc<FairQueue<C>> {
+        &self.queue
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        match self.signal.state() {
+            GRANTED => Status::Granted,
+            GONE => Status::Gone,
+            // A contender that is missing from the order is being granted the lock right now, and
+            // is notified when that finishes.
+            _ => Status::Behind(
+                self.queue
+                    .state()
+                    .order
+                    .before(self.sequence)
+                    .map_or_else(|| Before::Ours(self.sequence.wrapping_sub(1)), Before::clone),
+            ),
+        }
+    }
+
+    /// Waits until the status may have changed. Cancel-safe.
+    pub(crate) async fn changed(&self) {
+        self.signal.notifier.notified().await;
+    }
+
+    /// Returns the notifier that fires when the status may have changed, other than by a grant.
+    pub(crate) fn notifier(&self) -> Arc<Notifier<C::Call>> {
+        self.signal.notifier.clone()
+    }
+
+    /// Records that no contender is ahead of this one.
+    pub(crate) fn mark_first(&self) {
+        self.queue.change(|order| order.mark_first(self.sequence));
+    }
+
+    /// Records what is now known about this contender's predecessor.
+    pub(crate) fn set_before(&self, before: Before) {
+        self.queue.state().order.set_before(self.sequence, before);
+    }
+
+    /// Records that the node ahead of our predecessor, `theirs`, was deleted.
+    pub(crate) fn moves_up(&self, theirs: Theirs) {
+        self.queue.state().order.moves_up(self.sequence, theirs);
+    }
+
+    /// Withdraws the contender because its node was deleted. Returns `false` if the lock had
+    /// already been granted to it.
+    pub(crate) async fn on_node_deleted(&self) -> bool {
+        loop {
+            if self.queue.change(|order| order.withdraw(self.sequence, true)).is_some() {
+                return true;
+            }
+            match self.status() {
+                Status::Granted => return false,
+                Status::Gone => return true,
+                // Another thread is granting the lock to this contender. Wait to see whether that
+                // succeeds.
+                Status::Behind(_) => self.changed().await,
+            }
+        }
+    }
+}
+
+impl<C: Candidate> Drop for QueueHandle<C> {
+    fn drop(&mut self) {
+        if self.signal.state() == GRANTED {
+            return;
+        }
+        let withdrawn = self.queue.change(|order| {
+            let withdrawn = order.withdraw(self.sequence, false);
+            if withdrawn.is_none() && self.signal.state() == WAITS {
+                // Another thread is granting the lock to this contender. Tell it not to requeue the
+                // contender if the grant fails.
+                self.signal.state.store(LEFT, Ordering::Release);
+            }
+            withdrawn
+        });
+        drop(withdrawn);
+    }
+}
+
+impl<C: Candidate> fmt::Debug for FairQueue<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Line").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        collections::BTreeMap,
+        task::{Context, Poll, Waker},
+    };
+
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::store::zookeeper::{batch::write::Created, nodes::names::Name};
+
+    type Shared = Arc<Mutex<World>>;
+
+    /// The simulated environment of a queue.
+    #[derive(Default)]
+    struct World {
+        /// The session's lease is not valid, so grants fail.
+        is_invalid: bool,
+        /// The contenders that were granted the lock, in order.
+        granted: Vec<i32>,
+        /// The contenders whose nodes were deleted without a grant.
+        taken_away: Vec<i32>,
+        handles: BTreeMap<i32, QueueHandle<Fake>>,
+        /// A contender that withdraws while it is being granted the lock.
+        leaves: Option<i32>,
+        /// A contender whose waker panics.
+        panics: Option<i32>,
+    }
+
+    /// A contender that needs no server.
+    struct Fake {
+        sequence: i32,
+        node: Arc<Node>,
+        world: Shared,
+    }
+
+    impl Candidate for Fake {
+        type Call = ();
+
+        fn node(&self) -> &Arc<Node> {
+            &self.node
+        }
+
+        fn grant(self) -> Result<(), Self> {
+            let leaving = {
+                let mut world = self.world.lock().unwrap();
+                world.leaves.take().and_then(|leaves| world.handles.remove(&leaves))
+            };
+            drop(leaving);
+            let mut world = self.world.lock().unwrap();
+            if world.is_invalid {
+                drop(world);
+                return Err(self);
+            }
+            world.granted.push(self.sequence);
+            let panics = world.panics == Some(self.sequence);
+            drop(world);
+            assert!(!panics, "a waker that panics");
+            Ok(())
+        }
+    }
+
+    impl Drop for Fake {
+        fn drop(&mut self) {
+            let mut world = self.world.lock().unwrap();
+            if world.granted.last() != Some(&self.sequence) {
+                world.taken_away.push(self.sequence);
+            }
+        }
+    }
+
+    fn node(sequence: i32) -> Arc<Node> {
+        let name = Name { uuid: Uuid::nil(), sequence };
+        Node::contender("/a".into(), name, Created { czxid: sequence.into(), slot: 0, version: 0 })
+    }
+
+    fn name(sequence: i32) -> String {
+        Name { uuid: Uuid::nil(), sequence }.to_string()
+    }
+
+    /// Adds one contender for each sequence number. The first one finds the directory empty.
+    fn entered(queue: &Arc<FairQueue<Fake>>, sequences: std::ops::Range<i32>) -> Shared {
+        let world = Shared::default();
+        for sequence in sequences.clone() {
+            let fake = Fake { sequence, node: node(sequence), world: world.clone() };
+            let handle = queue.enter(sequence, sequence == sequences.start, fake);
+            world.lock().unwrap().handles.insert(sequence, handle);
+        }
+        world
+    }
+
+    fn handle(world: &Shared, sequence: i32) -> QueueHandle<Fake> {
+        world.lock().unwrap().handles.remove(&sequence).unwrap()
+    }
+
+    fn is_ready<T>(future: impl Future<Output = T>) -> Poll<T> {
+        std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn the_lock_goes_from_one_to_the_next() {
+        let queue = Arc::new(FairQueue::of(None));
+        let world = entered(&queue, 4..7);
+        for sequence in 4..7 {
+            assert_eq!(world.lock().unwrap().granted.last(), Some(&sequence));
+            assert!(matches!(handle(&world, sequence).status(), Status::Granted));
+            queue.leave(sequence, true);
+        }
+        assert_eq!(world.lock().unwrap().granted, [4, 5, 6]);
+    }
+
+    /// A releasing holder must know whether other sessions may be waiting for its delete.
+    #[test]
+    fn others_may_wait_from_a_look_that_shows_them_until_somebody_finds_it_empty() {
+        let queue = Arc::new(FairQueue::of(None));
+        let world = entered(&queue, 4..6);
+        let ours = name(4);
+        let look = |children: &[String]| {
+            queue.finish_listing(queue.start_listing(), false, children);
+        };
+        look(&[ours.clone(), name(5), format!("_c_{}-lock-0000000007", Uuid::max())]);
+        assert!(!queue.may_be_awaited(), "one of ours has the lock");
+        queue.leave(4, true);
+        assert!(!queue.may_be_awaited(), "it was passed on to the next of ours");
+        queue.leave(5, true);
+        assert!(queue.may_be_awaited());
+        look(&[]);
+        assert!(!queue.may_be_awaited());
+        look(&[ours]);
+        assert!(queue.may_be_awaited());
+        let fake = Fake { sequence: 6, node: node(6), world: world.clone() };
+        drop(queue.enter(6, true, fake));
+        queue.leave(6, true);
+        assert!(!queue.may_be_awaited());
+    }
+
+    #[test]
+    fn a_panic_in_a_grant_does_not_stop_the_line() {
+        let queue = Arc::new(FairQueue::of(None));
+        let world = entered(&queue, 4..7);
+        world.lock().unwrap().panics = Some(5);
+        queue.leave(4, true);
+        queue.leave(5, true);
+        assert_eq!(world.lock().unwrap().granted, [4, 5, 6]);
+    }
+
+    #[test]
+    fn who_leaves_while_it_is_granted_in_vain_is_taken_away_and_blocks_nobody() {
+        let queue = Arc::new(FairQueue::of(None));
+        let world = entered(&queue, 4..7);
+        world.lock().unwrap().is_invalid = true;
+        world.lock().unwrap().leaves = Some(5);
+        queue.leave(4, true);
+        assert_eq!(world.lock().unwrap().taken_away, [5]);
+        // The next contender's turn has come, but it must wait for the lease.
+        let next = handle(&world, 6);
+        assert!(matches!(next.status(), Status::Behind(Before::Unconfirmed)));
+        assert!(is_ready(next.changed()).is_ready());
+        world.lock().unwrap().is_invalid = false;
+        next.mark_first();
+        assert!(matches!(next.status(), Status::Behind(Before::Unconfirmed)), "it has not looked again");
+        next.set_before(Before::Unknown);
+        next.mark_first();
+        assert_eq!(world.lock().unwrap().granted, [4, 6]);
+    }
+
+    #[test]
+    fn who_is_seen_to_be_gone_while_it_is_granted_hears_what_came_of_it() {
+        let queue = Arc::new(FairQueue::<Fake>::of(None));
+        let world = entered(&queue, 4..6);
+        let second = handle(&world, 5);
+        // Simulate another thread that is in the middle of granting the lock to contender 5.
+        queue.state().order.leave(4, true);
+        let (_, taken) = queue.state().order.next().unwrap();
+        let mut gone = std::pin::pin!(second.on_node_deleted());
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(gone.as_mut().poll(&mut context).is_pending());
+        taken.signal.mark_granted();
+        assert_eq!(gone.as_mut().poll(&mut context), Poll::Ready(false));
+    }
+
+    #[test]
+    fn nothing_is_passed_on_by_whose_node_is_gone() {
+        let queue = Arc::new(FairQueue::of(None));
+        let world = entered(&queue, 4..8);
+        let second = handle(&world, 5);
+        // When a waiter's node is deleted, its successor must list the directory, even after the
+        // holder releases.
+        assert_eq!(is_ready(second.on_node_deleted()), Poll::Ready(true));
+        queue.leave(4, true);
+        let third = handle(&world, 6);
+        assert!(matches!(third.status(), Status::Behind(Before::Unknown)));
+        third.mark_first();
+        // The same applies when a holder's node is deleted.
+        queue.leave(6, false);
+        let fourth = handle(&world, 7);
+        assert!(matches!(fourth.status(), Status::Behind(Before::Unknown)));
+        assert!(is_ready(fourth.changed()).is_ready());
+        fourth.mark_first();
+        assert_eq!(world.lock().unwrap().granted, [4, 6, 7]);
+    }
+
+    /// A repeated sequence number may come from a directory that was recreated without our
+    /// noticing.
+    #[test]
+    fn a_sequence_that_was_there_before_is_not_taken() {
+        let queue = Arc::new(FairQueue::of(None));
+        let _world = entered(&queue, 4..8);
+        queue.leave(4, true);
+        for (sequence, is_taken) in
+            [(0, false), (4, false), (5, false), (7, false), (8, true), (8, false), (9, true)]
+        {
+            assert_eq!(queue.takes(sequence), is_taken, "{sequence}");
+        }
+    }
+}

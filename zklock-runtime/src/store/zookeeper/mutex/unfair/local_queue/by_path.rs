@@ -1,0 +1,97 @@
+//! Finds the local queue of a path, and keeps its time slice between uses.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
+
+use tokio::sync::Notify;
+
+use super::{Limit, LocalQueue, State, TimeSlice};
+use crate::background::clock::Tick;
+
+/// The local queues of a session, by path. Each queue lives as long as a waiter, a holder or a
+/// request refers to it.
+pub(crate) struct LocalQueues {
+    pub(super) limit: Limit,
+    all: Mutex<HashMap<Arc<str>, Weak<LocalQueue>>>,
+    /// The time slices of dropped queues, with the time of the drop. A call that returns at once
+    /// continues the old slice.
+    left: Mutex<HashMap<Arc<str>, (TimeSlice, Tick)>>,
+}
+
+/// The number of saved time slices at which outdated ones are removed.
+const LEFT: usize = 256;
+
+impl LocalQueues {
+    pub(crate) fn new(limit: Limit) -> Arc<Self> {
+        Arc::new(Self { limit, all: Mutex::default(), left: Mutex::default() })
+    }
+
+    pub(crate) fn queue(self: &Arc<Self>, path: &Arc<str>) -> Arc<LocalQueue> {
+        let mut all = self.lock();
+        if let Some(queue) = all.get(path).and_then(Weak::upgrade) {
+            return queue;
+        }
+        let queue = Arc::new(LocalQueue {
+            path: path.clone(),
+            queues: self.clone(),
+            state: Mutex::new(State { slice: self.take_slice(path), ..State::default() }),
+            settled: Notify::new(),
+        });
+        all.insert(path.clone(), Arc::downgrade(&queue));
+        queue
+    }
+
+    fn take_slice(&self, path: &str) -> TimeSlice {
+        let left = self.left.lock().unwrap_or_else(PoisonError::into_inner).remove(path);
+        left.filter(|(_, at)| self.is_recent(*at)).map_or_else(TimeSlice::default, |(slice, _)| slice)
+    }
+
+    fn save_slice(&self, path: &Arc<str>, slice: TimeSlice) {
+        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        if left.len() >= LEFT {
+            left.retain(|_, (_, at)| self.is_recent(*at));
+        }
+        left.insert(path.clone(), (slice, Tick::now()));
+    }
+
+    /// Returns whether too little time has passed since `left` for other processes to notice the
+    /// free lock and request it.
+    fn is_recent(&self, left: Tick) -> bool {
+        left.elapsed() < self.limit.longest / 4
+    }
+
+    /// Makes all waiters check their status again.
+    pub(crate) fn notify(&self) {
+        let all: Vec<_> = self.lock().values().filter_map(Weak::upgrade).collect();
+        for queue in all {
+            queue.state().waiting.values().for_each(|waiter| waiter.signal.notifier.notify());
+        }
+    }
+
+    /// Returns the number of queues.
+    #[cfg(test)]
+    pub(crate) fn count(&self) -> usize {
+        self.lock().len()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Weak<LocalQueue>>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for LocalQueue {
+    fn drop(&mut self) {
+        let slice = self.state.get_mut().unwrap_or_else(PoisonError::into_inner).slice;
+        if slice.grants > 0 {
+            self.queues.save_slice(&self.path, slice);
+        }
+        let mut all = self.queues.lock();
+        // Remove the map entry only if it is dead, because a new queue may already have replaced
+        // this one.
+        if all.get(&self.path).is_some_and(|queue| queue.strong_count() == 0) {
+            all.remove(&self.path);
+        }
+    }
+}

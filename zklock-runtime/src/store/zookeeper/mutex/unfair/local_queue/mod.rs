@@ -1,0 +1,448 @@
+//! Queues the calls of one session that want the same unfair lock.
+//!
+//! A [`LocalQueue`] hands the node from one call to the next in memory. [`LocalQueues`] holds the
+//! queue of each path.
+
+mod by_path;
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicI64, Ordering},
+    },
+};
+
+use tokio::sync::Notify;
+
+pub(crate) use self::by_path::LocalQueues;
+use super::time_slice::{Limit, TimeSlice};
+use crate::{
+    background::clock::Tick,
+    hold::Done,
+    store::zookeeper::{
+        call::{Call, claim::Claim, notifier::Notifier, reply::unless_it_panics},
+        nodes::{node::Node, own::OwnNode},
+    },
+};
+
+/// The calls of this session that want the unfair lock on one path, in arrival order.
+///
+/// Only the first waiter asks the server for the node, so each process has one contender. The node
+/// goes to the call that is first when the reply arrives. On release, the next waiter gets the same
+/// node at once, on the releasing thread, and only the token's handover count increases. No other
+/// process can have held the lock in between, because the node existed throughout. `Session::grant`
+/// checks that under the mutex that also guards revocation.
+///
+/// A [`TimeSlice`] limits how long one process keeps the node.
+pub(crate) struct LocalQueue {
+    path: Arc<str>,
+    queues: Arc<LocalQueues>,
+    state: Mutex<State>,
+    /// Notified when none of our deletes is in flight any more.
+    settled: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The waiters by ticket. A call with no wait time has a negative ticket, so it is first once
+    /// its own node exists.
+    waiting: BTreeMap<i64, Waiter>,
+    /// A node that must be granted or deleted next, with the completion signal of its last holder's
+    /// release.
+    node: Option<(OwnNode, Option<Done>)>,
+    /// The node that one of our calls holds.
+    held: Option<Arc<Node>>,
+    /// A create request for the first waiter is in flight. It continues even if that waiter
+    /// withdraws.
+    is_asking: bool,
+    /// The number of our deletes in flight.
+    going: usize,
+    slice: TimeSlice,
+    /// A thread is running `advance`. Other threads leave any new node to that thread.
+    is_advancing: bool,
+}
+
+struct Waiter {
+    claim: Claim,
+    signal: Arc<Signal>,
+}
+
+/// Notifies a waiter of changes, and records how its wait ended.
+#[derive(Default)]
+struct Signal {
+    notifier: Arc<Notifier<Call>>,
+    is_granted: AtomicBool,
+    /// Set with the queue's mutex held, so that a failed grant does not requeue a waiter that has
+    /// withdrawn.
+    is_withdrawn: AtomicBool,
+}
+
+impl LocalQueue {
+    /// Adds a waiter at the end of the queue.
+    pub(crate) fn enter(self: &Arc<Self>, claim: Claim) -> LocalHandle {
+        let handle = self.handle(|ticket| ticket);
+        self.state().waiting.insert(handle.ticket, handle.waiter(claim));
+        handle
+    }
+
+    /// Adds a waiter at the end of the queue, and reports whether it should send the create request
+    /// now.
+    pub(crate) fn arrive(self: &Arc<Self>, claim: Claim) -> (LocalHandle, Arrived) {
+        let handle = self.handle(|ticket| ticket);
+        let mut state = self.state();
+        let is_first = state.waiting.is_empty() && state.is_open();
+        let gives_way = is_first && state.slice.is_used_up(self.queues.limit, Tick::now());
+        state.waiting.insert(handle.ticket, handle.waiter(claim));
+        state.is_asking |= is_first && !gives_way;
+        drop(state);
+        let arrived = match (is_first, gives_way) {
+            (false, _) => Arrived::Behind,
+            (true, true) => Arrived::Late,
+            (true, false) => Arrived::First(Asking(self.clone())),
+        };
+        (handle, arrived)
+    }
+
+    /// Returns a handle for a call with no wait time. The call joins the queue, at the front, only
+    /// once its own node has been created.
+    pub(crate) fn bypass(self: &Arc<Self>) -> LocalHandle {
+        self.handle(|ticket| -ticket)
+    }
+
+    fn handle(self: &Arc<Self>, ticket: impl FnOnce(i64) -> i64) -> LocalHandle {
+        static TICKETS: AtomicI64 = AtomicI64::new(1);
+        let ticket = ticket(TICKETS.fetch_add(1, Ordering::Relaxed));
+        LocalHandle { queue: self.clone(), ticket, signal: Arc::default() }
+    }
+
+    /// Accepts a newly created node and grants it to `first`, or to the first waiter if `first` is
+    /// `None`.
+    pub(crate) fn receive(self: &Arc<Self>, own: OwnNode, first: Option<Newcomer>) {
+        let session = own.session().clone();
+        let (left, held) = {
+            let mut state = self.state();
+            if let Some(Newcomer { ticket, waiter }) = first {
+                state.enter(ticket, waiter);
+            }
+            let (left, held) = (state.node.replace((own, None)), state.held.take());
+            // A new node at this path means that the held one was deleted. Mark it under the mutex,
+            // before its holder can hand it over.
+            if let Some(held) = &held {
+                held.mark_gone();
+            }
+            (left, held)
+        };
+        // A path has only one node, so another client must have deleted any node that we thought we
+        // had.
+        let replaced = left.as_ref().map(|(left, _)| left.node()).into_iter().chain(&held);
+        replaced.for_each(|node| session.on_node_deleted(node));
+        drop(left);
+        self.advance();
+    }
+
+    /// Takes back the node from a releasing holder. `own` is that same node, prepared for the next
+    /// holder.
+    pub(crate) fn leave(self: &Arc<Self>, own: OwnNode, done: Option<Done>) {
+        {
+            let mut state = self.state();
+            if state.held.as_ref().is_some_and(|held| Arc::ptr_eq(held, own.node())) {
+                state.held = None;
+                state.node = Some((own, done));
+            } else {
+                // A newer node has replaced this one, so it must not be handed over.
+                drop(state);
+                own.give_up(None, done);
+                return;
+            }
+        }
+        self.advance();
+    }
+
+    /// Grants the node to the first waiter, or deletes it. This loops instead of recursing, because
+    /// a grant to a cancelled call is released again from inside `grant`.
+    fn advance(self: &Arc<Self>) {
+        let mut state = self.state();
+        if state.is_advancing {
+            return;
+        }
+        state.is_advancing = true;
+        while let Some((own, done)) = state.node.take() {
+            let Some((ticket, Waiter { claim, signal })) = state.next(&own, self.queues.limit) else {
+                state = self.delete_node(state, own, done);
+                continue;
+            };
+            state.held = Some(own.node().clone());
+            state.slice.count(Tick::now());
+            drop(state);
+            let granted = unless_it_panics(|| claim.grant(own));
+            // The previous holder's release is complete, because the node now belongs to the next
+            // holder.
+            drop(done);
+            if granted.is_ok() {
+                signal.grant();
+            }
+            state = self.state();
+            match granted {
+                Ok(()) => {}
+                Err((claim, own)) => {
+                    // The lease is not valid or the node is gone. The waiter keeps its ticket, so
+                    // it is first for the next node.
+                    state.held = None;
+                    state.enter(ticket, Waiter { claim, signal });
+                    state = self.delete_node(state, own, None);
+                }
+            }
+        }
+        state.is_advancing = false;
+        state.wake_first();
+    }
+
+    /// Starts deleting a node, with the mutex released in between.
+    fn delete_node<'a>(
+        self: &'a Arc<Self>,
+        mut state: MutexGuard<'a, State>,
+        own: OwnNode,
+        done: Option<Done>,
+    ) -> MutexGuard<'a, State> {
+        state.going += 1;
+        drop(state);
+        own.give_up(Some(Going(self.clone())), done);
+        self.state()
+    }
+
+    /// Returns whether one of our deletes is in flight.
+    pub(crate) fn is_going(&self) -> bool {
+        self.state().going > 0
+    }
+
+    /// Waits until none of our deletes is in flight. Cancel-safe.
+    pub(crate) async fn settled(&self) {
+        loop {
+            let settled = self.settled.notified();
+            tokio::pin!(settled);
+            // Register before checking, so that a notification in between is not missed.
+            settled.as_mut().enable();
+            if self.state().going == 0 {
+                return;
+            }
+            settled.await;
+        }
+    }
+
+    /// Starts a new time slice, because other processes have had their chance at the lock.
+    pub(crate) fn reset_slice(&self) {
+        let mut state = self.state();
+        if state.held.is_none() && state.node.is_none() {
+            state.slice = TimeSlice::default();
+        }
+    }
+
+    /// Marks a create request for the first waiter as in flight, until the returned guard is
+    /// dropped.
+    pub(crate) fn ask(self: &Arc<Self>) -> Asking {
+        self.state().is_asking = true;
+        Asking(self.clone())
+    }
+
+    /// Returns the number of waiters.
+    #[cfg(test)]
+    pub(crate) fn waiting(&self) -> usize {
+        self.state().waiting.len()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Inserts a waiter, unless it has withdrawn in the meantime.
+    fn enter(&mut self, ticket: i64, waiter: Waiter) {
+        if !waiter.signal.is_withdrawn.load(Ordering::Acquire) {
+            self.waiting.insert(ticket, waiter);
+        }
+    }
+
+    /// Removes and returns the waiter that gets the node. Returns `None` if the node should be
+    /// deleted instead.
+    fn next(&mut self, own: &OwnNode, limit: Limit) -> Option<(i64, Waiter)> {
+        if own.node().is_gone() {
+            return None;
+        }
+        // A newly created node is always granted once, even if the time slice ran out while it was
+        // being created.
+        if own.handover() > 0 && self.slice.is_used_up(limit, Tick::now()) {
+            return None;
+        }
+        let first = self.waiting.pop_first();
+        if self.waiting.is_empty() {
+            // An emptied `BTreeMap` keeps a node for eleven entries, which would be most of the
+            // memory of a held lock.
+            self.waiting = BTreeMap::new();
+        }
+        first
+    }
+
+    /// Returns whether the first waiter should send a create request.
+    fn is_open(&self) -> bool {
+        self.held.is_none() && self.node.is_none() && !self.is_asking
+    }
+
+    /// Returns whether the first waiter is only waiting for the reply to a create request.
+    fn is_asked_for_first(&self) -> bool {
+        self.held.is_none() && self.node.is_none() && self.is_asking
+    }
+
+    fn wake_first(&self) {
+        if self.is_open()
+            && let Some((_, waiter)) = self.waiting.first_key_value()
+        {
+            waiter.signal.notifier.notify();
+        }
+    }
+}
+
+impl Signal {
+    fn grant(&self) {
+        self.is_granted.store(true, Ordering::Release);
+        self.notifier.finish();
+    }
+}
+
+/// What a new call found in the queue.
+pub(crate) enum Arrived {
+    /// The queue was idle, so this call sends the create request.
+    First(Asking),
+    /// The queue was idle, but the time slice is used up, so other processes go first.
+    Late,
+    Behind,
+}
+
+/// A guard for a create request that is in flight.
+pub(crate) struct Asking(Arc<LocalQueue>);
+
+impl Drop for Asking {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.is_asking = false;
+        state.wake_first();
+    }
+}
+
+/// A guard for a delete request that is in flight.
+pub(crate) struct Going(Arc<LocalQueue>);
+
+impl Drop for Going {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.going -= 1;
+        if state.going == 0 {
+            self.0.settled.notify_waiters();
+        }
+    }
+}
+
+impl fmt::Debug for Going {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Going")
+    }
+}
+
+/// A waiter's handle in the local queue. Dropping it withdraws the waiter, unless the lock was
+/// granted.
+pub(crate) struct LocalHandle {
+    queue: Arc<LocalQueue>,
+    ticket: i64,
+    signal: Arc<Signal>,
+}
+
+/// A waiter that joins the queue at the front, together with the node that was created for it.
+pub(crate) struct Newcomer {
+    ticket: i64,
+    waiter: Waiter,
+}
+
+/// The status of a waiter in the local queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Status {
+    Granted,
+    /// The waiter is behind other calls of this process.
+    Waits,
+    /// The waiter is first, and a create request is in flight for it.
+    HasAsked,
+    /// The waiter should send a create request. If `gives_way` is set, it must let other processes
+    /// go first.
+    Asks {
+        gives_way: bool,
+    },
+}
+
+impl LocalHandle {
+    /// Returns the waiter's status. `passes_by` is set for a call with no wait time that has not
+    /// joined the queue.
+    pub(crate) fn status(&self, passes_by: bool) -> Status {
+        if self.signal.is_granted.load(Ordering::Acquire) {
+            return Status::Granted;
+        }
+        let state = self.queue.state();
+        let is_first = state.waiting.first_key_value().is_some_and(|(first, _)| *first == self.ticket);
+        if passes_by || (is_first && state.is_open()) {
+            let gives_way = state.is_open() && state.slice.is_used_up(self.queue.queues.limit, Tick::now());
+            Status::Asks { gives_way }
+        } else if is_first && state.is_asked_for_first() {
+            Status::HasAsked
+        } else {
+            Status::Waits
+        }
+    }
+
+    /// Waits until the status may have changed. Cancel-safe.
+    pub(crate) async fn changed(&self) {
+        self.signal.notifier.notified().await;
+    }
+
+    /// Returns the notifier that fires when the status may have changed, other than by a grant.
+    pub(crate) fn notifier(&self) -> Arc<Notifier<Call>> {
+        self.signal.notifier.clone()
+    }
+
+    pub(crate) fn newcomer(&self, claim: Claim) -> Newcomer {
+        Newcomer { ticket: self.ticket, waiter: self.waiter(claim) }
+    }
+
+    fn waiter(&self, claim: Claim) -> Waiter {
+        Waiter { claim, signal: self.signal.clone() }
+    }
+}
+
+impl Drop for LocalHandle {
+    fn drop(&mut self) {
+        if self.signal.is_granted.load(Ordering::Acquire) {
+            return;
+        }
+        let withdrawn = {
+            let mut state = self.queue.state();
+            self.signal.is_withdrawn.store(true, Ordering::Release);
+            let withdrawn = state.waiting.remove(&self.ticket);
+            if withdrawn.is_some() {
+                state.wake_first();
+            }
+            withdrawn
+        };
+        drop(withdrawn);
+    }
+}
+
+impl fmt::Debug for LocalQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = self.state();
+        f.debug_struct("LocalQueue")
+            .field("path", &self.path)
+            .field("waiting", &state.waiting.len())
+            .field("is_held", &state.held.is_some())
+            .field("share", &state.slice)
+            .finish_non_exhaustive()
+    }
+}

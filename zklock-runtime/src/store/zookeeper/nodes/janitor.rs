@@ -1,0 +1,272 @@
+//! Deletes our nodes, and retries until they are gone.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::sync::oneshot;
+use tracing::{debug, error};
+use zookeeper_client as zk;
+
+use super::node::Node;
+use crate::{
+    hold::Done,
+    observe::tell,
+    store::{
+        Deletes,
+        zookeeper::{
+            backoff::Backoff,
+            batch::{
+                self,
+                write::{Failure, Step, Write, Written},
+            },
+            errors::{AttemptError, Kind, kind},
+            mutex::unfair::local_queue::Going,
+            session::Session,
+        },
+    },
+};
+
+/// Counts a session's deletes. Each delete is retried until the node is gone or the session has
+/// ended.
+#[derive(Debug, Default)]
+pub(crate) struct Janitor {
+    pending: AtomicUsize,
+    retries: AtomicU64,
+    refusals: AtomicU64,
+}
+
+impl Janitor {
+    pub(crate) fn deletes(&self) -> Deletes {
+        Deletes {
+            pending: self.pending.load(Ordering::Acquire),
+            retried: self.retries.load(Ordering::Relaxed),
+            refused: self.refusals.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// How to delete a node, which depends on the kind of lock.
+#[derive(Debug)]
+pub(crate) enum Removal {
+    /// A contender node, whose name no other client can reuse. If `directory` is set, it is deleted
+    /// too if it becomes empty. `made_in` is the transaction that created the directory.
+    /// `is_awaited` means that another session may be waiting for this delete.
+    Fair { directory: Option<Arc<str>>, made_in: Option<i64>, is_awaited: bool },
+    /// An unfair lock node, whose path the next holder reuses. Dropping `going` notifies the local
+    /// waiters that the delete has finished.
+    Unfair { going: Option<Going> },
+}
+
+/// Deletes a node of `session` in the background, retrying as needed. `done` is dropped when the
+/// node is gone. It is also dropped if the server refuses, because then only the end of the session
+/// may remove the node.
+pub(crate) fn take_away(session: &Arc<Session>, node: Arc<Node>, removal: Removal, done: Option<Done>) {
+    if node.is_gone() {
+        return session.release_weight(&node);
+    }
+    if done.is_none() {
+        tell(|| debug!(target: "zklock", node = &*node.path(), "deleting an abandoned lock node"));
+    }
+    session.janitor.pending.fetch_add(1, Ordering::AcqRel);
+    Job { session: session.clone(), node, removal, is_certain: true, done }.start();
+}
+
+/// The age from which we check that an unfair lock node is still ours before we delete it.
+///
+/// An operator may delete a held node by hand. Its holder would then delete the next holder's node,
+/// that holder would delete the following one, and so on. Two processes would hold the lock for as
+/// long as there are waiters.
+///
+/// For a node of this age the extra round trip costs little. A younger node is protected by its
+/// version, because a waiter gives its new node a different version from the last one it saw.
+pub(crate) const OLD: Duration = Duration::from_millis(20);
+
+struct Job {
+    session: Arc<Session>,
+    node: Arc<Node>,
+    removal: Removal,
+    /// `true` until a delete of this node has an unknown outcome or is refused. After that, the
+    /// path may belong to another holder.
+    is_certain: bool,
+    done: Option<Done>,
+}
+
+/// The outcome of one delete request.
+enum Outcome {
+    /// The node is gone, or its session has ended.
+    Done,
+    /// Retry immediately with a different request.
+    Otherwise,
+    Refused(zk::Error),
+    /// The server throttled the request.
+    NotDone,
+    Unknown,
+}
+
+impl Job {
+    /// Sends the first delete request. It usually succeeds, so a task is spawned only for retries
+    /// and for old unfair lock nodes.
+    fn start(mut self) {
+        if matches!(self.removal, Removal::Unfair { .. }) && self.node.age() >= OLD {
+            self.session.tasks.clone().spawn(self.see_through(Outcome::Otherwise));
+            return;
+        }
+        let (write, is_risky) = self.write();
+        let session = self.session.clone();
+        batch::write(&session, write, is_risky, move |answer| match self.judge(answer) {
+            Outcome::Done => {}
+            outcome => {
+                self.session.tasks.clone().spawn(self.see_through(outcome));
+            }
+        });
+    }
+
+    async fn see_through(mut self, mut outcome: Outcome) {
+        // Back off up to several seconds, because a refusal rarely goes away quickly.
+        let mut backoff =
+            Backoff::new(Duration::from_millis(20), self.session.timeout.min(Duration::from_secs(5)));
+        let mut complained = false;
+        loop {
+            match outcome {
+                Outcome::Done => return,
+                Outcome::Otherwise => {}
+                Outcome::Refused(reason) => {
+                    self.session.janitor.refusals.fetch_add(1, Ordering::Relaxed);
+                    if !complained {
+                        complained = true;
+                        tell(|| {
+                            error!(
+                                target: "zklock", node = &*self.node.path(), %reason,
+                                "a lock node cannot be deleted, so other processes cannot acquire the lock until \
+                                 the session ends; grant the DELETE permission on the parent node"
+                            );
+                        });
+                    }
+                    // An operator may now delete the node by hand, and the next holder's node may
+                    // have the same path.
+                    self.is_certain = false;
+                    // Stop blocking the caller of `release` and our local waiters, since the delete
+                    // may never succeed.
+                    self.done = None;
+                    if let Removal::Unfair { going } = &mut self.removal {
+                        *going = None;
+                    }
+                    self.pause(&mut backoff).await;
+                }
+                Outcome::NotDone => self.pause(&mut backoff).await,
+                Outcome::Unknown => {
+                    tell(
+                        || debug!(target: "zklock", node = &*self.node.path(), "the reply to a delete request was lost"),
+                    );
+                    self.pause(&mut backoff).await;
+                }
+            }
+            outcome = self.attempt().await;
+        }
+    }
+
+    async fn pause(&self, backoff: &mut Backoff) {
+        backoff.pause().await;
+        self.session.janitor.retries.fetch_add(1, Ordering::Relaxed);
+    }
+
+    async fn attempt(&mut self) -> Outcome {
+        let is_gone = self.node.is_gone()
+            || (matches!(self.removal, Removal::Unfair { .. }) && !self.is_ours().await.unwrap_or(false));
+        if is_gone {
+            return Outcome::Done;
+        }
+        let (write, is_risky) = self.write();
+        let (sender, answered) = oneshot::channel();
+        batch::write(&self.session, write, is_risky, move |answer| {
+            let _ = sender.send(answer);
+        });
+        // The sender is dropped without a reply only if the I/O thread has stopped.
+        answered.await.map_or(Outcome::Done, |answer| self.judge(answer))
+    }
+
+    /// Returns the next delete request, and whether that request is likely to fail.
+    fn write(&self) -> (Write, bool) {
+        let path = self.node.path();
+        match &self.removal {
+            Removal::Fair { directory: Some(directory), .. } => {
+                (Write::DeleteLast { path, directory: directory.clone() }, true)
+            }
+            // Mark the delete as risky if the node may already be gone, because it would then fail
+            // its whole batch.
+            Removal::Fair { directory: None, made_in, is_awaited } => {
+                let (made_in, is_awaited) = (*made_in, *is_awaited);
+                (Write::Delete { path, made_in, version: None, is_awaited }, !self.is_certain)
+            }
+            Removal::Unfair { .. } => {
+                let version = self.is_certain.then_some(self.node.version);
+                (Write::Delete { path, made_in: None, version, is_awaited: false }, !self.is_certain)
+            }
+        }
+    }
+
+    fn judge(&mut self, answer: Result<Written, Failure>) -> Outcome {
+        let directory = match &mut self.removal {
+            Removal::Fair { directory, .. } => directory.take(),
+            Removal::Unfair { .. } => None,
+        };
+        let Err(Failure { step, error, .. }) = answer else { return Outcome::Done };
+        match kind(&error) {
+            Kind::SessionOver => Outcome::Done,
+            // The directory is no longer empty, or we may not delete it. Delete only the node, and
+            // let the server remove the container later.
+            Kind::Refusal if step == Step::Directory => {
+                if let Some(directory) = directory {
+                    self.session.directories.mark_shared(&directory);
+                }
+                Outcome::Otherwise
+            }
+            Kind::Refusal if error == zk::Error::NoNode => Outcome::Done,
+            // Either the node is another holder's, or another client wrote to ours. Check which
+            // before retrying.
+            Kind::Refusal if error == zk::Error::BadVersion => {
+                self.is_certain = false;
+                Outcome::Otherwise
+            }
+            Kind::Refusal if error == zk::Error::Throttled => Outcome::NotDone,
+            Kind::Refusal => Outcome::Refused(error),
+            Kind::Unknown => {
+                self.is_certain = false;
+                Outcome::Unknown
+            }
+        }
+    }
+
+    /// Returns whether the node at this path is still the one that we created. If ours was deleted
+    /// by hand, or by a request whose reply was lost, an unchecked delete would remove the next
+    /// holder's node.
+    async fn is_ours(&self) -> Result<bool, AttemptError> {
+        let path = &*self.node.path();
+        let is_certain = self.is_certain;
+        let stat = self
+            .session
+            .ask(|client| async move {
+                if !is_certain {
+                    // Our current server may not have seen the earlier delete yet.
+                    client.sync(path).await?;
+                }
+                client.check_stat(path).await
+            })
+            .await?;
+        // Compare the creating transaction instead of the owner, because we also delete stray nodes
+        // of other sessions.
+        Ok(matches!(stat, Ok(Some(stat)) if stat.czxid == self.node.czxid))
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.session.janitor.pending.fetch_sub(1, Ordering::AcqRel);
+        self.session.release_weight(&self.node);
+    }
+}

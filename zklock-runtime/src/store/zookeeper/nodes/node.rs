@@ -1,0 +1,107 @@
+//! What we know about a node that we created.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use super::names::Name;
+use crate::{background::clock::Tick, store::zookeeper::batch::write::Created};
+
+/// A node that this session created.
+#[derive(Debug)]
+pub(crate) struct Node {
+    /// The node's path relative to the chroot. For a contender, this is the path of its directory.
+    path: Arc<str>,
+    /// The contender's name within `path`, or `None` if `path` is the node itself.
+    name: Option<Name>,
+    pub(crate) czxid: i64,
+    /// The node's index among the nodes that its transaction created.
+    pub(crate) slot: u16,
+    /// The node's data version. We never write to the node after creating it, so the version stays
+    /// the same.
+    pub(crate) version: i32,
+    /// When we learned that the node was created.
+    since: Tick,
+    /// Set once we know that the node was deleted.
+    gone: AtomicBool,
+    /// A task is watching for the node's deletion, on behalf of whichever of our calls holds it by
+    /// then.
+    is_watched: AtomicBool,
+}
+
+impl Node {
+    /// Describes a node by its full path, such as the node of an unfair lock.
+    pub(crate) fn at(path: Arc<str>, created: Created) -> Arc<Self> {
+        Self::new(path, None, created)
+    }
+
+    pub(crate) fn contender(directory: Arc<str>, name: Name, created: Created) -> Arc<Self> {
+        Self::new(directory, Some(name), created)
+    }
+
+    fn new(path: Arc<str>, name: Option<Name>, created: Created) -> Arc<Self> {
+        Arc::new(Self {
+            path,
+            name,
+            czxid: created.czxid,
+            slot: created.slot,
+            version: created.version,
+            since: Tick::now(),
+            gone: AtomicBool::new(false),
+            is_watched: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns this value's memory address, which is a unique key while the session's node table
+    /// keeps it alive.
+    pub(crate) fn key(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
+    /// Returns the node's path relative to the chroot.
+    pub(crate) fn path(&self) -> Arc<str> {
+        match self.name {
+            Some(name) => name.path_in(&self.path).into(),
+            None => self.path.clone(),
+        }
+    }
+
+    /// Returns the directory's path for a contender, and the node's own path otherwise.
+    pub(crate) fn lock_path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns the node's name if it is a contender.
+    pub(crate) fn name(&self) -> Option<Name> {
+        self.name
+    }
+
+    pub(crate) fn is_named(&self, name: &str) -> bool {
+        self.name.is_some() && self.name == Name::read(name)
+    }
+
+    pub(crate) fn is_watched(&self) -> bool {
+        self.is_watched.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_watched(&self, is_watched: bool) {
+        self.is_watched.store(is_watched, Ordering::Relaxed);
+    }
+
+    /// Returns the time since we learned that the node was created.
+    pub(crate) fn age(&self) -> Duration {
+        self.since.elapsed()
+    }
+
+    pub(crate) fn mark_gone(&self) {
+        self.gone.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_gone(&self) -> bool {
+        self.gone.load(Ordering::Acquire)
+    }
+}

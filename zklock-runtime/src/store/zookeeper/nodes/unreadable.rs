@@ -1,0 +1,74 @@
+//! Watches a node that we have no permission to read.
+//!
+//! Since 3.8.4 and 3.9.2, a server sends no watch events for such a node (CVE-2024-23944), not even
+//! for its deletion, and refuses `exists` on it (ZOOKEEPER-2590). It refuses only if the node
+//! exists, so polling still detects the deletion.
+
+use std::{sync::Arc, time::Duration};
+
+use zookeeper_client as zk;
+
+use crate::store::{
+    BoxFuture,
+    zookeeper::{
+        errors::AttemptError,
+        session::{Session, watch_budget::WatchPermit},
+    },
+};
+
+/// Another client's node that we may not read.
+pub(crate) struct Unreadable {
+    /// The node's metadata, or `None` if the server withholds it.
+    pub(crate) stat: Option<zk::Stat>,
+    pub(crate) changed: BoxFuture<zk::EventType>,
+}
+
+/// Watches a node that we may not read. Returns `None` if the node is already gone.
+pub(crate) async fn watch(
+    session: &Arc<Session>,
+    path: &str,
+    permit: Option<WatchPermit>,
+) -> Result<Result<Option<Unreadable>, zk::Error>, AttemptError> {
+    let looked = session.ask(|client| async move { client.check_and_watch_stat(path).await }).await?;
+    let (stat, watcher) = match looked {
+        Ok((None, _)) => return Ok(Ok(None)),
+        Ok((stat, watcher)) => (stat, Some(watcher)),
+        Err(zk::Error::NoAuth) => (None, None),
+        Err(error) => return Ok(Err(error)),
+    };
+    let changed = changed(session.clone(), path.to_owned(), stat.map(|stat| stat.czxid), watcher);
+    let changed = Box::pin(async move {
+        let _permit = permit;
+        changed.await
+    });
+    Ok(Ok(Some(Unreadable { stat, changed })))
+}
+
+/// Waits until `watcher` fires, or until a poll, once a second, shows that the node has changed.
+async fn changed(
+    session: Arc<Session>,
+    path: String,
+    czxid: Option<i64>,
+    watcher: Option<zk::OneshotWatcher>,
+) -> zk::EventType {
+    let mut told = std::pin::pin!(async move {
+        match watcher {
+            Some(watcher) => watcher.changed().await.event_type,
+            None => std::future::pending().await,
+        }
+    });
+    let path = &*path;
+    loop {
+        tokio::select! {
+            event = &mut told => return event,
+            () = tokio::time::sleep(Duration::from_secs(1)) => {}
+        }
+        match session.ask(|client| async move { client.check_stat(path).await }).await {
+            Ok(Ok(None)) => return zk::EventType::NodeDeleted,
+            // Either the node was replaced, or it has become readable.
+            Ok(Ok(Some(stat))) if Some(stat.czxid) != czxid => return zk::EventType::NodeCreated,
+            Ok(_) => {}
+            Err(_) => return zk::EventType::Session,
+        }
+    }
+}

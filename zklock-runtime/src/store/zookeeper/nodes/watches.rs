@@ -1,0 +1,303 @@
+//! Watches nodes for deletion, and polls them when the watch budget is exhausted.
+
+use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
+
+use zookeeper_client as zk;
+
+use super::{exists, node::Node, unreadable};
+use crate::{
+    background::clock::Tick,
+    store::{
+        BoxFuture,
+        zookeeper::{
+            call::attempt::Attempt,
+            errors::{AttemptError, refused},
+            session::{
+                Session,
+                watch_budget::{Quota, WatchPermit},
+            },
+        },
+    },
+};
+
+/// A watch on another session's contender.
+#[derive(Default)]
+pub(crate) struct Watched(Option<(Arc<str>, BoxFuture<zk::EventType>)>);
+
+/// Selects the kind of watch, and so its priority. The server notifies data watches before child
+/// watches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Turn {
+    /// A data watch, for a node whose deletion may give us the lock.
+    First,
+    /// A child watch, for a node whose deletion gives the lock to another waiter, which should be
+    /// notified before us.
+    Later,
+}
+
+impl Watched {
+    /// Watches contender `name`, replacing any watch on another node. Returns `false` if the
+    /// contender is gone.
+    pub(crate) async fn ensure_watch(
+        &mut self,
+        attempt: &Attempt<'_>,
+        name: Option<&Arc<str>>,
+        turn: Turn,
+    ) -> Result<bool, AttemptError> {
+        let Some(name) = name else {
+            self.0 = None;
+            return Ok(true);
+        };
+        if self.0.as_ref().is_some_and(|(watched, _)| watched == name) {
+            return Ok(true);
+        }
+        let (session, node) = (attempt.session, format!("{}/{name}", attempt.node()));
+        let event = match session.watch_budget.others.try_take(session.length_from_root(&node)) {
+            Some(permit) => watch(session, &node, turn, permit).await?.map_err(|error| {
+                AttemptError::from(refused(Some(attempt.path()), "READ", &attempt.full(&node), error))
+            })?,
+            None => Some(Box::pin(watch_later(session.clone(), node, turn)) as _),
+        };
+        self.0 = event.map(|event| (name.clone(), event));
+        Ok(self.0.is_some())
+    }
+
+    /// Waits for an event on the watched node. Cancel-safe: the watch stays in place.
+    pub(crate) async fn changed(&mut self) -> zk::EventType {
+        match &mut self.0 {
+            Some((_, event)) => {
+                let event = event.await;
+                self.0 = None;
+                event
+            }
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// A watch on our own node while it waits behind another session's contender.
+///
+/// If our node is deleted, later contenders stop waiting for it, so we must not take the lock when
+/// our predecessor goes. Events arrive in order on one connection. If this watch has not fired by
+/// then, our node still existed, and no further request is needed.
+#[derive(Default)]
+pub(crate) struct Own(Option<OwnWatch>);
+
+struct OwnWatch {
+    event: BoxFuture<zk::EventType>,
+    /// Reports connection changes since just before the watch was requested.
+    states: zk::StateWatcher,
+}
+
+impl Own {
+    /// Watches our node, unless it is already watched or the watch budget is exhausted.
+    pub(crate) async fn watch(&mut self, session: &Session, node: &Node) -> Result<(), AttemptError> {
+        if self.is_watched() {
+            return Ok(());
+        }
+        let path = node.path();
+        let Some(permit) = session.watch_budget.own.try_take(session.length_from_root(&path)) else {
+            return Ok(());
+        };
+        let states = session.client()?.state_watcher();
+        if let Ok(Some(watcher)) = watch_own(session, node).await? {
+            let event = Box::pin(async move {
+                let _permit = permit;
+                watcher.changed().await.event_type
+            });
+            self.0 = Some(OwnWatch { event, states });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_watched(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Waits for the watch to fire, and returns whether the node was deleted. Never returns if
+    /// there is no watch. Cancel-safe.
+    pub(crate) async fn gone(&mut self) -> bool {
+        let Some(watch) = &mut self.0 else { return std::future::pending().await };
+        let event = (&mut watch.event).await;
+        self.0 = None;
+        event == zk::EventType::NodeDeleted
+    }
+
+    /// Returns whether our node still existed at the time of the last event that we received.
+    pub(crate) async fn stood(&mut self, session: &Session, node: &Node) -> Result<bool, AttemptError> {
+        if let Some(mut watch) = self.0.take() {
+            // After a reconnect, events may arrive out of order. The library reports the reconnect
+            // first, so trust the watch only if the connection has not changed.
+            match (is_ready(&mut watch.event).await, is_ready(watch.states.changed()).await) {
+                (None, None) => {
+                    self.0 = Some(watch);
+                    return Ok(true);
+                }
+                (Some(zk::EventType::NodeDeleted), _) => return Ok(false),
+                _ => {}
+            }
+        }
+        let (path, czxid) = (&*node.path(), node.czxid);
+        let looked = session.ask(|client| async move {
+            // Our current server may lag behind the one that sent the event.
+            client.sync(path).await?;
+            client.check_stat(path).await
+        });
+        Ok(matches!(looked.await?, Ok(Some(stat)) if stat.czxid == czxid))
+    }
+}
+
+/// Polls `future` once, and returns its output if it is ready.
+async fn is_ready<T>(future: impl Future<Output = T>) -> Option<T> {
+    let mut future = std::pin::pin!(future);
+    poll_fn(|context| {
+        Poll::Ready(match future.as_mut().poll(context) {
+            Poll::Ready(value) => Some(value),
+            Poll::Pending => None,
+        })
+    })
+    .await
+}
+
+/// Watches a node. Returns `None` if the node is already gone.
+async fn watch(
+    session: &Arc<Session>,
+    node: &str,
+    turn: Turn,
+    permit: WatchPermit,
+) -> Result<Result<Option<BoxFuture<zk::EventType>>, zk::Error>, AttemptError> {
+    // Use a read instead of `exists`, which would leave a watch behind if the node is gone.
+    let read = session.ask(|client| async move {
+        match turn {
+            Turn::First => client.get_and_watch_data(node).await.map(|(_, _, watcher)| watcher),
+            Turn::Later => client.list_and_watch_children(node).await.map(|(_, watcher)| watcher),
+        }
+    });
+    match read.await? {
+        Ok(watcher) => {
+            return Ok(Ok(Some(Box::pin(async move {
+                let _permit = permit;
+                watcher.changed().await.event_type
+            }))));
+        }
+        Err(zk::Error::NoNode) => return Ok(Ok(None)),
+        // Another program created this contender, with an ACL that excludes us.
+        Err(zk::Error::NoAuth) => {}
+        Err(error) => return Ok(Err(error)),
+    }
+    // Box this rare future, so that it does not enlarge the task of every waiter.
+    let unread = Box::pin(unreadable::watch(session, node, Some(permit))).await?;
+    Ok(unread.map(|unread| unread.map(|unread| unread.changed)))
+}
+
+/// Waits for an event on a node. Polls the node until the watch budget allows a watch.
+async fn watch_later(session: Arc<Session>, node: String, turn: Turn) -> zk::EventType {
+    let path = &*node;
+    let permit = match wait_for_permit(&session, &session.watch_budget.others, path, None).await {
+        Ok(Some(permit)) => permit,
+        Ok(None) => return zk::EventType::NodeDeleted,
+        Err(_) => return zk::EventType::Session,
+    };
+    match watch(&session, path, turn, permit).await {
+        Ok(Ok(Some(event))) => event.await,
+        Ok(Ok(None)) => zk::EventType::NodeDeleted,
+        // Report a generic event. The waiter then lists the directory, which returns the error.
+        Ok(Err(_)) | Err(_) => zk::EventType::Session,
+    }
+}
+
+/// Waits for a permit from `quota`, polling the node in the meantime. Returns `None` if the node is
+/// deleted first, or if `czxid` shows that it was replaced.
+pub(crate) async fn wait_for_permit(
+    session: &Session,
+    quota: &Quota,
+    path: &str,
+    czxid: Option<i64>,
+) -> Result<Option<WatchPermit>, AttemptError> {
+    let mut waiting = quota.wait(session.length_from_root(path));
+    loop {
+        if let Some(permit) = waiting.permit_or_poll().await {
+            return Ok(Some(permit));
+        }
+        if !stands(session, path, czxid).await? {
+            return Ok(None);
+        }
+    }
+}
+
+/// Returns whether the node exists. If `czxid` is given, the node must also have been created in
+/// that transaction.
+pub(crate) async fn stands(session: &Session, path: &str, czxid: Option<i64>) -> Result<bool, AttemptError> {
+    let _turn = session.read_limiter.node_permit().await;
+    // Box the request, so that the many tasks that wait between polls do not each reserve space for
+    // it.
+    let asked = Box::pin(session.ask(|client| async move {
+        match client.check_stat(path).await {
+            Ok(stat) => Ok(stat.is_some_and(|stat| czxid.is_none_or(|czxid| stat.czxid == czxid))),
+            // We could read the node created in `czxid`. An unreadable node is therefore a
+            // different one, unless its ACL was changed.
+            Err(zk::Error::NoAuth) => Ok(czxid.is_none() || exists::is_own(&client, path).await?),
+            Err(error) => Err(error),
+        }
+    }));
+    // A refused request does not prove that the node is gone.
+    Ok(asked.await?.unwrap_or(true))
+}
+
+/// Waits until our node is deleted while the session is alive. The watch is set only a second after
+/// `since`, because most waits are shorter.
+pub(crate) async fn gone(session: &Session, node: &Node, since: Tick) {
+    tokio::time::sleep((since + Duration::from_secs(1)).remaining()).await;
+    let path = node.path();
+    let gone = match wait_for_permit(session, &session.watch_budget.own, &path, Some(node.czxid)).await {
+        Ok(Some(_permit)) => node_gone(session, node).await,
+        Ok(None) => Ok(()),
+        Err(setback) => Err(setback),
+    };
+    if gone.is_err() {
+        // The session has ended. Never return, because the caller waits for that event separately.
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Waits until our node is deleted or replaced. The caller must hold a watch permit.
+pub(crate) async fn node_gone(session: &Session, node: &Node) -> Result<(), AttemptError> {
+    loop {
+        // Ten thousand locks that were acquired together all set their watches together. So limit
+        // the concurrent requests, and box the request, which is four times as large as the rest of
+        // this future.
+        let turn = session.read_limiter.node_permit().await;
+        let asked = Box::pin(watch_own(session, node)).await?;
+        drop(turn);
+        let event = match asked {
+            Ok(Some(watcher)) => watcher.changed().await.event_type,
+            Ok(None) => break,
+            // A refused request does not prove that the node is gone, so keep waiting.
+            Err(_) => std::future::pending().await,
+        };
+        match event {
+            zk::EventType::NodeDeleted => break,
+            zk::EventType::Session => return Err(AttemptError::SessionOver),
+            _ => {}
+        }
+    }
+    node.mark_gone();
+    Ok(())
+}
+
+/// Watches our own node. Returns `None` if it was already deleted or replaced.
+async fn watch_own(
+    session: &Session,
+    node: &Node,
+) -> Result<Result<Option<zk::OneshotWatcher>, zk::Error>, AttemptError> {
+    let path = &*node.path();
+    let asked = session.ask(|client| async move {
+        match client.check_and_watch_stat(path).await {
+            Ok((stat, watcher)) => Ok(stat.filter(|stat| stat.czxid == node.czxid).map(|_| watcher)),
+            // An unreadable node that our session does not own has replaced ours.
+            Err(zk::Error::NoAuth) if !exists::is_own(&client, path).await? => Ok(None),
+            Err(error) => Err(error),
+        }
+    });
+    asked.await
+}

@@ -1,0 +1,112 @@
+//! Checks that all servers in an address belong to one ensemble.
+//!
+//! Two standalone servers keep separate locks, so their clients could hold the same lock at once.
+//! We therefore read the ensemble id from each server once, and keep retrying servers that do not
+//! reply.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use uuid::Uuid;
+use zookeeper_client as zk;
+
+use super::{Session, connect, ensemble};
+use crate::{
+    background::clock::Tick,
+    error::Error,
+    store::zookeeper::errors::{Kind, kind},
+    token::Ensemble,
+};
+
+/// The pause between attempts to reach a server that does not reply.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// Checks all servers before a session is used. Waits for a silent server until the client library
+/// gives up, but for at most half of the time left until `until`.
+pub(crate) async fn check_at_connect(session: &Arc<Session>, until: Tick) -> Result<(), Error> {
+    timeout(until.remaining() / 2, compare(session)).await.unwrap_or(Ok(()))
+}
+
+/// Keeps checking the servers that have not replied yet, and returns an error if one belongs to
+/// another ensemble. Otherwise never returns.
+pub(crate) async fn differ(session: &Arc<Session>) -> Error {
+    while !unknown(session).await.is_empty() {
+        if let Err(error) = compare(session).await {
+            return error;
+        }
+        sleep(PAUSE).await;
+    }
+    pending().await
+}
+
+async fn compare(session: &Arc<Session>) -> Result<(), Error> {
+    let mut asked = JoinSet::new();
+    for server in unknown(session).await {
+        let session = session.clone();
+        asked.spawn(async move { (check_server(&session, &server).await, server) });
+    }
+    while let Some(answer) = asked.join_next().await {
+        let Ok((Some(is_ours), server)) = answer else { continue };
+        if !is_ours {
+            return Err(Error::Config {
+                reason: format!(
+                    "server {server} is not in the same ensemble as the other servers in {}, so two processes \
+                     could hold the same lock; list the servers of one ensemble only",
+                    session.config.address.servers()
+                ),
+            });
+        }
+        session.config.known.servers(session.id_node.ensemble, |known| known.push(server));
+    }
+    Ok(())
+}
+
+/// Returns the servers whose ensemble id has not been checked yet. A single server needs no check.
+async fn unknown(session: &Session) -> Vec<String> {
+    let mut servers = connect::servers(&session.config.address).await;
+    if servers.len() == 1 {
+        return Vec::new();
+    }
+    session
+        .config
+        .known
+        .servers(session.id_node.ensemble, |known| servers.retain(|server| !known.contains(server)));
+    servers
+}
+
+/// Returns `true` if `server` has our ensemble id or refuses to show its id. Returns `None` if the
+/// check is inconclusive for now.
+async fn check_server(session: &Session, server: &str) -> Option<bool> {
+    let id_node = &session.id_node;
+    let theirs = connect::connect(&session.config, &session.tasks, &Arc::default(), &[server.to_owned()])
+        .await
+        .ok()?;
+    match id(&theirs, &id_node.node).await {
+        Ok(id) if id == Some(id_node.ensemble) => return Some(true),
+        Ok(_) | Err(zk::Error::NoNode) => {}
+        Err(error) if kind(&error) == Kind::Refusal => return Some(true),
+        Err(_) => return None,
+    }
+    // Our id node may have been deleted or wiped. Restore it and read both again, because only two
+    // ids that exist at the same time prove two ensembles.
+    let ours = (*session.client().ok()?).clone().chroot("/").ok()?;
+    // Ignore errors, because the read below shows whether our id node exists.
+    let _ = ensemble::restore(&ours, &session.config, id_node).await;
+    let id_there = id(&theirs, &id_node.node).await;
+    let stands = id(&ours, &id_node.node).await == Ok(Some(id_node.ensemble));
+    match id_there {
+        Ok(id) if id == Some(id_node.ensemble) => Some(true),
+        Ok(_) | Err(zk::Error::NoNode) => stands.then_some(false),
+        Err(_) => None,
+    }
+}
+
+/// Reads the ensemble id after a `sync`, because a follower may lag behind the leader.
+async fn id(root: &zk::Client, node: &str) -> Result<Option<Ensemble>, zk::Error> {
+    root.sync(node).await?;
+    let (data, _) = root.get_data(node).await?;
+    Ok(std::str::from_utf8(&data).ok().and_then(|text| Uuid::try_parse(text.trim()).ok()).map(Ensemble::new))
+}

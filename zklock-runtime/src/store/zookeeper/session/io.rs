@@ -1,0 +1,207 @@
+//! The thread on which the client library runs.
+
+use std::{
+    fmt,
+    future::{Future, poll_fn},
+    io,
+    sync::{Arc, Weak},
+    thread,
+};
+
+use async_executor::Executor;
+use tokio::{runtime::Handle, sync::oneshot};
+
+use super::pause::{Pausable, PauseSwitch};
+
+/// The I/O thread, which runs all communication with the servers.
+///
+/// The client library runs on any executor, and polls its sockets on the executor's thread if that
+/// thread uses `async-io`. With our own executor, a reply therefore wakes one thread before the
+/// caller. On a tokio runtime it would wake two.
+///
+/// Running the library on the caller's thread would save that wakeup too. But if that thread were
+/// descheduled midway, the whole session would stall, heartbeats included, and could lose its
+/// locks.
+pub(crate) struct Io {
+    tasks: Tasks,
+    /// Dropping this sender stops the thread.
+    stop: oneshot::Sender<()>,
+    /// The thread drops the sender of this channel just before it exits.
+    running: oneshot::Receiver<()>,
+}
+
+/// Spawns tasks on the I/O thread. This handle does not keep the executor alive, so the tasks
+/// themselves may own one.
+#[derive(Clone)]
+pub(crate) struct Tasks {
+    executor: Weak<Executor<'static>>,
+    /// The tokio runtime that provides timers to the tasks.
+    background: Handle,
+}
+
+impl Io {
+    pub(crate) fn start(background: &Handle) -> io::Result<Self> {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let (alive, running) = oneshot::channel();
+        let executor = Arc::new(Executor::new());
+        let tasks = Tasks { executor: Arc::downgrade(&executor), background: background.clone() };
+        thread::Builder::new().name("zklock-io".into()).spawn(move || {
+            // Run until `stop` is dropped. Unfinished tasks are dropped with the executor. A panic
+            // in a task does not propagate to this thread.
+            let _ = async_io::block_on(executor.run(stopped));
+            drop(executor);
+            drop(alive);
+        })?;
+        Ok(Self { tasks, stop, running })
+    }
+
+    /// Stops the thread and waits until it has dropped all its tasks.
+    pub(crate) async fn end(self) {
+        let Self { stop, running, .. } = self;
+        drop(stop);
+        // No value is ever sent. This returns when the sender is dropped.
+        let _ = running.await;
+    }
+
+    pub(crate) fn tasks(&self) -> &Tasks {
+        &self.tasks
+    }
+}
+
+impl Tasks {
+    /// Spawns `task` on the I/O thread, or drops it if the thread has stopped.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.detach(self.with_timers(task));
+    }
+
+    /// Runs `task` on the I/O thread and returns its output, or `None` if the thread has stopped or
+    /// `task` panics. Dropping the future drops `task`.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (done, is_done) = oneshot::channel();
+        // Use a channel, because awaiting the task handle would propagate the task's panic.
+        let _task = self.executor.upgrade()?.spawn(self.with_timers(async move {
+            let _ = done.send(task.await);
+        }));
+        is_done.await.ok()
+    }
+
+    /// Like [`Self::run`], for the client library's connect future. `pause_switch` controls the
+    /// session task that the library spawns.
+    pub(crate) async fn connect<T: Send + 'static>(
+        &self,
+        pause_switch: &Arc<PauseSwitch>,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let spawner = Spawner { tasks: self.clone(), pause_switch: pause_switch.clone() };
+        let mut task = Box::pin(task);
+        let spawning = poll_fn(move |context| {
+            let _scope = spawns_core::enter(&spawner);
+            task.as_mut().poll(context)
+        });
+        self.run(spawning).await
+    }
+
+    /// Spawns a task that uses no tokio timers.
+    pub(crate) fn detach(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(executor) = self.executor.upgrade() {
+            executor.spawn(task).detach();
+        }
+    }
+
+    fn with_timers<T, F: Future<Output = T>>(&self, task: F) -> impl Future<Output = T> + use<T, F> {
+        let background = self.background.clone();
+        let mut task = Box::pin(task);
+        poll_fn(move |context| {
+            let _here = background.enter();
+            task.as_mut().poll(context)
+        })
+    }
+}
+
+impl fmt::Debug for Tasks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tasks").field("is_over", &(self.executor.strong_count() == 0)).finish_non_exhaustive()
+    }
+}
+
+/// The spawner that we give to the client library. It makes each spawned task pausable.
+struct Spawner {
+    tasks: Tasks,
+    pause_switch: Arc<PauseSwitch>,
+}
+
+impl spawns_core::Spawn for Spawner {
+    fn spawn(&self, task: spawns_core::Task) {
+        self.tasks
+            .detach(Pausable { pause_switch: self.pause_switch.clone(), task: Box::into_pin(task.future) });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_that_panics_takes_nobody_with_it() {
+        let io = Io::start(&Handle::current()).unwrap();
+        let (go, gone) = oneshot::channel::<()>();
+        let (done, is_done) = oneshot::channel();
+        io.tasks().spawn(async move {
+            gone.await.unwrap();
+            done.send(()).unwrap();
+        });
+        assert_eq!(io.tasks().run(async { panic!("a library that panics") }).await, None::<()>);
+        assert_eq!(io.tasks().run(async { 1 }).await, Some(1));
+        go.send(()).unwrap();
+        is_done.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn its_tasks_end_with_it_and_none_keeps_it() {
+        let io = Io::start(&Handle::current()).unwrap();
+        let tasks = io.tasks().clone();
+        let (alive, is_dropped) = oneshot::channel::<()>();
+        let (started, is_started) = oneshot::channel();
+        let kept = tasks.clone();
+        tasks.spawn(async move {
+            started.send(()).unwrap();
+            pending::<()>().await;
+            drop((alive, kept));
+        });
+        is_started.await.unwrap();
+        io.end().await;
+        assert!(is_dropped.await.is_err());
+        // This returns once the executor is gone. A task that was spawned earlier is dropped with
+        // the executor.
+        assert_eq!(tasks.run(pending::<()>()).await, None);
+        let (alive, is_dropped) = oneshot::channel::<()>();
+        tasks.spawn(async move {
+            pending::<()>().await;
+            drop(alive);
+        });
+        assert!(is_dropped.await.is_err());
+    }
+
+    #[tokio::test]
+    async fn who_no_longer_waits_stops_the_task() {
+        let io = Io::start(&Handle::current()).unwrap();
+        let (alive, is_dropped) = oneshot::channel::<()>();
+        let (started, is_started) = oneshot::channel();
+        let mut task = Box::pin(io.tasks().run(async move {
+            started.send(()).unwrap();
+            pending::<()>().await;
+            drop(alive);
+        }));
+        tokio::select! {
+            _ = &mut task => unreachable!(),
+            started = is_started => started.unwrap(),
+        }
+        drop(task);
+        assert!(is_dropped.await.is_err());
+    }
+}

@@ -1,0 +1,408 @@
+//! A ZooKeeper session, and the lease that its locks depend on.
+//!
+//! The [`supervisor`] sends heartbeats and replaces a session that has ended. [`heartbeats`] and
+//! [`deadlines`] compute how long the servers are certain to keep the session. Holds end before
+//! that time, which keeps G1 (one holder) and G7 (loss). The [`marker`] proves that a reconnect
+//! kept the session, and [`ensemble_check`] proves that all servers share one [`ensemble`] id.
+//!
+//! All requests run on the [`io`] thread. [`read_limiter`], [`watch_budget`] and [`weight`] keep a
+//! session within the limits of the server and the client library (G13). [`pause`] lets an
+//! abandoned session expire promptly (G8).
+
+pub(super) mod connect;
+pub(super) mod deadlines;
+pub(super) mod ensemble;
+pub(super) mod ensemble_check;
+pub(super) mod heartbeats;
+mod holds;
+pub(super) mod io;
+pub(super) mod known_servers;
+pub(super) mod marker;
+pub(super) mod pause;
+pub(super) mod read_limiter;
+pub(super) mod reserved;
+pub(super) mod supervisor;
+pub(super) mod watch_budget;
+pub(super) mod weight;
+
+use std::{
+    collections::HashMap,
+    fmt,
+    future::Future,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
+
+use tokio::sync::{Notify, watch};
+use tracing::warn;
+use zookeeper_client as zk;
+
+use self::{
+    deadlines::Deadlines,
+    heartbeats::{Heartbeats, without_slack},
+    io::Tasks,
+    marker::Identity,
+    pause::PauseSwitch,
+    read_limiter::ReadLimiter,
+    watch_budget::WatchBudget,
+    weight::Weight,
+};
+use super::{
+    backoff::Backoff,
+    batch::Batcher,
+    config::Config,
+    errors::{AttemptError, Kind, kind, refused},
+    mutex::{fair::directories::Directories, unfair::local_queue::LocalQueues},
+    nodes::{exists, janitor::Janitor, node::Node},
+};
+use crate::{
+    background::clock::Tick,
+    error::{Error, LostReason},
+    hold::{Hold, Lease},
+    observe::tell,
+};
+
+/// One ZooKeeper session, from connect to expiry or close. Each of our ephemeral nodes belongs to
+/// one session and is deleted with it.
+pub(crate) struct Session {
+    pub(crate) config: Arc<Config>,
+    /// Spawns tasks on the I/O thread.
+    pub(crate) tasks: Tasks,
+    pub(crate) identity: Identity,
+    /// The session timeout that the server negotiated.
+    pub(crate) timeout: Duration,
+    /// The time just before the connect request was sent.
+    pub(crate) asked: Tick,
+    pub(crate) id_node: ensemble::IdNode,
+    /// The lease of all holds in this session. It lasts until the earlier of the two `deadlines`.
+    pub(crate) lease: Arc<Lease>,
+    deadlines: Deadlines,
+    pub(crate) directories: Arc<Directories>,
+    /// The local queues of this session's unfair locks.
+    pub(crate) local: Arc<LocalQueues>,
+    pub(crate) read_limiter: ReadLimiter,
+    pub(crate) watch_budget: WatchBudget,
+    pub(crate) weight: Weight,
+    /// Batches this session's writes.
+    pub(crate) batcher: Batcher,
+    pub(crate) janitor: Janitor,
+    /// Pauses the client library's task for this session.
+    pub(crate) pause_switch: Arc<PauseSwitch>,
+    /// Cleared when the session ends, because the library closes a session when its last client is
+    /// dropped.
+    client: Mutex<Option<Arc<zk::Client>>>,
+    /// The send time of the latest answered heartbeat.
+    confirmed: watch::Sender<Tick>,
+    nodes: Mutex<Nodes>,
+    /// Notifies all waiting tasks when the session ends.
+    ended: Notify,
+}
+
+/// The session's nodes, indexed by `Node::key`.
+#[derive(Default)]
+struct Nodes {
+    /// The session has ended, so no more locks are granted.
+    over: bool,
+    live: HashMap<usize, Live>,
+}
+
+/// A node of this session, and the hold that depends on it.
+pub(crate) struct Live {
+    node: Arc<Node>,
+    /// `None` while the node is still waiting for the lock.
+    hold: Option<Weak<Hold>>,
+}
+
+impl Session {
+    /// Connects, creates the chroot if it is missing, and confirms the session with a first
+    /// heartbeat.
+    pub(crate) async fn open(
+        config: &Arc<Config>,
+        tasks: &Tasks,
+    ) -> Result<(Arc<Self>, zk::StateWatcher), Error> {
+        let servers = connect::servers(&config.address).await;
+        let asked = Tick::now();
+        let pause_switch = Arc::default();
+        let client = connect::connect(config, tasks, &pause_switch, &servers).await?;
+        let root = client.clone();
+        let client = enter_chroot(config, client).await?;
+        let sent = Tick::now();
+        client.sync("/").await.map_err(|error| config.unavailable(Some(error)))?;
+        let timeout = client.session_timeout();
+        let id_node = ensemble::read(&root, config).await?;
+        let identity = marker::create(&root, config, &id_node).await?;
+        // Drop the extra client, because any remaining client would keep the session from closing.
+        drop(root);
+        let states = client.state_watcher();
+        let session = Self {
+            config: config.clone(),
+            tasks: tasks.clone(),
+            identity,
+            timeout,
+            asked,
+            id_node,
+            lease: Lease::until(asked, config.address.chroot()),
+            deadlines: Deadlines::at(asked),
+            directories: Arc::default(),
+            local: LocalQueues::new(config.share),
+            read_limiter: ReadLimiter::default(),
+            watch_budget: WatchBudget::default(),
+            weight: Weight::default(),
+            batcher: Batcher::default(),
+            janitor: Janitor::default(),
+            pause_switch,
+            client: Mutex::new(Some(Arc::new(client))),
+            confirmed: watch::Sender::new(sent),
+            nodes: Mutex::default(),
+            ended: Notify::new(),
+        };
+        // Creating the session was a write that a quorum committed.
+        session.wrote(asked);
+        session.confirm(sent, &Heartbeats::anew(asked, timeout), false);
+        Ok((Arc::new(session), states))
+    }
+
+    /// Returns the server's id for this session.
+    pub(crate) fn id(&self) -> i64 {
+        self.identity.id
+    }
+
+    /// Returns the length of `path` including the chroot, as it is sent to the server.
+    pub(crate) fn length_from_root(&self, path: &str) -> usize {
+        self.config.address.chroot().len() + path.len()
+    }
+
+    /// Returns the client. Keep it for one request only, because the session cannot close while a
+    /// client exists.
+    pub(crate) fn client(&self) -> Result<Arc<zk::Client>, AttemptError> {
+        self.client.lock().unwrap_or_else(PoisonError::into_inner).clone().ok_or(AttemptError::SessionOver)
+    }
+
+    /// Waits for a request to complete. Returns `None` if the session ends first, because a paused
+    /// library would never reply. Cancel-safe.
+    pub(crate) async fn answer<T>(&self, asked: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            answer = asked => Some(answer),
+            () = self.ended() => None,
+        }
+    }
+
+    /// Sends an idempotent request, and repeats it until the server applies or refuses it.
+    /// Cancel-safe.
+    pub(crate) async fn ask<T, F>(
+        &self,
+        question: impl Fn(Arc<zk::Client>) -> F,
+    ) -> Result<Result<T, zk::Error>, AttemptError>
+    where
+        F: Future<Output = Result<T, zk::Error>>,
+    {
+        let mut backoff = Backoff::of_request();
+        loop {
+            match self.answer(question(self.client()?)).await.ok_or(AttemptError::SessionOver)? {
+                Ok(answer) => return Ok(Ok(answer)),
+                Err(error) => match kind(&error) {
+                    Kind::SessionOver => return Err(AttemptError::SessionOver),
+                    Kind::Refusal if error != zk::Error::Throttled => return Ok(Err(error)),
+                    Kind::Refusal | Kind::Unknown => backoff.pause().await,
+                },
+            }
+        }
+    }
+
+    /// Extends the lease for an answered heartbeat that was sent at `sent`. The connection must be
+    /// proven to be in this session. `is_write` means that a quorum committed the heartbeat.
+    pub(crate) fn confirm(&self, sent: Tick, heartbeats: &Heartbeats, is_write: bool) {
+        // Always extend a deadline that has not passed, to keep the current holds. Revive a passed
+        // one only if heartbeats can extend it in time, or a new grant would be lost at once.
+        if heartbeats.lasts() || Tick::now() < self.deadlines.heard() {
+            self.lease.confirm(self.deadlines.heard_until(heartbeats.until()));
+        }
+        self.lease.connected(true);
+        if is_write {
+            self.wrote(sent);
+        }
+        self.confirmed.send_if_modified(|last| {
+            let later = sent > *last;
+            *last = sent.max(*last);
+            later
+        });
+    }
+
+    /// Extends the lease for a successful write that was sent at `sent`. A quorum committed the
+    /// write, so any new leader starts after it, and a new leader gives each session a full
+    /// timeout.
+    ///
+    /// Other replies do not prove a quorum. A leader that has lost its followers keeps replying for
+    /// seconds, while they elect a new leader that will expire the session.
+    pub(crate) fn wrote(&self, sent: Tick) {
+        // Ignore writes on an unproven connection, because they may belong to a different session.
+        if self.lease.is_connected() {
+            let until = sent + without_slack(self.timeout, self.timeout);
+            self.lease.confirm(self.deadlines.written_until(until));
+        }
+    }
+
+    /// Returns the time since the last successful write, to within 1% of the session timeout.
+    pub(crate) fn unwritten_for(&self) -> Duration {
+        self.timeout.saturating_sub(self.deadlines.written().remaining())
+    }
+
+    /// Returns the send time of the latest answered heartbeat.
+    pub(crate) fn last_confirmed(&self) -> Tick {
+        *self.confirmed.borrow()
+    }
+
+    /// Returns whether a node created now could be granted. An idle session writes nothing, so its
+    /// write deadline may have passed. That is no obstacle, because the create itself extends that
+    /// deadline.
+    pub(crate) fn may_ask(&self) -> bool {
+        let now = Tick::now();
+        self.lease.verdict(now).is_none() || (self.lease.is_connected() && now < self.deadlines.heard())
+    }
+
+    /// Waits until [`Self::may_ask`] is true.
+    pub(crate) async fn answers(&self) -> Result<(), AttemptError> {
+        self.once(|| self.may_ask()).await
+    }
+
+    /// Waits until the session's lease is valid.
+    pub(crate) async fn stands(&self) -> Result<(), AttemptError> {
+        self.once(|| self.lease.verdict(Tick::now()).is_none()).await
+    }
+
+    /// Waits until `is_so` returns true, checking after each answered heartbeat.
+    async fn once(&self, is_so: impl Fn() -> bool) -> Result<(), AttemptError> {
+        let mut confirmed = self.confirmed.subscribe();
+        loop {
+            confirmed.borrow_and_update();
+            if self.is_over() {
+                return Err(AttemptError::SessionOver);
+            }
+            if is_so() {
+                return Ok(());
+            }
+            if confirmed.changed().await.is_err() {
+                return Err(AttemptError::SessionOver);
+            }
+        }
+    }
+
+    /// Returns whether this session holds or waits for any lock.
+    pub(crate) fn has_nodes(&self) -> bool {
+        !self.nodes().live.is_empty()
+    }
+
+    /// Commits a transaction that changes nothing, to prove that a quorum is reachable. Returns
+    /// `false` if only a single server is known to have replied.
+    pub(crate) fn check_quorum(&self, client: &zk::Client) -> impl Future<Output = Result<bool, zk::Error>> {
+        marker::check_quorum(&self.identity, self.any_node(), client)
+    }
+
+    /// Returns the path of any of our nodes that is not known to be deleted.
+    fn any_node(&self) -> Option<Arc<str>> {
+        self.nodes().live.values().find(|live| !live.node.is_gone()).map(|live| live.node.path())
+    }
+
+    /// Ends all holds if the lease has expired, and returns whether there were any. The session
+    /// itself may still recover.
+    pub(crate) fn lapse(&self) -> bool {
+        let live: Vec<_> = {
+            let nodes = self.nodes();
+            // Check the lease under the mutex that grants take. A write may just have extended it,
+            // and a hold granted since then must survive.
+            if self.lease.verdict(Tick::now()).is_none() {
+                return false;
+            }
+            nodes.live.values().filter_map(Live::hold).collect()
+        };
+        self.revoke(&live, LostReason::Unconfirmed)
+    }
+
+    fn revoke(&self, holds: &[Arc<Hold>], reason: LostReason) -> bool {
+        let ended = holds.iter().filter(|hold| hold.end(reason)).count();
+        if ended > 0 {
+            tell(
+                || warn!(target: "zklock", session = %format_args!("{:#x}", self.id()), holds = ended, %reason, "locks lost"),
+            );
+        }
+        ended > 0
+    }
+
+    /// Ends the session, together with all its holds and pending requests.
+    pub(crate) fn end(&self, reason: LostReason) {
+        self.nodes().over = true;
+        self.lease.connected(false);
+        let live: Vec<_> = self.nodes().live.values().filter_map(Live::hold).collect();
+        self.revoke(&live, reason);
+        drop(live);
+        self.lease.end();
+        self.nodes().live.clear();
+        drop(self.client.lock().unwrap_or_else(PoisonError::into_inner).take());
+        self.batcher.end();
+        // Wake the tasks that wait for a heartbeat or for the end of the session.
+        self.confirmed.send_modify(|_| {});
+        self.ended.notify_waiters();
+        // Wake the calls that are parked without a task.
+        self.directories.queues().iter().for_each(|queue| queue.notify());
+        self.local.notify();
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.nodes().over
+    }
+
+    /// Waits until the session has ended. Cancel-safe.
+    pub(crate) async fn ended(&self) {
+        let ended = self.ended.notified();
+        tokio::pin!(ended);
+        // Register before checking, so that a notification in between is not missed.
+        ended.as_mut().enable();
+        if !self.is_over() {
+            ended.await;
+        }
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Live {
+    /// Returns the hold. Do not drop it while the node table is locked, because dropping the last
+    /// reference locks that table again.
+    fn hold(&self) -> Option<Arc<Hold>> {
+        self.hold.as_ref()?.upgrade()
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session")
+            .field("id", &format_args!("{:#x}", self.id()))
+            .field("timeout", &self.timeout)
+            .field("lease", &self.lease)
+            .finish_non_exhaustive()
+    }
+}
+
+async fn enter_chroot(config: &Config, client: zk::Client) -> Result<zk::Client, Error> {
+    let chroot = config.address.chroot();
+    if chroot.is_empty() {
+        return Ok(client);
+    }
+    let failed = |error: zk::Error| {
+        if kind(&error) == Kind::Refusal {
+            let above =
+                chroot.rsplit_once('/').map_or("/", |(above, _)| if above.is_empty() { "/" } else { above });
+            refused(None, "CREATE", above, error)
+        } else {
+            config.unavailable(Some(error))
+        }
+    };
+    if !exists::stands(&client, chroot).await.map_err(failed)? {
+        let options = zk::CreateMode::Persistent.with_acls(config.acl.acls());
+        client.mkdir(chroot, &options).await.map_err(failed)?;
+    }
+    client.chroot(chroot).map_err(|_| Error::Config { reason: format!("\"{chroot}\" cannot be a chroot") })
+}

@@ -1,0 +1,129 @@
+//! Keeps a session's watches within what the client library can restore.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{AcquireError, Mutex, OwnedSemaphorePermit, Semaphore},
+    time::sleep,
+};
+
+use crate::store::BoxFuture;
+
+/// Limits the total size of one session's watches.
+///
+/// After a reconnect, zookeeper-client 0.11.2 registers all watches again. It splits more than 128
+/// KiB of paths into several requests with the same id, and treats the second reply as an error.
+/// The session then never recovers and loses all its locks. The budget keeps the watches within one
+/// request. A waiter without budget queues for it in FIFO order and polls in the meantime. Held
+/// locks without a watch are polled in turn.
+#[derive(Debug)]
+pub(crate) struct WatchBudget {
+    /// The quota for watching other sessions' nodes.
+    pub(crate) others: Quota,
+    /// The quota for watching our own nodes.
+    pub(crate) own: Quota,
+}
+
+/// A part of the watch budget that is reserved for one purpose.
+#[derive(Debug)]
+pub(crate) struct Quota {
+    bytes: Arc<Semaphore>,
+    size: usize,
+    /// The minimum number of bytes charged for a watch.
+    least: usize,
+    /// Held by the waiter that polls next, so that waiters poll one at a time.
+    pace: Mutex<()>,
+}
+
+/// The budget for one watch. Keep it as long as the watch exists.
+#[derive(Debug)]
+pub(crate) struct WatchPermit {
+    _bytes: OwnedSemaphorePermit,
+}
+
+/// A queued request for watch budget.
+pub(crate) struct Waiting<'a> {
+    quota: &'a Quota,
+    bytes: BoxFuture<Result<OwnedSemaphorePermit, AcquireError>>,
+}
+
+impl Waiting<'_> {
+    /// Waits for a permit, or returns `None` when it is this waiter's turn to poll the node
+    /// instead. The request stays queued, so call this again after polling. Cancel-safe.
+    pub(crate) async fn permit_or_poll(&mut self) -> Option<WatchPermit> {
+        let turn = async {
+            let _turn = self.quota.pace.lock().await;
+            sleep(Quota::PACE).await;
+        };
+        tokio::select! {
+            biased;
+            // This cannot fail, because the semaphore is never closed.
+            Ok(bytes) = &mut self.bytes => Some(WatchPermit { _bytes: bytes }),
+            () = turn => None,
+        }
+    }
+}
+
+impl Default for WatchBudget {
+    /// The two quotas total well below 128 KiB, because the library forgets a dropped watch only a
+    /// little later.
+    fn default() -> Self {
+        // Our own nodes are charged at least 100 bytes, to limit their number. Every long-held lock
+        // wants a watch, and each watch takes about 700 bytes of memory.
+        Self { others: Quota::new(72 * 1024, 0), own: Quota::new(40 * 1024, 100) }
+    }
+}
+
+impl Quota {
+    /// The interval between polls, shared by all waiters for this quota.
+    const PACE: Duration = Duration::from_millis(5);
+
+    fn new(size: usize, least: usize) -> Self {
+        Self { bytes: Arc::new(Semaphore::new(size)), size, least, pace: Mutex::new(()) }
+    }
+
+    /// Takes a permit to watch an absolute path of `length` bytes, if the quota allows it now.
+    pub(crate) fn try_take(&self, length: usize) -> Option<WatchPermit> {
+        self.bytes
+            .clone()
+            .try_acquire_many_owned(self.bytes(length))
+            .ok()
+            .map(|bytes| WatchPermit { _bytes: bytes })
+    }
+
+    /// Queues for a permit to watch an absolute path of `length` bytes.
+    pub(crate) fn wait(&self, length: usize) -> Waiting<'_> {
+        Waiting { quota: self, bytes: Box::pin(self.bytes.clone().acquire_many_owned(self.bytes(length))) }
+    }
+
+    /// Returns the cost of a watch. It is capped at the size of the quota, so that even a very long
+    /// path can be watched.
+    fn bytes(&self, length: usize) -> u32 {
+        u32::try_from(length.max(self.least).min(self.size)).unwrap_or(u32::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn who_finds_no_room_looks_until_there_is_some() {
+        let quota = Quota::new(100, 40);
+        let first = quota.try_take(60).unwrap();
+        assert!(quota.try_take(60).is_none());
+        let mut second = quota.wait(60);
+        assert!(second.permit_or_poll().await.is_none());
+        assert!(second.permit_or_poll().await.is_none());
+        let mut last = quota.wait(1_000);
+        drop(first);
+        let second = second.permit_or_poll().await.unwrap();
+        assert!(last.permit_or_poll().await.is_none(), "there is less than it wants");
+        drop(second);
+        drop(last.permit_or_poll().await.unwrap());
+        let short = [1, 1].map(|length| quota.try_take(length).unwrap());
+        assert!(quota.try_take(1).is_none(), "each takes the least there is");
+        drop(short);
+        assert!(quota.try_take(100).is_some());
+    }
+}

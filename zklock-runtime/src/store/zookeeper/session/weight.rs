@@ -1,0 +1,61 @@
+//! Limits the total size of a session's ephemeral nodes.
+
+use std::{
+    fmt,
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
+use crate::error::{Cause, Error};
+
+/// The number of bytes that a session's nodes, including those being created, take in the
+/// transaction that closes it.
+///
+/// That transaction lists the paths of all ephemeral nodes. A server writes it at any size,
+/// but reads at most `jute.maxbuffer` plus `jute.maxbuffer.extrasize`, which is 2 MiB by default.
+/// After a larger one, the server cannot restart and an ensemble stops (ZOOKEEPER-4306).
+#[derive(Debug, Default)]
+pub(crate) struct Weight(AtomicUsize);
+
+impl Weight {
+    /// The limit per session. It is less than half of the servers' default limit, which operators
+    /// may have lowered.
+    pub(crate) const MOST: usize = 1_000_000;
+
+    /// Adds `bytes` and returns the new total.
+    pub(crate) fn add(&self, bytes: usize) -> usize {
+        self.0.fetch_add(bytes, Ordering::Relaxed) + bytes
+    }
+
+    pub(crate) fn remove(&self, bytes: usize) {
+        let before = self.0.fetch_sub(bytes, Ordering::Relaxed);
+        debug_assert!(before >= bytes, "a node that was never counted");
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_nothing(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == 0
+    }
+}
+
+/// The internal error for a session that has reached its weight limit. The acquire is retried on
+/// another session.
+#[derive(Debug)]
+pub(crate) struct Full;
+
+impl Full {
+    pub(crate) fn error() -> Error {
+        Error::Backend { path: None, source: Cause::new(Self) }
+    }
+
+    pub(crate) fn is(error: &Error) -> bool {
+        matches!(error, Error::Backend { source, .. } if source.inner().is::<Self>())
+    }
+}
+
+impl std::error::Error for Full {}
+
+impl fmt::Display for Full {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the session has reached the size limit for its ephemeral nodes")
+    }
+}

@@ -1,0 +1,19 @@
+//! Protects a write from cancellation.
+
+use tokio::sync::oneshot;
+
+use crate::{
+    error::Error,
+    store::zookeeper::{errors::AttemptError, session::Session},
+};
+
+/// Runs `write` to completion even if the caller is cancelled. An unclaimed result is dropped,
+/// which deletes any nodes that it owns.
+pub(crate) async fn run_to_completion<T: Send + 'static>(
+    session: &Session,
+    write: impl Future<Output = Result<T, AttemptError>> + Send + 'static,
+) -> Result<T, AttemptError> {
+    let (answer, answered) = oneshot::channel();
+    session.tasks.spawn(async move { drop(answer.send(write.await)) });
+    answered.await.map_err(|_| Error::Closed)?
+}

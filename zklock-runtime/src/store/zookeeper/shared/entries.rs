@@ -1,0 +1,128 @@
+//! Derives the queue of a lock from the names of its directory's children.
+
+use std::collections::HashMap;
+
+use uuid::{Uuid, fmt::Hyphenated};
+
+use crate::{kind::Kind, store::zookeeper::nodes::names::Name};
+
+const READ: &str = "__READ__";
+const WRITE: &str = "__WRIT__";
+
+/// One contender in a listing. A mutex has only a lock node, and Curator's readers and writers have
+/// only a marker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) uuid: Uuid,
+    pub(crate) kind: Kind,
+    /// The sequence number in `name`.
+    pub(crate) sequence: i32,
+    /// The node that determines the position: the lock node if there is one, and otherwise the
+    /// marker.
+    pub(crate) name: String,
+    pub(crate) marker: Option<String>,
+}
+
+impl Entry {
+    /// Returns the node name that shows the contender's kind, which is the marker if there is one.
+    pub(crate) fn telling_name(&self) -> &str {
+        self.marker.as_ref().unwrap_or(&self.name)
+    }
+}
+
+/// Returns the contenders among `children`, sorted by sequence number. Overflowed numbers come
+/// last.
+pub(crate) fn read(children: &[String]) -> Vec<Entry> {
+    let mut markers: HashMap<_, _> =
+        children.iter().filter_map(|name| read_marker(name)).map(|entry| (entry.uuid, entry)).collect();
+    let mut line = Vec::new();
+    for name in children {
+        let Some(Name { uuid, sequence }) = Name::read(name) else { continue };
+        let (kind, marker) =
+            markers.remove(&uuid).map_or((Kind::Fair, None), |entry| (entry.kind, entry.marker));
+        line.push(Entry { uuid, kind, sequence, name: name.clone(), marker });
+    }
+    line.extend(markers.into_values());
+    line.sort_by_key(|entry| entry.sequence.cast_unsigned());
+    line
+}
+
+/// Returns a marker's name without the sequence number. Every kind except a reader looks like a
+/// writer to Curator's read-write lock.
+pub(crate) fn marker_prefix(uuid: Uuid, kind: Kind) -> String {
+    match kind {
+        Kind::Read => format!("_c_{uuid}-{READ}"),
+        Kind::Permit(permits) => format!("_c_{uuid}-permits{permits}{WRITE}"),
+        Kind::Ttl(millis) => format!("_c_{uuid}-ttl{millis}{WRITE}"),
+        Kind::Write | Kind::Fair | Kind::Unfair => format!("_c_{uuid}-{WRITE}"),
+    }
+}
+
+/// Turns the path of a writer's marker into that of a reader's marker with the same number. The
+/// replacement is safe because lock paths contain neither keyword.
+pub(crate) fn downgraded(marker: &str) -> String {
+    marker.replace(WRITE, READ)
+}
+
+fn read_marker(name: &str) -> Option<Entry> {
+    let (uuid, rest) = name.strip_prefix("_c_")?.split_at_checked(Hyphenated::LENGTH)?;
+    let rest = rest.strip_prefix('-')?;
+    let (kind, sequence) = if let Some(sequence) = rest.strip_prefix(READ) {
+        (Kind::Read, sequence)
+    } else {
+        let (label, sequence) = rest.split_once(WRITE)?;
+        let number = |word| label.strip_prefix(word)?.parse().ok();
+        let kind = number("permits").map(Kind::Permit).or_else(|| number("ttl").map(Kind::Ttl));
+        // Treat an unknown label from a later release as a writer, which excludes all other
+        // contenders.
+        (kind.unwrap_or(Kind::Write), sequence)
+    };
+    let (uuid, sequence) = (Uuid::try_parse(uuid).ok()?, sequence.parse().ok()?);
+    Some(Entry { uuid, kind, sequence, name: name.into(), marker: Some(name.into()) })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    fn kinds() -> impl Strategy<Value = Kind> {
+        prop_oneof![
+            Just(Kind::Fair),
+            Just(Kind::Read),
+            Just(Kind::Write),
+            any::<u32>().prop_map(Kind::Permit),
+            any::<u32>().prop_map(Kind::Ttl),
+        ]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn a_line_is_read_as_it_was_written(
+            contenders in vec((kinds(), any::<bool>()), 0..12),
+            mut children in vec("(_c_)?\\PC{0,45}(-__READ__|__WRIT__|-lock-)?[0-9]{0,11}", 0..4),
+        ) {
+            for (number, &(kind, has_lock_node)) in (0_u8..).zip(&contenders) {
+                let (uuid, sequence) = (Uuid::from_u128(number.into()), 2 * i32::from(number));
+                if has_lock_node || kind == Kind::Fair {
+                    children.push(Name { uuid, sequence }.to_string());
+                }
+                if kind != Kind::Fair {
+                    children.push(format!("{}{:010}", marker_prefix(uuid, kind), sequence + 1));
+                }
+            }
+            children.reverse();
+            prop_assert!(read(&children).iter().map(|entry| entry.kind).eq(contenders.iter().map(|made| made.0)));
+        }
+    }
+
+    #[test]
+    fn an_unknown_label_is_a_writer() {
+        assert_eq!(read(&[format!("_c_{}-new7__WRIT__0000000001", Uuid::nil())])[0].kind, Kind::Write);
+    }
+}

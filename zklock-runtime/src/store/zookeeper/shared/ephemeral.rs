@@ -1,0 +1,188 @@
+//! Readers, writers and semaphore permits, whose nodes are deleted with their session.
+
+use std::{
+    fmt, mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use zookeeper_client as zk;
+
+use super::{completion::run_to_completion, entries, pair::Pair, refusal::refusal, turn};
+use crate::{
+    error::{Error, LostReason},
+    hold::{Contender, Done, Grant, Hold},
+    store::{
+        BoxFuture,
+        zookeeper::{
+            batch::write::Created,
+            call::{Call, attempt::Attempt, common::Common, progress::Stage},
+            errors::AttemptError,
+            nodes::{
+                janitor::{self, Removal},
+                node::Node,
+            },
+            session::{Session, reserved::Reserved},
+        },
+    },
+    token::FencingToken,
+};
+
+/// Joins the queue and waits for the lock. Returns `None` if our nodes were deleted before their
+/// turn. Cancel-safe.
+pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, AttemptError> {
+    let session = attempt.session;
+    let own = run_to_completion(session, Own::create(session.clone(), attempt.call.clone())).await?;
+    let pair = &own.pair;
+    while turn::wait(attempt, pair).await? {
+        let grant = Grant {
+            path: pair.path.clone(),
+            options: attempt.call.request.options,
+            token: FencingToken::new(session.id_node.ensemble, pair.czxid.cast_unsigned(), 0, 0),
+            attempt: pair.uuid,
+            lease: session.lease.clone(),
+        };
+        if let Ok(hold) = session.grant(own.lock.clone(), own.clone(), grant) {
+            session.share_hold(&own.lock, &own.state().marker);
+            return Ok(Some(hold));
+        }
+        // The server may have expired the session. Wait until the lease is valid again, then list
+        // the directory again.
+        attempt.set_stage(Stage::Asking);
+        session.stands().await?;
+    }
+    Ok(None)
+}
+
+/// Owns a contender's two nodes, and deletes them when dropped. A downgrade in progress shares
+/// ownership, so the delete always follows the downgrade.
+struct Own {
+    common: Arc<Common>,
+    session: Arc<Session>,
+    /// The nodes as they were created. After a downgrade, the current marker is in `state`.
+    pair: Pair,
+    lock: Arc<Node>,
+    state: Mutex<State>,
+}
+
+struct State {
+    marker: Arc<Node>,
+    done: Option<Done>,
+}
+
+impl Own {
+    async fn create(session: Arc<Session>, call: Arc<Call>) -> Result<Arc<Self>, AttemptError> {
+        let (uuid, path) = (crate::store::attempt::attempt(), &call.request.path);
+        let longest =
+            format!("{path}/{}{}", entries::marker_prefix(uuid, call.request.options.kind), i32::MIN);
+        let _reserved =
+            (Reserved::of(&session, path.as_str(), true)?, Reserved::of(&session, &longest, false)?);
+        let pair = Pair::create(&Attempt { session: &session, call: &call }, uuid, b"").await?;
+        let lock = noted(&session, &pair.lock, pair.czxid);
+        let state = Mutex::new(State { marker: noted(&session, &pair.marker, pair.czxid), done: None });
+        Ok(Arc::new(Self { common: call.common.clone(), session, pair, lock, state }))
+    }
+
+    /// Replaces the writer's marker with a reader's marker that has the same sequence number. The
+    /// lock node stays.
+    async fn replace_marker(self: Arc<Self>) -> Result<(), AttemptError> {
+        let Self { session, pair, .. } = &*self;
+        let reader = &entries::downgraded(&pair.marker);
+        // Unregister the old marker first. Otherwise our own delete of it would end the hold.
+        session.forget(&self.state().marker);
+        let replaced = session.ask(|client| async move {
+            let mut writer = client.new_multi_writer();
+            writer.add_create(
+                reader,
+                b"",
+                &zk::CreateMode::Ephemeral.with_acls(session.config.acl.acls()),
+            )?;
+            writer.add_delete(&pair.marker, None)?;
+            match writer.commit().await.map_err(zk::Error::from) {
+                // The reader's marker already exists if the reply to an earlier attempt was lost.
+                Ok(_) | Err(zk::Error::NodeExists) => {
+                    client.check_stat(reader).await?.ok_or(zk::Error::NoNode)
+                }
+                Err(error) => Err(error),
+            }
+        });
+        let stat = replaced.await?.map_err(|error| match error {
+            zk::Error::NoNode => self.lost(LostReason::NodeGone).into(),
+            error => refusal(session, &pair.path, "CREATE or DELETE", error),
+        })?;
+        let marker = noted(session, reader, stat.czxid);
+        session.share_hold(&self.lock, &marker);
+        let writer = mem::replace(&mut self.state().marker, marker);
+        session.release_weight(&writer);
+        Ok(())
+    }
+
+    fn lost(&self, reason: LostReason) -> Error {
+        Error::Lost { path: self.pair.path.clone(), reason, rolled_back: false }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Registers a node with the session, which counts its weight and watches it while it is held.
+fn noted(session: &Session, path: &str, czxid: i64) -> Arc<Node> {
+    let node = Node::at(path.into(), Created { czxid, slot: 0, version: 0 });
+    session.note(&node);
+    node
+}
+
+impl Contender for Arc<Own> {
+    fn release(self: Box<Self>, done: Done) {
+        self.state().done = Some(done);
+    }
+
+    fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {
+        let (session, expired) = (self.session.clone(), self.lost(LostReason::SessionExpired));
+        // Use a weak reference, so that a downgrade future that is never polled does not delay the
+        // release.
+        let (own, released) = (Arc::downgrade(self), self.lost(LostReason::Released));
+        Box::pin(async move {
+            run_to_completion(&session, own.upgrade().ok_or(released)?.replace_marker()).await.map_err(
+                |setback| match setback {
+                    AttemptError::Failed(error) => error,
+                    AttemptError::SessionOver => expired,
+                },
+            )
+        })
+    }
+}
+
+impl Drop for Own {
+    fn drop(&mut self) {
+        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let (nodes, done) = ([self.lock.clone(), state.marker.clone()], state.done.take());
+        let (session, mut pair) = (self.session.clone(), self.pair.clone());
+        pair.marker = state.marker.path().to_string();
+        for node in &nodes {
+            session.forget(node);
+        }
+        let pending = self.common.recipe.deletes.subscribe();
+        self.session.tasks.spawn(async move {
+            let pair = &pair;
+            let deleted = session.ask(|client| async move { pair.delete(&client, None).await }).await;
+            for node in nodes {
+                if let Ok(Err(_)) = deleted {
+                    // The server refused the delete. The janitor logs the refusal and keeps
+                    // retrying.
+                    let removal = Removal::Fair { directory: None, made_in: None, is_awaited: true };
+                    janitor::take_away(&session, node, removal, None);
+                } else {
+                    session.release_weight(&node);
+                }
+            }
+            drop((pending, done));
+        });
+    }
+}
+
+impl fmt::Debug for Own {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Own").field("pair", &self.pair).finish_non_exhaustive()
+    }
+}

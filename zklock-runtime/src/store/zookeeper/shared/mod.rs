@@ -1,0 +1,50 @@
+//! Read-write locks and semaphores, built on one simple recipe: create, list, decide, watch,
+//! delete.
+//!
+//! A contender is a [`pair`] of nodes in the lock's directory. It waits for its [`turn`] among the
+//! [`entries`] that a [`listing`] shows. Its nodes are deleted with the session ([`ephemeral`]),
+//! except for locks with a [`ttl`], which reuse this recipe. Nothing is batched or handed over in
+//! memory, and only a listing grants the lock. This keeps G1 (one holder), G8 (no orphan) and G9
+//! (FIFO).
+
+pub(super) mod completion;
+pub(super) mod entries;
+mod ephemeral;
+mod listing;
+pub(super) mod pair;
+pub(super) mod permits;
+pub(super) mod probe;
+pub(super) mod refusal;
+pub(super) mod state;
+pub(super) mod turn;
+
+use std::sync::Arc;
+
+use super::{
+    call::{attempt::Attempt, progress::Stage},
+    errors::AttemptError,
+    ttl,
+};
+use crate::{hold::Hold, kind::Kind};
+
+/// Waits in the queue until the lock is granted, and sends the hold to the caller. Dropping the
+/// future withdraws the call.
+pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
+    let call = attempt.call;
+    let hold: Arc<Hold> = loop {
+        attempt.set_stage(Stage::Asking);
+        let granted = match call.request.options.kind {
+            Kind::Ttl(millis) => ttl::contend(attempt, millis).await?,
+            _ => ephemeral::contend(attempt).await?,
+        };
+        // `None` means that our nodes were deleted while they waited, so join the queue again.
+        if let Some(hold) = granted {
+            break hold;
+        }
+    };
+    if let Some(answer) = call.reply.take() {
+        call.request.granted(&hold);
+        let _ = answer.send(Ok(hold));
+    }
+    Ok(())
+}

@@ -1,0 +1,203 @@
+//! Creates and deletes the two nodes of a contender.
+
+use std::time::Duration;
+
+use uuid::Uuid;
+use zookeeper_client as zk;
+
+use super::{entries, probe, refusal::refusal};
+use crate::{
+    background::clock::Tick,
+    error::{Error, LostReason},
+    kind::Kind,
+    path::LockPath,
+    store::zookeeper::{
+        backoff::Backoff,
+        call::attempt::Attempt,
+        errors::{self, AttemptError},
+        nodes::{names, parents},
+        session::Session,
+    },
+};
+
+/// The two nodes of one contender, created in one transaction. Both names contain the contender's
+/// UUID, so no other client ever reuses them.
+///
+/// Two nodes are needed because mutexes (ours, earlier releases' and Curator's) see only lock
+/// nodes, and Curator's read-write lock sees only markers.
+#[derive(Clone, Debug)]
+pub(crate) struct Pair {
+    pub(crate) path: LockPath,
+    pub(crate) uuid: Uuid,
+    /// The path of the lock node, which is named like a mutex contender.
+    pub(crate) lock: String,
+    /// The path of the marker, whose name shows the kind of lock.
+    pub(crate) marker: String,
+    pub(crate) czxid: i64,
+    /// The directory was created together with these nodes, and is deleted with them if it is
+    /// otherwise empty.
+    made_directory: bool,
+}
+
+impl Pair {
+    /// Creates both nodes, with `data` in the marker. This is not cancel-safe. The nodes may exist
+    /// even if it returns `SessionOver`.
+    pub(crate) async fn create(attempt: &Attempt<'_>, uuid: Uuid, data: &[u8]) -> Result<Self, AttemptError> {
+        let (session, path) = (attempt.session, attempt.path());
+        let mut with_directory = false;
+        let mut backoff = Backoff::of_request();
+        loop {
+            session.answers().await?;
+            if !attempt.call.reply.is_open() {
+                return Err(Error::Closed.into());
+            }
+            let (client, sent) = (session.client()?, Tick::now());
+            let created = session.answer(Self::send(attempt, &client, uuid, data, with_directory)).await;
+            drop(client);
+            match created.ok_or(AttemptError::SessionOver)? {
+                Ok(pair) => {
+                    session.wrote(sent);
+                    return Ok(pair);
+                }
+                Err(zk::Error::NoNode) if with_directory => {
+                    parents::make(session, path, path.as_str()).await?;
+                }
+                Err(zk::Error::NoNode) => with_directory = true,
+                Err(zk::Error::NodeExists) if with_directory => with_directory = false,
+                Err(zk::Error::Throttled) => backoff.pause().await,
+                Err(error) if errors::kind(&error) == errors::Kind::Refusal => {
+                    return Err(not_created(attempt, with_directory, error));
+                }
+                Err(_) => match Self::find(session, path, uuid).await {
+                    Ok(Some(pair)) => return Ok(pair),
+                    Ok(None) => backoff.pause().await,
+                    Err(AttemptError::SessionOver) => return Err(AttemptError::SessionOver),
+                    Err(refused) => {
+                        // The nodes may exist under names that we cannot learn. Only ending the
+                        // session deletes them.
+                        session.end(LostReason::SessionExpired);
+                        return Err(refused);
+                    }
+                },
+            }
+        }
+    }
+
+    async fn send(
+        attempt: &Attempt<'_>,
+        client: &zk::Client,
+        uuid: Uuid,
+        data: &[u8],
+        with_directory: bool,
+    ) -> Result<Self, zk::Error> {
+        let (path, kind) = (attempt.path(), attempt.call.request.options.kind);
+        let acls = attempt.session.config.acl.acls();
+        let options = match kind {
+            Kind::Ttl(millis) => zk::CreateMode::PersistentSequential
+                .with_acls(acls)
+                .with_ttl(Duration::from_millis(millis.into())),
+            _ => zk::CreateMode::EphemeralSequential.with_acls(acls),
+        };
+        let mut writer = client.new_multi_writer();
+        if with_directory {
+            writer.add_create(path.as_str(), b"", &zk::CreateMode::Container.with_acls(acls))?;
+        }
+        writer.add_create(&names::prefix_in(path.as_str(), uuid), &attempt.tag(uuid), &options)?;
+        writer.add_create(&format!("{path}/{}", entries::marker_prefix(uuid, kind)), data, &options)?;
+        probe::add(&mut writer, attempt.session, path)?;
+        let results = writer.commit().await?;
+        let czxid = probe::read(&results)?.mzxid;
+        let mut results = results.into_iter().skip(with_directory.into());
+        let mut created = || match results.next() {
+            Some(zk::MultiWriteResult::Create { path, .. }) => Ok(path),
+            _ => Err(zk::Error::RuntimeInconsistent),
+        };
+        let (lock, marker) = (created()?, created()?);
+        Ok(Self { path: path.clone(), uuid, lock, marker, czxid, made_directory: with_directory })
+    }
+
+    /// Searches for the nodes of `uuid`. If only one is left, both paths in the result name that
+    /// node.
+    pub(crate) async fn find(
+        session: &Session,
+        path: &LockPath,
+        uuid: Uuid,
+    ) -> Result<Option<Self>, AttemptError> {
+        let _turn = session.read_limiter.turn(path.as_str()).await;
+        let found = session.ask(|client| async move {
+            // Commit a write first, because our current server may not have seen the create yet.
+            session.check_quorum(&client).await?;
+            let line = entries::read(&client.list_children(path.as_str()).await?);
+            let entry = line.iter().find(|entry| entry.uuid == uuid).ok_or(zk::Error::NoNode)?;
+            let stat = client.check_stat(&format!("{path}/{}", entry.name)).await?;
+            Ok(Self::listed(path, entry, stat.ok_or(zk::Error::NoNode)?.czxid))
+        });
+        match found.await? {
+            Ok(pair) => Ok(Some(pair)),
+            Err(zk::Error::NoNode) => Ok(None),
+            Err(error) => Err(refusal(session, path, "READ", error)),
+        }
+    }
+
+    pub(crate) fn listed(path: &LockPath, entry: &entries::Entry, czxid: i64) -> Self {
+        Self {
+            path: path.clone(),
+            uuid: entry.uuid,
+            lock: format!("{path}/{}", entry.name),
+            marker: format!("{path}/{}", entry.telling_name()),
+            czxid,
+            made_directory: false,
+        }
+    }
+
+    /// Returns the sequence number of the lock node.
+    pub(crate) fn sequence(&self) -> Option<i32> {
+        names::sequence(self.lock.rsplit('/').next()?)
+    }
+
+    /// Deletes whichever of the nodes still exist. Fails if `version` is given and the marker has a
+    /// different one. This is idempotent.
+    pub(crate) async fn delete(&self, client: &zk::Client, version: Option<i32>) -> Result<(), zk::Error> {
+        let mut nodes = vec![(&*self.marker, version), (&*self.lock, None)];
+        // Delete the directory only in the same transaction as one of our nodes. Later, the path
+        // might be another client's unfair lock.
+        let mut with_directory = self.made_directory;
+        while !nodes.is_empty() {
+            let mut writer = client.new_multi_writer();
+            for &(node, version) in &nodes {
+                writer.add_delete(node, version)?;
+            }
+            if with_directory {
+                writer.add_delete(self.path.as_str(), None)?;
+            }
+            match writer.commit().await {
+                Ok(_) => break,
+                Err(zk::MultiWriteError::OperationFailed { index, .. }) if index >= nodes.len() => {
+                    with_directory = false;
+                }
+                Err(zk::MultiWriteError::OperationFailed { index, source: zk::Error::NoNode }) => {
+                    nodes.remove(index);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn not_created(attempt: &Attempt<'_>, with_directory: bool, error: zk::Error) -> AttemptError {
+    let path = attempt.path();
+    if error == zk::Error::Unimplemented && matches!(attempt.call.request.options.kind, Kind::Ttl(_)) {
+        let reason = format!(
+            "lock \"{path}\" has a `ttl`, and the ZooKeeper servers do not allow nodes with a TTL: set \
+             `extendedTypesEnabled=true` in the zoo.cfg of all of them"
+        );
+        return Error::Config { reason }.into();
+    }
+    if !with_directory {
+        return refusal(attempt.session, path, "CREATE or DELETE", error);
+    }
+    let directory = attempt.full(path.as_str());
+    let above = directory.rsplit_once('/').map(|(above, _)| above).filter(|above| !above.is_empty());
+    errors::refused(Some(path), "CREATE", above.unwrap_or("/"), error).into()
+}

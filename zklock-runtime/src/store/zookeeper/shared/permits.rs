@@ -1,0 +1,68 @@
+//! Reads and stores the number of permits of a semaphore.
+
+use std::sync::Arc;
+
+use zookeeper_client as zk;
+
+use super::refusal::refusal;
+use crate::{
+    error::Error,
+    path::LockPath,
+    store::zookeeper::{errors::AttemptError, nodes::parents, session::Session},
+};
+
+/// The name of the persistent child that stores the number of permits, in decimal.
+const NODE: &str = "_c_permits";
+
+/// Reads the stored number of permits, if `children` shows that there is one.
+pub(crate) async fn stored(
+    session: &Session,
+    path: &LockPath,
+    children: &[String],
+) -> Result<Option<u32>, AttemptError> {
+    if !children.iter().any(|child| child == NODE) {
+        return Ok(None);
+    }
+    let node = &format!("{path}/{NODE}");
+    let data = match session.ask(|client| async move { client.get_data(node).await }).await? {
+        Ok((data, _)) => data,
+        Err(zk::Error::NoNode) => return Ok(None),
+        Err(error) => return Err(refusal(session, path, "READ", error)),
+    };
+    let number = String::from_utf8_lossy(&data).parse().map_err(|_| Error::Config {
+        reason: format!("node \"{node}\" does not hold a number of permits; store one with `set_permits`"),
+    })?;
+    Ok(Some(number))
+}
+
+/// Stores the number of permits, or removes it for `None`. The node is recreated instead of
+/// updated, because waiters watch only the list of children.
+pub(crate) async fn store(
+    session: &Arc<Session>,
+    path: &LockPath,
+    permits: Option<u32>,
+) -> Result<(), AttemptError> {
+    let node = &format!("{path}/{NODE}");
+    let mut exists = true;
+    loop {
+        let stored = session.ask(|client| async move {
+            let mut writer = client.new_multi_writer();
+            if exists {
+                writer.add_delete(node, None)?;
+            }
+            if let Some(permits) = permits {
+                let options = zk::CreateMode::Persistent.with_acls(session.config.acl.acls());
+                writer.add_create(node, permits.to_string().as_bytes(), &options)?;
+            }
+            Ok(writer.commit().await?)
+        });
+        match stored.await? {
+            Ok(_) => return Ok(()),
+            Err(zk::Error::NoNode) if permits.is_none() => return Ok(()),
+            Err(zk::Error::NoNode) if exists => exists = false,
+            Err(zk::Error::NoNode) => parents::make_directory(session, path, path.as_str()).await?,
+            Err(zk::Error::NodeExists) => exists = true,
+            Err(error) => return Err(refusal(session, path, "CREATE or DELETE", error)),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The state that is shared by the contenders of read-write locks, semaphores and TTL locks.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
+
+use tokio::sync::watch;
+
+use super::entries::Entry;
+use crate::{background::clock::Tick, path::LockPath, store::BoxFuture};
+
+/// The state that the recipe keeps across sessions.
+#[derive(Default)]
+pub(crate) struct Recipe {
+    pub(crate) listings: Listings,
+    /// Has one receiver for each contender whose nodes are being deleted.
+    pub(crate) deletes: watch::Sender<()>,
+    /// Has one receiver for each contender whose nodes would outlive the session.
+    pub(crate) persistent: watch::Sender<()>,
+}
+
+impl Recipe {
+    pub(crate) fn pending_deletes(&self) -> usize {
+        self.deletes.receiver_count()
+    }
+
+    pub(crate) fn has_persistent_nodes(&self) -> bool {
+        !self.persistent.is_closed()
+    }
+
+    /// Waits until all our TTL nodes have been deleted or detached.
+    pub(crate) async fn settled(&self) {
+        self.persistent.closed().await;
+    }
+}
+
+/// The listers of the directories that have waiters, by session id and path.
+#[derive(Default)]
+pub(crate) struct Listings(Mutex<HashMap<(i64, LockPath), Weak<Lister>>>);
+
+impl Listings {
+    pub(crate) fn of(&self, session: i64, path: &LockPath) -> Arc<Lister> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (session, path.clone());
+        if let Some(lister) = all.get(&key).and_then(Weak::upgrade) {
+            return lister;
+        }
+        if all.len() == all.capacity() {
+            all.retain(|_, lister| lister.strong_count() > 0);
+            // Reserve as many free slots as there are live entries, so that sweeping costs constant
+            // time per insertion.
+            let left = all.len();
+            all.reserve(left);
+        }
+        let lister = Arc::new(Lister { path: path.clone(), last: None.into() });
+        all.insert(key, Arc::downgrade(&lister));
+        lister
+    }
+}
+
+/// Caches the latest listing of one directory in one session.
+pub(crate) struct Lister {
+    pub(crate) path: LockPath,
+    pub(crate) last: tokio::sync::Mutex<Option<Arc<Listing>>>,
+}
+
+pub(crate) struct Listing {
+    pub(crate) entries: Vec<Entry>,
+    /// The number of permits that `set_permits` stored, if any.
+    pub(crate) permits: Option<u32>,
+    pub(crate) asked: Tick,
+    /// One watch shared by all waiters. It is registered when first polled, and becomes `None` once
+    /// it has fired.
+    pub(crate) change: tokio::sync::Mutex<Option<BoxFuture<()>>>,
+}
+
+impl Listing {
+    /// Waits until the directory's children may differ from this listing. Cancel-safe.
+    pub(crate) async fn outdated(&self) {
+        let mut change = self.change.lock().await;
+        if let Some(change) = &mut *change {
+            change.await;
+        }
+        *change = None;
+    }
+}

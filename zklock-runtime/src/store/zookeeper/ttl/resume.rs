@@ -1,0 +1,107 @@
+//! Takes over a lock that was detached, or whose holder has stopped renewing it.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+use super::{
+    holder,
+    record::{Periods, Record, Seen, State},
+    ttl_lock::{Ending, Nodes, TtlLock},
+};
+use crate::{
+    background::clock::Tick,
+    error::{Error, LostReason},
+    hold::Hold,
+    kind::Kind,
+    store::{
+        Request,
+        zookeeper::{
+            call::common::Common,
+            errors::{AttemptError, after},
+            session::{Session, heartbeats::without_slack},
+            shared::{entries, pair::Pair},
+        },
+    },
+};
+
+/// The minimum time that one attempt gets for its replies, even if the wait time is over.
+const ONE_TRY: Duration = Duration::from_secs(1);
+
+/// The interval at which we check whether a live holder has detached.
+const POLL: Duration = Duration::from_millis(250);
+
+/// Resumes the lock with id `uuid`. Cancel-safe: a lock that was already taken over is detached
+/// again. The returned hold also detaches on release, until the caller changes that.
+pub(crate) async fn resume(common: Arc<Common>, request: Request, uuid: Uuid) -> Result<Arc<Hold>, Error> {
+    let (common, request, started) = (&common, &request, Tick::now());
+    loop {
+        let tried =
+            common.on_any_session(|session| async move { try_once(common, &session, request, uuid).await });
+        let tried = timeout(request.wait_until.remaining().max(ONE_TRY), tried).await;
+        let path = request.path.clone();
+        match tried.map_err(|_| after(started, common.config.unavailable(None)))?? {
+            Tried::Granted(hold) => {
+                request.granted(&hold);
+                return Ok(hold);
+            }
+            Tried::Gone => return Err(Error::Lost { path, reason: LostReason::Expired, rolled_back: false }),
+            Tried::Owned(left) => sleep(left.min(POLL).min(request.wait_until.remaining())).await,
+        }
+        if request.wait_until <= Tick::now() {
+            return Err(Error::Busy { path, waited: started.elapsed(), holder: None });
+        }
+    }
+}
+
+enum Tried {
+    Granted(Arc<Hold>),
+    /// Another guard may hold the lock for this much longer.
+    Owned(Duration),
+    Gone,
+}
+
+async fn try_once(
+    common: &Arc<Common>,
+    session: &Session,
+    request: &Request,
+    uuid: Uuid,
+) -> Result<Tried, AttemptError> {
+    let (path, options) = (&request.path, request.options);
+    let (Kind::Ttl(millis), Some(pair)) = (options.kind, Pair::find(session, path, uuid).await?) else {
+        return Ok(Tried::Gone);
+    };
+    // Reject a lock that has lost a node. Also reject a token whose TTL differs from the lock's,
+    // because we would compute the wrong periods.
+    if pair.lock == pair.marker || !pair.marker.contains(&entries::marker_prefix(uuid, options.kind)) {
+        return Ok(Tried::Gone);
+    }
+    let (periods, asked) = (Periods::of(millis), Tick::now());
+    let Some(Seen { record: Some(last), stat, age }) = Seen::of(session, path, &pair.marker).await? else {
+        return Ok(Tried::Gone);
+    };
+    let left = without_slack(periods.ttl, periods.ttl).saturating_sub(age);
+    if left.is_zero() || last.state == State::Waiting {
+        return Ok(Tried::Gone);
+    }
+    if last.state == State::Held && age < periods.abandoned {
+        return Ok(Tried::Owned(periods.abandoned.saturating_sub(age)));
+    }
+    let Some(resumed) = last.resumed.checked_add(1) else { return Ok(Tried::Gone) };
+    let nodes = Nodes {
+        common: common.clone(),
+        pair,
+        periods,
+        record: Record { state: State::Held, owner: crate::store::attempt::attempt().to_string(), resumed },
+        options,
+        // If two processes resume at once, only the first write with this version succeeds.
+        version: stat.version,
+        expires: asked + left,
+        _open: common.recipe.persistent.subscribe(),
+    };
+    let ttl_lock = TtlLock { nodes, ending: Ending { detach: true, done: None } };
+    Ok(holder::grant(ttl_lock, session.id_node.ensemble)
+        .await?
+        .map_or(Tried::Owned(Duration::ZERO), Tried::Granted))
+}

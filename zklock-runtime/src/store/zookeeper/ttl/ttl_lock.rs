@@ -1,0 +1,170 @@
+//! Renews, detaches and deletes TTL nodes, using whichever session is current.
+
+use std::sync::Arc;
+
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tracing::warn;
+use zookeeper_client as zk;
+
+use super::record::{Periods, Record, State};
+use crate::{
+    background::clock::Tick,
+    error::Error,
+    hold::Done,
+    observe::tell,
+    options::LockOptions,
+    store::zookeeper::{
+        call::common::Common,
+        nodes::tag::Tag,
+        session::heartbeats::without_slack,
+        shared::{pair::Pair, refusal::refusal},
+    },
+};
+
+/// Owns the nodes of a TTL lock. Dropping it deletes or detaches them in the background.
+pub(super) struct TtlLock {
+    pub(super) nodes: Nodes,
+    pub(super) ending: Ending,
+}
+
+/// What to do when a [`TtlLock`] is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Ending {
+    pub(super) detach: bool,
+    pub(super) done: Option<Done>,
+}
+
+impl Drop for TtlLock {
+    fn drop(&mut self) {
+        let (mut nodes, Ending { detach, done }) = (self.nodes.clone(), std::mem::take(&mut self.ending));
+        let common = &self.nodes.common;
+        let (pending, patience) = (common.recipe.deletes.subscribe(), common.config.session_timeout);
+        common.tasks.spawn(async move {
+            let ended = timeout(nodes.periods.ttl, nodes.end(detach));
+            tokio::pin!(ended);
+            // Let `release` return after one session timeout, so that it does not wait out a long
+            // outage. The request continues in the background.
+            match (timeout(patience, &mut ended).await, done) {
+                (Ok(Ok(false) | Err(_)), Some(done)) if detach => done.not_detached(),
+                (Ok(_), _) => {}
+                (Err(_), done) => {
+                    drop(done);
+                    let _ = ended.await;
+                }
+            }
+            drop(pending);
+        });
+    }
+}
+
+/// The owner's view of a TTL lock's nodes. Every write checks the marker's version, so it cannot
+/// affect a later owner's lock.
+#[derive(Clone)]
+pub(super) struct Nodes {
+    pub(super) common: Arc<Common>,
+    pub(super) pair: Pair,
+    pub(super) periods: Periods,
+    pub(super) record: Record,
+    pub(super) options: LockOptions,
+    pub(super) version: i32,
+    /// The earliest time at which the server may consider the nodes expired.
+    pub(super) expires: Tick,
+    /// Makes `close` wait until these nodes are deleted or detached.
+    pub(super) _open: watch::Receiver<()>,
+}
+
+impl Nodes {
+    /// Keeps renewing a waiter's nodes. Returns when they are lost. Cancel-safe.
+    pub(super) async fn keep_waiting(&mut self) -> Result<(), Error> {
+        loop {
+            sleep(self.periods.renew).await;
+            if !self.renew(State::Waiting).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Writes `state` and restarts the TTL. Returns `false` if the nodes are gone, have expired or
+    /// have another owner. Cancel-safe.
+    pub(super) async fn renew(&mut self, state: State) -> Result<bool, Error> {
+        let sent = Tick::now();
+        // The server first collects expired nodes, and later deletes them without checking again. A
+        // renewal therefore counts only if its reply arrives before the nodes can have expired.
+        let is_renewed = sent < self.expires && self.write(Some(state)).await? && Tick::now() < self.expires;
+        if is_renewed {
+            self.expires = sent + without_slack(self.periods.ttl, self.periods.ttl);
+        }
+        Ok(is_renewed)
+    }
+
+    /// Detaches or deletes the nodes. Returns whether they remain detached, as far as we know.
+    async fn end(&mut self, detach: bool) -> bool {
+        let is_kept = if detach { self.renew(State::Detached).await } else { Ok(false) };
+        let stays = !matches!(is_kept, Ok(false));
+        let ended = if stays { is_kept } else { self.write(None).await };
+        if let Err(error) = ended {
+            tell(
+                || warn!(target: "zklock", path = %self.pair.path, %error, "cannot release or detach the lock; it stays taken until its TTL expires"),
+            );
+        }
+        stays
+    }
+
+    /// Writes `state`, or deletes the nodes for `None`. Returns `false` if we no longer own them.
+    async fn write(&mut self, state: Option<State>) -> Result<bool, Error> {
+        let this = &*self;
+        let written = this.common.on_any_session(|session| async move {
+            match session.ask(|client| async move { this.write_as_owner(&client, state).await }).await? {
+                Ok(version) => Ok(version),
+                Err(zk::Error::NoNode) => Ok(None),
+                Err(error) => Err(refusal(&session, &this.pair.path, "WRITE or DELETE", error)),
+            }
+        });
+        let Some(version) = written.await? else { return Ok(false) };
+        self.version = version;
+        Ok(true)
+    }
+
+    /// Writes `state` or deletes the nodes. Returns the marker's new version, or `None` if the lock
+    /// has another owner.
+    async fn write_as_owner(
+        &self,
+        client: &zk::Client,
+        state: Option<State>,
+    ) -> Result<Option<i32>, zk::Error> {
+        let mut version = self.version;
+        loop {
+            let written = match state {
+                Some(state) => self.set(client, state, version).await,
+                None => self.pair.delete(client, Some(version)).await,
+            };
+            if written != Err(zk::Error::BadVersion) {
+                return written.map(|()| Some(version.wrapping_add(1)));
+            }
+            // The version differs either because the reply to one of our writes was lost, or
+            // because another process resumed the lock. The owner field shows which.
+            client.sync(&self.pair.marker).await?;
+            let (data, stat) = client.get_data(&self.pair.marker).await?;
+            if Record::read(&data).is_none_or(|record| record.owner != self.record.owner) {
+                return Ok(None);
+            }
+            version = stat.version;
+        }
+    }
+
+    async fn set(&self, client: &zk::Client, state: State, version: i32) -> Result<(), zk::Error> {
+        let tag = Tag::new(&self.common.config.identity, &self.options, self.pair.uuid);
+        let mut writer = client.new_multi_writer();
+        writer.add_set_data(
+            &self.pair.marker,
+            &Record { state, ..self.record.clone() }.to_bytes(),
+            Some(version),
+        )?;
+        writer.add_set_data(&self.pair.lock, &tag.to_bytes(), None)?;
+        writer.commit().await?;
+        Ok(())
+    }
+}
