@@ -1,4 +1,4 @@
-//! Whose turn it is in the queue of a fair lock, decided from what the server has said.
+//! Measures how the ZooKeeper store picks the next holder of a fair lock from the server's replies.
 #![allow(missing_docs)]
 #![allow(dead_code, unused_imports, reason = "only a part of the modules is measured")]
 
@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use self::order::{Before, Order, Waits};
 
-// No part of what the crate offers, and none of it speaks with a server.
+// These modules are private to the runtime, so the benchmark compiles its own copy. They do no I/O.
 #[path = "../zklock-runtime/src/store/zookeeper/nodes/names.rs"]
 mod names;
 #[path = "../zklock-runtime/src/store/zookeeper/mutex/fair/order.rs"]
@@ -21,7 +21,7 @@ fn main() {
     divan::main();
 }
 
-/// By the name of its node.
+/// A waiter that is identified by the name of its ZooKeeper node.
 struct Waiter(String);
 
 impl Waits for Waiter {
@@ -36,7 +36,7 @@ fn name(sequence: i32) -> String {
     format!("{}{sequence:010}", names::prefix(Uuid::from_u128(42)))
 }
 
-/// The holder gives it to the first of so many waiters of this process, and another one comes.
+/// Hands the lock to the first of `waiters` waiters in this process, while a new waiter joins.
 #[divan::bench(args = [1, 100, 10_000], sample_size = 100, sample_count = 500)]
 fn next_of_ours(bencher: Bencher<'_, '_>, waiters: i32) {
     let mut order = Order::default();
@@ -55,7 +55,7 @@ fn next_of_ours(bencher: Bencher<'_, '_>, waiters: i32) {
     );
 }
 
-/// A listing of so many contenders of other processes, and ours behind them.
+/// Finds this process's position in a listing where `others` contenders of other processes come first.
 #[divan::bench(args = [1, 100, 10_000])]
 fn place_behind_others(bencher: Bencher<'_, '_>, others: i32) {
     let own = name(others);
