@@ -1,3 +1,61 @@
-//! The `zklock` command.
+//! The `zklock` command, which runs programs under a lock and lets operators work with the locks of
+//! running services. `docs/cli.md` is its manual.
+//!
+//! This file parses the command line, runs the command and turns the result into an exit code.
+//! Each command is a module of `commands`. The commands connect through `store`, print through
+//! `output`, and return a `Failure` if they fail.
 
-fn main() {}
+mod commands;
+mod duration;
+mod failure;
+mod logging;
+mod output;
+mod store;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+use self::{
+    commands::{Command, Context},
+    failure::Failure,
+    logging::Log,
+};
+
+/// Runs commands under distributed locks, and manages the locks of services that use zklock.
+#[derive(Parser)]
+#[command(name = "zklock", version)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    context: Context,
+}
+
+fn main() -> ExitCode {
+    if let Some(code) = commands::run::helper::run_if_requested() {
+        return code;
+    }
+    let Cli { command, context } = Cli::parse();
+    let log = Log::start(context.verbose);
+    let general_failure = command.general_failure_code();
+    let result = execute(command, &context);
+    log.flush();
+    result.unwrap_or_else(|failure| {
+        context.output.failure(&failure);
+        ExitCode::from(failure.code().unwrap_or(general_failure))
+    })
+}
+
+fn execute(command: Command, context: &Context) -> Result<ExitCode, Failure> {
+    // `run` must start its child from the main thread, because Linux ties the parent-death signal
+    // to the thread that started the process.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(Failure::io("start the async runtime"))?;
+    let result = runtime.block_on(Box::pin(command.execute(context)));
+    // Dropping the runtime would wait for a DNS lookup or a prompt that is still blocked.
+    runtime.shutdown_background();
+    result
+}

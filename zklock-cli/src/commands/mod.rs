@@ -1,0 +1,55 @@
+//! The commands. Each module has an `Args` type, whose doc comments are the help text of the
+//! command, and an `execute` function.
+
+mod adopt;
+mod completions;
+mod man;
+pub(crate) mod run;
+mod schema;
+
+use std::process::ExitCode;
+
+use crate::{
+    failure::{Failure, code},
+    output::Output,
+    store::Store,
+};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Command {
+    Run(run::Args),
+    Schema(schema::Args),
+    Adopt(adopt::Args),
+    Completions(completions::Args),
+    Man(man::Args),
+}
+
+// The options that every command accepts. clap would use a doc comment as the program's description.
+#[derive(clap::Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Context {
+    #[command(flatten)]
+    pub(crate) store: Store,
+    #[command(flatten)]
+    pub(crate) output: Output,
+    /// Log what zklock does, in addition to warnings
+    #[arg(short, long, global = true)]
+    pub(crate) verbose: bool,
+}
+
+impl Command {
+    pub(crate) async fn execute(self, context: &Context) -> Result<ExitCode, Failure> {
+        match self {
+            Self::Run(args) => run::execute(&args, context).await,
+            Self::Schema(args) => schema::execute(&args, context),
+            Self::Adopt(args) => adopt::execute(&args, context).await,
+            Self::Completions(args) => completions::execute(&args),
+            Self::Man(args) => man::execute(&args),
+        }
+    }
+
+    /// Returns the exit code for a failure that has no code of its own.
+    pub(crate) fn general_failure_code(&self) -> u8 {
+        if matches!(self, Self::Run(_)) { code::RUN_FAILED } else { code::FAILED }
+    }
+}

@@ -1,0 +1,168 @@
+//! The child's process group, and the watchdog that kills the group if this process dies.
+//!
+//! The command must never run without a watchdog, but the watchdog needs the id of the group, which
+//! exists only once the child has been started. The child therefore begins as a launcher that stops
+//! itself. After the watchdog has been started, the launcher is continued, and replaces itself with
+//! the command.
+
+use std::{ffi::OsString, io, os::unix::process::CommandExt, process::Child};
+
+use rustix::{
+    io::Errno,
+    process::{Pid, Signal, WaitOptions, WaitStatus, kill_process_group, test_kill_process_group, wait},
+};
+use zklock::Guard;
+
+use super::{helper, signals};
+
+pub(super) struct Group {
+    /// The id of the group, which is also the process id of the child.
+    id: Pid,
+    state: State,
+    /// The watchdog, with the pipe to its standard input. This is `None` if it has been reaped.
+    watchdog: Option<Child>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// The launcher has not stopped itself yet.
+    Starting,
+    /// The launcher waits for SIGCONT.
+    Ready,
+    Launched,
+    /// The child has been reaped, but other processes may remain in the group.
+    Exited,
+    /// The group is empty. The system may reuse its id, so it must not be signalled any more.
+    Gone,
+}
+
+/// Something that has happened to the child or the watchdog.
+pub(super) enum Event {
+    /// The child has ended with this exit code, which is 128 plus the number for a signal.
+    Exited(u8),
+    /// The child was stopped because it used the terminal from the background.
+    NeedsTerminal,
+    /// The child was stopped by Ctrl-Z.
+    Suspended,
+    /// The watchdog has ended and could not be replaced.
+    Unwatched(io::Error),
+}
+
+impl Group {
+    /// Starts the launcher and the watchdog. `launch_if_ready` then starts the command.
+    pub(super) fn start(command: &[OsString], guard: &Guard) -> io::Result<Self> {
+        // Orphans in the group become children of this process, which reaps them. If they went to
+        // an init process that does not reap, as in many containers, the group would never be empty.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+        let token = guard.fencing_token();
+        let launcher = helper::launcher(command)?
+            .env("ZKLOCK_PATH", guard.path().as_str())
+            .env("ZKLOCK_TOKEN", token.to_string())
+            .env("ZKLOCK_ENSEMBLE", token.ensemble().to_string())
+            .process_group(0)
+            .spawn()?;
+        let mut group = Self { id: Pid::from_child(&launcher), state: State::Starting, watchdog: None };
+        group.watchdog = Some(helper::start_watchdog(group.id)?);
+        Ok(group)
+    }
+
+    pub(super) fn id(&self) -> Pid {
+        self.id
+    }
+
+    pub(super) fn is_launched(&self) -> bool {
+        !matches!(self.state, State::Starting | State::Ready)
+    }
+
+    /// Returns `true` if `next_event` has found the group empty.
+    pub(super) fn is_gone(&self) -> bool {
+        self.state == State::Gone
+    }
+
+    pub(super) fn launch_if_ready(&mut self) {
+        if self.state == State::Ready {
+            self.state = State::Launched;
+            self.signal(Signal::CONT);
+        }
+    }
+
+    /// Sends `signal` to all processes in the group.
+    pub(super) fn signal(&self, signal: Signal) {
+        if self.is_gone() {
+            return;
+        }
+        // An error means that the group is empty or belongs to another user. `is_gone` tells the
+        // supervisor which of the two is the case.
+        let _ = kill_process_group(self.id, signal);
+        // A stopped process acts on a signal only after it has been continued.
+        if signals::asks_to_stop(signal) && self.is_launched() {
+            let _ = kill_process_group(self.id, Signal::CONT);
+        }
+    }
+
+    /// Reaps the children of this process without blocking, and returns the next event.
+    pub(super) fn next_event(&mut self) -> Option<Event> {
+        while let Ok(Some((process, status))) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+            let event = if process == self.id {
+                self.on_child(status)
+            } else if self.watchdog.as_ref().map(Pid::from_child) == Some(process) && !status.stopped() {
+                self.replace_watchdog(status).err().map(Event::Unwatched)
+            } else {
+                None
+            };
+            if event.is_some() {
+                return event;
+            }
+        }
+        if self.state == State::Exited && test_kill_process_group(self.id) == Err(Errno::SRCH) {
+            self.state = State::Gone;
+            self.stop_watchdog();
+        }
+        None
+    }
+
+    fn on_child(&mut self, status: WaitStatus) -> Option<Event> {
+        let Some(stopped_by) = status.stopping_signal() else {
+            self.state = State::Exited;
+            let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
+            return code.or(status.terminating_signal().map(signals::exit_code)).map(Event::Exited);
+        };
+        match Signal::from_named_raw(stopped_by)? {
+            Signal::STOP if self.state == State::Starting => {
+                self.state = State::Ready;
+                None
+            }
+            Signal::TTIN | Signal::TTOU => Some(Event::NeedsTerminal),
+            Signal::TSTP => Some(Event::Suspended),
+            _ => None,
+        }
+    }
+
+    /// Starts another watchdog if a signal has ended the previous one. A service manager, for
+    /// example, sends SIGTERM to all processes of a service.
+    fn replace_watchdog(&mut self, status: WaitStatus) -> io::Result<()> {
+        self.watchdog = None;
+        if let Some(code) = status.exit_status() {
+            return Err(io::Error::other(format!("the watchdog exited with code {code}")));
+        }
+        self.watchdog = Some(helper::start_watchdog(self.id)?);
+        Ok(())
+    }
+
+    /// Kills the watchdog before its pipe is closed, so that it does not signal the group.
+    fn stop_watchdog(&mut self) {
+        if let Some(mut watchdog) = self.watchdog.take() {
+            let _ = watchdog.kill();
+            let _ = watchdog.wait();
+        }
+    }
+}
+
+/// After an error or a panic, the group is killed here, before the guard releases the lock.
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.signal(Signal::KILL);
+        self.stop_watchdog();
+    }
+}

@@ -1,0 +1,122 @@
+//! How `zklock run` treats its child. None of this depends on the store.
+
+use std::fs;
+
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use zklock_testkit::wait_until;
+
+use crate::support::{BINARY, DEADLINE, Running, STUBBORN, Site, Store, finish, is_alive};
+
+#[tokio::test]
+async fn the_exit_code_is_that_of_the_command() {
+    let site = Site::new(Store::Sqlite).await;
+    finish(site.run("", "exit 42")).await.expect_code(42);
+    finish(site.run("", "kill -KILL $$")).await.expect_code(137);
+    let missing = finish(site.zklock("run /job -- ./missing")).await.expect_code(127);
+    assert!(missing.stderr.contains("cannot run ./missing"), "{missing:?}");
+    fs::write(site.file("data"), "").unwrap();
+    finish(site.zklock("run /job -- ./data")).await.expect_code(126);
+}
+
+#[tokio::test]
+async fn arguments_and_standard_streams_pass_through_unchanged() {
+    let site = Site::new(Store::Sqlite).await;
+    let printed =
+        finish(site.zklock("run /job -- printf [%s] --json -n $HOME * -- --help")).await.expect_code(0);
+    assert_eq!(printed.stdout, "[--json][-n][$HOME][*][--][--help]");
+
+    fs::write(site.file("input"), "one\ntwo\n").unwrap();
+    let mut command = site.run("", "cat; echo three >&2");
+    command.stdin(fs::File::open(site.file("input")).unwrap());
+    let copied = finish(command).await.expect_code(0);
+    assert_eq!((copied.stdout.as_str(), copied.stderr.as_str()), ("one\ntwo\n", "three\n"));
+}
+
+#[tokio::test]
+async fn signals_reach_the_whole_process_group() {
+    let site = Site::new(Store::Sqlite).await;
+    let signals = [
+        ("HUP", Signal::HUP),
+        ("INT", Signal::INT),
+        ("QUIT", Signal::QUIT),
+        ("TERM", Signal::TERM),
+        ("USR1", Signal::USR1),
+        ("USR2", Signal::USR2),
+        ("WINCH", Signal::WINCH),
+    ];
+    for (name, signal) in signals {
+        // The outer shell survives the signal, and returns the exit code of the inner shell.
+        let inner = format!("ulimit -c 0; trap \"exit 9\" {name}; echo ready; while :; do sleep 0.1; done");
+        let mut holder = Running::start(site.run("", &format!("trap : {name}; sh -c '{inner}'; exit $?")));
+        holder.line().await;
+        holder.signal(signal);
+        holder.finish().await.expect_code(9);
+    }
+}
+
+#[tokio::test]
+async fn the_timeout_sends_sigterm_first() {
+    let site = Site::new(Store::Sqlite).await;
+    let script = "trap 'echo cleaned; exit' TERM; sleep 600 & wait";
+    let overrun = finish(site.run("--timeout 4s --kill-after 1h", script)).await.expect_code(124);
+    assert_eq!(overrun.stdout, "cleaned\n");
+}
+
+#[tokio::test]
+async fn a_signal_ends_the_hold_of_at_least() {
+    let site = Site::new(Store::Sqlite).await;
+    let mut holder = Running::start(site.run("--at-least 1h", "echo $$; exit 5"));
+    let child = holder.line().await;
+    wait_until(DEADLINE, "the child to exit", async || !is_alive(&child)).await.unwrap();
+    site.wait_for_queue(1).await;
+    holder.signal(Signal::TERM);
+    holder.finish().await.expect_code(5);
+}
+
+#[tokio::test]
+async fn a_signal_that_nohup_ignores_stays_ignored() {
+    let site = Site::new(Store::Sqlite).await;
+    let mut command = site.command("nohup");
+    command.args([BINARY, "run", "/job", "--", "sh", "-c", "kill -HUP $$ $PPID; echo survived"]);
+    assert_eq!(finish(command).await.expect_code(0).stdout, "survived\n");
+}
+
+#[tokio::test]
+async fn neither_zklock_nor_the_command_can_be_suspended() {
+    let site = Site::new(Store::Sqlite).await;
+    let mut command = site.run("", "kill -TSTP $PPID $$; echo continued");
+    // The kernel discards SIGTSTP in an orphaned process group, which the test's own group may be.
+    command.process_group(0);
+    assert_eq!(finish(command).await.expect_code(0).stdout, "continued\n");
+}
+
+#[tokio::test]
+async fn a_new_watchdog_replaces_a_killed_one_and_outlives_the_job() {
+    let site = Site::new(Store::Sqlite).await;
+    let mut command = site.run("", STUBBORN);
+    command.process_group(0);
+    let mut holder = Running::start(command);
+    let processes = holder.line().await;
+    let watchdog = || {
+        let id = holder.id().as_raw_nonzero();
+        let children = fs::read_dir("/proc").unwrap().filter_map(|entry| {
+            let process = entry.ok()?.file_name().into_string().ok()?;
+            let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+            let command = fs::read_to_string(format!("/proc/{process}/cmdline")).ok()?;
+            let is_watchdog =
+                status.contains(&format!("PPid:\t{id}\n")) && command.starts_with("lock-watchdog");
+            is_watchdog.then(|| Pid::from_raw(process.parse().ok()?))?
+        });
+        children.last()
+    };
+
+    let first = watchdog().unwrap();
+    kill_process(first, Signal::TERM).unwrap();
+    wait_until(DEADLINE, "a new watchdog", async || watchdog().is_some_and(|new| new != first))
+        .await
+        .unwrap();
+    kill_process_group(holder.id(), Signal::KILL).unwrap();
+    wait_until(DEADLINE, "the group to be killed", async || !processes.split(' ').any(is_alive))
+        .await
+        .unwrap();
+}

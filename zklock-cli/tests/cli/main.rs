@@ -1,0 +1,12 @@
+//! Runs the `zklock` binary as a process, against real lock stores.
+
+#![allow(clippy::unwrap_used, reason = "the helpers of a test should fail where the problem occurs")]
+
+#[macro_use]
+mod support;
+
+mod child;
+mod frame;
+mod run;
+mod tables;
+mod terminal;

@@ -1,0 +1,127 @@
+//! `zklock schema` and `zklock adopt`.
+
+use serde_json::Value;
+use zklock::{
+    Error, Locks,
+    sqlx::{
+        self, AssertSqlSafe, MySql, MySqlConnection, PgConnection, Pool, Postgres, Sqlite, SqliteConnection,
+    },
+    zk_lock,
+};
+
+use crate::{
+    support::{DEADLINE, Site, Store, finish},
+    terminal::Terminal,
+};
+
+/// Defines the tests for one type of database.
+macro_rules! database_tests {
+    ($name:ident, $store:ident, $database:ty, $connection:ty) => {
+        mod $name {
+            use super::*;
+
+            #[zk_lock(path = "/orders/{id}", once, timeout = "1m", locks = locks, transactional)]
+            async fn pay(locks: &Locks, id: u32, #[tx] _tx: &mut $connection) -> Result<(), Error> {
+                Ok(())
+            }
+
+            async fn load(url: &str, sql: String) -> Pool<$database> {
+                let pool = Pool::<$database>::connect(url).await.unwrap();
+                sqlx::raw_sql(AssertSqlSafe(sql)).execute(&pool).await.unwrap();
+                pool
+            }
+
+            #[tokio::test]
+            async fn the_schema_is_all_that_a_service_needs() {
+                let site = Site::new(Store::$store).await;
+                let sql = finish(site.zklock("schema")).await.expect_code(0).stdout;
+                let named = concat!("schema --json --url= ", stringify!($name));
+                let json = finish(site.zklock(named)).await.expect_code(0).stdout;
+                assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["sql"], sql.trim_end());
+
+                if Store::$store == Store::Sqlite {
+                    let locks = finish(site.zklock("schema --tables locks")).await.expect_code(0).stdout;
+                    load(&site.url.replace("shop.db", "shop.db-locks"), locks).await.close().await;
+                } else {
+                    finish(site.run("--no-migrate", "true")).await.expect_code(125);
+                }
+                let pool = load(&site.url, sql).await;
+                finish(site.run("--no-migrate", "true")).await.expect_code(0);
+                let locks = Locks::database(pool).migrate(false).connect_timeout(DEADLINE).await.unwrap();
+                pay(&locks, 1).await.unwrap();
+                locks.close().await;
+            }
+        }
+    };
+}
+
+database_tests!(postgres, Postgres, Postgres, PgConnection);
+database_tests!(mariadb, MariaDb, MySql, MySqlConnection);
+database_tests!(sqlite, Sqlite, Sqlite, SqliteConnection);
+
+on_every_store!(adopt_lets_a_new_store_commit);
+
+/// Moves the locks from memory to `store`. If the store is an SQL database, the fence table is in
+/// that database. Otherwise, the table is in PostgreSQL.
+async fn adopt_lets_a_new_store_commit(store: Store) {
+    let site = Site::new(store).await;
+    let (database, option) = match store {
+        Store::Redis | Store::ZooKeeper => {
+            let url = Site::new(Store::Postgres).await.url;
+            (url.clone(), format!("--database {url}"))
+        }
+        _ => (site.url.clone(), String::new()),
+    };
+    let connect = async |url: &str| {
+        let builder = Locks::builder(url).connect_timeout(DEADLINE).default_timeout(DEADLINE);
+        match store {
+            Store::MariaDb => builder.pool(Pool::<MySql>::connect(&database).await.unwrap()),
+            Store::Sqlite => builder.pool(Pool::<Sqlite>::connect(&database).await.unwrap()),
+            _ => builder.pool(Pool::<Postgres>::connect(&database).await.unwrap()),
+        }
+        .await
+        .unwrap()
+    };
+    let write = async |locks: &Locks, id| match store {
+        Store::MariaDb => write_to_mysql(locks, id).await,
+        Store::Sqlite => write_to_sqlite(locks, id).await,
+        _ => write_to_postgres(locks, id).await,
+    };
+    let (old, new) = (connect("memory:").await, connect(&site.url).await);
+    for id in 1..=3 {
+        write(&old, id).await.unwrap();
+    }
+
+    let mut terminal = Terminal::start(&site, &format!(r#""$ZKLOCK" adopt {option}; echo "code $?""#));
+    terminal.expect("[y/N]").await;
+    terminal.press("\n");
+    terminal.expect("code 1").await;
+    assert!(matches!(write(&new, 1).await, Err(Error::ForeignFence { .. })));
+
+    let mut terminal = Terminal::start(&site, &format!(r#""$ZKLOCK" adopt --path /orders/1 {option}"#));
+    terminal.press("y\n");
+    terminal.expect("1 row adopted").await;
+    write(&new, 1).await.unwrap();
+    assert!(matches!(write(&new, 2).await, Err(Error::ForeignFence { .. })));
+
+    let adopted = finish(site.zklock(&format!("adopt --yes --json {option}"))).await.expect_code(0);
+    assert_eq!(adopted.stdout, "{\"adopted\":2}\n");
+    write(&new, 2).await.unwrap();
+    write(&old, 3).await.unwrap_err();
+    tokio::join!(old.close(), new.close());
+}
+
+#[zk_lock(path = "/orders/{id}", locks = locks, transactional)]
+async fn write_to_postgres(locks: &Locks, id: u32, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/orders/{id}", locks = locks, transactional)]
+async fn write_to_mysql(locks: &Locks, id: u32, #[tx] _tx: &mut MySqlConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/orders/{id}", locks = locks, transactional)]
+async fn write_to_sqlite(locks: &Locks, id: u32, #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
+    Ok(())
+}
