@@ -42,6 +42,7 @@ async fn signals_reach_the_whole_process_group() {
         ("TERM", Signal::TERM),
         ("USR1", Signal::USR1),
         ("USR2", Signal::USR2),
+        ("ALRM", Signal::ALARM),
         ("WINCH", Signal::WINCH),
     ];
     for (name, signal) in signals {

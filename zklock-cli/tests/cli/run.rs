@@ -25,6 +25,25 @@ on_stores!(
     a_disconnected_holder_kills_its_command_before_the_next_holder_starts
 );
 
+#[tokio::test]
+async fn a_grace_period_lets_the_command_clean_up_after_a_loss() {
+    let site = Site::new(Store::Postgres).await;
+    let proxy = Proxy::start(&site.url).await.unwrap();
+    let script = "trap 'touch cleaned; exit' TERM; sleep 600 & echo ready; wait";
+    let mut command = site.run(&format!("{SHORT_SESSION} --lost-grace 1h --identity nightly"), script);
+    command.env("ZKLOCK_URL", proxy.url(&site.url));
+    let mut holder = Running::start(command);
+    holder.line().await;
+    let locks = site.locks().await;
+    let queue = format!("{:?}", locks.inspect("/job").await.unwrap());
+    assert!(queue.contains("nightly") && queue.contains("zklock run"), "{queue}");
+    locks.close().await;
+
+    proxy.black_hole(Direction::Both);
+    holder.finish().await.expect_code(123);
+    assert!(site.file("cleaned").exists());
+}
+
 /// The session timeout in tests that wait for a session to expire.
 const SHORT_SESSION: &str = "--session-timeout 6s";
 
@@ -70,7 +89,7 @@ async fn commands_exclude_each_other_and_get_increasing_tokens(store: Store) {
 
 async fn a_busy_lock_has_its_own_exit_code(store: Store) {
     let site = Site::new(store).await;
-    let mut holder = Running::start(site.run("--identity first-holder", HOLD));
+    let mut holder = Running::start(site.run("", HOLD));
     holder.line().await;
 
     let busy = try_once(&site, "", "touch ran").await.expect_code(75);

@@ -8,6 +8,7 @@ use zklock::{
     },
     zk_lock,
 };
+use zklock_testkit::ZooKeeper;
 
 use crate::{
     support::{DEADLINE, Site, Store, finish},
@@ -64,7 +65,11 @@ on_every_store!(adopt_lets_a_new_store_commit);
 /// Moves the locks from memory to `store`. If the store is an SQL database, the fence table is in
 /// that database. Otherwise, the table is in PostgreSQL.
 async fn adopt_lets_a_new_store_commit(store: Store) {
-    let site = Site::new(store).await;
+    let mut site = Site::new(store).await;
+    if store == Store::ZooKeeper {
+        // A chroot is part of the key of a fence row, so the two stores would not share any rows.
+        site.url = ZooKeeper::shared().await.unwrap().url();
+    }
     let (database, option) = match store {
         Store::Redis | Store::ZooKeeper => {
             let url = Site::new(Store::Postgres).await.url;

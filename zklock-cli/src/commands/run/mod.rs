@@ -18,7 +18,7 @@ mod terminal;
 
 use std::{ffi::OsString, process::ExitCode, time::Duration};
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use zklock::{Error, Guard, LockPath, Locks};
 
 use self::{signals::Signals, supervisor::Outcome};
@@ -112,10 +112,15 @@ pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, 
     };
     let result = run_under_lock(&locks, path, args, &mut signals).await;
     // Closing releases the lock. If the store does not respond, it frees the lock by itself after
-    // the session timeout, so a longer wait would gain nothing.
+    // the session timeout, so a longer wait would gain nothing. A signal ends the wait only after a
+    // second, because signals often come in pairs, and an unfinished close blocks the next holder.
+    let interrupted = async {
+        sleep(Duration::from_secs(1)).await;
+        signals.next().await
+    };
     tokio::select! {
         _ = timeout(args.session_timeout, locks.close()) => {}
-        _ = signals.next() => {}
+        _ = interrupted => {}
     }
     result.map(ExitCode::from)
 }
