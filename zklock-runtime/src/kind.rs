@@ -1,4 +1,4 @@
-//! The kinds of lock, and the rules that decide which contenders may hold a path together.
+//! The kinds of lock, and the rules that decide which callers may hold a path together.
 
 use std::{fmt, ops::RangeInclusive, time::Duration};
 
@@ -17,12 +17,13 @@ const TTL: RangeInclusive<u32> = 1000..=30 * 24 * 60 * 60 * 1000;
 /// kinds.
 const FIRST_TTL: u32 = 4 + *PERMITS.end();
 
-/// The kind of lock that a contender requests. Contenders of all kinds share one queue per path.
+/// The kind of lock that a caller requests. Callers of all kinds share one queue per path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// An exclusive lock that is granted in the order of the requests.
     Fair,
-    /// An exclusive lock that tasks of the holding process may get ahead of other processes.
+    /// An exclusive lock without a guaranteed order. Tasks of the process that holds it may
+    /// overtake waiters in other processes.
     Unfair,
     /// A shared lock that any number of readers can hold together.
     Read,
@@ -45,9 +46,9 @@ impl Kind {
         Self::Ttl(u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX))
     }
 
-    /// Returns `true` if a contender of this kind holds the lock when `ahead` contenders precede it
-    /// in the queue. `all_share` says whether it [can share](Self::shares_with) the path with every
-    /// one of them.
+    /// Returns `true` if a caller that wants this kind of lock may hold it now. `ahead` is the
+    /// number of holders and waiters in front of the caller. `all_share` says whether the caller
+    /// [can share](Self::shares_with) the path with all of them.
     pub(crate) fn may_hold(self, ahead: usize, all_share: bool) -> bool {
         match self {
             _ if ahead == 0 => true,
@@ -57,7 +58,7 @@ impl Kind {
         }
     }
 
-    /// Returns `true` if contenders of these two kinds can hold the same path at the same time.
+    /// Returns `true` if locks of these two kinds can be held on the same path at the same time.
     pub(crate) fn shares_with(self, other: Self) -> bool {
         matches!((self, other), (Self::Read, Self::Read) | (Self::Permit(_), Self::Permit(_)))
     }
@@ -144,8 +145,8 @@ impl Kind {
     }
 }
 
-/// Builds the error for a contender whose number of permits differs from `theirs`, the number that
-/// the contenders already in the queue declared.
+/// Builds the error for a semaphore caller that declares a different number of permits than the
+/// callers already in the queue. `theirs` is the number that those callers declared.
 pub(crate) fn other_permits(path: &LockPath, theirs: u32) -> Error {
     let found = format!("other callers declare `permits = {theirs}`; {PERMITS_ADVICE}");
     Error::WrongKind { path: path.clone(), found }

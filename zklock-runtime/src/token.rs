@@ -34,7 +34,7 @@ pub struct FencingToken {
     /// (zxid) that created the holder's node.
     sequence: u64,
     /// Orders grants that have the same `sequence`. One ZooKeeper transaction can create the nodes
-    /// of several contenders.
+    /// of several waiters.
     index: u16,
     /// How many times the lock has been handed from task to task within the process since the store
     /// granted it.

@@ -23,8 +23,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The background thread of a `Locks`, which runs a single-threaded Tokio runtime.
 ///
-/// Heartbeats, the reaper and the connections that abort transactions run here. The user's runtime
-/// is not safe for them: a body may block it, or a test may drop it.
+/// Heartbeats, the enforcement of lock timeouts and the connections that abort transactions all run
+/// here. They cannot run on the user's runtime, because the user's function may block that runtime,
+/// or a test may drop it.
 #[derive(Debug)]
 pub(crate) struct Background {
     handle: Handle,

@@ -66,7 +66,8 @@ impl Timers {
             table.wake_at = Some(next);
             next
         };
-        // The mutex is released first, because a waker may drop a `Sleep`, which locks it again.
+        // Wake the timers only after the mutex is unlocked. A waker may drop a `Sleep`, and that
+        // drop locks the same mutex.
         wake(due);
         next
     }

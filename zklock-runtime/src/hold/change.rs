@@ -1,4 +1,4 @@
-//! Futures that wait for a hold to end or to leave the queue.
+//! Futures that wait until a granted lock (a `Hold`) has ended, or until the store has removed it.
 
 use std::{
     future::Future,
@@ -16,16 +16,18 @@ use super::{Hold, State};
 use crate::error::LostReason;
 
 impl Hold {
-    /// Wakes the tasks that wait for this hold to change. Nested holds share the notifier of their
-    /// root, so a task that waits on a nested hold also wakes when an enclosing hold ends.
+    /// Wakes the tasks that wait for the state of this lock to change. Reentrant calls share the
+    /// notifier of the outermost call, so their tasks also wake when the outer call loses the lock.
     pub(super) fn notify(&self) {
         let root = self.root();
-        // The state change before this load is `SeqCst`, and so is the update in `changed`. Either
-        // the waiting task sees the new state, or this load sees `is_watched`.
+        // Skip the notification if no task has ever waited. This cannot lose a wake-up: our caller
+        // has changed the state, and a waiting task sets `is_watched`, both with `SeqCst` ordering.
+        // So either that task sees the new state, or this load sees the flag.
         if root.life.load().is_watched
             && let Some(changed) = root.changed.get()
         {
-            // A waker is foreign code. If it panics, the caller must still finish ending the hold.
+            // A waker is foreign code. Catch its panic, so that our caller still finishes ending or
+            // releasing the lock.
             if panic::catch_unwind(AssertUnwindSafe(|| changed.notify_waiters())).is_err() {
                 error!(target: "zklock", path = %self.path, "a waker panicked");
             }
@@ -40,7 +42,8 @@ impl Hold {
         changed
     }
 
-    /// Waits until the store has removed this hold's queue entry. This future is cancel-safe.
+    /// Waits until the store has removed this holder from the lock's queue. This future is
+    /// cancel-safe.
     pub(crate) async fn gone(&self) {
         while !self.is_gone() {
             // Register before checking again, so that a removal in between is not missed.
@@ -52,18 +55,19 @@ impl Hold {
         }
     }
 
-    /// Waits until the queue entry of a released hold is removed. This future is cancel-safe.
+    /// Waits until the store has removed a released lock. This future is cancel-safe.
     ///
-    /// It returns at once if an enclosing transaction keeps the lock, because that transaction
-    /// cannot end before the caller returns.
+    /// If the lock must stay taken until an outer call's transaction ends, the future returns at
+    /// once. The outer transaction cannot end before this call returns, so waiting would deadlock.
     pub(crate) async fn released(&self) {
         if !self.is_kept() {
             self.gone().await;
         }
     }
 
-    /// Waits until the hold has ended or was released, and returns the reason. A passed deadline
-    /// counts once the reaper or `check` has acted on it. This future is cancel-safe.
+    /// Waits until the lock is lost or released, and returns the reason. A timeout does not wake
+    /// this future by itself: the reaper task or a call to `check` must first record it. This
+    /// future is cancel-safe.
     pub(crate) async fn ended(&self) -> LostReason {
         loop {
             let change = self.change();
@@ -89,8 +93,9 @@ impl Hold {
         }
     }
 
-    /// Returns the end that a transition has recorded in this hold or in an enclosing one. Only such
-    /// an end notifies, so the waiting futures do not read the clock.
+    /// Returns why this lock, or the lock of an outer call, has ended. This reads only the stored
+    /// state and not the clock, because only a change of the stored state wakes the futures that
+    /// call this method.
     fn recorded_end(&self) -> Option<LostReason> {
         match self.state() {
             State::Held if self.is_writer_in_reader() => Some(LostReason::Released),
@@ -118,7 +123,8 @@ impl Hold {
 }
 
 pin_project! {
-    /// A future that resolves when a hold changes, or any part of a hold for a list of paths.
+    /// A future that resolves when the state of a granted lock changes. If the call locked several
+    /// paths, a change to any of them resolves it.
     #[project = Which]
     pub(crate) enum Change {
         One { #[pin] changed: OwnedNotified },

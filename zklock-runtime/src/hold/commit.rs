@@ -1,4 +1,5 @@
-//! Keeps a hold from being ended while a COMMIT is in flight, because a COMMIT cannot be recalled.
+//! Keeps a granted lock from being taken away while a COMMIT is in flight, because a COMMIT cannot
+//! be recalled.
 
 use std::sync::Arc;
 
@@ -9,15 +10,16 @@ use super::{
 use crate::error::LostReason;
 
 impl Hold {
-    /// Returns the holds that must be valid for this hold's transaction to commit: this hold, and
-    /// the holds of all calls that joined the transaction.
+    /// Returns the locks that must still be held when this call's transaction commits: the call's
+    /// own lock, and the locks of all inner calls that wrote in the same transaction.
     pub(crate) fn under_commit(self: &Arc<Self>) -> Vec<Arc<Self>> {
         let slot = self.slot();
         let joined = slot.work.iter().flat_map(|work| &work.joined).map(|(_, hold)| hold);
         std::iter::once(self).chain(joined).cloned().collect()
     }
 
-    /// Returns `Ok` if a COMMIT may start, which requires a valid hold and a connected lock store.
+    /// Returns `Ok` if a COMMIT may start. The lock must still be held, and the connection to the
+    /// lock store must be up.
     pub(crate) fn may_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.check()?;
         self.require_connection()
@@ -27,23 +29,25 @@ impl Hold {
         if self.is_disconnected() { Err(LostReason::Unconfirmed) } else { Ok(()) }
     }
 
-    /// `Held -> Committing`. From now on, neither this hold nor the holds that enclose it can end
-    /// before the database has replied.
+    /// Changes the state from `Held` to `Committing`. Until the database has replied, neither this
+    /// lock nor the same lock in an outer call can be taken away.
     pub(crate) fn start_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.may_commit()?;
         self.enter_commit(Requires::Held)
     }
 
-    /// Like `start_commit`, for the hold of a call that joined the transaction. An enclosing hold
-    /// may already have been released, as long as the transaction keeps its lock.
+    /// Like `start_commit`, but for the lock of an inner call that wrote in an outer call's
+    /// transaction. The inner call may already have dropped its guard. That is allowed, because the
+    /// lock stays taken until the transaction ends.
     pub(crate) fn start_joined_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.loss().map_or(Ok(()), Err)?;
         self.require_connection()?;
         self.enter_commit(Requires::HeldOrKept)
     }
 
-    /// Counts the COMMIT in every enclosing hold, and then marks this hold as committing. If any
-    /// hold refuses, the counts are taken back.
+    /// Marks this lock as committing. First it increments the count of in-flight COMMITs in each
+    /// enclosing `Hold`, so that none of those can end during the COMMIT. If any step fails, the
+    /// increments are undone.
     fn enter_commit(self: &Arc<Self>, requires: Requires) -> Result<(), LostReason> {
         let mut counted = Vec::new();
         let count = |outer| {
@@ -65,7 +69,8 @@ impl Hold {
         }
     }
 
-    /// Ends this hold if it was lost, or its deadline passed, during the nested COMMIT.
+    /// Records that the COMMIT of an inner call has finished. If this lock was lost or timed out
+    /// during that COMMIT, the lock ends now.
     fn finish_nested_commit(self: &Arc<Self>) {
         match self.life.update(Life::finish_nested_commit) {
             Some(true) => self.announce_end(),

@@ -23,15 +23,17 @@ impl Hold {
         (deadline != Tick::NEVER).then(|| deadline.since(self.clock().now()))
     }
 
-    /// Returns the earliest deadline of the enclosing holds. A nested hold cannot outlast it.
+    /// Returns the earliest deadline of the outer calls that hold the same lock. A reentrant call
+    /// must not keep the lock beyond that deadline.
     pub(super) fn outer_deadline(&self) -> Tick {
         self.parents().iter().map(|parent| parent.deadline()).min().unwrap_or(Tick::NEVER)
     }
 
-    /// Moves the deadline to `after` from now.
+    /// Moves the lock's deadline to the current time plus `after`.
     ///
-    /// This fails if the hold has ended, if a transaction is open (the database's time limits are
-    /// already set), or if the new deadline is later than that of an enclosing hold.
+    /// This fails if the lock has already ended, or if the new deadline is later than that of an
+    /// outer call with the same lock. It also fails while a transaction is open, because the
+    /// database's time limits are already set.
     pub(crate) fn extend(self: &Arc<Self>, after: Duration) -> Result<(), Error> {
         self.check().map_err(|reason| self.error(reason))?;
         if self.slot().has_transactions() {
@@ -65,8 +67,8 @@ impl Hold {
 
     pub(super) fn move_deadline(self: &Arc<Self>, to: Tick) -> Result<(), LostReason> {
         {
-            // `overrun` takes the same mutex, so a deadline is either moved or enforced, never
-            // both.
+            // `overrun` locks this same mutex while it ends a lock that has timed out. So the
+            // deadline cannot be extended while the old deadline is being enforced.
             let _slot = self.slot();
             self.status()?;
             self.deadline.store(to.as_nanos(), Ordering::Release);

@@ -6,8 +6,9 @@ use super::{Hold, entry::StoreEntry};
 use crate::{error::Error, kind::Kind};
 
 impl Hold {
-    /// Turns a write lock into a read lock. The local kind changes before the store admits other
-    /// readers, so this hold never claims to be a writer beside them.
+    /// Turns a write lock into a read lock. The kind is changed in memory before the store is asked
+    /// to admit other readers, so this process never reports a write lock while other readers hold
+    /// the path.
     pub(crate) async fn downgrade(self: &Arc<Self>) -> Result<(), Error> {
         self.check().map_err(|reason| self.error(reason))?;
         if let Some(reason) = self.parts().iter().find_map(|part| part.why_not_downgraded()) {
@@ -49,14 +50,14 @@ impl Hold {
         }
     }
 
-    /// Returns the kind under which the store granted the lock. A nested hold may have asked for
-    /// another.
+    /// Returns the kind of lock that the store granted to the outermost call. A reentrant inner
+    /// call may have asked for a different kind.
     pub(crate) fn granted_kind(&self) -> Kind {
         self.root().kind()
     }
 
-    /// Returns `true` if this is a nested write hold whose enclosing lock has been downgraded to a
-    /// read lock.
+    /// Returns `true` if this is a reentrant call that needs a write lock, but the outer call has
+    /// downgraded the lock to a read lock.
     pub(super) fn is_writer_in_reader(&self) -> bool {
         self.is_nested() && self.granted_kind() == Kind::Read && self.kind() != Kind::Read
     }

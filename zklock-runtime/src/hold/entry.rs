@@ -1,4 +1,5 @@
-//! The link between a hold and its queue entry in the store, and the removal of that entry.
+//! Connects a granted lock (a `Hold`) to the row or node that represents it in the store, and
+//! removes that row or node on release.
 
 use std::{fmt, pin::Pin, sync::Arc};
 
@@ -7,10 +8,11 @@ use uuid::Uuid;
 use super::{Hold, Overseer, Slot, life::Life};
 use crate::error::{Error, LostReason};
 
-/// A hold's queue entry on a server. Each store implements this trait.
+/// The row or node that represents a granted lock on a server. Each store with a server implements
+/// this trait.
 pub(crate) trait Contender: Send + fmt::Debug {
-    /// Starts to remove the queue entry. The removal continues in the background. The store drops
-    /// `done` when the entry is gone or can no longer block other waiters.
+    /// Starts to remove the lock's row or node from the server, and continues in the background.
+    /// The store drops `done` once the row or node is gone, or can no longer block other waiters.
     fn release(self: Box<Self>, done: Done);
 
     /// Returns the id with which another process can resume the lock. Only locks with a TTL have
@@ -24,15 +26,15 @@ pub(crate) trait Contender: Send + fmt::Debug {
 
     /// Turns a writer into a reader at the same position in the queue.
     ///
-    /// The hold's mutex is locked during this call, so all work belongs in the returned future.
-    /// `release` may be called while that future is still running.
+    /// The caller has the mutex of the `Hold` locked, so this method must do all its work in the
+    /// returned future. `release` may be called while that future is still running.
     fn downgrade(&mut self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
         Box::pin(async { Err(Error::Config { reason: "only a write lock can be downgraded".to_owned() }) })
     }
 }
 
-/// A store whose queues contain the holds themselves, which saves a `Contender` allocation per
-/// lock. The memory store implements it.
+/// A store that tracks its granted locks directly, without allocating a `Contender` object for each
+/// of them. The memory store implements this trait.
 pub(crate) trait Register: Send + Sync {
     fn overseer(&self) -> Option<&Arc<dyn Overseer>>;
     /// Removes the hold from its queue before returning.
@@ -41,7 +43,8 @@ pub(crate) trait Register: Send + Sync {
     fn downgrade(self: Arc<Self>, hold: &Hold);
 }
 
-/// The two ways in which a store can keep a hold in its queue.
+/// The handle through which a granted lock is removed from its store: one object per lock for
+/// stores with a server, or a reference to the whole memory store.
 pub(super) enum StoreEntry {
     Contender(Box<dyn Contender>),
     Registered(Arc<dyn Register>),
@@ -82,10 +85,12 @@ impl Hold {
         self.list_parts().iter().for_each(Self::release);
     }
 
-    /// Releases the lock even if a transaction is still open. The fence row protects the next
-    /// holder.
+    /// Releases the lock even if a transaction is still open. The next holder stays safe, because
+    /// the fencing token stored in the database keeps the old transaction from committing after the
+    /// new holder's writes.
     pub(crate) fn force_release(self: &Arc<Self>) {
-        // End the hold even during a nested COMMIT, so that no body continues without the lock.
+        // Mark the lock as ended even if an inner call's COMMIT is in flight. Otherwise the user's
+        // function would keep running after the lock was released.
         let reason = self.own_loss().unwrap_or(LostReason::Released);
         if self.life.update(|life| life.force_end(reason)) {
             self.notify();
@@ -132,7 +137,8 @@ impl Hold {
         }
     }
 
-    /// Returns `true` if detaching failed because the lock had already disappeared from the server.
+    /// Returns `true` if a lock with a TTL could not be left on the server for another process to
+    /// resume, because the lock had already disappeared from the server.
     pub(crate) fn was_not_detached(&self) -> bool {
         self.lease().is_some_and(super::Lease::has_ended)
     }
@@ -149,8 +155,9 @@ pub(crate) struct Done(pub(super) Option<Arc<Hold>>);
 
 #[cfg(feature = "zookeeper")]
 impl Done {
-    /// Reports that a lock which was to be detached no longer exists on the server. A lock with a
-    /// TTL has its own lease, so ending that lease affects no other hold.
+    /// Reports that a lock with a TTL could not be left for another process to resume, because it
+    /// no longer exists on the server. This ends the lock's lease. No other lock is affected,
+    /// because each lock with a TTL has its own lease.
     pub(crate) fn not_detached(self) {
         if let Some(lease) = self.0.as_deref().and_then(Hold::lease) {
             lease.end();
@@ -166,7 +173,8 @@ impl Drop for Done {
     }
 }
 
-/// Marks the hold as removed when dropped, even if a waker panics while the next waiter is woken.
+/// Marks the lock as removed from the store when dropped. Removing a lock wakes the next waiter,
+/// and this guard ensures that the mark is set even if that waiter's waker panics.
 struct RemovedOnDrop<'a>(&'a Hold);
 
 impl Drop for RemovedOnDrop<'_> {

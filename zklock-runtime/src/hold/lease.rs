@@ -10,7 +10,7 @@ use crate::{
     error::LostReason,
 };
 
-/// The time until which the server is certain to keep a session's locks. All holds of one session
+/// The time until which the server is certain to keep a session's locks. All locks of one session
 /// share one lease.
 #[derive(Debug)]
 pub(crate) struct Lease {
@@ -29,7 +29,8 @@ impl Lease {
         Self::unlimited_on(Clock::System)
     }
 
-    /// Creates a lease that never expires, whose holds measure their timeouts with `clock`.
+    /// Creates a lease that never expires. Locks with this lease measure their timeouts with
+    /// `clock`.
     pub(crate) fn unlimited_on(clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             until: AtomicU64::new(Tick::NEVER.as_nanos()),

@@ -21,38 +21,43 @@ use super::{AtomicU64, LostReason};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Held,
-    /// A COMMIT of this hold, or of a hold nested in it, is in flight. The database's reply decides
-    /// the outcome, so the hold cannot be ended now.
+    /// A COMMIT under this lock is in flight, from this call or from a reentrant inner call. The
+    /// database's reply decides the outcome, so the lock cannot be taken away now.
     Committing,
-    /// The owner released the hold.
+    /// The caller released the lock.
     Released,
-    /// The hold was taken away from its owner.
+    /// The lock was taken away from the caller, for example because it timed out or its session
+    /// expired.
     Ended(LostReason),
 }
 
-/// The [`State`] of a hold, with the facts that must change atomically with it.
+/// The [`State`] of a granted lock, together with the flags and counters that must change
+/// atomically with that state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Life {
-    /// The hold's own state, which ignores the commits of nested holds.
+    /// The state of the lock, ignoring any COMMITs of inner calls.
     own: State,
-    /// The number of nested holds that have a COMMIT in flight.
+    /// The number of inner calls under this lock that have a COMMIT in flight.
     nested_commits: u32,
-    /// An end that was requested during a nested COMMIT. It takes effect after the last one.
+    /// Set if the lock was lost while an inner call's COMMIT was in flight. The lock ends for this
+    /// reason once all such COMMITs have finished.
     deferred_end: Option<LostReason>,
-    /// This hold's COMMIT is counted in `nested_commits` of the holds that enclose it.
+    /// This call's COMMIT has been added to the `nested_commits` counter of each outer call, and
+    /// must be subtracted again.
     is_commit_counted: bool,
-    /// The store has removed the hold's queue entry.
+    /// The store has removed the lock's row or node.
     pub(super) is_removed: bool,
-    /// A task waits for a change, so every change must notify.
+    /// A task has started to wait for state changes, so every later change must wake the waiting
+    /// tasks.
     pub(super) is_watched: bool,
 }
 
-/// What a nested COMMIT requires of an enclosing hold.
+/// The states that an outer call's lock may be in when an inner call starts a COMMIT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requires {
     Held,
-    /// The enclosing hold may also be released but kept for the transaction, or be committing as
-    /// part of the same transaction.
+    /// Besides `Held`, two more states are allowed. The lock may be `Released` but still taken for
+    /// an open transaction, or it may be `Committing` as part of that same transaction.
     HeldOrKept,
 }
 
@@ -73,8 +78,8 @@ impl Life {
         }
     }
 
-    /// `Held -> Ended`. Returns whether this call ended the hold. During a nested COMMIT the end is
-    /// deferred until that COMMIT has finished.
+    /// Changes the state from `Held` to `Ended`, and returns whether it did. If an inner call's
+    /// COMMIT is in flight, this only stores `reason`, and the lock ends after that COMMIT.
     pub(super) fn end(&mut self, reason: LostReason) -> bool {
         if self.own == State::Held && self.nested_commits > 0 {
             self.deferred_end = Some(reason);
@@ -82,7 +87,8 @@ impl Life {
         self.end_unless_committing(reason)
     }
 
-    /// `Held -> Ended`, without deferring. Returns whether this call ended the hold.
+    /// Changes the state from `Held` to `Ended`, and returns whether it did. If a COMMIT is in
+    /// flight, nothing changes and `reason` is not stored for later.
     pub(super) fn end_unless_committing(&mut self, reason: LostReason) -> bool {
         let was_held = self.state() == State::Held;
         if was_held {
@@ -91,8 +97,9 @@ impl Life {
         was_held
     }
 
-    /// `Held -> Ended`, even during a nested COMMIT. A deferred reason takes precedence over
-    /// `reason`. Returns whether this call ended the hold.
+    /// Changes the state from `Held` to `Ended` even if an inner call's COMMIT is in flight, and
+    /// returns whether it did. If an earlier reason is stored in `deferred_end`, that one is used
+    /// instead of `reason`.
     pub(super) fn force_end(&mut self, reason: LostReason) -> bool {
         let was_held = self.own == State::Held;
         if was_held {
@@ -110,7 +117,8 @@ impl Life {
         was_live
     }
 
-    /// `Held -> Committing`. The caller has already counted the COMMIT in all enclosing holds.
+    /// Changes the state from `Held` to `Committing`. The caller must already have called
+    /// `start_nested_commit` on the locks of all outer calls.
     pub(super) fn start_commit(&mut self) -> Result<(), LostReason> {
         if self.own != State::Held {
             return Err(self.refusal());
@@ -120,13 +128,14 @@ impl Life {
         Ok(())
     }
 
-    /// Returns `true` exactly once after `start_commit`. That caller must call
-    /// `finish_nested_commit` on all enclosing holds.
+    /// Returns `true` for only the first call after `start_commit`. The caller that gets `true`
+    /// must call `finish_nested_commit` on the locks of all outer calls.
     pub(super) fn finish_commit(&mut self) -> bool {
         std::mem::take(&mut self.is_commit_counted)
     }
 
-    /// Counts the COMMIT that a nested hold is about to send.
+    /// Records that an inner call is about to send COMMIT. Fails if this lock is not in a state
+    /// that `requires` allows.
     pub(super) fn start_nested_commit(&mut self, requires: Requires) -> Result<(), LostReason> {
         match self.own {
             State::Held => {}
@@ -137,8 +146,11 @@ impl Life {
         Ok(())
     }
 
-    /// Stops counting one nested COMMIT, and applies a deferred end after the last one. Returns
-    /// `None` if no end was deferred, and otherwise whether this call ended the hold.
+    /// Records that an inner call's COMMIT has finished. If the lock was lost during that COMMIT
+    /// and no other COMMIT is in flight, the lock ends now.
+    ///
+    /// Returns `None` if no loss is stored in `deferred_end`. Otherwise returns whether this call
+    /// ended the lock.
     pub(super) fn finish_nested_commit(&mut self) -> Option<bool> {
         self.nested_commits -= 1;
         self.deferred_end.map(|reason| self.end_unless_committing(reason))
@@ -152,7 +164,8 @@ impl Life {
         }
     }
 
-    /// Byte 0 is the state, byte 1 the deferred end, byte 2 the flags, and bytes 4 to 7 the count.
+    /// Encodes the value as one word. Byte 0 is the state, byte 1 is `deferred_end`, byte 2 has the
+    /// flags, and bytes 4 to 7 are `nested_commits`.
     fn pack(self) -> u64 {
         let own = match self.own {
             State::Held => 0,

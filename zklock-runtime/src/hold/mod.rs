@@ -62,10 +62,10 @@ use crate::{
     token::FencingToken,
 };
 
-/// One grant of one path.
+/// A lock on one path that was granted to one call.
 ///
-/// The store, the guard, the reaper and the transaction share this object. When they race to change
-/// its state, exactly one of them wins.
+/// The store, the user's `Guard`, the reaper (which enforces timeouts) and the transaction share
+/// this object. When they race to change its state, exactly one of them wins.
 pub(crate) struct Hold {
     id: u64,
     path: LockPath,
@@ -76,13 +76,15 @@ pub(crate) struct Hold {
     attempt: Uuid,
     since: Tick,
     deadline: AtomicU64,
-    /// The key of this hold in the reaper's table. Only the reaper uses it, with its mutex locked.
+    /// The time at which the reaper next checks this lock for a timeout. It is also the key of this
+    /// lock in the reaper's table. Only the reaper accesses it, with the table's mutex locked.
     due: AtomicU64,
     life: AtomicLife,
-    /// The number of cancellable bodies that run under this hold. It is zero for a plain guard.
+    /// The number of user functions that are running under this lock and that zklock can cancel. It
+    /// is zero if the user only keeps a `Guard`.
     bodies: AtomicU32,
-    /// Wakes the tasks that wait for this hold to change. The first waiting task creates it. Nested
-    /// holds use the notifier of their root; see [`notify`](Self::notify).
+    /// Wakes the tasks that wait for this lock's state to change. The first waiting task creates
+    /// it. Reentrant calls use the notifier of the outermost call; see [`notify`](Self::notify).
     changed: OnceLock<Arc<Notify>>,
     slot: Mutex<Slot>,
     parents: Parents,
@@ -98,34 +100,39 @@ pub(crate) struct Grant<V = Arc<Lease>> {
     pub(crate) lease: V,
 }
 
-/// Receives the events of a hold. The reaper implements this trait to enforce timeouts.
+/// Receives the events in the life of a granted lock. The reaper implements this trait to enforce
+/// timeouts.
 pub(crate) trait Overseer: Send + Sync + fmt::Debug {
-    /// The store granted the hold, but the caller has not received it yet and may have been
-    /// cancelled. The overseer must keep only a weak reference, because dropping an unclaimed hold
-    /// releases it.
+    /// Called when the store has granted the lock, before the caller receives it. The caller may
+    /// have been cancelled, in which case dropping the `Hold` releases the lock. A strong reference
+    /// would prevent that, so keep only a weak one.
     fn granted(&self, hold: &Arc<Hold>);
-    /// The hold ended, or was released while its transaction is still open. It must leave the queue
-    /// within the grace period.
+    /// Called when the lock is lost, or is released while its transaction is still open. The lock
+    /// must then be removed from the store within the grace period.
     fn ending(&self, hold: &Arc<Hold>);
     /// The hold's deadline has changed.
     fn moved(&self, hold: &Arc<Hold>);
-    /// The hold's queue entry is being removed, so the overseer can stop watching it.
+    /// Called when the lock is being removed from the store, so its timeout no longer needs to be
+    /// enforced.
     fn leave_queue(&self, hold: &Hold);
 }
 
 struct Slot {
-    /// The hold's queue entry. It is `None` for a nested hold, and after removal has started.
+    /// The handle that removes the lock from the store. It is `None` once removal has started, and
+    /// for a reentrant call, which shares the outer call's lock.
     entry: Option<StoreEntry>,
-    /// This is `None` until an overseer is set, and again after removal has started. A [`Register`]
-    /// supplies its own overseer instead.
+    /// The receiver of this lock's events, normally the reaper. It is `None` until `oversee` sets
+    /// it, and again once removal has started. The memory store supplies it through [`Register`]
+    /// instead.
     overseer: Option<Arc<dyn Overseer>>,
-    /// The transactions under this hold. The box is allocated on demand, because most holds have
-    /// none.
+    /// The open transactions that depend on this lock. The box is allocated on demand, because most
+    /// locks have none.
     work: Option<Box<Work>>,
 }
 
 impl Hold {
-    /// Creates the hold for a grant from a server. Releasing the hold releases `contender`.
+    /// Creates the `Hold` for a lock that a server has granted. `contender` is the handle that
+    /// removes the lock from the server on release.
     #[cfg_attr(
         not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
         expect(dead_code, reason = "memory has read the clock already")
@@ -176,17 +183,18 @@ impl Hold {
     }
 
     pub(crate) fn oversee(&self, overseer: Arc<dyn Overseer>) {
-        // Keep the first overseer. A second one would handle the same events again.
+        // Keep the existing overseer if there is one. A second one would handle the same events
+        // again.
         self.slot().overseer.get_or_insert(overseer);
     }
 
-    /// Returns `true` if an overseer will be notified when this hold ends.
+    /// Returns `true` if an overseer (normally the reaper) will be notified when this lock ends.
     pub(crate) fn is_overseen(&self) -> bool {
         self.slot().overseer().is_some()
     }
 
-    /// Returns a clone of the overseer. Callers must notify it with `slot` unlocked, because the
-    /// overseer may lock `slot` itself.
+    /// Returns a clone of the overseer, which receives this lock's events. Call it only with the
+    /// `slot` mutex unlocked, because the overseer may lock that mutex itself.
     fn overseer(&self) -> Option<Arc<dyn Overseer>> {
         self.slot().overseer().cloned()
     }
@@ -195,7 +203,8 @@ impl Hold {
         self.id
     }
 
-    /// Returns the time at which the reaper next checks this hold, or `None` if it is not watched.
+    /// Returns the time at which the reaper next checks this lock for a timeout, or `None` if the
+    /// reaper does not track the lock.
     pub(crate) fn due(&self) -> Option<Tick> {
         let due = Tick::from_nanos(self.due.load(Ordering::Relaxed));
         (due != NOT_WATCHED).then_some(due)
@@ -209,8 +218,9 @@ impl Hold {
         &self.path
     }
 
-    /// Returns the key of this hold's fence row: the path with the ZooKeeper chroot in front, so
-    /// that processes with different chroots agree on it.
+    /// Returns the key of the database row that stores this lock's highest fencing token. The key
+    /// is the ZooKeeper chroot followed by the path, so processes that reach one lock through
+    /// different chroots use the same row.
     #[cfg(any(feature = "sqlx", test))]
     pub(crate) fn fence_key(&self) -> String {
         let chroot = self.lease().map_or("", Lease::chroot);
@@ -241,8 +251,8 @@ impl Hold {
         self.clock().elapsed(self.since)
     }
 
-    /// Returns the clock of the `Locks` that granted this hold. The lease stores the clock, which
-    /// keeps `Hold` small.
+    /// Returns the clock of the `Locks` that granted this lock. The clock is stored in the shared
+    /// lease instead of in each `Hold`, to save memory.
     pub(crate) fn clock(&self) -> &Clock {
         self.lease().map_or(&Clock::System, Lease::clock)
     }
@@ -292,8 +302,8 @@ impl Drop for Hold {
 }
 
 impl Slot {
-    /// Takes the queue entry and the overseer, so that the caller can notify them with the mutex
-    /// unlocked.
+    /// Moves the `entry` and `overseer` fields out, so that the caller can use them after it has
+    /// unlocked the mutex around this struct.
     fn take(&mut self) -> Self {
         Self { entry: self.entry.take(), overseer: self.overseer.take(), work: None }
     }

@@ -1,25 +1,28 @@
-//! Holds that depend on other holds.
+//! Granted locks that depend on other granted locks.
 //!
-//! A reentrant call gets a hold that is nested in the hold of the outer call. A call that locks a
-//! list of paths gets one hold that is nested in one part per path. A nested hold has no queue
-//! entry of its own, and it ends as soon as any of its parents ends.
+//! A reentrant call gets its own `Hold`, whose parent is the `Hold` of the outer call. A call that
+//! locks several paths gets one `Hold` whose parents are the holds of the single paths, called its
+//! parts. A `Hold` with parents is called nested. The store does not know about it, and it ends as
+//! soon as any parent ends.
 
 use std::{slice, sync::Arc};
 
 use super::{Hold, Lease, Slot, State};
 use crate::{background::clock::Tick, error::LostReason, hold::Grant, options::LockOptions};
 
-/// The holds that a hold is nested in.
+/// The granted locks that a `Hold` depends on. The `Hold` ends as soon as any of them ends.
 pub(super) enum Parents {
-    /// The hold is not nested. It carries the lease of its session, if the store has sessions.
+    /// The store granted this lock directly. The value is the lease of its session, if the store
+    /// has sessions.
     None(Option<Arc<Lease>>),
-    /// The hold of the outer call, which a reentrant call entered again.
+    /// This is a reentrant call. The value is the lock of the outer call.
     Reentered(Arc<Hold>),
     /// One hold for each path of a list, in the order in which the paths were locked.
     Several(Box<Parts>),
 }
 
-/// The holds of a list of paths. `Parents` boxes this vector to keep single-path holds small.
+/// The locks of a call that locked several paths, one per path. `Parents` boxes this vector, so
+/// that the common single-path `Hold` stays small.
 pub(super) struct Parts(Vec<Arc<Hold>>);
 
 impl Parents {
@@ -33,8 +36,9 @@ impl Parents {
 }
 
 impl Hold {
-    /// Creates the hold for a reentrant call on a path that `outer` already holds. The new hold has
-    /// no queue entry, and its deadline is never later than that of `outer`.
+    /// Creates the `Hold` for a reentrant call, on a path that the outer call already holds through
+    /// `outer`. The store is not contacted, and the new deadline is never later than the outer
+    /// call's deadline.
     pub(crate) fn nested(outer: &Arc<Self>, options: LockOptions) -> Arc<Self> {
         if let parts @ [_, ..] = outer.list_parts() {
             let parts: Vec<_> = parts.iter().map(|part| Self::nested(part, options)).collect();
@@ -61,7 +65,7 @@ impl Hold {
         self.parents.as_slice()
     }
 
-    /// Returns all holds that enclose this one, from the innermost to the outermost.
+    /// Returns this hold's parents, their parents and so on, from the innermost to the outermost.
     pub(super) fn outer(&self) -> Vec<&Arc<Self>> {
         self.parents().iter().flat_map(|parent| std::iter::once(parent).chain(parent.outer())).collect()
     }
@@ -81,8 +85,9 @@ impl Hold {
         root
     }
 
-    /// Returns `true` if the path stays locked after this hold is released, because an outer call
-    /// still holds it or an enclosing transaction keeps it.
+    /// Returns `true` if the path stays locked after this call releases it. That happens if an
+    /// outer call still holds the same lock, or if this call wrote in an outer transaction that is
+    /// still open.
     pub(crate) fn leaves_path_locked(&self) -> bool {
         let root = self.root();
         (self.is_nested() && root.state() != State::Released) || root.is_needed_outside()
@@ -112,18 +117,20 @@ impl Hold {
         if let Parents::Several(parts) = &self.parents { &parts.0 } else { slice::from_ref(self) }
     }
 
-    /// Returns the parts of a hold for a list of paths, or an empty slice for a single path.
+    /// If this call locked several paths, returns the lock of each path. For a single path, returns
+    /// an empty slice.
     pub(super) fn list_parts(&self) -> &[Arc<Self>] {
         if let Parents::Several(parts) = &self.parents { &parts.0 } else { &[] }
     }
 
-    /// Returns `true` if the two holds are based on the same grant for at least one path.
+    /// Returns `true` if the two calls share a lock, which is the case when one has re-entered at
+    /// least one path of the other.
     #[cfg(feature = "sqlx")]
     pub(crate) fn shares_path_with(self: &Arc<Self>, other: &Arc<Self>) -> bool {
         self.parts().iter().any(|part| other.parts().iter().any(|other| other.root_id() == part.root_id()))
     }
 
-    /// Restarts the timeout of every part, so that it counts from now.
+    /// Restarts the timeout of each locked path, so that it counts from now.
     pub(crate) fn restart(self: &Arc<Self>, options: LockOptions) -> Result<(), LostReason> {
         let end = options.timeout.map_or(Tick::NEVER, |timeout| self.clock().now() + timeout);
         for part in self.parts() {
@@ -132,8 +139,8 @@ impl Hold {
         Ok(())
     }
 
-    /// Returns the part that was lost, so that the error can name its path. Falls back to this
-    /// hold.
+    /// If this call locked several paths, returns the lock that was lost, so that the error can
+    /// name its path. Otherwise returns `self`.
     pub(super) fn part_that_ended(&self) -> &Self {
         self.list_parts().iter().find(|part| part.loss().is_some()).map_or(self, |part| part)
     }

@@ -31,7 +31,8 @@ impl Hold {
         self.own_loss().or_else(|| self.parents().iter().find_map(|parent| parent.loss()))
     }
 
-    /// Checks this hold's state, lease and deadline, but not the holds that enclose it.
+    /// Returns why this lock was lost, judging by its own state, lease and deadline. The locks of
+    /// outer calls are not checked.
     pub(super) fn own_loss(&self) -> Option<LostReason> {
         if let State::Ended(reason) = self.state() {
             return Some(reason);
@@ -44,7 +45,8 @@ impl Hold {
         self.lease().and_then(|lease| lease.verdict(now)).or_else(overrun)
     }
 
-    /// Returns `true` if this hold, a hold nested in it, or one of its parts has a COMMIT in flight.
+    /// Returns `true` if a COMMIT is in flight under this lock, including the COMMIT of a reentrant
+    /// inner call. If several paths are locked, any of them counts.
     pub(crate) fn is_committing(&self) -> bool {
         self.state() == State::Committing || self.list_parts().iter().any(|part| part.is_committing())
     }
@@ -60,10 +62,10 @@ impl Hold {
         self.status().inspect_err(|&reason| _ = self.end(reason))
     }
 
-    /// Takes the lock away from its owner, and returns whether this call did so.
+    /// Takes the lock away from its holder, and returns whether this call did so.
     ///
-    /// Returns `false` if the hold has already ended, was released, or is committing. If a nested
-    /// hold is committing, this hold ends as soon as that COMMIT has finished.
+    /// Returns `false` if the lock has already ended, was released, or has a COMMIT in flight. If
+    /// that COMMIT belongs to an inner call, the lock ends as soon as the COMMIT has finished.
     pub(crate) fn end(self: &Arc<Self>, reason: LostReason) -> bool {
         let ended = self.life.update(|life| life.end(reason));
         if ended {
@@ -75,7 +77,8 @@ impl Hold {
     /// Ends the hold with `LostReason::Overrun` if its deadline has passed, and returns whether this
     /// call did so.
     pub(crate) fn overrun(self: &Arc<Self>) -> bool {
-        // `move_deadline` takes the same mutex, so a deadline is either moved or enforced, never both.
+        // `move_deadline` locks this same mutex. So the holder cannot extend the deadline between
+        // our check of the clock and the change of state.
         let slot = self.slot();
         let ended = self.clock().now() >= self.deadline()
             && self.life.update(|life| life.end_unless_committing(LostReason::Overrun));
@@ -86,7 +89,8 @@ impl Hold {
         ended
     }
 
-    /// Wakes the body so that it stops, and starts the reaper's grace period.
+    /// Reports that the lock has ended. This wakes the task that runs the user's function so that
+    /// it stops, and starts the grace period after which the reaper releases the lock by force.
     pub(super) fn announce_end(self: &Arc<Self>) {
         self.notify();
         if let Some(overseer) = self.overseer() {

@@ -63,7 +63,7 @@ fn g07_no_hold_is_taken_while_a_commit_nested_in_it_is_on_its_way() {
     inner.release();
     assert!(!outer.end(LostReason::NodeGone), "taken with a COMMIT on its way");
     drop(transaction);
-    // The ends that were deferred during the COMMIT have now taken effect.
+    // Both outer locks were lost during the COMMIT. Now that the COMMIT is over, they have ended.
     assert_eq!(outer.state(), State::Ended(LostReason::NodeGone));
     assert_eq!(middle.state(), State::Ended(LostReason::NodeGone));
     outer.release();
@@ -123,8 +123,9 @@ fn g07_what_has_joined_twice_or_was_released_meanwhile_may_commit() {
     }
 }
 
-/// After a COMMIT without a reply, the transaction may still be open. The lock is kept until the
-/// transaction has been aborted, but the enclosing bodies can be stopped at once.
+/// After a COMMIT without a reply, the transaction may still be open. The lock must stay taken
+/// until the transaction has been aborted, but the functions of the outer calls can be stopped at
+/// once.
 #[test]
 fn g07_what_a_commit_without_an_answer_is_nested_in_can_be_stopped() {
     let (around, released) = hold("/around");
@@ -242,7 +243,8 @@ mod cut_off {
                     assert_eq!(stage.waits().await, Err(LostReason::Overrun), "it was late before the wait");
                     break;
                 }
-                // The limit passed before the wait started, so try again with a longer one.
+                // The lock timed out before the wait for the server had started, so repeat the test
+                // with a longer timeout.
                 limit *= 2;
                 assert!(limit < Duration::from_mins(1), "it does not wait");
             }

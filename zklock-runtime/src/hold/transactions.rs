@@ -28,13 +28,15 @@ impl Stop for Unstoppable {
     }
 }
 
-/// The transactions that depend on a hold.
+/// The open transactions that keep one lock from being released.
 #[derive(Default)]
 pub(super) struct Work {
-    /// The open transactions of this hold and of its nested holds, and the outer transactions that
-    /// they joined. The lock is not released before all of them have ended.
+    /// The transactions that this call and its reentrant inner calls have begun, and any outer
+    /// transactions that these calls wrote in. The lock is not released before all of them have
+    /// ended.
     pub(super) transactions: Vec<OpenTransaction>,
-    /// The holds of calls that joined one of these transactions, each with that transaction's id.
+    /// The locks of inner calls that wrote in one of the `transactions`, each paired with that
+    /// transaction's id.
     pub(super) joined: Vec<(u64, Arc<Hold>)>,
     pub(super) release_wanted: bool,
 }
@@ -44,21 +46,23 @@ pub(super) struct Work {
 pub(super) struct OpenTransaction {
     id: u64,
     stop: Arc<dyn Stop>,
-    /// If this hold's call joined an outer transaction, the hold that owns that transaction.
+    /// If the transaction was begun by an outer call, this is that outer call's lock.
     pub(super) joined: Option<Weak<Hold>>,
 }
 
 impl Hold {
-    /// Returns `true` if the owner released this hold, but the lock is kept because its call joined
-    /// an outer transaction that is still open. That transaction can enter the lock again.
+    /// Returns `true` if the caller has released this lock, but the lock stays taken because the
+    /// caller wrote in an outer transaction that is still open. Later calls in that transaction can
+    /// re-enter the lock.
     pub(crate) fn is_kept(&self) -> bool {
         self.state() == State::Released && self.is_needed_outside()
     }
 
-    /// Returns `true` if this hold's call joined an outer transaction that is still running.
+    /// Returns `true` if this call wrote in an outer call's transaction, and that transaction is
+    /// still running.
     pub(super) fn is_needed_outside(&self) -> bool {
-        // Collect the holds first. Reading or dropping one of them may lock this hold's mutex
-        // again.
+        // Collect the outer calls' locks first, and inspect them with our mutex unlocked.
+        // Inspecting or dropping one of them may lock our mutex again, which would deadlock.
         let outside: Vec<_> =
             self.slot().transactions().iter().filter_map(|open| open.joined.as_ref()?.upgrade()).collect();
         outside.iter().any(|hold| {
@@ -66,8 +70,9 @@ impl Hold {
         })
     }
 
-    /// Registers a transaction that runs under this hold. This lock and all enclosing locks are
-    /// kept until the returned value is dropped, or until the reaper's grace period ends.
+    /// Registers a transaction that runs under this lock. The lock then stays taken until the
+    /// returned value is dropped, even if this call or an outer call releases it. Only the reaper
+    /// can release it earlier, after its grace period.
     pub(crate) fn attach(self: &Arc<Self>, transaction: &Arc<dyn Stop>) -> Attached {
         static IDS: AtomicU64 = AtomicU64::new(1);
         let id = IDS.fetch_add(1, Ordering::Relaxed);
@@ -81,18 +86,20 @@ impl Hold {
         Attached { hold: self.clone(), id }
     }
 
-    /// Records that the call under `inner` joined this hold's transaction. The lock of `inner` is
-    /// then kept until that transaction ends, even if its guard is dropped earlier.
+    /// Records that an inner call, which holds the lock `inner`, writes in this call's transaction.
+    /// The inner lock then stays taken until the transaction ends, even if its guard is dropped
+    /// earlier.
     pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>) {
-        // The first transaction is this hold's own, because nested calls begin theirs later.
+        // Use the first transaction in the list. It is this call's own, because inner calls begin
+        // theirs later.
         let Some(OpenTransaction { id, stop, .. }) = self.slot().transactions().first().cloned() else {
             return;
         };
         for hold in std::iter::once(inner).chain(inner.outer()) {
             let mut slot = hold.slot();
             if slot.transactions().iter().any(|open| open.id == id) {
-                // This hold already waits for the transaction, since it encloses `self` or joined
-                // earlier.
+                // This lock already stays taken for the transaction, either because the transaction
+                // runs under it or because it was added earlier.
                 continue;
             }
             let joined = Some(Arc::downgrade(self));
@@ -124,7 +131,8 @@ impl Hold {
             hold.detach(id);
         }
         if let Some(taken) = taken {
-            // Wake the bodies of nested holds, which must stop now that the lock is being released.
+            // The lock is now really being released. Wake any reentrant inner calls that are still
+            // running, so that they stop.
             self.notify();
             self.leave_queue(taken);
         }
@@ -132,7 +140,7 @@ impl Hold {
 }
 
 impl Work {
-    /// Removes the transaction `id`, and returns the holds that had joined it.
+    /// Removes the transaction `id`, and returns the locks of the inner calls that wrote in it.
     fn detach(&mut self, id: u64) -> Vec<(u64, Arc<Hold>)> {
         self.transactions.retain(|open| open.id != id);
         let (joined, others) = self.joined.drain(..).partition(|(each, _)| *each == id);
@@ -148,8 +156,8 @@ pub(crate) struct Attached {
 }
 
 impl Attached {
-    /// Records that no task waits for the reply to COMMIT any more. The lock is still kept, but the
-    /// enclosing holds can be ended again.
+    /// Records that no task waits for the reply to COMMIT any more. The lock stays taken, but outer
+    /// calls that lose their lock can now be stopped again.
     pub(crate) fn commit_is_over(&self) {
         for hold in self.hold.under_commit() {
             hold.commit_is_over();

@@ -152,8 +152,8 @@ impl Encoder {
         while let Some(reserved) = find_reserved(&self.text[self.segment..], is_first) {
             let reserved = reserved.start + self.segment..reserved.end + self.segment;
             let Some(at) = reserved.clone().find(|at| self.is_from_value(*at)) else {
-                // The reserved pattern consists only of literal text. The macro rejects such
-                // templates, so there is nothing to escape.
+                // The reserved name comes entirely from the template's literal text, so no value
+                // can be escaped to avoid it. The macro rejects such templates at compile time.
                 break;
             };
             self.escape(at);

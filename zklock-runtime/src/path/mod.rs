@@ -235,8 +235,9 @@ impl IntoLockPath for Result<LockPath, Error> {
     }
 }
 
-/// Returns the byte range of the first reserved pattern in `segment`. A reserved pattern is either
-/// part of the name of a ZooKeeper queue entry, or `zookeeper` as the first segment of a path.
+/// Returns the byte range of the first reserved text in `segment`. Reserved are the markers that
+/// identify lock nodes on ZooKeeper, such as `-lock-`, and the name `zookeeper` as the first
+/// segment of a path.
 fn find_reserved(segment: &str, is_first: bool) -> Option<Range<usize>> {
     if is_first && segment == RESERVED {
         return Some(0..segment.len());
@@ -261,8 +262,8 @@ const CONTENDER_PREFIX: &str = "_c_";
 /// lock.
 const CONTENDER_INFIXES: [&str; 3] = ["-lock-", "__READ__", "__WRIT__"];
 
-/// The maximum length of a path in bytes. It must fit into the fence table's key column, which
-/// holds 512.
+/// The maximum length of a path in bytes. A path must fit into the key column of the table of
+/// fencing tokens, which holds 512 bytes.
 const MAX_PATH: usize = 480;
 
 /// Returns the reason why `path` is invalid, or `None` if it is valid. The rules are those of

@@ -70,8 +70,8 @@ fn long_values_are_cut_and_hashed() {
     assert_eq!(one(&"x".repeat(128)), format!("/orders/{}", "x".repeat(128)));
     let long = "x".repeat(129);
     assert_eq!(one(&long), format!("/orders/{}~{:x}", "x".repeat(48), Sha256::digest(&long)));
-    // Truncation never splits an escape. The 47 plain bytes plus a 3-byte escape would exceed the
-    // limit of 48.
+    // Truncation never splits an escape. Here the 47 letters and one 3-byte escape would exceed the
+    // limit of 48 bytes, so only the letters are kept.
     let long = format!("{}{}", "x".repeat(47), "/".repeat(80));
     assert_eq!(one(&long), format!("/orders/{}~{:x}", "x".repeat(47), Sha256::digest(&long)));
     // A value that equals the encoded form of the long value must still produce a different path.

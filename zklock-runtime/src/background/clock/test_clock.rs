@@ -36,8 +36,8 @@ struct Inner {
     base: watch::Sender<Tick>,
 }
 
-/// The furthest that `advance` can move the clock. The clock must never reach `Tick::NEVER`, which
-/// is the deadline of locks without a timeout.
+/// The latest time to which `advance` can move the clock. Locks without a timeout have the deadline
+/// `Tick::NEVER`, so they would time out if the clock ever reached that value.
 const LATEST: Tick = Tick::from_nanos(u64::MAX / 2);
 
 impl TestClock {

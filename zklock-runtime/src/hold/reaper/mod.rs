@@ -30,14 +30,15 @@ use crate::{
     observe::tell,
 };
 
-/// Enforces the timeouts of all holds of one `Locks`.
+/// Enforces the timeouts of all locks that one `Locks` has granted.
 ///
-/// A single task serves a queue that is ordered by time. Adding a hold wakes that task only if the
+/// A single task serves a queue that is ordered by time. Adding a lock wakes that task only if the
 /// new deadline is the earliest.
 #[derive(Debug)]
 pub(crate) struct Reaper {
     table: Mutex<Table>,
-    /// Wakes the reaper's task when a new entry is due before `wake_at`.
+    /// Wakes the reaper's task when a lock must be checked earlier than the task had planned to
+    /// wake up.
     earlier: Notify,
     /// Notified when the last hold leaves the table after `close`.
     empty: Notify,
@@ -46,7 +47,8 @@ pub(crate) struct Reaper {
     clock: Clock,
 }
 
-/// A hold whose current phase has run out.
+/// A lock whose time limit has passed, and the phase (such as the grace period) that the limit
+/// belonged to.
 struct Due {
     hold: Arc<Hold>,
     phase: Phase,
@@ -70,14 +72,14 @@ impl Reaper {
         self.grace
     }
 
-    /// Watches `hold` until it leaves the queue.
+    /// Enforces the timeout of `hold` until the lock is removed from the store.
     pub(crate) fn watch(self: &Arc<Self>, hold: &Arc<Hold>) {
         hold.oversee(self.clone());
         self.add(hold, Entry::Deadline(hold.clone()));
     }
 
-    /// A faster `watch` for a hold that already has this reaper as its overseer and that no other
-    /// thread can reach yet.
+    /// A faster form of `watch` for a lock that was just granted. The lock must already send its
+    /// events to this reaper, and no other thread may have access to it yet.
     pub(crate) fn watch_new(&self, hold: &Arc<Hold>) {
         debug_assert!(hold.is_overseen(), "nobody would take it out of the table");
         let is_closed = {
@@ -96,7 +98,8 @@ impl Reaper {
             let mut table = self.table();
             match table.entry(hold) {
                 Some(entry) if entry.phase() == Phase::Deadline => *entry = new,
-                // The hold ended before its caller received it, and is already in a later phase.
+                // The lock was lost before its caller received it, and its grace period has already
+                // started. Leave that timer as it is.
                 Some(_) => return,
                 None if hold.has_left_queue() => return,
                 None => self.put(&mut table, hold, new, hold.deadline()),
@@ -106,13 +109,15 @@ impl Reaper {
         if is_closed {
             hold.end(LostReason::Closed);
         }
-        // The hold may have ended before it had an overseer to notify.
+        // The lock may have been lost before it was connected to this reaper, in which case we
+        // missed the event. Start the grace period now.
         if let State::Ended(_) = hold.state() {
             self.ending(hold);
         }
     }
 
-    /// Ends all current holds. Holds that are granted later are ended as soon as they are watched.
+    /// Ends all locks that are currently held. Any lock that is granted later is ended as soon as
+    /// it is added to the reaper.
     pub(crate) fn close(&self) {
         let holds = {
             let mut table = self.table();
@@ -121,7 +126,8 @@ impl Reaper {
         };
         for hold in holds {
             if !hold.end(LostReason::Closed) {
-                // The hold may be committing. Its COMMIT must also finish within the grace period.
+                // The lock could not be ended, possibly because a COMMIT is in flight. Start the
+                // grace period anyway, so that `close` does not wait for that COMMIT forever.
                 self.ending(&hold);
             }
         }
@@ -132,7 +138,7 @@ impl Reaper {
         self.table().holds()
     }
 
-    /// Waits until all holds have left the queue after `close`. This future is cancel-safe.
+    /// Waits until all locks have been released after `close`. This future is cancel-safe.
     pub(crate) async fn empty(&self) {
         loop {
             let empty = self.empty.notified();
@@ -145,13 +151,15 @@ impl Reaper {
         }
     }
 
-    /// Moves `hold` from phase `from` to phase `to`, unless it has left `from` already. Phase
-    /// changes race with each other and with `leave_queue`, and only the first may take effect.
+    /// Moves `hold` to the phase `to`, and schedules its next check for the time `due`. Does
+    /// nothing unless the lock is still in the phase `from`, because another thread may have
+    /// advanced or removed it first.
     fn step(&self, hold: &Arc<Hold>, from: Phase, due: Tick, to: Phase) {
         let mut table = self.table();
         let Some(entry) = table.entry(hold).filter(|entry| entry.phase() == from) else { return };
         let next = match entry {
-            // Keep the weak reference, so that dropping an unclaimed hold still releases it.
+            // The caller has not received this lock yet. Keep the reference weak, so that the lock
+            // is still dropped and released if the caller was cancelled.
             Entry::Unclaimed(_) if to == Phase::Deadline => entry.clone(),
             _ => Entry::of(to, hold),
         };
@@ -166,8 +174,8 @@ impl Reaper {
         }
     }
 
-    /// Advances the due holds to their next phase. Returns them, and the time at which the next
-    /// entry is due.
+    /// Finds the locks whose time limit has passed, and moves each to its next phase. Returns those
+    /// locks, and the time of the next check.
     fn take_due(&self) -> (Vec<Due>, Tick) {
         let mut table = self.table();
         let mut due = Vec::new();
@@ -176,17 +184,19 @@ impl Reaper {
             && first.key().0 <= now
         {
             let entry = first.remove();
-            // A hold that was dropped has already released itself.
+            // Skip a lock whose weak reference is dead. Dropping its `Hold` has already released
+            // it.
             due.extend(entry.hold().map(|hold| Due { hold, phase: entry.phase() }));
         }
-        // Put the due holds back, so that the table lists every hold until `leave_queue` removes
-        // it.
+        // Insert the overdue locks into the table again with their next time limit. The table must
+        // list every lock until the lock is released.
         for Due { hold, phase } in &due {
             let (next, after) = match phase {
                 Phase::Deadline => (Phase::Grace, self.grace),
                 Phase::Kept => (Phase::Kept, KEPT_POLL_INTERVAL),
-                // If the abort hangs too, the lock is released and the fence row protects the next
-                // holder.
+                // Allow one more grace period for aborting the transaction. If the abort hangs too,
+                // the lock is released anyway, and the fencing token in the database protects the
+                // next holder.
                 Phase::Grace | Phase::Stopping => (Phase::Stopping, self.grace),
             };
             table.put(hold, Entry::of(next, hold), now + after);
@@ -199,7 +209,7 @@ impl Reaper {
     fn reap(&self, due: &Due) {
         let hold = &due.hold;
         if self.table().entry(hold).is_none() {
-            // The hold left the queue after `take_due` returned it.
+            // The lock was released after `take_due` found it overdue, so there is nothing to do.
             return;
         }
         match due.phase {
@@ -217,7 +227,8 @@ impl Reaper {
                         );
                     });
                 } else if hold.state() == State::Held {
-                    // The owner extended the deadline after `take_due` returned the hold.
+                    // The holder extended its deadline after `take_due` found the lock overdue.
+                    // Cancel the grace period and wait for the new deadline.
                     self.step(hold, Phase::Grace, hold.deadline(), Phase::Deadline);
                 } else if hold.state() == State::Committing {
                     tell(|| {
@@ -231,8 +242,10 @@ impl Reaper {
                 }
             }
             Phase::Kept => {
-                // `close` must not wait for the outer transaction, which may run under another
-                // `Locks` that stays open. So a closed reaper starts the grace period at once.
+                // This lock stays taken for an outer call's transaction. Start its grace period
+                // once that transaction is over or the lock's deadline has passed. Also start it if
+                // the reaper is closed, because the transaction may belong to another `Locks` that
+                // stays open, and `close` must not wait for it.
                 let is_closed = self.table().is_closed;
                 if is_closed || !hold.is_kept() || self.clock.now() >= hold.deadline() {
                     self.step(hold, Phase::Kept, self.clock.now() + self.grace, Phase::Grace);
@@ -243,8 +256,8 @@ impl Reaper {
         }
     }
 
-    /// Aborts the transaction and releases the lock of a hold whose owner has done neither within
-    /// the grace period.
+    /// Called when the grace period has passed and the holder has still not released the lock.
+    /// Aborts the holder's transaction, if there is one, and then releases the lock.
     fn stop(&self, hold: &Arc<Hold>) {
         let transaction = hold.transaction();
         let what = if transaction.is_none() && !hold.has_body() {
@@ -291,13 +304,14 @@ impl Reaper {
     }
 }
 
-/// Releases the lock without its owner, and logs a warning: from now on another process may hold
-/// the path while the old body is still running.
+/// Releases the lock without its holder's cooperation, and logs a warning. From now on, another
+/// process may hold the path while the old holder's function is still running.
 fn force_release(hold: &Arc<Hold>) {
     if hold.has_left_queue() {
         return;
     }
-    // Releasing a nested hold frees nothing, because the outer call keeps the lock.
+    // Do not warn for a reentrant call. The outer call keeps the lock, so no other process can get
+    // it.
     if !hold.is_nested() {
         tell(|| {
             tracing::warn!(
@@ -318,8 +332,9 @@ impl Overseer for Reaper {
     }
 
     fn ending(&self, hold: &Arc<Hold>) {
-        // A lock that is kept for an open outer transaction is not overdue, so it gets no grace
-        // period yet.
+        // If the lock was released but must stay taken until an outer call's transaction ends, the
+        // holder is not late. Poll for the end of that transaction instead of starting the grace
+        // period.
         let (phase, after) =
             if hold.is_kept() { (Phase::Kept, KEPT_POLL_INTERVAL) } else { (Phase::Grace, self.grace) };
         self.step(hold, Phase::Deadline, self.clock.now() + after, phase);
@@ -341,7 +356,8 @@ impl Overseer for Reaper {
     }
 }
 
-/// How often the reaper checks whether an outer transaction still keeps a released lock.
+/// How often the reaper checks a released lock that stays taken until an outer call's transaction
+/// ends.
 const KEPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The reaper's task. It runs until the background thread stops.

@@ -9,28 +9,30 @@ use crate::{background::clock::Tick, hold::Hold};
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    /// The entries, keyed by due time and hold id. Each hold stores its due time, so it can be
-    /// found.
+    /// The tracked locks, keyed by the time of their next check and by their id. Each `Hold` stores
+    /// that time too, so that its key can be computed for a lookup.
     pub(super) queue: BTreeMap<(Tick, u64), Entry>,
     /// The time at which the reaper's task next wakes up without being notified.
     pub(super) wake_at: Option<Tick>,
     pub(super) is_closed: bool,
 }
 
-/// A watched hold, tagged with the phase that it is in.
+/// A lock whose timeout the reaper enforces. The variant says which phase the lock is in.
 #[derive(Clone, Debug)]
 pub(super) enum Entry {
-    /// The caller has not received the hold yet. The entry is due at the hold's deadline.
+    /// The lock is granted, but its caller has not received it yet. The reaper checks it at its
+    /// deadline.
     Unclaimed(Weak<Hold>),
-    /// The hold is in use. The entry is due at the hold's deadline.
+    /// The lock is in use. The reaper checks it at its deadline.
     Deadline(Arc<Hold>),
-    /// The hold was released but is kept for an outer transaction. The entry is polled
-    /// periodically.
+    /// The lock was released, but stays taken until an outer call's transaction ends. The reaper
+    /// polls it periodically.
     Kept(Arc<Hold>),
-    /// The hold has ended, or is committing past its deadline. The entry is due after the grace
-    /// period.
+    /// The lock was lost, or its COMMIT is still in flight after the deadline. The reaper checks it
+    /// after the grace period.
     Grace(Arc<Hold>),
-    /// The reaper is aborting the hold's transaction. The entry is due after a second grace period.
+    /// The reaper is aborting the lock's transaction, and releases the lock by force after a second
+    /// grace period.
     Stopping(Arc<Hold>),
 }
 

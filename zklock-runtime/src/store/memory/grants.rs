@@ -15,18 +15,18 @@ use crate::{
     token::{Ensemble, FencingToken},
 };
 
-/// Issues the token and the attempt id of each grant.
+/// Issues a fencing token and a unique id (the attempt id) for each granted lock.
 pub(super) struct Grants {
     last_number: u64,
     /// The wall-clock time at `start`, in microseconds since the Unix epoch.
     wall: u64,
     start: Tick,
-    /// The last attempt id. It starts at a random value, so that ids differ between `Locks`
-    /// instances, and then counts up. A system call for each random id would be a large part of the
-    /// cost of an uncontended lock.
+    /// The unique id of the last granted lock. It starts at a random value, so that ids differ
+    /// between `Locks` instances, and then counts up. Random ids would need a system call each,
+    /// which would be a large part of the cost of an uncontended lock.
     last_attempt: u128,
-    /// An unlimited lease that passes the test clock on to the holds. It is `None` with the system
-    /// clock.
+    /// A lease that never expires. Its only purpose is to give granted locks access to the test
+    /// clock, so it is `None` with the system clock.
     lease: Option<Arc<Lease>>,
 }
 
@@ -49,8 +49,8 @@ impl Grants {
         path: LockPath,
         options: LockOptions,
     ) -> (Grant<Option<Arc<Lease>>>, u64) {
-        // Never derive tokens from a test clock. Tokens from the future would fence off later tests
-        // that use the same database.
+        // Derive the token from the real clock even if a test clock is in use. A test clock may
+        // have been advanced, and the database would then reject the lower tokens of later tests.
         let number = self.number(if self.lease.is_some() { Tick::now() } else { now });
         let grant =
             Grant { path, options, token: token(number), attempt: self.attempt(), lease: self.lease.clone() };

@@ -228,7 +228,7 @@ impl Shared {
         Ok(Taken::Granted(self.grant(queue, grants, path, options, now)))
     }
 
-    /// Creates a hold and records it as a holder of the queue.
+    /// Grants the lock to a caller, and records that caller as a holder in `queue`.
     fn grant(
         self: &Arc<Self>,
         queue: &mut Queue,
@@ -255,8 +255,9 @@ impl Shared {
         let Entry::Occupied(mut slot) = queues.entry(path.clone()) else { return };
         let queue = slot.get_mut();
         change(queue);
-        // Collect the holds whose waiters have left, and drop them after unlocking. Dropping a hold
-        // releases it, which locks the state mutex again.
+        // A waiter may be cancelled just before its grant arrives. Collect such undelivered locks,
+        // and drop them only after unlocking the state mutex. The drop releases the lock, which
+        // needs that mutex.
         let mut untaken = Vec::new();
         while let Some(waiter) = queue.pop_admitted(permits.get(path).copied()) {
             let hold = self.grant(queue, grants, path.clone(), waiter.request.options, self.clock.now());
@@ -326,8 +327,8 @@ impl Waiting {
         turn.close();
         let received = turn.try_recv().ok();
         if received.is_none() {
-            // Use `change`, because readers that waited behind a departing writer may now get the
-            // lock.
+            // Remove the waiter through `change`, which also grants the lock to other waiters. If
+            // we were a writer, the readers behind us may now be able to hold it.
             self.shared.change(state, &self.request.path, |queue| queue.leave(self.id));
         }
         received

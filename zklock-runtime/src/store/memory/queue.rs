@@ -19,7 +19,8 @@ pub(super) struct Queue {
 enum Holders {
     /// An exclusive holder, stored inline so that a mutex needs no allocation.
     Sole(Holder),
-    /// Any number of readers or permits, with the kind that the most recent one declared.
+    /// Any number of readers or semaphore holders, by id. The `Kind` is the one that the most
+    /// recent of them requested.
     Shared(Kind, BTreeMap<u64, Holder>),
 }
 

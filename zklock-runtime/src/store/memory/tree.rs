@@ -19,8 +19,9 @@ struct Nodes {
 }
 
 impl Tree {
-    /// Starts tracking, and must be called before an unfair lock is added. `there` lists the
-    /// existing paths, which are all fair locks at that point.
+    /// Starts to track which locked paths lie below others. This must be called before the first
+    /// unfair lock is added. `there` returns the paths that are already in use, which are all fair
+    /// locks.
     pub(super) fn start_tracking<'a, I: Iterator<Item = &'a LockPath>>(&mut self, there: impl FnOnce() -> I) {
         self.0.get_or_insert_with(|| there().fold(Nodes::default(), Nodes::with));
     }

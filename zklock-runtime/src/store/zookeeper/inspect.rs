@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{kind::Kind, path::LockPath, store::QueueEntry};
 
-/// The maximum number of contenders to read. Operators care about the front of a queue.
+/// The maximum number of queue nodes to read. Operators mainly care about the front of a queue.
 const MOST: usize = 1000;
 
 /// Returns the queue of `path`, with the holder first.
@@ -33,8 +33,8 @@ pub(crate) async fn holder_of(session: &Arc<Session>, path: &LockPath) -> Holder
     let (mut answer, teller) = session.read_limiter.holder(path.shared());
     if let Some(teller) = teller {
         let (asking, path) = (session.clone(), path.clone());
-        // Query in a separate task. The request stays in flight even if this caller gives up, and
-        // no second one should be sent until it is answered.
+        // Run the query in its own task. A request cannot be recalled when this caller gives up, so
+        // the task lets later callers share its reply instead of sending a second request.
         session.tasks.spawn(async move {
             let holder = first_of(&asking, &path).await;
             asking.read_limiter.publish_holder(path.shared(), &teller, holder);
@@ -94,7 +94,8 @@ async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Ve
                     answers.push(match answer.await {
                         Ok(answer) => Some(Some(answer)),
                         Err(zk::Error::NoNode) => None,
-                        // Another program created this contender, with an ACL that excludes us.
+                        // Another program created this node, with an ACL that does not let us read
+                        // it.
                         Err(zk::Error::NoAuth) => Some(None),
                         Err(error) => return Err(error),
                     });

@@ -101,8 +101,8 @@ impl More {
         };
         tokio::select! {
             common = open => common,
-            // Another call with a later deadline may be opening the session, so enforce our own
-            // deadline.
+            // We may be waiting for another call that is opening the session and has a later
+            // deadline. Stop at our own deadline.
             () = self.background.sleep_until(until) => Err(after(started, self.config.unavailable(None))),
         }
     }

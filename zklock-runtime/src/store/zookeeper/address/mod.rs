@@ -76,7 +76,8 @@ impl Address {
         if chroot.chars().any(|c| !is_legal(c)) {
             return Err(wrong("its path has a character that ZooKeeper does not allow"));
         }
-        // Release 0.1.0 also rejected the faults above, but it accepted the following ones.
+        // Release 0.1.0 accepted addresses with the following mistakes, so running services may
+        // still use them. Record the chroot that it used, so that the error can warn about that.
         let misread = servers.iter().find_map(|server| odd_host(server)).or_else(|| odd_path(chroot));
         match misread {
             Some(reason) => Err(Fault { reason, taken_for: Some(chroot.into()) }),
@@ -223,8 +224,8 @@ mod tests {
         }
     }
 
-    /// Release 0.1.0 gave each left address a different chroot from the right one, so both could
-    /// hold the same lock.
+    /// In each pair, release 0.1.0 read the mistyped address as a different chroot than the
+    /// corrected one. Services with the two addresses could therefore hold the same lock at once.
     #[test]
     fn what_names_another_chroot_than_it_says_is_refused_with_the_right_spelling() {
         for (url, right) in [

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// Learns whether it pays to delay a delete briefly.
+/// Learns whether it pays to delay a delete request briefly ("linger").
 ///
-/// A caller that releases a lock often acquires the next one at once, and both writes can then
-/// share a request. A second request would be held back by the kernel until the first is
-/// acknowledged, because the client library does not set `TCP_NODELAY`. But if no write follows,
-/// the delay only slows down the next holder. So we linger only if it has worked recently, and
-/// otherwise try it occasionally.
+/// A caller that releases a lock often acquires the next one at once, and the delete and the create
+/// can then share a request. Sent separately, the second request would be held back by the kernel
+/// until the first is acknowledged, because the ZooKeeper client does not set `TCP_NODELAY`. But if
+/// no create follows, the delay only slows down the next holder. So we delay only if that has
+/// helped recently, and otherwise try it occasionally.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Linger {
     hopes: u8,
@@ -24,9 +24,9 @@ impl Linger {
         self.hopes > 0 || self.since_tried == 0
     }
 
-    /// Records whether a write arrived during a delay. A delay that overran counts as a failure. On
-    /// a busy core, yielding can take a thousand times longer than intended, and some write always
-    /// arrives in that time.
+    /// Records whether another write arrived while a delete was delayed. A delay that took much
+    /// longer than planned counts as a failure. On a busy core, yielding can take a thousand times
+    /// longer than intended, and some write always arrives in that time.
     pub(super) fn learns(&mut self, is_joined: bool, lasted: Duration) {
         self.hopes = if is_joined && lasted <= 2 * Self::LONGEST {
             (self.hopes + 2).min(Self::MOST)

@@ -48,7 +48,8 @@ struct PendingWrite {
     /// The call that needs this write. If it is cancelled before the write is sent, the write is
     /// dropped.
     caller: Option<Arc<Call>>,
-    /// The write is likely to fail, and to abort its batch.
+    /// The server is likely to reject this write, which would also abort all other writes in the
+    /// same multi request.
     is_risky: bool,
     /// How many batches containing this write were aborted by other writes.
     failures: u8,
@@ -61,16 +62,20 @@ pub(crate) struct Batcher(Mutex<State>);
 #[derive(Default)]
 struct State {
     waiting: VecDeque<PendingWrite>,
-    /// The number of sender tasks.
+    /// The number of tasks that are sending batches.
     senders: usize,
-    /// A sender has started but has not yet taken its batch.
+    /// A task for sending batches has been started, but has not yet taken its writes from
+    /// `waiting`.
     starting: bool,
-    /// The number of upcoming risky writes to send alone, because one recently aborted a batch.
+    /// How many of the next writes that are likely to fail (`is_risky`) are sent in separate
+    /// requests. It is set when such a write has aborted a whole batch.
     caution: u32,
     linger: Linger,
-    /// The size of the last batch. Its callers may soon send more writes.
+    /// The number of writes in the last batch. After a large batch, we expect its callers to send
+    /// more writes soon.
     last: usize,
-    /// The last batch deferred some contenders. Two batches in a row never do so.
+    /// Some creates were left out of the last batch so that an urgent delete finished sooner. The
+    /// next batch must not leave any out, or those creates could starve.
     has_left_some: bool,
     /// The session has ended, so no more writes are accepted.
     is_over: bool,
@@ -79,15 +84,16 @@ struct State {
 /// The maximum number of batches in flight. With three, the server can prepare one and sync another
 /// to disk while the third is in transit.
 const SENDERS: usize = 3;
-/// The number of pending writes that justifies another concurrent batch. Fewer writes finish sooner
-/// by waiting for the next batch, because the server syncs to disk for each one.
+/// The number of pending writes at which we send another batch while one is still in flight. With
+/// fewer writes, it is faster to wait and send them all together, because the server syncs to disk
+/// once per batch.
 pub(crate) const MANY: usize = 128;
-/// After a batch of at least this size, the sender briefly waits for that batch's callers to send
-/// their next writes.
+/// After a batch with at least this many writes, we wait briefly before sending the next batch. The
+/// callers that were just answered are likely to add more writes.
 const CROWD: usize = 6;
-/// The sender stops gathering writes when none has arrived for this long.
+/// While we collect writes for a batch, we stop waiting if no new write has arrived for this long.
 const LULL: Duration = Duration::from_micros(20);
-/// The maximum time that the sender spends gathering writes.
+/// The maximum time that we wait for more writes before sending a batch.
 const LONGEST_GATHERING: Duration = Duration::from_micros(400);
 /// The size limit of a batch. It is well below the server's `jute.maxbuffer` of 1 MiB, because the
 /// paths in the reply count too.
@@ -98,8 +104,8 @@ const MOST_FAILURES: u8 = 2;
 const CAUTION: u32 = 64;
 
 impl Batcher {
-    /// Fails all pending writes because the session has ended. The senders cannot do this, since
-    /// the I/O thread may be about to stop.
+    /// Fails all pending writes because the session has ended. We cannot leave this to the tasks
+    /// that send batches, because their thread may be about to stop.
     pub(crate) fn end(&self) {
         let waiting = {
             let mut state = self.state();
@@ -125,8 +131,9 @@ pub(crate) fn write(
     push(session, PendingWrite { write, then: Box::new(then), caller: None, is_risky, failures: 0 });
 }
 
-/// Like [`write()`], but skips the write if `caller` is cancelled before it is sent. Otherwise,
-/// after an outage, new calls would wait behind the nodes of all calls that had timed out.
+/// Like [`write()`], but skips the write if `caller` is cancelled before it is sent. Otherwise, at
+/// the end of an outage, we would create nodes for all the calls that had timed out, and new calls
+/// would have to queue behind those nodes.
 pub(crate) fn write_for(
     caller: &Arc<Call>,
     session: &Arc<Session>,
@@ -172,8 +179,9 @@ impl Drop for EndsIfItPanics {
     fn drop(&mut self) {
         if thread::panicking() {
             let session = self.0.clone();
-            // End the session in another task. Ending it wakes the holders, and a waker that
-            // panicked during this unwind would abort the process.
+            // End the session in a new task instead of here. Ending it runs the wakers of the lock
+            // holders, and a second panic in one of them would abort the process while this thread
+            // is unwinding.
             self.0.tasks.spawn(async move { session.end(LostReason::SessionExpired) });
         }
     }
@@ -231,7 +239,8 @@ async fn gather(session: &Session) {
     }
 }
 
-/// Delays the pending deletes briefly. Returns whether an urgent write arrived in that time.
+/// Delays the pending deletes briefly, so that another write can share their request. Returns
+/// `true` as soon as a write is pending that a caller or another session waits for.
 async fn linger(session: &Session) -> bool {
     let until = Tick::now() + Linger::LONGEST;
     loop {
@@ -309,8 +318,9 @@ async fn ask(
 
 /// Reports the error to the writes that caused it, and requeues the other writes.
 fn fail(session: &Session, writes: Vec<PendingWrite>, plan: &Plan, op: Option<Op>, error: &zk::Error) {
-    // If the whole request was refused, resend each write alone to find the cause. A lost reply or
-    // throttling fails all writes, because more requests would not help.
+    // If the server rejected the request without naming a failed operation, resend each write
+    // separately to find the cause. If the reply was lost or the server is throttling, fail all
+    // writes instead, because more requests would not help.
     let is_refused = kind(error) == Kind::Refusal && *error != zk::Error::Throttled;
     let is_for_all = writes.len() == 1 || (op.is_none() && !is_refused);
     let step = op.map_or(Step::Node, Op::step);
@@ -345,8 +355,8 @@ impl PendingWrite {
     }
 
     fn fails_unsent(self) {
-        // Report `Throttled`, which tells the callback that nothing was written and no node needs
-        // to be searched for.
+        // Report the skipped write as `Throttled`. The callback then knows that nothing was
+        // written, and does not search the server for a node.
         self.fails(Step::Node, zk::Error::Throttled, 0);
     }
 
@@ -422,7 +432,7 @@ mod tests {
         );
         let several = [awaited.clone(), back.clone(), join("/a", "3")];
         assert_eq!(sent(&several), [several], "they come back together");
-        // A contender is deferred only once, however many deletes arrive.
+        // The create is postponed for one batch only, even if another urgent delete arrives.
         let mut state = State::default();
         let mut take = |writes: &[&Write]| {
             state.waiting.extend(writes.iter().map(|&write| pending(write.clone())));
@@ -472,13 +482,13 @@ mod tests {
             assert!(!state.start_linger() && !state.starting, "somebody waits for it");
             state.waiting.truncate(1);
         }
-        // After an unsuccessful delay, the sender lingers only occasionally.
+        // Once a delay has brought no further write, deletes are delayed only occasionally.
         state.linger.learns(false, Duration::ZERO);
         let tries = (0..2 * Linger::TRIES).filter(|_| {
             let is_patient = state.start_linger();
             if is_patient {
-                // A write that arrived while this thread was descheduled does not count as a
-                // success.
+                // A write did arrive, but the delay took far too long, as if the thread had been
+                // descheduled. That must not count as a success.
                 state.linger.learns(true, Duration::from_millis(7));
             }
             is_patient

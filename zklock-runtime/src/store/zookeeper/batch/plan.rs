@@ -6,28 +6,30 @@ use zookeeper_client as zk;
 
 use super::write::{Created, Step, Way, Write, Written};
 
-/// Maps a batch of writes to the operations of one multi, and maps the results back.
+/// Maps a batch of writes to the operations of one multi request, and maps the results back.
 ///
-/// Deletes come first, so that a create for a just-released lock finds it free. Each directory's
-/// children are counted once, after all creates in it, and the count for each contender is derived
-/// from that. The count is skipped if the same transaction deletes one of our nodes in that
-/// directory. The delete proves that it is the directory we know, so the sequence number alone
-/// gives the position.
+/// Deletes come first, so that a create for a just-released lock finds it free. After all creates,
+/// the multi writes to each lock directory once, because the reply to that write contains the
+/// number of children. From that number, each new node learns how many nodes are ahead of it.
+///
+/// That write is skipped if the same multi deletes one of our nodes in the directory. The delete
+/// proves that the directory has not been recreated, so the new node's sequence number is enough to
+/// place it among our other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     ops: Vec<Op>,
     /// For each write, its index among the nodes that the batch creates.
     slots: Vec<u16>,
-    /// The directories in which the batch creates contenders.
+    /// The lock directories in which this batch creates queue nodes.
     directories: Vec<Entered>,
 }
 
 #[derive(Debug)]
 struct Entered {
     path: Arc<str>,
-    /// The indexes of the writes that create a contender in this directory, in order.
+    /// The indexes of the writes that create a queue node in this directory, in order.
     items: Vec<usize>,
-    /// The transaction that created the directory, if it is known in advance.
+    /// The zxid that created the directory, if we know it without reading it from the reply.
     made_in: Option<i64>,
 }
 
@@ -48,8 +50,8 @@ pub(super) enum Op {
 impl Plan {
     pub(super) fn of(writes: &[&Write]) -> Self {
         let mut plan = Self::default();
-        // If this transaction deletes one of our nodes, that node's directory cannot have been
-        // recreated.
+        // Collect the directories from which this batch deletes one of our nodes. If such a delete
+        // succeeds, the directory was never empty, so it cannot have been deleted and recreated.
         let left: HashMap<&str, i64> = writes.iter().filter_map(|write| write.leaves()).collect();
         let mut known: HashMap<&str, usize> = HashMap::new();
         let mut creates = Vec::new();
@@ -79,7 +81,8 @@ impl Plan {
                         plan.directories.len() - 1
                     });
                     let entered = &mut plan.directories[number];
-                    // Only the first contender that needs the directory creates it.
+                    // If several new nodes need the same missing directory, create the directory
+                    // only once.
                     if *way == Way::Founds && !creates.contains(&Op::MakeDirectory(number)) {
                         creates.push(Op::MakeDirectory(number));
                         entered.made_in = None;
@@ -91,8 +94,9 @@ impl Plan {
             }
         }
         plan.ops.append(&mut creates);
-        // The multi needs at least one data write, because only its result contains the transaction
-        // id.
+        // Write to each directory whose identity is unknown, to learn its creation zxid and its
+        // number of children. If there is no data write at all, add one anyway, because only the
+        // result of a data write contains the zxid of this multi.
         let counted =
             |(number, entered): (usize, &Entered)| entered.made_in.is_none().then_some(Op::Count(number));
         plan.ops.extend(plan.directories.iter().enumerate().filter_map(counted));
@@ -124,8 +128,8 @@ impl Plan {
                 enters(number) && matches!(write, Write::Contender { way: Way::Founds, .. })
             }
             Op::Count(number) => enters(number),
-            // If the directory is missing for one contender, it is missing for all contenders in
-            // it.
+            // The create failed because its directory is missing, so all other creates in that
+            // directory would fail too.
             Op::Contender(index) if *error == zk::Error::NoNode => self
                 .directories
                 .iter()
@@ -180,12 +184,13 @@ impl Plan {
 }
 
 impl Write {
-    /// For the delete of a contender, returns its directory and the transaction that created that
-    /// directory.
+    /// If this write deletes a queue node, returns the node's directory and the zxid that created
+    /// that directory.
     fn leaves(&self) -> Option<(&str, i64)> {
         match self {
             Self::Delete { path, made_in, .. } => Some((path.rsplit_once('/')?.0, (*made_in)?)),
-            // `DeleteLast` removes the directory too, so it proves nothing about a later one.
+            // `DeleteLast` also deletes the directory. Any later create at that path is in a new
+            // directory, so the old zxid does not apply.
             Self::DeleteLast { .. } | Self::Unfair { .. } | Self::Contender { .. } => None,
         }
     }
@@ -359,10 +364,12 @@ mod tests {
     fn a_directory_that_a_node_of_ours_leaves_is_the_one_we_know() {
         let leaving =
             || Write::Delete { path: "/a/7".into(), made_in: Some(5), version: None, is_awaited: false };
-        // Our delete in /a identifies that directory, but /b must still be counted.
+        // The batch deletes our node in `/a`, which proves that `/a` was not recreated. Only `/b`
+        // needs the write that counts its children.
         let some = plan(&[enters("/a", false), enters("/b", false), leaving()]);
         assert_eq!(some.ops(), [Op::Delete(2), Op::Contender(0), Op::Contender(1), Op::Count(1)]);
-        // The delete of an unfair lock node under /a does not identify the directory.
+        // This delete carries no zxid for its directory, as for an unfair lock below `/a`. So `/a`
+        // still needs the write that counts its children.
         assert!(
             plan(&[enters("/a", false), enters("/b", false), deletes("/a/7")]).ops().contains(&Op::Count(0))
         );
@@ -379,12 +386,13 @@ mod tests {
         };
         assert_eq!(written[0], contender("/a/8", 0, 5, None));
         assert_eq!(written[1], contender("/b/1", 1, 70, Some(2)));
-        // A delete that also removes the directory does not identify the next one. And one count is
-        // always needed for the transaction id.
+        // The counting write is still needed in two cases: if the batch also deletes the old
+        // directory, and if no other write would return the zxid of the multi.
         let last = Write::DeleteLast { path: "/a/7".into(), directory: "/a".into() };
         assert!(plan(&[last, enters("/a", false), enters("/b", false)]).ops().contains(&Op::Count(0)));
         assert!(plan(&[leaving(), enters("/a", false)]).ops().contains(&Op::Count(0)));
-        // A directory that the same batch creates is not the one that we know.
+        // If the batch itself creates `/a`, the zxid that we remember belongs to an older
+        // directory, so the counting write is needed.
         let made = plan(&[leaving(), enters("/a", false), enters("/a", true), enters("/b", false)]);
         assert!(made.ops().contains(&Op::Count(0)));
     }

@@ -13,8 +13,8 @@ enum Rank {
 }
 
 impl State {
-    /// Returns whether to start another sender, and counts that sender if so. `is_awaited` means
-    /// that another session waits for the newest write.
+    /// Returns whether to start another task that sends batches, and increments `senders` if so.
+    /// `is_awaited` means that another session waits for the write that was just queued.
     pub(super) fn adds_sender(&mut self, is_awaited: bool) -> bool {
         let most = if is_awaited { SENDERS } else { self.most_senders() };
         let adds = !self.starting && !self.waiting.is_empty() && self.senders < most;
@@ -34,8 +34,9 @@ impl State {
         self.senders > self.most_senders() && !self.waiting.iter().any(|pending| pending.write.is_awaited())
     }
 
-    /// Decides whether to delay the pending deletes briefly. If so, sets `starting`, so that writes
-    /// arriving in the meantime do not start another sender.
+    /// Decides whether to delay the pending deletes briefly, so that another write can share their
+    /// request. If so, sets the `starting` flag, which keeps a write that arrives during the delay
+    /// from starting a second sending task.
     pub(super) fn start_linger(&mut self) -> bool {
         if self.waiting.is_empty() || self.waiting.iter().any(|pending| pending.write.is_urgent()) {
             return false;
@@ -77,13 +78,14 @@ impl State {
         next
     }
 
-    /// Moves deletes to the front for directories in which another session waits. Removes and
-    /// returns the contenders to defer to the next batch.
+    /// Reorders the pending writes when another session waits for one of our deletes. Deletes in
+    /// that lock's directory move to the front. Returns the creates that should wait for the next
+    /// batch.
     ///
-    /// A single call that rejoins the lock it has just released queues behind the other session
-    /// anyway, so its create would only delay the delete. Several rejoining calls stay in the
-    /// batch. Splitting them up would give fewer consecutive sequence numbers, and so fewer
-    /// handovers in memory.
+    /// If exactly one of our calls wants the same lock again, its create is postponed. Its node
+    /// would queue behind the other session anyway, and would only delay the delete. If several of
+    /// our calls want the lock, their creates stay in the batch. They then get consecutive sequence
+    /// numbers, which lets them pass the lock to each other without a request.
     fn puts_awaited_first(&mut self) -> Vec<PendingWrite> {
         if self.waiting.len() < 2 {
             return Vec::new();
@@ -125,7 +127,7 @@ impl Write {
         matches!(self, Self::Delete { is_awaited: true, .. })
     }
 
-    /// Returns the directory of the contender that this write creates or deletes.
+    /// Returns the lock directory in which this write creates or deletes a node.
     fn directory(&self) -> Option<&str> {
         match self {
             Self::Contender { directory, .. } | Self::DeleteLast { directory, .. } => Some(directory),

@@ -35,8 +35,8 @@ pub(super) async fn ask(
     }
 }
 
-/// Creates a contender and writes to its directory. The write returns the transaction id and the
-/// number of children.
+/// Creates a queue node, and writes empty data to its directory in the same multi. The reply to
+/// that data write contains the zxid and the number of children.
 async fn join(
     client: &zk::Client,
     directory: &str,

@@ -9,24 +9,26 @@ use zookeeper_client as zk;
 pub(crate) enum Write {
     /// Creates an ephemeral sequential node whose path starts with `prefix`.
     Contender { directory: Arc<str>, prefix: String, tag: Vec<u8>, way: Way },
-    /// Creates an ephemeral node at `path`, and ensures that its version differs from `unlike`.
+    /// Creates an ephemeral node at `path`. `unlike` is the data version of the previous holder's
+    /// node. The new node gets a different version, so that a late delete from that holder cannot
+    /// remove it.
     Unfair { path: Arc<str>, tag: Vec<u8>, unlike: Option<i32> },
     /// Deletes a node.
     Delete {
         path: Arc<str>,
-        /// The transaction that created the contender's directory, if known. If the delete
-        /// succeeds, that directory still exists.
+        /// The zxid that created the node's parent directory, if known. A successful delete proves
+        /// that this same directory still exists.
         made_in: Option<i64>,
         /// If set, the node is deleted only if it has this version.
         version: Option<i32>,
         /// Another session may be waiting for this delete.
         is_awaited: bool,
     },
-    /// Deletes the last contender in a directory, and the directory with it.
+    /// Deletes the last queue node in a lock directory, and the directory with it.
     DeleteLast { path: Arc<str>, directory: Arc<str> },
 }
 
-/// Whether a contender's directory must be created.
+/// Whether the lock's directory must be created together with a new queue node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     /// The directory is created together with the contender.
@@ -65,8 +67,8 @@ pub(crate) struct Created {
 pub(crate) struct Failure {
     pub(crate) step: Step,
     pub(crate) error: zk::Error,
-    /// The index that the node has within its transaction, if the transaction was committed after
-    /// all.
+    /// The index of this write's node among the nodes that the multi creates. If the reply was lost
+    /// but the node exists, the index is needed for the fencing token.
     pub(crate) slot: u16,
 }
 

@@ -42,8 +42,8 @@ impl Attempt<'_> {
         self.call.progress.set_stage(stage);
     }
 
-    /// Called when other contenders are ahead. Returns [`Error::Busy`] if the call has no time to
-    /// wait for them.
+    /// Called when other callers hold the lock or are ahead in its queue. Returns [`Error::Busy`]
+    /// if this call has no time left to wait for them.
     pub(crate) fn must_wait(&self, holder: Option<String>) -> Result<(), AttemptError> {
         if !self.call.tries_once() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Turns a node whose turn has come into a hold for the caller.
+//! Grants the lock to a caller whose node has reached the front of the queue.
 
 use std::sync::Arc;
 
@@ -18,15 +18,16 @@ use crate::{
 /// has come.
 pub(crate) struct Claim {
     pub(crate) call: Arc<Call>,
-    /// Identifies the grant in the fence row.
+    /// A unique id for this grant. Transactions store it in the database next to the fencing token.
     pub(crate) attempt: Uuid,
 }
 
 impl Claim {
-    /// Grants the lock that `own` stands for, if the session's lease is valid now. Otherwise
-    /// returns the claim and the node.
+    /// Grants the lock to the caller, using its node `own`. If the session's lease is not valid
+    /// now, or the node was deleted, the arguments are returned instead.
     ///
-    /// If the caller has gone, the new hold is dropped, and so released, inside this function.
+    /// If the caller was cancelled, the lock is granted and then released again before this
+    /// function returns.
     pub(crate) fn grant(self, own: OwnNode) -> Result<(), (Self, OwnNode)> {
         let session = own.session().clone();
         let node = own.node();
@@ -34,7 +35,7 @@ impl Claim {
         let grant = Grant {
             path: request.path.clone(),
             options: request.options,
-            // The czxid is positive, because the server counts up from its epoch.
+            // The cast is safe because a zxid is always positive.
             token: FencingToken::new(
                 session.id_node.ensemble,
                 node.czxid.cast_unsigned(),

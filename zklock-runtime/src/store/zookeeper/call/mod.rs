@@ -42,8 +42,8 @@ use crate::{
     store::Request,
 };
 
-/// The state of one call of `acquire`. The queues own this state, and `start` and [`task`] drive
-/// it.
+/// The state of one call of `acquire`. While the call waits, the lock's in-memory queue owns this
+/// value. `start` runs the first steps, and a [`task`] continues if more work is needed.
 pub(crate) struct Call {
     pub(crate) common: Arc<Common>,
     pub(crate) request: Request,
@@ -53,7 +53,7 @@ pub(crate) struct Call {
     idle: Mutex<Idle>,
 }
 
-/// The state that a call keeps while it has no task.
+/// The timer and the queue position of a call that is waiting without a task of its own.
 #[derive(Default)]
 pub(crate) struct Idle {
     pub(crate) timer: Option<Sleep>,
@@ -69,8 +69,8 @@ pub(crate) enum Parked {
     Unfair(local_queue::LocalHandle),
 }
 
-/// A contender that waits in a fair queue. Dropping it withdraws the contender, unless the lock was
-/// granted.
+/// A call's position in the queue of a fair lock. Dropping it removes the call from the queue,
+/// unless the lock was granted.
 pub(crate) struct FairWaiter {
     pub(crate) handle: queue::QueueHandle<Claimant>,
     pub(crate) node: Arc<Node>,
@@ -95,18 +95,19 @@ impl Call {
         if self.request.wait_until > self.started { self.request.wait_until } else { self.started + ONE_TRY }
     }
 
-    /// Returns whether the call has no time left to wait for other contenders.
+    /// Returns whether the call's wait time is over, so that it must not wait for other holders.
     pub(crate) fn tries_once(&self) -> bool {
         self.request.wait_until <= Tick::now()
     }
 
-    /// Creates the claim that can grant this call the lock, for the node of attempt `uuid`.
+    /// Creates the value through which any thread can grant the lock to this call. `uuid` becomes
+    /// the unique id of the grant.
     pub(crate) fn claim(self: &Arc<Self>, uuid: Uuid) -> Claim {
         Claim { call: self.clone(), attempt: uuid }
     }
 
-    /// Takes the call's queue handle if the call is parked. The timer keeps running, because the
-    /// call may be parked again.
+    /// Takes the call's queue handle, if the call is waiting without a task. The call's timer keeps
+    /// running, because the handle may be put back.
     pub(crate) fn unpark(&self) -> Option<(Arc<Session>, Parked)> {
         self.idle().parked.take()
     }

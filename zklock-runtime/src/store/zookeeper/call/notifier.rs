@@ -6,15 +6,15 @@ use std::{
     task::{Poll, Waker},
 };
 
-/// Notifies a waiter that its status may have changed. The waiter is either a call `C` that is
-/// parked without a task, or that call's task.
+/// Notifies a waiter that its position in the queue may have changed. If the waiting call has a
+/// task, that task is woken. Otherwise a callback receives the call `C` and spawns a task for it.
 pub(crate) struct Notifier<C>(Mutex<Listener<C>>);
 
 enum Listener<C> {
     None,
     /// A notification is stored for the next listener.
     Notified,
-    /// A parked call, and the function that spawns a task for it.
+    /// A call that waits without a task, and the function that spawns a task for it.
     Call(Arc<C>, fn(&Arc<C>)),
     Task(Waker),
 }
@@ -37,8 +37,8 @@ impl<C> Notifier<C> {
         }
     }
 
-    /// Signals that the lock was granted. This wakes only a task, because a parked call learns of
-    /// the grant through its reply channel.
+    /// Signals that the lock was granted, and wakes the waiter's task if it has one. A call without
+    /// a task needs no signal, because it receives the lock through its reply channel.
     pub(crate) fn finish(&self) {
         let listener = std::mem::replace(&mut *self.listener(), Listener::Notified);
         if let Listener::Task(waker) = listener {

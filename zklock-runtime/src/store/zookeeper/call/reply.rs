@@ -47,8 +47,8 @@ impl ReplySlot {
         self.is_over.load(Ordering::Relaxed)
     }
 
-    /// Sends the reply unless one was already sent. An undelivered reply is dropped, which releases
-    /// its hold.
+    /// Sends the result to the caller, unless a result was already sent. If the caller has gone,
+    /// the result is dropped, which releases any lock in it.
     pub(crate) fn answer(&self, answer: Reply) {
         if let Some(sender) = self.take() {
             let _ = sender.send(answer);
@@ -81,9 +81,9 @@ impl fmt::Debug for ReplySlot {
     }
 }
 
-/// Runs `grant` and treats a panic as success. A caller's waker or a tracing subscriber may panic,
-/// and the other waiters must still get their turns. By then the hold has been delivered, or its
-/// drop has released the lock.
+/// Runs `grant`, and treats a panic in it as success. A caller's waker or a tracing subscriber may
+/// panic, and the other waiters must still get the lock later. Success is the right answer, because
+/// the lock was either delivered before the panic or released during unwinding.
 pub(crate) fn unless_it_panics<E>(grant: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
     panic::catch_unwind(AssertUnwindSafe(grant)).unwrap_or(Ok(()))
 }

@@ -39,7 +39,8 @@ use crate::{
     },
 };
 
-/// How long a call stays parked before it gets a task.
+/// How long a call may wait in a queue without a task. After that it gets a task, which can watch
+/// the server for the deletion of the call's node.
 const UNATTENDED: Duration = Duration::from_secs(1);
 
 impl Call {
@@ -58,8 +59,8 @@ impl Call {
             Current::None(_) | Current::Closed => None,
         };
         let Some(session) = session else { return self.spawn_task(None) };
-        // Set the timer before sending anything. Afterwards, the call may already have a task with
-        // its own timers.
+        // Set the timer before sending any request. A fast reply may move the call into a task,
+        // which cancels this timer, and a timer that was set after that would keep running.
         self.set_timer(self.until().min(self.started + UNATTENDED));
         match self.request.options.kind {
             Kind::Fair => start_fair(self, &session),
@@ -79,8 +80,8 @@ impl Call {
             }
             idle.parked = Some((session.clone(), parked));
         }
-        // Spawn a task now if a notification has already arrived, or if the session has ended and
-        // will send none.
+        // Spawn a task for the call now in two cases: a notification arrived before we could
+        // register for it, or the session has ended and will never send one.
         if !notifier.register(self, Self::on_notified) || session.is_over() {
             self.on_notified();
         }
@@ -91,12 +92,13 @@ impl Call {
         let mut timer = self.common.background.timers().sleep_until(at);
         let waker = Waker::from(self.clone());
         {
-            // Lock before the timer can fire. Otherwise we could overwrite its successor with this
-            // expired timer, and the call would never time out.
+            // Lock `idle` before the first poll starts the timer. Otherwise the timer could fire at
+            // once and store a new timer, which we would then overwrite with this expired one. The
+            // call would never time out.
             let mut idle = self.idle();
             if Pin::new(&mut timer).poll(&mut Context::from_waker(&waker)).is_pending() {
-                // Do not store the timer if the caller has gone. It would keep the call alive and
-                // be reset forever.
+                // Do not store the timer if the caller was cancelled. The timer's waker owns the
+                // call, so the call would never be freed, and would keep setting new timers.
                 if !idle.is_left {
                     idle.timer = Some(timer);
                 }
@@ -111,8 +113,8 @@ impl Call {
         }
     }
 
-    /// Handles the call's timer. A parked call gets a task. Any other call sets a new timer or
-    /// times out.
+    /// Handles the expiry of the call's timer. If the call is waiting in a queue, it gets a task.
+    /// Otherwise it sets a new timer, or fails if its deadline has passed.
     pub(crate) fn on_timer(self: &Arc<Self>) {
         if let Some((session, parked)) = self.unpark() {
             return self.spawn_task(Some((session, parked.into())));
@@ -120,8 +122,8 @@ impl Call {
         if !self.reply.is_open() {
             return;
         }
-        // The call is not parked, so its request is still in flight or its reply is being
-        // processed.
+        // The call is not waiting in a queue, so its create request is still in flight or the reply
+        // is being processed. Keep waiting until the call's deadline.
         let now = Tick::now();
         if now < self.until() {
             return self.set_timer(self.until().min(now + UNATTENDED));
@@ -142,8 +144,9 @@ impl Wake for Call {
     }
 }
 
-/// Starts a fair acquire by sending the create request from the caller's thread. The new contender
-/// is then granted the lock, or parked behind one of ours. In any other case a task takes over.
+/// Starts to acquire a fair lock, by sending the create request from the caller's thread. No task
+/// is needed if the lock is granted at once, or if the node ahead also belongs to this session. In
+/// any other case a task takes over.
 pub(crate) fn start_fair(call: &Arc<Call>, session: &Arc<Session>) {
     if !session.may_ask() {
         return call.spawn_task(None);
@@ -171,8 +174,9 @@ pub(crate) fn start_fair(call: &Arc<Call>, session: &Arc<Session>) {
     });
 }
 
-/// Starts an unfair acquire on the caller's thread. The call joins the local queue, and sends the
-/// create request if the queue was idle. A task takes over if the call has more to do than wait.
+/// Starts to acquire an unfair lock on the caller's thread. The call joins this process's in-memory
+/// queue for the path, and sends the create request if that queue was idle. A task takes over if
+/// the call has more to do than wait.
 pub(crate) fn start_unfair(call: &Arc<Call>, session: &Arc<Session>) {
     if call.tries_once() {
         return call.spawn_task(None);
@@ -181,13 +185,14 @@ pub(crate) fn start_unfair(call: &Arc<Call>, session: &Arc<Session>) {
     let queue = session.local.queue(attempt.node());
     let (handle, first) = queue.arrive(call.claim(crate::store::attempt::attempt()));
     match first {
-        // Send the request only if the session can be granted a lock. Otherwise the node would only
-        // be deleted again.
+        // Send the create request only if the session's heartbeats are being answered. Otherwise we
+        // could not grant the lock, and would have to delete the new node again.
         Arrived::First(asking) if session.may_ask() => {
             call.park(session, Parked::Unfair(handle));
             let (called, asked) = (call.clone(), session.clone());
             let then = move |tried| {
-                // If the call is no longer parked, it was cancelled or has a task.
+                // If the queue handle is gone, the call was cancelled or a task has taken it over,
+                // so there is nothing to do here.
                 let Some((_, Parked::Unfair(handle))) = called.unpark() else { return };
                 match (handle.status(false), tried) {
                     (local_queue::Status::Granted, _) => {}

@@ -56,8 +56,9 @@ impl Call {
         self.common.tasks.spawn(async move { task_guard.0.run(first).await });
     }
 
-    /// Gives a parked call a task after a notification. This only spawns, so it is safe on any
-    /// thread and under any mutex.
+    /// Spawns a task for a call that was waiting without one, because its position in the queue may
+    /// have changed. All work happens in that task, so this is safe to call on any thread and under
+    /// any mutex.
     pub(crate) fn on_notified(self: &Arc<Self>) {
         let call = self.clone();
         self.common.tasks.spawn(async move {
@@ -75,8 +76,8 @@ impl Call {
         TaskGuard(self.clone())
     }
 
-    /// Runs the call until it is granted, fails, times out or is cancelled. Dropping the attempt is
-    /// enough to withdraw, because each node's owner deletes it on drop.
+    /// Runs the call until it gets the lock, fails, times out or is cancelled. No explicit cleanup
+    /// is needed, because dropping the `contend` future also deletes the nodes that it created.
     async fn run(self: &Arc<Self>, first: Option<(Arc<Session>, First)>) {
         let until = self.until();
         let failed = tokio::select! {
@@ -102,7 +103,8 @@ impl Call {
             let tried = match self.request.options.kind {
                 Kind::Fair => fair::acquire(&attempt, first.and_then(First::fair)).await,
                 Kind::Unfair => unfair::acquire(&attempt, first.and_then(First::unfair)).await,
-                // Box this future, so that it does not enlarge the task of every mutex waiter.
+                // Box the future for read-write locks, semaphores and TTL locks. It is large, and
+                // would otherwise increase the task size of every mutex waiter.
                 _ => Box::pin(shared::acquire(&attempt)).await,
             };
             match tried {
@@ -127,14 +129,14 @@ impl Call {
         }
     }
 
-    /// Chooses the error for a timeout: `Busy` if other contenders caused it, and `Unavailable` if
-    /// the server did.
+    /// Chooses the error for a call whose wait time has run out: `Busy` if other callers had the
+    /// lock, and `Unavailable` if the server did not answer.
     pub(crate) fn timed_out(&self) -> Error {
         let waited = self.started.elapsed();
         let config = &self.common.config;
         let answers = match &*self.common.current.borrow() {
-            // If the session cannot be granted any lock, as just after an outage, other contenders
-            // are not the cause.
+            // Just after an outage, a session may exist but be unable to grant locks yet. Treat
+            // that as an unavailable server, because other holders are not the cause.
             Current::Live(session) => {
                 let is_there = session.lease.is_connected() && session.may_ask();
                 is_there.then(|| session.last_confirmed())
@@ -152,8 +154,9 @@ impl Call {
                 let node = format!("{}{}", config.address.chroot(), self.request.path);
                 unfair::a_directory(&self.request.path, &node)
             }
-            // Do not blame the server if the request is less than a second old. Nor if it has
-            // answered a heartbeat since the request: it is then reachable but busy, as when
+            // Report `Busy` if the call was waiting behind other callers. If it was waiting for a
+            // reply instead, the server still counts as available in two cases: the request is less
+            // than a second old, or a later heartbeat was answered. The second case occurs when
             // thousands of calls want one path.
             stage
                 if stage == Stage::Queueing

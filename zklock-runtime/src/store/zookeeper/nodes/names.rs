@@ -4,14 +4,15 @@ use std::fmt::{self, Write as _};
 
 use uuid::{Uuid, fmt::Hyphenated};
 
-/// The most bytes that a contender's name adds to its directory's path: a slash, `_c_`, the UUID,
-/// `-lock-` and an eleven-character sequence number.
+/// The maximum number of bytes that a queue node's name adds to its directory's path: a slash,
+/// `_c_`, the UUID, `-lock-` and an eleven-character sequence number.
 pub(crate) const LENGTH: usize = 1 + 3 + Hyphenated::LENGTH + 6 + 11;
 
-/// The name of a contender node. It follows Curator's `InterProcessMutex`, so that Java and Rust
-/// services exclude each other on one path.
+/// The name of a node in a lock's queue. It follows Curator's `InterProcessMutex`, so that Java and
+/// Rust services exclude each other on one path.
 ///
-/// The name is stored in parts, because the text would take a tenth of the memory of a held lock.
+/// Only the UUID and the number are stored. The full text would take a tenth of the memory of a
+/// held lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Name {
     /// The id of the attempt that created the node.
@@ -60,8 +61,8 @@ pub(crate) fn prefix_in(directory: &str, uuid: Uuid) -> String {
     starting_with(&[directory, "/"], uuid)
 }
 
-/// Builds the prefix by hand, because each acquire does this twice and `format!` takes several
-/// times as long.
+/// Joins the parts in `start` and appends `_c_<uuid>-lock-`. Each acquire does this twice, so it
+/// avoids `format!`, which takes several times as long.
 fn starting_with(start: &[&str], uuid: Uuid) -> String {
     const LONGEST: usize = "_c_-lock--2147483648".len() + Hyphenated::LENGTH;
 

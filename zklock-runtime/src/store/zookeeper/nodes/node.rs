@@ -14,7 +14,8 @@ use crate::{background::clock::Tick, store::zookeeper::batch::write::Created};
 /// A node that this session created.
 #[derive(Debug)]
 pub(crate) struct Node {
-    /// The node's path relative to the chroot. For a contender, this is the path of its directory.
+    /// The node's path relative to the chroot. If `name` is set, this is the path of the parent
+    /// directory instead.
     path: Arc<str>,
     /// The contender's name within `path`, or `None` if `path` is the node itself.
     name: Option<Name>,
@@ -28,8 +29,8 @@ pub(crate) struct Node {
     since: Tick,
     /// Set once we know that the node was deleted.
     gone: AtomicBool,
-    /// A task is watching for the node's deletion, on behalf of whichever of our calls holds it by
-    /// then.
+    /// A task is watching for the deletion of this node. The node may be passed between calls, and
+    /// the task notifies whichever call holds it at that time.
     is_watched: AtomicBool,
 }
 
@@ -70,7 +71,8 @@ impl Node {
         }
     }
 
-    /// Returns the directory's path for a contender, and the node's own path otherwise.
+    /// Returns the path of the parent directory for a fair lock's queue node. For any other node,
+    /// returns its own path.
     pub(crate) fn lock_path(&self) -> &str {
         &self.path
     }

@@ -39,7 +39,8 @@ pub(crate) enum Membership {
         /// The waiters of this session that may take over the node. `None` if the node must not be
         /// handed over.
         queue: Option<Arc<LocalQueue>>,
-        /// The number of earlier holders of this node.
+        /// How many calls of this process have held the lock through this node before. The count is
+        /// part of the fencing token.
         handover: u32,
     },
 }
@@ -50,7 +51,7 @@ impl Membership {
         Self::Unfair { queue: Some(queue), handover: 0 }
     }
 
-    /// Returns the membership of a node that is only to be deleted.
+    /// Returns the value for a node that belongs to no queue and only needs to be deleted.
     pub(crate) fn nobodys() -> Self {
         Self::Unfair { queue: None, handover: 0 }
     }
@@ -81,8 +82,8 @@ impl OwnNode {
         let Some(membership) = self.membership.take() else { return };
         let removal = match membership {
             Membership::Fair { presence, queue, sequence } => {
-                // Leave the queue first, so that our next waiter is granted the lock without
-                // waiting for the delete.
+                // Leave the in-memory queue before deleting the node. If the next waiter is in this
+                // session, it then gets the lock without waiting for the delete.
                 queue.leave(sequence, !self.node.is_gone());
                 let made_in = queue.made_in();
                 let is_last = made_in.is_some_and(|czxid| queue.is_ours() && presence.leave_last(czxid));

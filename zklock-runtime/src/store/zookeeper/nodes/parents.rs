@@ -36,7 +36,8 @@ pub(crate) async fn make_directory(
             if result != Err(zk::Error::NoNode) || config.address.chroot().is_empty() {
                 return result;
             }
-            // The chroot was deleted, possibly together with the ensemble id. Restore both.
+            // The chroot was deleted. The node that stores the ensemble's id may have been deleted
+            // with it, so recreate both.
             let root = (*client).clone().chroot("/").map_err(|_| zk::Error::NoNode)?;
             root.mkdir(config.address.chroot(), &zk::CreateMode::Persistent.with_acls(config.acl.acls()))
                 .await?;

@@ -21,8 +21,8 @@ pub(crate) struct Tag {
     /// The maximum hold time in milliseconds, counted from the grant.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<u64>,
-    /// The UUID of the attempt that created the node. Omitted for fair contenders, which have it in
-    /// their name.
+    /// The UUID of the request that created the node, which lets us recognize the node after a lost
+    /// reply. It is omitted for fair locks, whose node names contain the UUID.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<String>,
 }

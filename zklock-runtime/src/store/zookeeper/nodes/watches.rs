@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// A watch on another session's contender.
+/// A watch on another session's node in a lock's queue.
 #[derive(Default)]
 pub(crate) struct Watched(Option<(Arc<str>, BoxFuture<zk::EventType>)>);
 
@@ -75,11 +75,12 @@ impl Watched {
     }
 }
 
-/// A watch on our own node while it waits behind another session's contender.
+/// A watch on our own node while it waits behind another session's node.
 ///
-/// If our node is deleted, later contenders stop waiting for it, so we must not take the lock when
-/// our predecessor goes. Events arrive in order on one connection. If this watch has not fired by
-/// then, our node still existed, and no further request is needed.
+/// If our node is deleted, later waiters stop waiting for it, so we must not take the lock when our
+/// predecessor leaves. Events on one connection arrive in order. So if this watch has not fired
+/// when the predecessor's deletion arrives, our node still existed then, and we need no further
+/// request to check it.
 #[derive(Default)]
 pub(crate) struct Own(Option<OwnWatch>);
 
@@ -90,7 +91,8 @@ struct OwnWatch {
 }
 
 impl Own {
-    /// Watches our node, unless it is already watched or the watch budget is exhausted.
+    /// Watches our node. Does nothing if the node is already watched, or if the session has reached
+    /// its limit for watches.
     pub(crate) async fn watch(&mut self, session: &Session, node: &Node) -> Result<(), AttemptError> {
         if self.is_watched() {
             return Ok(());
@@ -126,8 +128,9 @@ impl Own {
     /// Returns whether our node still existed at the time of the last event that we received.
     pub(crate) async fn stood(&mut self, session: &Session, node: &Node) -> Result<bool, AttemptError> {
         if let Some(mut watch) = self.0.take() {
-            // After a reconnect, events may arrive out of order. The library reports the reconnect
-            // first, so trust the watch only if the connection has not changed.
+            // A watch that has not fired proves that our node exists only if events arrived in
+            // order, and a reconnect can reorder them. The ZooKeeper client reports a reconnect
+            // before any later event, so also check that the connection state has not changed.
             match (is_ready(&mut watch.event).await, is_ready(watch.states.changed()).await) {
                 (None, None) => {
                     self.0 = Some(watch);
@@ -181,7 +184,8 @@ async fn watch(
             }))));
         }
         Err(zk::Error::NoNode) => return Ok(Ok(None)),
-        // Another program created this contender, with an ACL that excludes us.
+        // Another program created this node, with an ACL that does not let us read it. Fall back to
+        // polling below.
         Err(zk::Error::NoAuth) => {}
         Err(error) => return Ok(Err(error)),
     }
@@ -190,7 +194,8 @@ async fn watch(
     Ok(unread.map(|unread| unread.map(|unread| unread.changed)))
 }
 
-/// Waits for an event on a node. Polls the node until the watch budget allows a watch.
+/// Waits for an event on a node when the session has reached its limit for watches. Polls the node
+/// until a watch becomes available.
 async fn watch_later(session: Arc<Session>, node: String, turn: Turn) -> zk::EventType {
     let path = &*node;
     let permit = match wait_for_permit(&session, &session.watch_budget.others, path, None).await {
@@ -201,7 +206,8 @@ async fn watch_later(session: Arc<Session>, node: String, turn: Turn) -> zk::Eve
     match watch(&session, path, turn, permit).await {
         Ok(Ok(Some(event))) => event.await,
         Ok(Ok(None)) => zk::EventType::NodeDeleted,
-        // Report a generic event. The waiter then lists the directory, which returns the error.
+        // The watch could not be set. Report a generic event, so that the waiter lists the
+        // directory again and gets the actual error from that request.
         Ok(Err(_)) | Err(_) => zk::EventType::Session,
     }
 }
@@ -234,8 +240,9 @@ pub(crate) async fn stands(session: &Session, path: &str, czxid: Option<i64>) ->
     let asked = Box::pin(session.ask(|client| async move {
         match client.check_stat(path).await {
             Ok(stat) => Ok(stat.is_some_and(|stat| czxid.is_none_or(|czxid| stat.czxid == czxid))),
-            // We could read the node created in `czxid`. An unreadable node is therefore a
-            // different one, unless its ACL was changed.
+            // A node exists, but we may not read it. If `czxid` is given, we could read the
+            // expected node earlier, so this is probably a replacement. It still counts as the same
+            // node if our session owns it, because then only its ACL has changed.
             Err(zk::Error::NoAuth) => Ok(czxid.is_none() || exists::is_own(&client, path).await?),
             Err(error) => Err(error),
         }
@@ -263,9 +270,9 @@ pub(crate) async fn gone(session: &Session, node: &Node, since: Tick) {
 /// Waits until our node is deleted or replaced. The caller must hold a watch permit.
 pub(crate) async fn node_gone(session: &Session, node: &Node) -> Result<(), AttemptError> {
     loop {
-        // Ten thousand locks that were acquired together all set their watches together. So limit
-        // the concurrent requests, and box the request, which is four times as large as the rest of
-        // this future.
+        // If ten thousand locks were acquired together, they all set their watches together. Take a
+        // permit to limit the concurrent requests. Also box the request to save memory, because it
+        // is four times as large as the rest of this future.
         let turn = session.read_limiter.node_permit().await;
         let asked = Box::pin(watch_own(session, node)).await?;
         drop(turn);
@@ -294,7 +301,8 @@ async fn watch_own(
     let asked = session.ask(|client| async move {
         match client.check_and_watch_stat(path).await {
             Ok((stat, watcher)) => Ok(stat.filter(|stat| stat.czxid == node.czxid).map(|_| watcher)),
-            // An unreadable node that our session does not own has replaced ours.
+            // We may not read the node at this path, and our session does not own it. So another
+            // client's node has replaced ours.
             Err(zk::Error::NoAuth) if !exists::is_own(&client, path).await? => Ok(None),
             Err(error) => Err(error),
         }

@@ -46,10 +46,12 @@ pub(crate) async fn servers_by(
     with_all_addresses(address, &found)
 }
 
-/// Lists each IP address of a host name as a separate server. The client library tries a name's
-/// addresses under one time limit and always starts with the first, so a silent first address would
-/// hide the others. The name stays in the list, because it may resolve differently at the next
-/// reconnect.
+/// Returns the configured servers, plus one entry for each IP address of a host name that has
+/// several.
+///
+/// The ZooKeeper client tries all addresses of a name under one time limit, always in the same
+/// order. If the first address did not respond, it would never reach the others. The name itself
+/// stays in the list, because it may resolve differently at the next reconnect.
 fn with_all_addresses(address: &Address, found: &[(String, Vec<SocketAddr>)]) -> Vec<String> {
     let mut servers: Vec<_> = address.servers().split(',').map(str::to_owned).collect();
     for (_, addresses) in found.iter().filter(|(_, addresses)| addresses.len() > 1) {
@@ -70,8 +72,9 @@ pub(crate) async fn connect(
     pause_switch: &Arc<PauseSwitch>,
     servers: &[String],
 ) -> Result<zk::Client, Error> {
-    // Disable the library's own retries. We date the session from before this call, so retries
-    // would shorten its first lease. Now the delay is at most one pass over silent servers.
+    // Disable the ZooKeeper client's own retries. The session's first lease is counted from before
+    // this call, so time spent on retries would shorten it. Without retries, the client tries each
+    // server at most once.
     let mut connector =
         zk::Client::connector().with_session_timeout(config.session_timeout).with_fail_eagerly();
     for (scheme, auth) in &config.auth {

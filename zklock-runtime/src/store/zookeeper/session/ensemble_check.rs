@@ -24,8 +24,9 @@ use crate::{
 /// The pause between attempts to reach a server that does not reply.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// Checks all servers before a session is used. Waits for a silent server until the client library
-/// gives up, but for at most half of the time left until `until`.
+/// Checks that all servers belong to one ensemble before a session is used. A server that does not
+/// respond is skipped once the connect attempt fails, or once half of the time until the deadline
+/// `until` has passed.
 pub(crate) async fn check_at_connect(session: &Arc<Session>, until: Tick) -> Result<(), Error> {
     timeout(until.remaining() / 2, compare(session)).await.unwrap_or(Ok(()))
 }
@@ -90,8 +91,9 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
         Err(error) if kind(&error) == Kind::Refusal => return Some(true),
         Err(_) => return None,
     }
-    // Our id node may have been deleted or wiped. Restore it and read both again, because only two
-    // ids that exist at the same time prove two ensembles.
+    // The server has a different ensemble id, or none. That may only mean that our id node was
+    // deleted. Recreate our node and read the id from both servers again, because only two
+    // different ids at the same time prove that there are two ensembles.
     let ours = (*session.client().ok()?).clone().chroot("/").ok()?;
     // Ignore errors, because the read below shows whether our id node exists.
     let _ = ensemble::restore(&ours, &session.config, id_node).await;

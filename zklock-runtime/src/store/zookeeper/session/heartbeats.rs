@@ -17,8 +17,8 @@ pub(crate) struct Heartbeats {
     /// The answered heartbeats, starting with the last one that has certainly been reported to the
     /// leader.
     beats: VecDeque<Heartbeat>,
-    /// The first entry of `beats` is the connect request. The leader saw that request directly, so
-    /// no follower reports it later.
+    /// The first element of `beats` is the connect request instead of a real heartbeat. The leader
+    /// saw that request directly, so no later report from a follower extends the session for it.
     is_new: bool,
     until: Tick,
 }
@@ -31,8 +31,9 @@ pub(crate) struct Heartbeat {
 }
 
 impl Heartbeats {
-    /// Starts tracking a session that the leader created or revalidated at some time after `since`.
-    /// The reply may have been delayed, so the leader's timeout can have started well before now.
+    /// Starts to track a session after a connect or reconnect. `since` is a time before the leader
+    /// handled that request. The deadline is bounded by that time, because the reply may have been
+    /// delayed long after the leader started the session's timeout.
     pub(crate) fn anew(since: Tick, timeout: Duration) -> Self {
         Self::between(since, Tick::now(), timeout)
     }
@@ -44,15 +45,16 @@ impl Heartbeats {
         Self { timeout, beats, is_new: true, until }
     }
 
-    /// Returns the longest interval between heartbeats. It is below the eighth of the timeout that
-    /// [`Self::answered`] treats as a gap, with room for delays.
+    /// Returns the longest interval between heartbeats, a ninth of the session timeout.
+    /// [`Self::answered`] treats more than an eighth as a gap in the heartbeats, so a ninth leaves
+    /// room for delays.
     pub(crate) fn interval(timeout: Duration) -> Duration {
         timeout / 9
     }
 
-    /// Returns the longest pause between a reply and the next heartbeat. Three pauses make a
-    /// quarter of the timeout, which is the earliest that a heartbeat can extend the deadline after
-    /// a gap.
+    /// Returns the longest pause between a heartbeat's reply and the next heartbeat. After a gap,
+    /// the deadline can be extended only once heartbeats have been answered for a quarter of the
+    /// session timeout. Three of these pauses add up to exactly that time.
     pub(crate) fn pause(timeout: Duration) -> Duration {
         timeout / 12
     }
@@ -63,8 +65,9 @@ impl Heartbeats {
 
     /// Returns whether further heartbeats can extend the deadline before it is reached.
     pub(crate) fn lasts(&self) -> bool {
-        // The deadline depends on the first heartbeat, and cannot move until the next one has
-        // certainly been reported.
+        // The deadline cannot move until the second heartbeat in the list has certainly been
+        // reported to the leader. Allow a third of the timeout for that, and check that the
+        // deadline is later.
         let next = self.beats.get(1).or(self.beats.front());
         next.is_some_and(|next| next.answered + self.timeout / 3 < self.until)
     }
@@ -81,8 +84,10 @@ impl Heartbeats {
             self.is_new = false;
         }
         let Some(first) = self.beats.front().filter(|first| is_reported(first)) else { return };
-        // If the heartbeats have no gap, then either every report to the leader included this
-        // session, or two reports were sent within a quarter of the timeout.
+        // Followers report active sessions to the leader at least every quarter of the timeout. If
+        // our heartbeats had no gap, the leader has therefore heard of this session within a
+        // quarter of the timeout before the last heartbeat. After a gap, we can rely only on the
+        // oldest heartbeat in the list.
         let is_silence = |(one, next): (&Heartbeat, &Heartbeat)| next.answered.since(one.sent) > timeout / 8;
         let until = if self.is_new || self.beats.iter().zip(self.beats.iter().skip(1)).any(is_silence) {
             first.sent + without_slack(timeout, timeout)
@@ -176,8 +181,8 @@ mod tests {
         for _ in 0..20_000 {
             let report = 1 + below(timeout / 4);
             let mut next_report = 0;
-            // When the leader last heard of the session, and whether the follower has a heartbeat
-            // to report.
+            // `known` is the time at which the leader last heard of the session. `is_heard` says
+            // whether the follower has received a heartbeat that it has not reported yet.
             let (mut known, mut is_heard) = (0, false);
             let (mut sent, mut arrived) = (0, 0);
             let mut heard = Heartbeats::between(at(0), at(0), TIMEOUT);

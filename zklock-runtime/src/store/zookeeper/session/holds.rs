@@ -1,4 +1,4 @@
-//! Tracks a session's nodes and the holds that depend on them.
+//! Tracks a session's nodes and the granted locks that depend on them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,12 +20,14 @@ impl Session {
         LENGTH + self.length_from_root(path) + if is_contender { names::LENGTH } else { 0 }
     }
 
-    /// Stops counting the node's weight, because the node was deleted or will go with the session.
+    /// Subtracts the node from the total size of the session's ephemeral nodes. Call this when the
+    /// node was deleted, or will be deleted with the session.
     pub(crate) fn release_weight(&self, node: &Node) {
         self.weight.remove(self.weight_of(node.lock_path(), node.name().is_some()));
     }
 
-    /// Registers a newly created node and counts its weight.
+    /// Registers a newly created node, and adds it to the total size of the session's ephemeral
+    /// nodes.
     pub(crate) fn note(&self, node: &Arc<Node>) {
         self.weight.add(self.weight_of(node.lock_path(), node.name().is_some()));
         self.nodes().live.insert(node.key(), Live { node: node.clone(), hold: None });
@@ -45,7 +47,8 @@ impl Session {
         grant: Grant,
     ) -> Result<Arc<Hold>, C> {
         let mut nodes = self.nodes();
-        // Revocation takes the same mutex, so it cannot miss a hold that is granted here.
+        // The code that ends this session's locks takes the same mutex. So it either sees the lock
+        // that we grant here, or runs first and makes this check fail.
         if nodes.over || node.is_gone() || self.lease.verdict(Tick::now()).is_some() {
             return Err(own);
         }
@@ -54,7 +57,8 @@ impl Session {
         Ok(hold)
     }
 
-    /// Makes the hold on `node` also end when `other` is deleted.
+    /// Makes the lock that was granted through `node` also depend on the node `other`, so that the
+    /// lock is lost if either node is deleted.
     pub(crate) fn share_hold(&self, node: &Node, other: &Node) {
         let mut nodes = self.nodes();
         let hold = nodes.live.get(&node.key()).and_then(|live| live.hold.clone());
@@ -63,9 +67,11 @@ impl Session {
         }
     }
 
-    /// Records that one of our nodes was deleted, and ends the hold that depends on it.
+    /// Records that one of our nodes was deleted. If a caller holds a lock through that node, the
+    /// lock is marked as lost.
     pub(crate) fn on_node_deleted(&self, node: &Node) {
-        // Mark the node first, so that a grant which comes after the lookup below fails.
+        // Mark the node as gone before looking up its lock. A concurrent grant then either fails,
+        // or is found by the lookup.
         node.mark_gone();
         let hold = self.nodes().live.get(&node.key()).and_then(Live::hold);
         if let Some(hold) = hold.filter(|hold| hold.end(LostReason::NodeGone)) {
@@ -75,8 +81,9 @@ impl Session {
         }
     }
 
-    /// Returns the unwatched nodes of locks that have been held for more than a second. Each comes
-    /// with a watch permit if the budget allows, and is then marked as watched.
+    /// Returns the nodes that have held a lock for more than a second and have no watch yet. If the
+    /// session's limit for watches allows, a node comes with a permit and is marked as watched. The
+    /// caller must poll the other nodes.
     pub(crate) fn unwatched(&self) -> Vec<(Arc<Node>, Option<WatchPermit>)> {
         let holds: Vec<_> = {
             let nodes = self.nodes();

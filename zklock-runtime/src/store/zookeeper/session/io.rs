@@ -15,13 +15,12 @@ use super::pause::{Pausable, PauseSwitch};
 
 /// The I/O thread, which runs all communication with the servers.
 ///
-/// The client library runs on any executor, and polls its sockets on the executor's thread if that
-/// thread uses `async-io`. With our own executor, a reply therefore wakes one thread before the
-/// caller. On a tokio runtime it would wake two.
+/// The ZooKeeper client polls its sockets through `async-io`. This thread runs an `async-io`
+/// executor, so it handles a reply itself and then wakes the caller. On a Tokio runtime, each reply
+/// would have to wake one more thread.
 ///
-/// Running the library on the caller's thread would save that wakeup too. But if that thread were
-/// descheduled midway, the whole session would stall, heartbeats included, and could lose its
-/// locks.
+/// Running the client on the caller's thread would save another wakeup. But if that thread were
+/// descheduled, the whole session would stall, including its heartbeats, and could lose its locks.
 pub(crate) struct Io {
     tasks: Tasks,
     /// Dropping this sender stops the thread.

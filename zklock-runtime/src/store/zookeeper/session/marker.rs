@@ -55,8 +55,9 @@ pub(crate) async fn create(root: &zk::Client, config: &Config, id_node: &IdNode)
 /// variant for it.
 const EPHEMERAL_ON_LOCAL_SESSION: i32 = -120;
 
-/// Returns whether the connection is still in the original session. In doubt it returns `false`.
-/// That loses our holds, whereas a wrong `true` could allow two holders.
+/// Returns whether the connection is still in the original session. If that cannot be proven,
+/// returns `false`. A wrong `false` only loses our locks, whereas a wrong `true` could allow two
+/// holders.
 pub(crate) async fn is_same(identity: &Identity, client: &zk::Client) -> Result<bool, zk::Error> {
     let root = client.clone().chroot("/").unwrap_or_else(|client| client);
     match owner(identity, &root).await {
@@ -67,8 +68,9 @@ pub(crate) async fn is_same(identity: &Identity, client: &zk::Client) -> Result<
     }
 }
 
-/// Proves a quorum by committing a transaction that only checks that the marker or `node` exists.
-/// Returns `false` if both checks are refused and only a `sync` succeeded, which proves no quorum.
+/// Proves that a quorum of servers is reachable, by committing a multi that only checks that a node
+/// exists. It tries the session's marker node first, and then `node`. If neither check succeeds, it
+/// sends a `sync` and returns `false`, because a `sync` does not prove a quorum.
 pub(crate) async fn check_quorum(
     identity: &Identity,
     node: Option<Arc<str>>,
@@ -108,8 +110,8 @@ async fn owner(identity: &Identity, root: &zk::Client) -> Result<Option<i64>, zk
     {
         return Ok(Some(identity.id));
     }
-    // The marker is missing. The owner of any other ephemeral node of this connection also reveals
-    // the session id.
+    // The session's marker node is missing. Any other ephemeral node of this connection also
+    // reveals the session id, through its owner field.
     for path in root.list_ephemerals("/").await? {
         if let Some(stat) = root.check_stat(&path).await? {
             return Ok(Some(stat.ephemeral_owner));
@@ -124,8 +126,9 @@ pub(crate) fn proves(id: i64, owner: Option<i64>) -> bool {
     owner == Some(id)
 }
 
-/// Returns a lower bound for the fencing tokens in use. A marker is older than all tokens of its
-/// session, so the oldest marker gives the bound.
+/// Returns a lower bound for the fencing tokens that any process may still use. Each session
+/// creates a marker node before it takes any lock, so the zxid of the oldest marker is such a
+/// bound.
 ///
 /// Returns `None` unless every client may create a marker, because a session without one would be
 /// missed. Also returns `None` if the servers support TTL nodes, whose tokens outlive their

@@ -74,7 +74,8 @@ pub(crate) struct Session {
     /// The time just before the connect request was sent.
     pub(crate) asked: Tick,
     pub(crate) id_node: ensemble::IdNode,
-    /// The lease of all holds in this session. It lasts until the earlier of the two `deadlines`.
+    /// The time until which this session's locks count as held. It is the earlier of the two times
+    /// in `deadlines`.
     pub(crate) lease: Arc<Lease>,
     deadlines: Deadlines,
     pub(crate) directories: Arc<Directories>,
@@ -88,8 +89,8 @@ pub(crate) struct Session {
     pub(crate) janitor: Janitor,
     /// Pauses the client library's task for this session.
     pub(crate) pause_switch: Arc<PauseSwitch>,
-    /// Cleared when the session ends, because the library closes a session when its last client is
-    /// dropped.
+    /// The ZooKeeper client. It is set to `None` when the session ends, because the session is
+    /// closed on the server only when the last client handle is dropped.
     client: Mutex<Option<Arc<zk::Client>>>,
     /// The send time of the latest answered heartbeat.
     confirmed: watch::Sender<Tick>,
@@ -106,7 +107,7 @@ struct Nodes {
     live: HashMap<usize, Live>,
 }
 
-/// A node of this session, and the hold that depends on it.
+/// A node of this session, and the lock that was granted through it.
 pub(crate) struct Live {
     node: Arc<Node>,
     /// `None` while the node is still waiting for the lock.
@@ -178,8 +179,8 @@ impl Session {
         self.client.lock().unwrap_or_else(PoisonError::into_inner).clone().ok_or(AttemptError::SessionOver)
     }
 
-    /// Waits for a request to complete. Returns `None` if the session ends first, because a paused
-    /// library would never reply. Cancel-safe.
+    /// Waits for a request to complete, or returns `None` if the session ends first. We may suspend
+    /// the ZooKeeper client of an ended session, so the request might never complete. Cancel-safe.
     pub(crate) async fn answer<T>(&self, asked: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -210,11 +211,13 @@ impl Session {
         }
     }
 
-    /// Extends the lease for an answered heartbeat that was sent at `sent`. The connection must be
-    /// proven to be in this session. `is_write` means that a quorum committed the heartbeat.
+    /// Extends the lease after a heartbeat was answered. `sent` is the time at which the heartbeat
+    /// was sent, and `is_write` means that a quorum committed it. The caller must have verified
+    /// that the connection still belongs to this session.
     pub(crate) fn confirm(&self, sent: Tick, heartbeats: &Heartbeats, is_write: bool) {
-        // Always extend a deadline that has not passed, to keep the current holds. Revive a passed
-        // one only if heartbeats can extend it in time, or a new grant would be lost at once.
+        // If the heartbeat deadline has not passed, always extend it, so that current holders keep
+        // their locks. If it has passed, renew it only if later heartbeats can extend it again in
+        // time. Otherwise we would grant locks that are lost at once.
         if heartbeats.lasts() || Tick::now() < self.deadlines.heard() {
             self.lease.confirm(self.deadlines.heard_until(heartbeats.until()));
         }
@@ -236,7 +239,8 @@ impl Session {
     /// Other replies do not prove a quorum. A leader that has lost its followers keeps replying for
     /// seconds, while they elect a new leader that will expire the session.
     pub(crate) fn wrote(&self, sent: Tick) {
-        // Ignore writes on an unproven connection, because they may belong to a different session.
+        // After a reconnect, ignore writes until we have verified that the connection still belongs
+        // to this session. A write in a different session says nothing about our locks.
         if self.lease.is_connected() {
             let until = sent + without_slack(self.timeout, self.timeout);
             self.lease.confirm(self.deadlines.written_until(until));
@@ -253,9 +257,9 @@ impl Session {
         *self.confirmed.borrow()
     }
 
-    /// Returns whether a node created now could be granted. An idle session writes nothing, so its
-    /// write deadline may have passed. That is no obstacle, because the create itself extends that
-    /// deadline.
+    /// Returns whether we could grant a lock if we created its node now. This is true if the lease
+    /// is valid. It is also true if the lease has lapsed only for lack of recent writes, as in an
+    /// idle session, because the create is a write and renews it.
     pub(crate) fn may_ask(&self) -> bool {
         let now = Tick::now();
         self.lease.verdict(now).is_none() || (self.lease.is_connected() && now < self.deadlines.heard())
@@ -304,13 +308,13 @@ impl Session {
         self.nodes().live.values().find(|live| !live.node.is_gone()).map(|live| live.node.path())
     }
 
-    /// Ends all holds if the lease has expired, and returns whether there were any. The session
-    /// itself may still recover.
+    /// Marks all of this session's locks as lost if the lease has expired, and returns whether
+    /// there were any. The session itself may still recover.
     pub(crate) fn lapse(&self) -> bool {
         let live: Vec<_> = {
             let nodes = self.nodes();
-            // Check the lease under the mutex that grants take. A write may just have extended it,
-            // and a hold granted since then must survive.
+            // Check the lease under the same mutex that `grant` takes. A write may just have
+            // extended the lease, and a lock that was granted after that must not be ended.
             if self.lease.verdict(Tick::now()).is_none() {
                 return false;
             }
@@ -369,8 +373,9 @@ impl Session {
 }
 
 impl Live {
-    /// Returns the hold. Do not drop it while the node table is locked, because dropping the last
-    /// reference locks that table again.
+    /// Returns the lock that was granted through this node. Do not drop the result while the
+    /// session's `nodes` mutex is locked. Dropping the last reference releases the lock, which
+    /// needs that mutex.
     fn hold(&self) -> Option<Arc<Hold>> {
         self.hold.as_ref()?.upgrade()
     }

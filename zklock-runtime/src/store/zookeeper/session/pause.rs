@@ -7,12 +7,12 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Pauses the client library's task for a session that we have abandoned.
+/// Suspends the ZooKeeper client's background task for a session that we have abandoned.
 ///
-/// Without replies, the library keeps reconnecting for 1.4 session timeouts. If its requests arrive
-/// and only the replies are lost, the server keeps the session for a full timeout after the last
-/// request. The abandoned locks would stay taken for that long. We cannot drop the task instead,
-/// because every future that waits for it would panic.
+/// When it gets no replies, the client keeps reconnecting for 1.4 session timeouts. If only the
+/// replies are lost, its requests still reach the server and keep the session alive. The abandoned
+/// locks would then stay taken until a full timeout after the last request. We cannot drop the task
+/// instead, because every future that waits for it would panic.
 #[derive(Debug, Default)]
 pub(crate) struct PauseSwitch(Mutex<State>);
 

@@ -17,7 +17,8 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 pub(crate) struct ReadLimiter {
     lists: [Semaphore; Self::STRIPES],
     nodes: Semaphore,
-    /// The holder queries in flight, by path.
+    /// For each path, the running query for the name of the lock's holder. Concurrent callers share
+    /// its result.
     holders: Mutex<HashMap<Arc<str>, watch::Receiver<Holder>>>,
 }
 

@@ -72,7 +72,8 @@ async fn keep(
             _ = closing.wait_for(|closing| *closing) => LostReason::Closed,
         };
         if reason == LostReason::Closed {
-            // Publish `Closed` before the holds end, so that no call starts again.
+            // Publish `Closed` before ending the session. Otherwise its waiting calls would try to
+            // start again on a new session.
             current.send_replace(Current::Closed);
             session.end(reason);
             let closed = async { while !states.changed().await.is_terminated() {} };
@@ -88,8 +89,9 @@ async fn keep(
         );
         current.send_replace(Current::None(split));
         if !session.lease.is_connected() {
-            // Pause the library. Its requests may still reach the server, and would keep the
-            // session and its abandoned locks alive.
+            // Suspend the ZooKeeper client of the old session. Although we get no replies, its
+            // requests may still reach the server, and would keep the session and its abandoned
+            // locks alive.
             session.pause_switch.pause();
         }
         session.end(reason);
@@ -100,7 +102,8 @@ async fn keep(
                 return;
             }
         };
-        // The servers are reachable again, so let the library close the old session.
+        // The servers are reachable again. Resume the ZooKeeper client of the old session, so that
+        // it closes that session.
         session.pause_switch.resume();
         (session, states) = next;
         tell(|| info!(target: "zklock", session = %format_args!("{:#x}", session.id()), "new session"));
@@ -136,8 +139,8 @@ async fn reopen(
 }
 
 /// Returns the time limit for opening a session, and the longest pause between attempts. Both
-/// derive from the last negotiated timeout. The requested timeout may be too short for this server,
-/// which is why the server raises it.
+/// derive from the session timeout that the server last negotiated. The configured timeout is not
+/// used, because it may be far shorter than this server needs.
 fn bounds(negotiated: Duration) -> (Duration, Duration) {
     let (short, long) = (Duration::from_secs(1), Duration::from_secs(5));
     (2 * negotiated.max(long), negotiated.clamp(short, long))
@@ -147,13 +150,13 @@ fn bounds(negotiated: Duration) -> (Duration, Duration) {
 struct Monitor<'a> {
     session: &'a Arc<Session>,
     state: ConnectionState,
-    /// The last time that the old connection was known to be up. Any reconnect reached the leader
-    /// after this time.
+    /// The last time at which the connection was known to be up. A reconnect can only have reached
+    /// the leader after this time, so the lease after a reconnect is counted from here.
     stood: Tick,
     heartbeats: Heartbeats,
     /// The lease deadline whose expiry has already been handled.
     loss: Option<Tick>,
-    /// Holds were lost when the lease expired, and it has not been renewed since.
+    /// Locks were lost when the lease expired, and the lease has not been renewed since.
     has_lost: bool,
     /// The time at which we abandon the session, unless a heartbeat is answered first.
     last_chance: Option<Instant>,
@@ -161,10 +164,12 @@ struct Monitor<'a> {
     connection: u64,
     in_flight: JoinSet<(u64, Outcome)>,
     next_heartbeat: Instant,
-    /// The send time of the last write heartbeat, or `None` if a heartbeat has failed since.
+    /// The time at which we last sent a heartbeat as a write, which proves a quorum. It is reset to
+    /// `None` when a heartbeat fails.
     wrote: Option<Tick>,
     next_sweep: Instant,
-    /// The index of the unwatched node that the next sweep polls first.
+    /// Held nodes without a watch are polled in rotation. This is the index at which the next round
+    /// starts.
     poll_cursor: usize,
     /// Alive while the task that polls unwatched nodes is running.
     polling: Weak<()>,
@@ -186,8 +191,8 @@ enum Outcome {
         heartbeat: Heartbeat,
         is_write: bool,
     },
-    /// The heartbeat was answered after a reconnect, and the session marker proved that the session
-    /// is unchanged.
+    /// The heartbeat was answered after a reconnect, and we have verified that the new connection
+    /// belongs to the same session.
     Proven {
         heartbeat: Heartbeat,
         is_write: bool,
@@ -261,8 +266,9 @@ impl<'a> Monitor<'a> {
                     if Tick::now() >= valid_until {
                         self.loss = Some(valid_until);
                         self.has_lost |= session.lapse();
-                        // Allow a short grace period. If this process was merely paused, replies
-                        // arrive at once.
+                        // The lease has expired, but give the session a twentieth of its timeout to
+                        // recover before we abandon it. If this process was merely paused, the
+                        // heartbeat replies arrive at once.
                         let chance = Instant::now() + session.timeout / 20;
                         self.last_chance = session.has_nodes().then_some(chance);
                     }
@@ -271,8 +277,9 @@ impl<'a> Monitor<'a> {
                     return LostReason::Unconfirmed;
                 }
                 () = sleep_until(self.next_heartbeat) => {
-                    // The library should give up after 1.4 session timeouts. This is a backstop in
-                    // case it hangs.
+                    // The ZooKeeper client should report the session as expired after 1.4 session
+                    // timeouts without a reply. In case the client hangs, give up ourselves after
+                    // two timeouts.
                     if session.last_confirmed().elapsed() > 2 * session.timeout {
                         tell(|| warn!(target: "zklock", "no heartbeat answered for two session timeouts"));
                         return LostReason::SessionExpired;
@@ -281,8 +288,8 @@ impl<'a> Monitor<'a> {
                 }
                 () = sleep_until(self.next_sweep) => self.sweep(),
             }
-            // The `select!` above saw no connection change, so the connection was still up at
-            // `turn`.
+            // The `select!` above saw no connection change, so the connection was still up at the
+            // start of this iteration.
             if self.state != ConnectionState::Down {
                 self.stood = turn;
             }
@@ -314,8 +321,9 @@ impl<'a> Monitor<'a> {
         tell(|| debug!(target: "zklock", "connected again"));
         self.state = ConnectionState::Unproven;
         self.connection += 1;
-        // The leader revalidates a session on every reconnect. The new deadline takes effect only
-        // once the session is proven to be the same.
+        // A reconnect restarts the session's timeout on the leader, so start a new heartbeat
+        // history. The lease is extended from it only after we have verified that the connection
+        // belongs to the same session.
         self.heartbeats = Heartbeats::anew(self.stood, self.session.timeout);
         self.session.lease.connected(false);
         self.wrote = None;
@@ -324,8 +332,9 @@ impl<'a> Monitor<'a> {
 
     fn heartbeat(&mut self) {
         self.next_heartbeat = Instant::now() + Heartbeats::interval(self.session.timeout);
-        // Unanswered heartbeats fail with their connection. More than 16 in flight means that the
-        // library has hung.
+        // Skip this heartbeat if we are disconnected or more than 16 are unanswered. Heartbeats
+        // fail when their connection breaks, so that many can pile up only if the ZooKeeper client
+        // has hung.
         if self.state == ConnectionState::Down || self.in_flight.len() > 16 {
             return;
         }
@@ -342,7 +351,8 @@ impl<'a> Monitor<'a> {
     /// nodes has nothing to lose, so it writes only after a reconnect.
     fn must_write(&self) -> bool {
         let timeout = self.session.timeout;
-        // Repeat a write that was refused or is slow after a sixth of the timeout.
+        // Send at most one write heartbeat per sixth of the timeout, even if the last one was
+        // refused or is still unanswered.
         self.wrote.is_none_or(|sent| sent.elapsed() >= timeout / 6)
             && (self.state == ConnectionState::Unproven
                 || (self.session.unwritten_for() >= timeout / 3 && self.session.has_nodes()))
@@ -388,7 +398,8 @@ impl<'a> Monitor<'a> {
     }
 }
 
-/// The maximum number of held locks that are polled per second when the watch budget is exhausted.
+/// The maximum number of held locks that are polled per second when the session has too many
+/// watches to watch them all.
 const POLLS_PER_SWEEP: usize = 200;
 
 /// Sends one heartbeat: a write, which needs a quorum, or a `sync`, which needs the leader. A read

@@ -24,7 +24,7 @@ pub(crate) struct WatchBudget {
     pub(crate) own: Quota,
 }
 
-/// A part of the watch budget that is reserved for one purpose.
+/// A share of the session's size limit for watches, reserved for one kind of watch.
 #[derive(Debug)]
 pub(crate) struct Quota {
     bytes: Arc<Semaphore>,
@@ -65,11 +65,12 @@ impl Waiting<'_> {
 }
 
 impl Default for WatchBudget {
-    /// The two quotas total well below 128 KiB, because the library forgets a dropped watch only a
-    /// little later.
+    /// The two quotas total well below the 128 KiB that the ZooKeeper client can restore after a
+    /// reconnect. The margin is needed because the client keeps a dropped watch for a short time.
     fn default() -> Self {
-        // Our own nodes are charged at least 100 bytes, to limit their number. Every long-held lock
-        // wants a watch, and each watch takes about 700 bytes of memory.
+        // Each watch on one of our own nodes counts as at least 100 bytes, which limits the number
+        // of such watches. Every long-held lock wants one, and each takes about 700 bytes of
+        // memory.
         Self { others: Quota::new(72 * 1024, 0), own: Quota::new(40 * 1024, 100) }
     }
 }

@@ -37,8 +37,8 @@ impl Weight {
     }
 }
 
-/// The internal error for a session that has reached its weight limit. The acquire is retried on
-/// another session.
+/// The internal error for a session that has reached the size limit for its ephemeral nodes. The
+/// acquire is retried on another session.
 #[derive(Debug)]
 pub(crate) struct Full;
 

@@ -9,8 +9,9 @@ use crate::{kind::Kind, store::zookeeper::nodes::names::Name};
 const READ: &str = "__READ__";
 const WRITE: &str = "__WRIT__";
 
-/// One contender in a listing. A mutex has only a lock node, and Curator's readers and writers have
-/// only a marker.
+/// One holder or waiter in a directory listing. It has up to two nodes: a lock node, named like a
+/// mutex's node, and a marker node, whose name shows the kind of lock. A mutex has only the lock
+/// node, and Curator's readers and writers have only the marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) uuid: Uuid,
@@ -47,8 +48,9 @@ pub(crate) fn read(children: &[String]) -> Vec<Entry> {
     line
 }
 
-/// Returns a marker's name without the sequence number. Every kind except a reader looks like a
-/// writer to Curator's read-write lock.
+/// Returns the name, without the sequence number, of the marker node that shows a caller's kind of
+/// lock. The names are chosen so that Curator's read-write lock treats every kind except a reader
+/// as a writer.
 pub(crate) fn marker_prefix(uuid: Uuid, kind: Kind) -> String {
     match kind {
         Kind::Read => format!("_c_{uuid}-{READ}"),
@@ -58,8 +60,9 @@ pub(crate) fn marker_prefix(uuid: Uuid, kind: Kind) -> String {
     }
 }
 
-/// Turns the path of a writer's marker into that of a reader's marker with the same number. The
-/// replacement is safe because lock paths contain neither keyword.
+/// Turns the path of a writer's marker node into that of a reader's marker node with the same
+/// sequence number. A plain text replacement is safe, because lock paths may not contain `__WRIT__`
+/// or `__READ__`.
 pub(crate) fn downgraded(marker: &str) -> String {
     marker.replace(WRITE, READ)
 }
@@ -73,8 +76,8 @@ fn read_marker(name: &str) -> Option<Entry> {
         let (label, sequence) = rest.split_once(WRITE)?;
         let number = |word| label.strip_prefix(word)?.parse().ok();
         let kind = number("permits").map(Kind::Permit).or_else(|| number("ttl").map(Kind::Ttl));
-        // Treat an unknown label from a later release as a writer, which excludes all other
-        // contenders.
+        // A later release may add kinds of lock that we do not know. Treat those as writers, which
+        // share the lock with no other caller.
         (kind.unwrap_or(Kind::Write), sequence)
     };
     let (uuid, sequence) = (Uuid::try_parse(uuid).ok()?, sequence.parse().ok()?);

@@ -53,8 +53,8 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
     Ok(None)
 }
 
-/// Owns a contender's two nodes, and deletes them when dropped. A downgrade in progress shares
-/// ownership, so the delete always follows the downgrade.
+/// Owns the two nodes of one holder or waiter, and deletes them when dropped. A running downgrade
+/// keeps a reference to this value, so the delete cannot overtake the downgrade.
 struct Own {
     common: Arc<Common>,
     session: Arc<Session>,
@@ -87,7 +87,8 @@ impl Own {
     async fn replace_marker(self: Arc<Self>) -> Result<(), AttemptError> {
         let Self { session, pair, .. } = &*self;
         let reader = &entries::downgraded(&pair.marker);
-        // Unregister the old marker first. Otherwise our own delete of it would end the hold.
+        // Unregister the writer's marker node before we delete it. Otherwise the session would see
+        // the deletion and report the lock as lost.
         session.forget(&self.state().marker);
         let replaced = session.ask(|client| async move {
             let mut writer = client.new_multi_writer();
@@ -125,7 +126,8 @@ impl Own {
     }
 }
 
-/// Registers a node with the session, which counts its weight and watches it while it is held.
+/// Registers a node with the session. The session counts the node toward its size limit, and
+/// watches it while the lock is held.
 fn noted(session: &Session, path: &str, czxid: i64) -> Arc<Node> {
     let node = Node::at(path.into(), Created { czxid, slot: 0, version: 0 });
     session.note(&node);
@@ -168,8 +170,8 @@ impl Drop for Own {
             let deleted = session.ask(|client| async move { pair.delete(&client, None).await }).await;
             for node in nodes {
                 if let Ok(Err(_)) = deleted {
-                    // The server refused the delete. The janitor logs the refusal and keeps
-                    // retrying.
+                    // The server refused the delete. Pass the node to the `janitor` module, which
+                    // logs the refusal and keeps retrying.
                     let removal = Removal::Fair { directory: None, made_in: None, is_awaited: true };
                     janitor::take_away(&session, node, removal, None);
                 } else {

@@ -20,16 +20,17 @@ use crate::{
     },
 };
 
-/// The two nodes of one contender, created in one transaction. Both names contain the contender's
-/// UUID, so no other client ever reuses them.
+/// The two nodes of one holder or waiter, created in one transaction. Both names contain the
+/// caller's UUID, so no other client ever reuses them.
 ///
-/// Two nodes are needed because mutexes (ours, earlier releases' and Curator's) see only lock
-/// nodes, and Curator's read-write lock sees only markers.
+/// Two nodes are needed because other clients recognize different names. Mutexes (ours and
+/// Curator's) see only the `lock` node, and Curator's read-write lock sees only the `marker` node.
 #[derive(Clone, Debug)]
 pub(crate) struct Pair {
     pub(crate) path: LockPath,
     pub(crate) uuid: Uuid,
-    /// The path of the lock node, which is named like a mutex contender.
+    /// The path of the node that mutexes recognize. It is named like a node in the queue of a fair
+    /// lock.
     pub(crate) lock: String,
     /// The path of the marker, whose name shows the kind of lock.
     pub(crate) marker: String,
@@ -159,8 +160,9 @@ impl Pair {
     /// different one. This is idempotent.
     pub(crate) async fn delete(&self, client: &zk::Client, version: Option<i32>) -> Result<(), zk::Error> {
         let mut nodes = vec![(&*self.marker, version), (&*self.lock, None)];
-        // Delete the directory only in the same transaction as one of our nodes. Later, the path
-        // might be another client's unfair lock.
+        // Delete the directory only in the same multi as one of our nodes, which proves that it is
+        // still our directory. Once our nodes are gone, another client may have created an unfair
+        // lock at that path.
         let mut with_directory = self.made_directory;
         while !nodes.is_empty() {
             let mut writer = client.new_multi_writer();

@@ -10,13 +10,15 @@ use tokio::sync::watch;
 use super::entries::Entry;
 use crate::{background::clock::Tick, path::LockPath, store::BoxFuture};
 
-/// The state that the recipe keeps across sessions.
+/// The state that read-write locks, semaphores and TTL locks keep across sessions.
 #[derive(Default)]
 pub(crate) struct Recipe {
     pub(crate) listings: Listings,
-    /// Has one receiver for each contender whose nodes are being deleted.
+    /// Counts the running deletes. Each delete keeps one receiver of this channel, and no value is
+    /// ever sent.
     pub(crate) deletes: watch::Sender<()>,
-    /// Has one receiver for each contender whose nodes would outlive the session.
+    /// Counts the holders and waiters of TTL locks, whose nodes would outlive the session. Each
+    /// keeps one receiver of this channel.
     pub(crate) persistent: watch::Sender<()>,
 }
 
@@ -29,13 +31,14 @@ impl Recipe {
         !self.persistent.is_closed()
     }
 
-    /// Waits until all our TTL nodes have been deleted or detached.
+    /// Waits until all our TTL nodes have been deleted, or left on the server for another process
+    /// to resume.
     pub(crate) async fn settled(&self) {
         self.persistent.closed().await;
     }
 }
 
-/// The listers of the directories that have waiters, by session id and path.
+/// The cached listing of each directory that has waiters, by session id and path.
 #[derive(Default)]
 pub(crate) struct Listings(Mutex<HashMap<(i64, LockPath), Weak<Lister>>>);
 
@@ -48,8 +51,8 @@ impl Listings {
         }
         if all.len() == all.capacity() {
             all.retain(|_, lister| lister.strong_count() > 0);
-            // Reserve as many free slots as there are live entries, so that sweeping costs constant
-            // time per insertion.
+            // Reserve as much free capacity as there are live entries. The scan for dead entries
+            // above then runs rarely enough to cost constant time per insertion.
             let left = all.len();
             all.reserve(left);
         }

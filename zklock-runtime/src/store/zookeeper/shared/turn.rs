@@ -15,10 +15,11 @@ use crate::{
     },
 };
 
-/// Waits for the turn of `own`. Returns `false` if one of its nodes was deleted first. Cancel-safe.
+/// Waits until the caller that owns the nodes in `own` may hold the lock. Returns `false` if one of
+/// those nodes was deleted first. Cancel-safe.
 ///
-/// Only a listing grants the lock. No contender can join ahead of a listed one, so a stale listing
-/// can only delay the grant.
+/// The decision is always based on a directory listing. New nodes are only added behind ours, so a
+/// stale listing can delay the grant but never make it too early.
 pub(crate) async fn wait(attempt: &Attempt<'_>, own: &Pair) -> Result<bool, AttemptError> {
     tokio::select! {
         turn = decide(attempt, own) => turn,
@@ -40,8 +41,9 @@ async fn decide(attempt: &Attempt<'_>, own: &Pair) -> Result<bool, AttemptError>
             return Err(kind::other_permits(attempt.path(), theirs).into());
         }
         let kind = declared.with_permits(listing.permits);
-        // Only the first `permits` contenders matter. A semaphore waiter with that many ahead of it
-        // must wait, regardless of the kinds of the others.
+        // Find the nearest node ahead of us that cannot share the lock with us. For a semaphore
+        // with N permits, check only the first N nodes. If more nodes than that are ahead, we must
+        // wait whatever their kinds are.
         let relevant = if let Kind::Permit(permits) = kind { permits as usize } else { ahead.len() };
         let blocker = ahead.iter().take(relevant).rfind(|entry| !kind.shares_with(entry.kind));
         if kind.may_hold(ahead.len(), blocker.is_none()) {
@@ -63,7 +65,8 @@ async fn decide(attempt: &Attempt<'_>, own: &Pair) -> Result<bool, AttemptError>
     }
 }
 
-/// Returns the contenders ahead of `own`, or `None` unless both of its nodes are listed.
+/// Returns the holders and waiters that are ahead of us in the queue. Returns `None` if either of
+/// our two nodes is missing from `entries`.
 async fn ahead_of<'a>(
     session: &Session,
     own: &Pair,

@@ -28,8 +28,8 @@ pub(super) async fn grant(mut ttl_lock: TtlLock, ensemble: Ensemble) -> Result<O
         if !nodes.renew(State::Held).await? {
             return Ok(None);
         }
-        // Renew again after a slow reply, because too little of the lease would be left for the
-        // next renewal.
+        // Accept the renewal only if its reply was fast. After a slow reply, too little of the
+        // lease would be left for the next renewal, so renew again first.
         if sent.elapsed() < nodes.periods.guard / 2 {
             break sent + nodes.periods.guard;
         }

@@ -52,8 +52,9 @@ pub(super) struct Periods {
     pub(super) renew: Duration,
     /// The time after which the guard reports the lock as lost, by its own clock.
     pub(super) guard: Duration,
-    /// The time after which the owner counts as dead, by the server's clock. A held lock may then
-    /// be resumed, and a waiter may be removed.
+    /// The time after which the owner counts as dead, by the server's clock. If the owner held the
+    /// lock, another process may then resume it. If the owner was only waiting, its nodes may be
+    /// deleted.
     pub(super) abandoned: Duration,
     /// The time after which the lock expires, by the server's clock.
     pub(super) ttl: Duration,
@@ -62,8 +63,8 @@ pub(super) struct Periods {
 impl Periods {
     pub(super) fn of(millis: u32) -> Self {
         let ttl = Duration::from_millis(millis.into());
-        // Cap the base at 30 seconds, so that a restarted process can resume quickly even if the
-        // TTL is hours.
+        // Derive the three shorter periods from at most 30 seconds. A restarted process can then
+        // resume its lock quickly, even if the TTL is hours.
         let base = ttl.min(Duration::from_secs(30));
         Self { renew: base / 10, guard: base / 2, abandoned: base * 2 / 3, ttl }
     }
@@ -101,8 +102,8 @@ impl Seen {
     }
 }
 
-/// Deletes another contender if it has expired. Returns its remaining time, or `None` if the caller
-/// should list the directory again.
+/// Deletes the nodes of another holder or waiter if their TTL has expired. If not, returns the time
+/// until they expire. Returns `None` if the caller should list the directory again.
 pub(crate) async fn expire(
     session: &Session,
     path: &LockPath,
@@ -118,7 +119,8 @@ pub(crate) async fn expire(
         return Ok(Some(left));
     }
     let pair = &Pair::listed(path, entry, stat.czxid);
-    // The version check protects a contender that was renewed or resumed after we read it.
+    // Delete the nodes only if the marker's version is unchanged, because their owner may have
+    // renewed them since we read it.
     match session.ask(|client| async move { pair.delete(&client, Some(stat.version)).await }).await? {
         Ok(()) | Err(zk::Error::BadVersion) => Ok(None),
         Err(error) => Err(refusal(session, path, "DELETE", error)),

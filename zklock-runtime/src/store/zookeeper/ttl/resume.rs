@@ -32,8 +32,9 @@ const ONE_TRY: Duration = Duration::from_secs(1);
 /// The interval at which we check whether a live holder has detached.
 const POLL: Duration = Duration::from_millis(250);
 
-/// Resumes the lock with id `uuid`. Cancel-safe: a lock that was already taken over is detached
-/// again. The returned hold also detaches on release, until the caller changes that.
+/// Resumes the lock with id `uuid`. Until the caller changes that setting, releasing the returned
+/// lock detaches it: the lock stays on the server and can be resumed again. This makes the future
+/// cancel-safe, because a cancelled caller does not delete the lock.
 pub(crate) async fn resume(common: Arc<Common>, request: Request, uuid: Uuid) -> Result<Arc<Hold>, Error> {
     let (common, request, started) = (&common, &request, Tick::now());
     loop {
@@ -72,8 +73,9 @@ async fn try_once(
     let (Kind::Ttl(millis), Some(pair)) = (options.kind, Pair::find(session, path, uuid).await?) else {
         return Ok(Tried::Gone);
     };
-    // Reject a lock that has lost a node. Also reject a token whose TTL differs from the lock's,
-    // because we would compute the wrong periods.
+    // The lock cannot be resumed if one of its two nodes is gone. It also cannot be resumed if the
+    // request names a different TTL than the lock's node does, because we would renew it at the
+    // wrong intervals.
     if pair.lock == pair.marker || !pair.marker.contains(&entries::marker_prefix(uuid, options.kind)) {
         return Ok(Tried::Gone);
     }

@@ -45,8 +45,8 @@ impl Drop for TtlLock {
         common.tasks.spawn(async move {
             let ended = timeout(nodes.periods.ttl, nodes.end(detach));
             tokio::pin!(ended);
-            // Let `release` return after one session timeout, so that it does not wait out a long
-            // outage. The request continues in the background.
+            // Let the caller's `release` return after one session timeout, so that a long outage
+            // does not block it. The request continues in the background.
             match (timeout(patience, &mut ended).await, done) {
                 (Ok(Ok(false) | Err(_)), Some(done)) if detach => done.not_detached(),
                 (Ok(_), _) => {}
@@ -92,7 +92,8 @@ impl Nodes {
     pub(super) async fn renew(&mut self, state: State) -> Result<bool, Error> {
         let sent = Tick::now();
         // The server first collects expired nodes, and later deletes them without checking again. A
-        // renewal therefore counts only if its reply arrives before the nodes can have expired.
+        // late renewal could therefore succeed on a node that is about to be deleted. Count the
+        // renewal only if its reply arrived before the nodes could have expired.
         let is_renewed = sent < self.expires && self.write(Some(state)).await? && Tick::now() < self.expires;
         if is_renewed {
             self.expires = sent + without_slack(self.periods.ttl, self.periods.ttl);

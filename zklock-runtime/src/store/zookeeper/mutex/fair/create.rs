@@ -1,4 +1,5 @@
-//! Creates a contender's node, and finds it again if the reply is lost.
+//! Creates a caller's node in the queue of a fair lock, and finds the node again if the reply is
+//! lost.
 
 use std::sync::Arc;
 
@@ -37,16 +38,16 @@ use crate::{
 /// The result of one create request.
 pub(crate) type Tried = Result<CreateOutcome, AttemptError>;
 
-/// Sends one request to create our contender, from any thread. `then` receives the result, either
-/// on the I/O thread or immediately.
+/// Sends one request to create the caller's node in the lock's queue. This may be called from any
+/// thread. `then` receives the result, either on the I/O thread or immediately.
 pub(crate) fn try_once(attempt: &Attempt<'_>, then: impl FnOnce(Tried) + Send + Sync + 'static) {
     let presence = attempt.session.directories.enter(attempt.node());
     let uuid = crate::store::attempt::attempt();
     send_create(attempt, presence.way(), presence, uuid, then);
 }
 
-/// Creates our contender, and its directory if that is missing. `first` is the result of a request
-/// that was already sent. Cancel-safe.
+/// Creates the caller's node in the lock's queue, and the lock's directory if that is missing. If a
+/// create request was already sent, `first` is its result. Cancel-safe.
 pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result<Contender, AttemptError> {
     attempt.set_stage(Stage::Asking);
     let session = attempt.session;
@@ -55,8 +56,8 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
     let presence = session.directories.enter(directory);
     let mut first = first;
     let mut uuid = crate::store::attempt::attempt();
-    // Set when we may not create the directory, so we can only join one that another client
-    // created.
+    // This becomes `true` if we lack the permission to create the lock's directory. We can then
+    // only add a node to a directory that another client has created.
     let mut only_join = false;
     let mut backoff = Backoff::of_request();
     for round in 0_u32.. {
@@ -71,8 +72,8 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
                 Way::Found if only_join => Way::Join,
                 way => way,
             };
-            // Wait until the session can be granted a lock. Until then, our node would only block
-            // other processes.
+            // Wait until the session's heartbeats are being answered. Before that we could not
+            // grant the lock, so our node would only block other processes.
             session.answers().await?;
             let (sender, answered) = oneshot::channel();
             send_create(attempt, way, session.directories.enter(directory), uuid, move |tried| {
@@ -83,9 +84,10 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
         };
         match tried? {
             CreateOutcome::Created(contender) => return Ok(contender),
-            // Use a new UUID. With the old one, a later search would find the stray node instead of
-            // the new node. In a recreated directory the new node could even get the stray's name,
-            // and be deleted in its place.
+            // An earlier request may have left a node with our UUID in another session. Retry with
+            // a new UUID, or a search after a lost reply could find that stray node instead of the
+            // new one. In a recreated directory, the new node could even get the same name, and be
+            // deleted in the stray node's place.
             CreateOutcome::Stray => uuid = crate::store::attempt::attempt(),
             CreateOutcome::NotMade | CreateOutcome::Refused(_, zk::Error::Throttled) => backoff.pause().await,
             CreateOutcome::Refused(Step::Directory, error @ (zk::Error::NodeExists | zk::Error::NoAuth)) => {
@@ -107,8 +109,9 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
                 let read_only = presence.is_read_only();
                 presence.mark_missing();
                 if read_only {
-                    // `Way::Found` would be refused again, because we may not write to directories
-                    // that we create. Create the directory separately.
+                    // We lack the WRITE permission on this directory. The usual request creates the
+                    // directory and also writes to it, so it would be refused again. Create the
+                    // directory in a separate request.
                     presence.mark_read_only();
                     parents::make_directory(session, path, directory).await?;
                 }
@@ -129,18 +132,19 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
     Err(AttemptError::SessionOver)
 }
 
-/// Checks whether a directory that we did not create has data. If so, marks it so that we never
-/// overwrite that data.
+/// Checks whether a lock directory that we did not create contains data. If so, records that we
+/// must not write to the directory, because our usual write for counting its children would erase
+/// the data.
 async fn check_for_data(session: &Session, presence: &Presence) -> Result<(), AttemptError> {
     let _turn = session.read_limiter.node_permit().await;
     if presence.way() != Way::Found {
-        // Another of our contenders checked the directory while we waited for the permit.
+        // Another call in this session checked the directory while we waited for the permit.
         return Ok(());
     }
     let directory = &**presence.path();
     let looked = session.ask(|client| async move { client.check_stat(directory).await }).await?;
-    // A directory that we may not read cannot be listed either. Writing to it is then the only way
-    // to count its children.
+    // If we may not read the directory, treat it as having no data. We could not list it either, so
+    // writing to it is the only way to count its children.
     if matches!(looked, Ok(Some(stat)) if !is_held(&stat) && stat.data_length > 0) {
         presence.mark_has_data();
     }
@@ -156,7 +160,7 @@ pub(crate) enum CreateOutcome {
     Stray,
 }
 
-/// A contender whose node the server has created.
+/// A caller's node in the queue of a fair lock, just after the server has created it.
 pub(crate) struct Contender {
     pub(crate) own: OwnNode,
     pub(crate) queue: Arc<FairQueue<Claimant>>,
@@ -197,12 +201,14 @@ impl NewNode {
         };
         let sequence = name.sequence;
         let node = Node::contender(presence.path().clone(), name, self.created);
-        // A contender can share a queue with our others only if we know which directory it is in
-        // and its sequence number has not overflowed.
+        // Add the node to this session's in-memory queue for the directory only if its sequence
+        // number is comparable with the others there. For that, we must know the directory's
+        // creation zxid, and the number must not have overflowed.
         let queue =
             self.directory.filter(|_| is_in_order(sequence)).map(|directory| presence.queue(directory));
-        // If the sequence number is not higher than all earlier ones, the directory may have been
-        // recreated without our noticing. The contender then gets a queue of its own.
+        // Sequence numbers in one directory only increase. If this one did not, the directory may
+        // have been recreated without our noticing. The numbers are then not comparable, so the
+        // node gets a separate in-memory queue.
         let is_known = queue.as_ref().is_none_or(|queue| queue.takes(sequence));
         let alone = || Arc::new(FairQueue::of(self.directory.filter(|_| is_known)));
         let queue = queue.filter(|_| is_known).unwrap_or_else(alone);
@@ -212,8 +218,8 @@ impl NewNode {
     }
 }
 
-/// Sends one create request and passes the result to `then`. If the reply is lost, searches for the
-/// node first. A contender that `then` drops is deleted.
+/// Sends one create request and passes the result to `then`. If the reply is lost, this first
+/// searches the server for the node. If `then` drops the result, the new node is deleted.
 fn send_create(
     attempt: &Attempt<'_>,
     way: Way,
@@ -304,10 +310,11 @@ enum Found {
     Stray,
 }
 
-/// Searches for a contender whose create request got no reply.
+/// Searches for the node of a create request whose reply was lost.
 ///
-/// A node owned by `session.id()` is ours only while the connection is in that session. The session
-/// marker proves this for each new connection before the connection is trusted.
+/// The node counts as ours if its owner is `session.id()`. That is only valid if the current
+/// connection still belongs to that session. The heartbeat task verifies this after every
+/// reconnect, before any lock is granted.
 async fn find(
     session: &Arc<Session>,
     directory: &str,
@@ -334,8 +341,9 @@ async fn find(
                 // reconnect.
                 let _turn = session.read_limiter.turn(directory).await;
                 if session.is_over() {
-                    // Return now to drop our client. The library closes the session only when its
-                    // last client is dropped.
+                    // The session ended while we waited. Return now to drop our `client`, because
+                    // the ZooKeeper library closes a session only when its last client handle is
+                    // dropped.
                     return Err(zk::Error::SessionExpired);
                 }
                 // We may have reconnected to another server while waiting for the permit.
@@ -349,8 +357,9 @@ async fn find(
                     },
                 }
             };
-            // Check the directory before the node. If the node still exists afterwards, the
-            // directory cannot have been recreated in between.
+            // Read the directory's metadata before the node's. If the node still exists at the
+            // second read, the directory was not empty in between, so the metadata belongs to the
+            // directory that contains the node.
             let directory = match client.check_stat(directory).await {
                 Err(zk::Error::NoAuth) => None,
                 stat => stat?,

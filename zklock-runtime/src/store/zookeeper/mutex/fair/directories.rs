@@ -19,8 +19,9 @@ pub(crate) struct Directories(Mutex<Known>);
 #[derive(Debug)]
 struct Known {
     all: HashMap<Arc<str>, Directory>,
-    /// The size at which directories without contenders are evicted. It grows with the number of
-    /// directories in use. Otherwise, with many locks held, every acquire would scan the whole map.
+    /// The map size at which unused directories are evicted. It grows with the number of
+    /// directories in use. With a fixed limit and many locks held, every acquire would scan the
+    /// whole map and evict nothing.
     most: usize,
 }
 
@@ -42,17 +43,18 @@ impl Known {
 #[derive(Debug, Default)]
 struct Directory {
     exists: bool,
-    /// This session created the directory as a container, in the transaction that `queue` records.
-    /// The flag is cleared if we leave the directory in place, because other clients may then rely
-    /// on it (kazoo remembers that a directory exists).
+    /// This session created the directory and may delete it again. The flag is cleared once we
+    /// leave the directory in place, because other clients may then rely on it. For example, kazoo
+    /// remembers that a directory exists.
     is_ours: bool,
     /// Set if we create nodes in the directory but must not write its data.
     unwritten: Option<Unwritten>,
     use_of_it: Use,
-    /// The number of this session's contenders in the directory, including those still being
+    /// The number of this session's queue nodes in the directory, including those still being
     /// created.
     contenders: u32,
-    /// The queue of our contenders. It also records the transaction that created the directory.
+    /// The in-memory queue of this session's callers for this lock. It also records the zxid that
+    /// created the directory.
     queue: Option<Arc<FairQueue<Claimant>>>,
 }
 
@@ -84,12 +86,13 @@ pub(crate) enum Way {
     Found,
     /// Create the node in an existing directory.
     Join,
-    /// Create the node without writing to the directory. Only a listing can then show the other
-    /// contenders.
+    /// Create the node without writing to the directory. The reply then has no child count, so we
+    /// must list the directory to see who else is in the queue.
     Bare,
 }
 
-/// Counts as one contender of this session in a directory until it is dropped.
+/// A guard that counts one caller of this session as a user of a lock directory. The directory's
+/// cache entry is not evicted while the guard exists.
 #[derive(Debug)]
 pub(crate) struct Presence {
     directories: Arc<Directories>,
@@ -135,8 +138,9 @@ impl Directory {
         Self { contenders: self.contenders, use_of_it: self.use_of_it, ..Self::default() }
     }
 
-    /// Returns the queue of the directory that transaction `czxid` created. Returns `None` if a
-    /// newer directory is already known, which means that the reply was late.
+    /// Returns the in-memory queue for the directory that was created at zxid `czxid`. Returns
+    /// `None` if we already know a newer directory at the same path, which happens when a reply
+    /// arrives late.
     fn queue(&mut self, czxid: i64) -> Option<&Arc<FairQueue<Claimant>>> {
         let last = self.queue.as_ref().and_then(|queue| queue.made_in());
         if last > Some(czxid) {
@@ -208,9 +212,11 @@ impl Presence {
         self.with(|directory| directory.unwritten = Some(Unwritten::HasData));
     }
 
-    /// Decides whether to delete the directory, created in transaction `czxid`, together with this
-    /// contender. Returns `true` if this session created it, no other contender is known, and we do
-    /// not use it repeatedly. The cache then forgets the directory, so that the next acquire
+    /// Decides whether to delete the lock's directory together with this caller's node. `czxid` is
+    /// the zxid that created the directory.
+    ///
+    /// Returns `true` if this session created the directory, has no other node in it, and is using
+    /// it for the first time. The cache then forgets the directory, so that the next acquire
     /// creates it again.
     pub(crate) fn leave_last(&self, czxid: i64) -> bool {
         self.with(|directory| {
@@ -232,8 +238,8 @@ impl Drop for Presence {
         if let Some(directory) = all.get_mut(&self.path) {
             directory.contenders = directory.contenders.saturating_sub(1);
             if directory.contenders == 0 {
-                // We have no contender left that could notice another client's child or delete the
-                // directory.
+                // Our last node in the directory is gone, so we would not notice if other clients
+                // started to use it. Give up the right to delete it.
                 directory.is_ours = false;
                 if !directory.exists && directory.use_of_it == Use::First {
                     all.remove(&self.path);

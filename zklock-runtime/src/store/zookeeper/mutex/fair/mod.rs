@@ -66,7 +66,8 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
     }
 }
 
-/// Adds the contender to our queue, which grants the lock at once if the contender is first.
+/// Adds a caller's newly created node to this session's in-memory queue for the lock. If the node
+/// is first, the lock is granted at once.
 pub(crate) fn enter(call: &Arc<Call>, contender: Contender) -> FairWaiter {
     let Contender { own, queue, name, is_alone } = contender;
     let node = own.node().clone();
@@ -101,8 +102,9 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
                     return Ok(withdraw_deleted(attempt, handle, node).await);
                 }
             }
-            // After a reconnect, our server may not have seen our node yet. If we believed its
-            // listing, we would abandon the node and queue a second one behind it.
+            // Our node was missing from a listing, but after a reconnect our server may simply not
+            // have seen it yet. List again after a `sync`. Otherwise we could abandon a node that
+            // exists, and queue a second one behind it.
             Before::Missing if !is_missed => {
                 is_missed = true;
                 list_for_all(attempt, handle.queue(), true).await?;
@@ -118,8 +120,9 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
             Before::Ours(_) => {
                 attempt.must_wait(None)?;
                 attempt.set_stage(Stage::Queueing);
-                // Drop the old watches. One that is still waiting for watch budget would block
-                // other waiters even if it is never polled.
+                // The node ahead of us is now our own session's, so drop the watches on other
+                // nodes. A watch that is still queued for a share of the session's watch limit
+                // would block other waiters, even if we never poll it again.
                 (ahead, next) = Default::default();
                 tokio::select! {
                     () = handle.changed() => {}
@@ -131,15 +134,17 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
             }
             Before::Theirs(theirs) => {
                 attempt.must_wait(None)?;
-                // Set the three watches concurrently, so that they take one round trip.
+                // Watch three nodes: our predecessor, the node ahead of that one, and our own. The
+                // requests run concurrently, so they take one round trip.
                 let (next_stands, ahead_stands, ()) = tokio::try_join!(
                     next.ensure_watch(attempt, Some(&theirs.name), Turn::First),
                     ahead.ensure_watch(attempt, theirs.ahead(), Turn::Later),
                     own.watch(attempt.session, node),
                 )?;
                 if own.is_watched() {
-                    // Replace the `gone` future. It may be queued for a permit, and would block
-                    // other waiters now that it is no longer polled.
+                    // Our node now has its own watch, so the `gone` future will no longer be
+                    // polled. Replace it with a fresh one, because the old one may be queued for a
+                    // semaphore permit and would block other waiters.
                     gone.set(watches::gone(attempt.session, node, *since));
                 }
                 if !next_stands {
@@ -152,8 +157,9 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
                 }
                 attempt.set_stage(Stage::Queueing);
                 tokio::select! {
-                    // Handle deletions in queue order when several arrive together. Otherwise we
-                    // would need another listing.
+                    // If several deletions arrive together, handle them in the order of the
+                    // branches below. Handling our predecessor's deletion before that of the node
+                    // ahead of it would force another listing.
                     biased;
                     is_gone = own_node_deleted(&mut own, gone.as_mut()) => if is_gone {
                         return Ok(withdraw_deleted(attempt, handle, node).await);
@@ -174,8 +180,8 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
     }
 }
 
-/// Waits for an event on our own node, using `gone` if the node has no watch. Returns `true` if the
-/// node was deleted, and `false` if its watch was lost.
+/// Waits for an event on our own node. Returns `true` if the node was deleted, and `false` if its
+/// watch was lost. If the node has no watch, this awaits the `gone` future instead.
 async fn own_node_deleted(own: &mut Own, gone: Pin<&mut impl Future<Output = ()>>) -> bool {
     if own.is_watched() {
         return own.gone().await;
@@ -184,16 +190,16 @@ async fn own_node_deleted(own: &mut Own, gone: Pin<&mut impl Future<Output = ()>
     true
 }
 
-/// Withdraws a contender whose node was deleted. Returns `true` if the lock had already been
-/// granted to it.
+/// Removes a caller from the in-memory queue because its node was deleted. Returns `true` if the
+/// lock had already been granted to that caller.
 async fn withdraw_deleted(attempt: &Attempt<'_>, handle: &QueueHandle<Claimant>, node: &Node) -> bool {
     attempt.session.on_node_deleted(node);
     !handle.on_node_deleted().await
 }
 
-/// Handles the deletion of our predecessor's node. If the predecessor was first and our node still
-/// exists, we are now first, because later contenders queue behind us. Otherwise the directory must
-/// be listed again.
+/// Handles the deletion of our predecessor's node. If the predecessor was first in the queue and
+/// our node still exists, we are now first, because new nodes can only be added behind ours.
+/// Otherwise we must list the directory again.
 async fn settle(
     attempt: &Attempt<'_>,
     parked: &FairWaiter,
@@ -208,8 +214,8 @@ async fn settle(
     Ok(())
 }
 
-/// Lists the directory once for all our contenders in it. Contenders that arrive while a listing is
-/// in flight share the next one.
+/// Lists the lock's directory once on behalf of all of this session's waiters. Waiters that ask
+/// while a listing is in flight share the next listing.
 async fn list_for_all(
     attempt: &Attempt<'_>,
     queue: &Arc<FairQueue<Claimant>>,
@@ -248,8 +254,8 @@ async fn list(attempt: &Attempt<'_>, synced: bool) -> Result<Vec<String>, Attemp
     }
 }
 
-/// Finds the position of a contender whose sequence number has overflowed. Returns `false` if its
-/// node is gone.
+/// Finds our node's position in the queue after the server's sequence counter has overflowed.
+/// Returns `false` if the node is gone.
 async fn locate_by_listing(
     attempt: &Attempt<'_>,
     handle: &QueueHandle<Claimant>,
@@ -295,8 +301,8 @@ async fn transactions(
     for names in position::in_order(children).chunks(200) {
         let stats = session
             .ask(|client| async move {
-                // The library sends a request when its future is created, so the whole chunk takes
-                // one round trip.
+                // The ZooKeeper client sends a request as soon as its future is created. Creating
+                // all futures before awaiting any makes the whole chunk take one round trip.
                 let asked: Vec<_> =
                     names.iter().map(|name| client.check_stat(&format!("{directory}/{name}"))).collect();
                 let mut stats = Vec::with_capacity(asked.len());

@@ -1,27 +1,29 @@
-//! The state machine that decides which of our contenders is next.
+//! The state machine that decides which of this session's callers gets a fair lock next.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{names, position};
 
-/// Decides whose turn it is among one session's contenders in one directory. This type does no I/O.
-/// [`FairQueue`](super::queue::FairQueue) acts on its decisions, and the model checker explores its
-/// states.
+/// Decides which of one session's callers gets a fair lock next. Each caller is identified by the
+/// sequence number of its node. This type does no I/O: [`FairQueue`](super::queue::FairQueue) acts
+/// on its decisions, and the model checker explores its states.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Order<W> {
     /// The highest sequence number admitted so far.
     taken: Option<i32>,
-    /// All contenders up to and including this sequence number have finished.
+    /// All nodes with this sequence number or a lower one have released the lock or left the queue.
     done: Option<i32>,
-    /// Our contender that holds the lock or is being granted it.
+    /// The sequence number of this session's node that holds the lock or is being granted it.
     holder: Option<i32>,
-    /// The waiters are boxed, because a `BTreeMap` allocates space for eleven values at a time.
+    /// This session's waiters by sequence number. They are boxed to save memory, because a
+    /// `BTreeMap` allocates space for eleven values at a time.
     waiting: BTreeMap<i32, Box<Waiter<W>>>,
-    /// A listing has shown contenders of other sessions. `has_foreign` records children that are
-    /// not contenders.
+    /// `has_others` is set once a directory listing has shown queue nodes of other sessions.
+    /// `has_foreign` is set once a listing has shown children that are not queue nodes.
     has_others: bool,
     has_foreign: bool,
-    /// Allocated by the first listing. An uncontended lock never lists.
+    /// Counters for the directory listings. They are allocated on the first listing, because an
+    /// uncontended lock never lists its directory.
     listings: Option<Box<Listings>>,
 }
 
@@ -29,7 +31,8 @@ pub(crate) struct Order<W> {
 struct Waiter<W> {
     who: W,
     before: Before,
-    /// The number of listings that had started when this waiter entered.
+    /// The number of directory listings that had started when this waiter was added. Those listings
+    /// may not show its node yet.
     since: u64,
 }
 
@@ -42,16 +45,18 @@ pub(crate) trait Waits {
     fn notify(&mut self);
 }
 
-/// The predecessor of a contender, as far as we know it.
+/// What we know about the node directly ahead of a waiter in the lock's queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Before {
     Unknown,
-    /// The contender itself was missing from the last listing.
+    /// The waiter's own node was missing from the last directory listing.
     Missing,
-    /// The contender's turn came while the session's lease was not valid.
+    /// The waiter reached the front of the queue, but could not get the lock because the session's
+    /// lease was not valid.
     Unconfirmed,
-    /// The predecessor is our own contender, which is waiting, holding, or the last to have
-    /// finished. No watch is needed, because any change to it also updates its successor.
+    /// The node ahead has this sequence number and belongs to our own session, or has already
+    /// finished. No watch is needed, because this process updates the waiter directly when that
+    /// node leaves.
     Ours(i32),
     Theirs(Theirs),
 }
@@ -63,13 +68,14 @@ pub(crate) struct Theirs {
     pub(crate) ahead: Ahead,
 }
 
-/// The contenders that are ahead of a predecessor from another session.
+/// What we know about the nodes ahead of our predecessor, when the predecessor belongs to another
+/// session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Ahead {
-    /// That contender is first, so its deletion makes ours first.
+    /// The predecessor is first in the queue, so our node is first once the predecessor is deleted.
     Nobody,
-    /// `name` is directly ahead of that contender. Any earlier contenders have sequence numbers up
-    /// to `last`.
+    /// The node `name` is directly ahead of the predecessor. `last` is the sequence number of the
+    /// node ahead of that one, if there is one.
     Next {
         name: Arc<str>,
         last: Option<i32>,
@@ -120,10 +126,10 @@ impl<W> Default for Order<W> {
 }
 
 impl<W: Waits> Order<W> {
-    /// Reserves `sequence` for a contender that is about to enter. Returns `false` unless it is
-    /// higher than all earlier numbers, in which case the reply was late or the directory was
-    /// recreated. Such a contender must not enter, because it could replace a waiter with the same
-    /// number.
+    /// Reserves the number `sequence` for a node that is about to be added. Returns `false` if we
+    /// have already seen this number or a higher one. That happens after a late reply, or if the
+    /// directory was recreated. The node must not be added then, because it could replace a waiter
+    /// with the same number.
     pub(crate) fn takes(&mut self, sequence: i32) -> bool {
         let is_later = self.taken < Some(sequence);
         self.taken = self.taken.max(Some(sequence));
@@ -153,14 +159,16 @@ impl<W: Waits> Order<W> {
         let done = self.done?;
         let next = done.wrapping_add(1);
         let (&sequence, waiter) = self.waiting.get_key_value(&next).or_else(|| {
-            // A waiter whose predecessor has finished is next, even if another of our contenders
-            // held the lock in between.
+            // No waiter has the very next number. The following waiter is still next if its
+            // predecessor has finished, even if another caller of this session held the lock in
+            // between.
             let is_next =
                 |waiter: &Waiter<W>| matches!(waiter.before, Before::Ours(before) if before <= done);
             self.waiting.range(next..).next().filter(|(_, waiter)| is_next(waiter))
         })?;
-        // Do not grant to an unconfirmed or missing waiter. Its node may be gone, and other
-        // sessions would then not wait for it.
+        // Do not grant the lock if the waiter's node was missing from a listing, or has not been
+        // checked since the lease was invalid. The node may be gone, and another session could then
+        // take the lock at the same time.
         if matches!(waiter.before, Before::Unconfirmed | Before::Missing) {
             return None;
         }
@@ -175,9 +183,9 @@ impl<W: Waits> Order<W> {
         self.insert(sequence, Before::Unconfirmed, who);
     }
 
-    /// Releases the lock held by `sequence`. `passes` means that the holder's node still exists as
-    /// far as we know. If it does not, all nodes may have been deleted, so the successor must list
-    /// the directory to check its own node.
+    /// Releases the lock that the node with number `sequence` holds. `passes` is `true` if that
+    /// node still exists as far as we know. If the node was deleted, the next waiter's node may
+    /// have been deleted too, so that waiter must list the directory before it gets the lock.
     pub(crate) fn leave(&mut self, sequence: i32, passes: bool) {
         if self.holder != Some(sequence) {
             return;
@@ -204,21 +212,23 @@ impl<W: Waits> Order<W> {
         Some(waiter.who)
     }
 
-    /// Records that no contender is ahead of `sequence` on the server.
+    /// Records that the node with number `sequence` is first in the queue on the server.
     pub(crate) fn mark_first(&mut self, sequence: i32) {
         let Some(waiter) = self.waiting.get_mut(&sequence) else { return };
         let previous = sequence.wrapping_sub(1);
         self.done = Some(previous);
-        // One of our contenders may still hold the lock although its node was deleted. Make the
-        // waiter wait for that holder in memory, instead of listing the directory again and again.
+        // Another caller of this session may still hold the lock, although its node was deleted.
+        // Make the waiter wait for that holder in memory. Otherwise it would list the directory
+        // again and again.
         if matches!(waiter.before, Before::Unknown | Before::Theirs(_)) {
             waiter.before = Before::Ours(previous);
         }
     }
 
-    /// Records that the node ahead of `theirs`, the predecessor of `sequence`, was deleted. If all
-    /// earlier contenders have finished, `theirs` is now first. This saves a listing per handover
-    /// when processes take turns.
+    /// Records that the node two places ahead of the waiter with number `sequence` was deleted.
+    /// `theirs` is the node directly ahead of the waiter. If all earlier nodes have finished too,
+    /// that node is now first. Knowing this saves a directory listing each time the lock moves
+    /// between processes.
     pub(crate) fn moves_up(&mut self, sequence: i32, theirs: Theirs) {
         let before = match theirs.ahead {
             Ahead::Next { last, .. } if last <= self.done => {
@@ -230,7 +240,8 @@ impl<W: Waits> Order<W> {
         self.set_before(sequence, before);
     }
 
-    /// Returns the predecessor of `sequence`, or `None` if that contender is not waiting.
+    /// Returns the predecessor of the waiter with number `sequence`, or `None` if there is no such
+    /// waiter.
     pub(crate) fn before(&self, sequence: i32) -> Option<&Before> {
         self.waiting.get(&sequence).map(|waiter| &waiter.before)
     }
@@ -251,7 +262,7 @@ impl<W: Waits> Order<W> {
         self.waiting.values_mut().for_each(|waiter| waiter.who.notify());
     }
 
-    /// Returns whether one of our contenders holds the lock or is being granted it.
+    /// Returns whether a caller of this session holds the lock or is being granted it.
     pub(crate) fn is_held(&self) -> bool {
         self.holder.is_some()
     }
@@ -280,8 +291,8 @@ impl<W: Waits> Order<W> {
         listings.started
     }
 
-    /// Updates each waiter's predecessor from the result of listing `number`. Returns whether the
-    /// listing shows other sessions' contenders.
+    /// Updates each waiter's predecessor from `children`, the result of the directory listing with
+    /// this `number`. Returns whether the listing shows queue nodes of other sessions.
     pub(crate) fn finish_listing(&mut self, number: u64, synced: bool, children: &[String]) -> bool {
         let listings = self.listings.get_or_insert_default();
         listings.finished = number;
@@ -326,8 +337,8 @@ impl<W: Waits> Order<W> {
             while found.next_if(|(earlier, _)| earlier < sequence).is_some() {}
             let before = match found.next_if(|(same, _)| same == sequence) {
                 Some((_, before)) => before,
-                // The waiter entered after this listing was requested, so its absence means
-                // nothing.
+                // The waiter was added after this listing was requested, so its node may exist
+                // although the listing does not show it.
                 None if waiter.since >= number => continue,
                 None => Before::Missing,
             };
@@ -371,7 +382,8 @@ impl<W: Waits> Order<W> {
         self.done = Some(self.done.map_or(up_to, |done| done.max(up_to)));
     }
 
-    /// Gives the waiter behind `sequence`, if we have one, a new predecessor.
+    /// Finds the waiter whose predecessor is the node with number `sequence`, and sets its
+    /// predecessor to `before`.
     fn relink(&mut self, sequence: i32, before: Before) {
         let behind =
             self.waiting.range_mut(sequence..).find(|(_, waiter)| waiter.before == Before::Ours(sequence));
@@ -380,8 +392,9 @@ impl<W: Waits> Order<W> {
         }
     }
 
-    /// Returns the number that the successor of `sequence` waits for in memory, or `None` if
-    /// `sequence` is another session's unfinished contender.
+    /// Checks whether the waiter behind node number `sequence` can wait in memory, without a watch.
+    /// If so, returns the number to wait for. Returns `None` if the node belongs to another session
+    /// and may still be in the queue.
     fn ours(&self, sequence: i32) -> Option<i32> {
         if let Some(done) = self.done.filter(|done| is_in_order(sequence) && sequence <= *done) {
             return Some(done);
@@ -435,8 +448,8 @@ mod tests {
         }
     }
 
-    /// Our holder's node was deleted, so another session's contender acquired the lock in the
-    /// meantime.
+    /// Our holder's node was deleted, so another session acquired the lock. When that session
+    /// releases it, our next waiter must still wait for our own holder.
     #[test]
     fn who_is_first_on_the_server_waits_for_one_of_ours_that_still_holds() {
         let name = |sequence| format!("_c_0f0e0d0c-0b0a-0908-0706-05040302010{sequence}-lock-{sequence:010}");
@@ -458,8 +471,8 @@ mod tests {
         assert_eq!(order.next().map(|(sequence, _)| sequence), Some(5));
     }
 
-    /// The waiter's node is first on the server, so it would block every process if it were not
-    /// granted the lock.
+    /// Node 6 is first on the server once the earlier nodes are gone. If its caller were not
+    /// granted the lock, that node would block every process.
     #[test]
     fn who_was_listed_behind_one_that_is_over_is_next_after_a_holder_whose_node_was_deleted() {
         let name = |sequence| format!("_c_0f0e0d0c-0b0a-0908-0706-05040302010{sequence}-lock-{sequence:010}");
@@ -478,7 +491,8 @@ mod tests {
         assert_eq!(order.next().map(|(sequence, _)| sequence), Some(6));
     }
 
-    /// A successor in another process also sees that the node is gone, and takes the lock.
+    /// A waiter whose node is missing from a listing must not get the lock. The next waiter, in
+    /// another process, also sees that the node is gone, and would hold the lock at the same time.
     #[test]
     fn who_is_listed_as_gone_is_not_served_before_it_is_found_again() {
         let name = |sequence| format!("_c_0f0e0d0c-0b0a-0908-0706-05040302010{sequence}-lock-{sequence:010}");

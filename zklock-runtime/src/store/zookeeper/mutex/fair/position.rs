@@ -2,14 +2,14 @@
 
 use super::names;
 
-/// A contender's position in its queue, judging by node names.
+/// A node's position in the queue of a fair lock, judging by the node names in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Position<'a> {
-    /// No contender is ahead, so this one holds the lock.
+    /// No node is ahead, so this one holds the lock.
     First,
     /// The name of the predecessor, which the contender must watch.
     Behind(&'a str),
-    /// The contender is not in the listing.
+    /// The node is not in the listing.
     Missing,
     /// The names do not determine the order. Use [`by_transaction`] instead.
     Unclear,
@@ -61,8 +61,8 @@ pub(crate) fn by_transaction<'a>(contenders: &'a [(String, i64)], own: &str) -> 
         return Position::Missing;
     };
     let own_sequence = names::sequence(own).unwrap_or_default();
-    // Returns a key that is greatest for the nearest contender ahead of us, and `None` for
-    // contenders behind us.
+    // Returns a sort key that is greatest for the node directly ahead of ours. Returns `None` for
+    // nodes that are behind ours.
     let distance = |name: &str, czxid: i64| {
         let ahead = names::sequence(name).unwrap_or_default().wrapping_sub(own_sequence);
         let order = (czxid.wrapping_sub(*own_czxid), ahead);
@@ -76,8 +76,8 @@ pub(crate) fn by_transaction<'a>(contenders: &'a [(String, i64)], own: &str) -> 
         .map_or(Position::First, |(_, name)| Position::Behind(name))
 }
 
-/// Returns whether any child is not a contender, which means that the directory has another use
-/// too.
+/// Returns whether any child is not a queue node, which means that the directory is also used for
+/// something else.
 pub(crate) fn has_foreign(children: &[String]) -> bool {
     children.iter().any(|child| names::sequence(child).is_none())
 }
@@ -86,7 +86,8 @@ pub(crate) fn has_foreign(children: &[String]) -> bool {
 pub(crate) fn in_order(children: &[String]) -> Vec<&str> {
     let mut contenders: Vec<_> =
         children.iter().filter_map(|child| Some((names::sequence(child)?, child.as_str()))).collect();
-    // Sort by the distance from one contender, because wrapping numbers have no order of their own.
+    // Sequence numbers wrap around, so they cannot be compared directly. Sort them by their
+    // wrapping distance from an arbitrary one of them.
     let base = contenders.first().map_or(0, |(sequence, _)| *sequence);
     contenders.sort_by_key(|(sequence, _)| sequence.wrapping_sub(base));
     contenders.into_iter().map(|(_, child)| child).collect()

@@ -1,4 +1,4 @@
-//! Hands a fair lock from one of our contenders to the next.
+//! Passes a fair lock from one caller of this session to the next.
 
 use std::{
     fmt,
@@ -33,12 +33,13 @@ pub(crate) struct FairQueue<C: Candidate> {
 
 struct State<C: Candidate> {
     order: Order<Entrant<C>>,
-    /// A thread is running `advance`. Other threads leave any new grants to that thread.
+    /// A thread is running `advance`, the loop that grants the lock. Other threads only update the
+    /// state, and that loop then makes any grants that result.
     is_advancing: bool,
     /// Our last listing showed contenders of other sessions.
     has_others: bool,
-    /// Serializes listings. It is created on first use, because most queues have one contender and
-    /// never list.
+    /// Allows only one listing of the directory at a time. It is created on first use, because most
+    /// queues have a single caller and never list.
     turn: Option<Arc<tokio::sync::Mutex<()>>>,
 }
 
@@ -50,7 +51,8 @@ struct Entrant<C: Candidate> {
 
 /// A contender that can be granted the lock.
 pub(crate) trait Candidate: Sized {
-    /// The type that listens on the contender's notifier while it has no task.
+    /// The type of a waiting call. While the call has no task, it is registered directly with its
+    /// `Notifier`.
     type Call;
 
     fn node(&self) -> &Arc<Node>;
@@ -79,8 +81,8 @@ struct Signal<C: Candidate> {
 const WAITS: u8 = 0;
 const GRANTED: u8 = 1;
 const GONE: u8 = 2;
-/// The contender's handle was dropped during a grant. This state is set with the queue's mutex
-/// held.
+/// The waiter was cancelled while another thread was granting it the lock. This state is set with
+/// the queue's mutex held.
 const LEFT: u8 = 3;
 
 impl<C: Candidate> Signal<C> {
@@ -115,8 +117,9 @@ impl<C: Candidate> FairQueue<C> {
         self.made_in
     }
 
-    /// Reserves `sequence` in this queue. Returns `false` unless it is higher than all earlier
-    /// numbers, in which case the reply was late or the directory was recreated.
+    /// Reserves the number `sequence` for a new node. Returns `false` if this queue has already
+    /// seen that number or a higher one, which happens after a late reply or if the directory was
+    /// recreated.
     pub(crate) fn takes(&self, sequence: i32) -> bool {
         self.state().order.takes(sequence)
     }
@@ -133,8 +136,9 @@ impl<C: Candidate> FairQueue<C> {
         QueueHandle { queue: self.clone(), sequence, signal }
     }
 
-    /// Releases the lock held by `sequence`. `passes` means that the holder's node still exists as
-    /// far as we know, so the lock may be handed over in memory.
+    /// Releases the lock that the node with number `sequence` holds. `passes` is `true` if that
+    /// node still exists as far as we know. Only then may the next waiter get the lock without
+    /// asking the server.
     pub(crate) fn leave(self: &Arc<Self>, sequence: i32, passes: bool) {
         self.change(|order| order.leave(sequence, passes));
     }
@@ -144,15 +148,16 @@ impl<C: Candidate> FairQueue<C> {
         self.state().order.is_only_ours()
     }
 
-    /// Returns whether another session may be waiting for one of our deletes. That is so if our
-    /// last listing showed other sessions, and none of our contenders holds the lock.
+    /// Returns whether another session may be waiting for us to delete a node. That is possible if
+    /// our last listing showed other sessions' nodes and no caller of this session holds the lock.
     pub(crate) fn may_be_awaited(&self) -> bool {
         let state = self.state();
         state.has_others && !state.order.is_held()
     }
 
-    /// Grants the lock to the contender whose turn it is. This loops instead of recursing, because
-    /// a grant to a cancelled call is released again from inside `grant`.
+    /// Grants the lock to the next waiter, if its turn has come. A cancelled waiter releases the
+    /// lock from inside `grant`, which calls this method again. That inner call returns at once and
+    /// this loop continues, so many cancelled waiters cannot overflow the stack.
     fn advance(self: &Arc<Self>) {
         let mut state = self.state();
         if state.is_advancing {
@@ -175,8 +180,8 @@ impl<C: Candidate> FairQueue<C> {
                     signal.mark_gone();
                     state = self.drop_unlocked(state, candidate);
                 }
-                // The waiter withdrew during the failed grant, so no task would retry it. Remove
-                // the contender.
+                // The grant failed, and the waiter was cancelled while it ran. No task would retry
+                // the grant, so remove the waiter instead of putting it back into the queue.
                 Err(candidate) if signal.state() == LEFT => {
                     state.order.leave(sequence, true);
                     state = self.drop_unlocked(state, candidate);
@@ -206,7 +211,8 @@ impl<C: Candidate> FairQueue<C> {
         self.state().order.notify();
     }
 
-    /// Returns the mutex that a contender holds while it lists the directory for the whole queue.
+    /// Returns the mutex that a waiter holds while it lists the directory on behalf of all waiters
+    /// in this queue.
     pub(crate) fn turn(&self) -> Arc<tokio::sync::Mutex<()>> {
         self.state().turn.get_or_insert_default().clone()
     }
@@ -262,8 +268,8 @@ impl<C: Candidate> QueueHandle<C> {
         match self.signal.state() {
             GRANTED => Status::Granted,
             GONE => Status::Gone,
-            // A contender that is missing from the order is being granted the lock right now, and
-            // is notified when that finishes.
+            // If the waiter is not in `order`, another thread is granting it the lock right now.
+            // Report it as still waiting. It is notified when the grant has finished.
             _ => Status::Behind(
                 self.queue
                     .state()
@@ -294,7 +300,8 @@ impl<C: Candidate> QueueHandle<C> {
         self.queue.state().order.set_before(self.sequence, before);
     }
 
-    /// Records that the node ahead of our predecessor, `theirs`, was deleted.
+    /// Records that the node two places ahead of this waiter was deleted. `theirs` is the node
+    /// directly ahead of this waiter.
     pub(crate) fn moves_up(&self, theirs: Theirs) {
         self.queue.state().order.moves_up(self.sequence, theirs);
     }
@@ -325,8 +332,8 @@ impl<C: Candidate> Drop for QueueHandle<C> {
         let withdrawn = self.queue.change(|order| {
             let withdrawn = order.withdraw(self.sequence, false);
             if withdrawn.is_none() && self.signal.state() == WAITS {
-                // Another thread is granting the lock to this contender. Tell it not to requeue the
-                // contender if the grant fails.
+                // Another thread is granting the lock to this cancelled waiter. Set `LEFT`, so that
+                // the other thread does not put the waiter back into the queue if the grant fails.
                 self.signal.state.store(LEFT, Ordering::Release);
             }
             withdrawn
@@ -535,7 +542,8 @@ mod tests {
         let third = handle(&world, 6);
         assert!(matches!(third.status(), Status::Behind(Before::Unknown)));
         third.mark_first();
-        // The same applies when a holder's node is deleted.
+        // When the holder's node is deleted, the next waiter must also list the directory before it
+        // gets the lock.
         queue.leave(6, false);
         let fourth = handle(&world, 7);
         assert!(matches!(fourth.status(), Status::Behind(Before::Unknown)));

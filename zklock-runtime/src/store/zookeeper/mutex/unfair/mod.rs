@@ -119,8 +119,8 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
                     create
                 } else {
                     tries.pause().await;
-                    // Wait until the session can be granted a lock. A node created before then
-                    // would only be deleted again.
+                    // Wait until the session's heartbeats are being answered. Before that we could
+                    // not grant the lock, and would have to delete the new node again.
                     session.answers().await?;
                     let (sender, answered) = oneshot::channel();
                     let whom = if passes_by {
@@ -141,8 +141,9 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
                     CreateOutcome::Refused(zk::Error::NodeExists) => {
                         tries.contention.is_likely = true;
                         if passes_by && !is_settled && queue.is_going() {
-                            // The existing node may be our own previous one. Wait for its delete,
-                            // then try once more.
+                            // The existing node may be one that this process is still deleting.
+                            // Wait for that delete and try once more, so that we do not report a
+                            // free lock as busy.
                             queue.settled().await;
                             is_settled = true;
                             continue;
@@ -180,7 +181,8 @@ struct Tries {
 struct Contention {
     /// Another process has competed for the lock, so our create may fail.
     is_likely: bool,
-    /// The version of the last node of another holder that we saw.
+    /// The data version of the other holder's node when we last saw it. Our new node must get a
+    /// different version.
     last: Option<i32>,
 }
 
@@ -214,9 +216,9 @@ struct Other {
     version: Option<i32>,
 }
 
-/// Gives other processes a chance at the lock after our time slice has run out. Waits for our
-/// delete, and then for a round trip to the leader, by which time their waiters have sent their
-/// create requests.
+/// Gives other processes a chance at the lock after this process has kept it for too long. First
+/// waits until our node is deleted, and then makes one round trip to the leader. By then, waiters
+/// in other processes have sent their create requests.
 async fn give_way(attempt: &Attempt<'_>, queue: &LocalQueue) -> Result<Option<Other>, AttemptError> {
     queue.settled().await;
     let others = watch(attempt, queue, true).await?;
@@ -271,9 +273,10 @@ async fn watch(
         Err(error) => return Err(refused(Some(path), "READ", &attempt.full(node), error).into()),
     };
     if let Some(stat) = stat.filter(|stat| !is_held(stat)) {
-        // The node is a directory. Clients cannot tell a container, which the server removes when
-        // it is empty, from a persistent node, which we must not delete. If it has had children and
-        // is now empty, it may be a container, so wait for its removal.
+        // The path is a directory instead of a lock node. It may be a container left by a fair
+        // lock, which the server will remove, or a persistent node, which we must not delete.
+        // Clients cannot tell the two apart. So wait for its removal only if it looks like a
+        // leftover container: it once had children, and now has neither children nor data.
         let is_left_over = stat.num_children == 0 && stat.cversion > 0 && stat.data_length == 0;
         if !is_left_over || Tick::now() >= attempt.call.request.wait_until {
             return Err(a_directory(path, &attempt.full(node)).into());
@@ -289,8 +292,8 @@ async fn watch(
     Ok(Some(Other { gone, version: stat.map(|stat| stat.version) }))
 }
 
-/// Waits until a node that the watch budget could not cover is gone, or until the budget allows a
-/// watch.
+/// Used when the session has too many watches to watch the holder's node. Polls until that node is
+/// gone, or until a watch becomes available.
 async fn unwatched_changed(session: Arc<Session>, node: Arc<str>, czxid: i64) {
     drop(wait_for_permit(&session, &session.watch_budget.others, &node, Some(czxid)).await);
 }
@@ -311,8 +314,9 @@ pub(crate) enum CreateOutcome {
     NotMade,
 }
 
-/// Sends a create request, from any thread. A new node goes to the queue even if the call was
-/// cancelled. If the reply is lost, searches for the node first. `then` receives the result last.
+/// Sends a request to create the lock's node, from any thread. If the reply is lost, searches the
+/// server for the node. A new node is passed to `queue` even if the call was cancelled. After all
+/// that, `then` receives the result.
 fn ask(
     attempt: &Attempt<'_>,
     queue: Arc<LocalQueue>,
@@ -327,7 +331,8 @@ fn ask(
     let reserved = match Reserved::of(session, attempt.node(), false) {
         Ok(reserved) => reserved,
         Err(full) => {
-            // Clear the in-flight flag first, because `then` checks the waiter's status.
+            // Dropping `whom` tells the queue that no create request is in flight. That must happen
+            // before `then` runs, because `then` reads the waiter's status.
             drop(whom);
             return then(Err(full));
         }
@@ -401,7 +406,8 @@ impl<T: FnOnce(Tried) + Send + Sync + 'static> Pending<T> {
 
     fn finish(self, tried: Tried) {
         let Self { whom, then, .. } = self;
-        // Clear the in-flight flag first, because `then` checks the waiter's status.
+        // Dropping `whom` tells the queue that no create request is in flight. That must happen
+        // before `then` runs, because `then` reads the waiter's status.
         drop(whom);
         then(tried);
     }

@@ -7,27 +7,27 @@ use crate::background::clock::Tick;
 /// Measures how long this process has kept an unfair lock since other processes last had a chance
 /// at it.
 ///
-/// Other processes never see the lock free if its node is handed over in memory, or deleted and
-/// recreated in one batch. The slice therefore spans nodes. When it is used up, the node is
-/// deleted, and our next create waits until the other watchers have had time to send theirs
-/// (`unfair::give_way`).
+/// Other processes never see the lock free if we pass its node between our own tasks, or delete and
+/// recreate the node in one request. The measurement therefore continues across nodes. When the
+/// limit is reached, we delete the node and delay our next create, so that other processes can send
+/// theirs first (`unfair::give_way`).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TimeSlice {
     since: Option<Tick>,
     pub(crate) grants: u32,
 }
 
-/// The limits of a time slice. `longest` bounds how long other processes wait, and `most` bounds
-/// how often they are overtaken.
+/// Limits how long one process may keep an unfair lock. `longest` is the maximum time, and `most`
+/// is the maximum number of consecutive grants within the process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit {
     pub(crate) longest: Duration,
     pub(crate) most: u32,
 }
 
-/// Giving way takes three round trips, or about a millisecond with a nearby server. A 20 ms slice
-/// keeps that overhead at 5%, and is too short for users to notice. The count matters only for very
-/// short holds: 1024 holds of 10 µs take half a slice.
+/// Letting other processes go first takes three round trips, or about a millisecond with a nearby
+/// server. Doing so every 20 ms costs 5%, and users do not notice a wait of that length. The limit
+/// of 1024 grants matters only for very short locks: at 10 µs each, it is reached after 10 ms.
 impl Default for Limit {
     fn default() -> Self {
         Self { longest: Duration::from_millis(20), most: 1024 }

@@ -1,4 +1,5 @@
-//! Finds the local queue of a path, and keeps its time slice between uses.
+//! Finds the in-memory queue for an unfair lock, and remembers how long this process has kept that
+//! lock.
 
 use std::{
     collections::HashMap,
@@ -10,17 +11,19 @@ use tokio::sync::Notify;
 use super::{Limit, LocalQueue, State, TimeSlice};
 use crate::background::clock::Tick;
 
-/// The local queues of a session, by path. Each queue lives as long as a waiter, a holder or a
-/// request refers to it.
+/// One session's in-memory queues for unfair locks, by path. Each queue lives as long as a waiter,
+/// a holder or a request refers to it.
 pub(crate) struct LocalQueues {
     pub(super) limit: Limit,
     all: Mutex<HashMap<Arc<str>, Weak<LocalQueue>>>,
-    /// The time slices of dropped queues, with the time of the drop. A call that returns at once
-    /// continues the old slice.
+    /// For each recently dropped queue, how long this process had kept the lock and when the queue
+    /// was dropped. If a new call arrives at once, the count continues. Otherwise a process could
+    /// keep the lock forever by releasing and reacquiring it.
     left: Mutex<HashMap<Arc<str>, (TimeSlice, Tick)>>,
 }
 
-/// The number of saved time slices at which outdated ones are removed.
+/// When the `left` map of recently dropped queues reaches this size, its outdated entries are
+/// removed.
 const LEFT: usize = 256;
 
 impl LocalQueues {
@@ -56,8 +59,8 @@ impl LocalQueues {
         left.insert(path.clone(), (slice, Tick::now()));
     }
 
-    /// Returns whether too little time has passed since `left` for other processes to notice the
-    /// free lock and request it.
+    /// Returns whether the lock was released only just now, at the time `left`. If so, other
+    /// processes have not yet had time to notice the free lock and request it.
     fn is_recent(&self, left: Tick) -> bool {
         left.elapsed() < self.limit.longest / 4
     }

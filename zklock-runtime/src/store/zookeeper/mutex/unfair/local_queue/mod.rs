@@ -46,11 +46,12 @@ pub(crate) struct LocalQueue {
 
 #[derive(Default)]
 struct State {
-    /// The waiters by ticket. A call with no wait time has a negative ticket, so it is first once
-    /// its own node exists.
+    /// The waiters, keyed by a number that increases in arrival order. A call with no wait time
+    /// gets a negative number, which puts it first. It is added only after its own create request
+    /// has succeeded.
     waiting: BTreeMap<i64, Waiter>,
-    /// A node that must be granted or deleted next, with the completion signal of its last holder's
-    /// release.
+    /// Our lock node while no call holds it. It must next be granted or deleted. Dropping the
+    /// `Done` value tells the previous holder that its release has finished.
     node: Option<(OwnNode, Option<Done>)>,
     /// The node that one of our calls holds.
     held: Option<Arc<Node>>,
@@ -60,7 +61,8 @@ struct State {
     /// The number of our deletes in flight.
     going: usize,
     slice: TimeSlice,
-    /// A thread is running `advance`. Other threads leave any new node to that thread.
+    /// A thread is running `advance`, the loop that grants the lock. Other threads only store a
+    /// free node in `node`, and that loop then handles it.
     is_advancing: bool,
 }
 
@@ -74,8 +76,8 @@ struct Waiter {
 struct Signal {
     notifier: Arc<Notifier<Call>>,
     is_granted: AtomicBool,
-    /// Set with the queue's mutex held, so that a failed grant does not requeue a waiter that has
-    /// withdrawn.
+    /// The waiter was cancelled. This is set with the queue's mutex held, so that a concurrent
+    /// grant that fails does not put the waiter back into the queue.
     is_withdrawn: AtomicBool,
 }
 
@@ -127,8 +129,9 @@ impl LocalQueue {
                 state.enter(ticket, waiter);
             }
             let (left, held) = (state.node.replace((own, None)), state.held.take());
-            // A new node at this path means that the held one was deleted. Mark it under the mutex,
-            // before its holder can hand it over.
+            // The server let us create a new node at this path, so the node that one of our calls
+            // holds must have been deleted. Mark the old node as gone under the mutex, before its
+            // holder can pass it to another waiter.
             if let Some(held) = &held {
                 held.mark_gone();
             }
@@ -142,8 +145,8 @@ impl LocalQueue {
         self.advance();
     }
 
-    /// Takes back the node from a releasing holder. `own` is that same node, prepared for the next
-    /// holder.
+    /// Called when a holder releases the lock. Passes the lock's node, `own`, to the next waiter of
+    /// this process, or deletes it.
     pub(crate) fn leave(self: &Arc<Self>, own: OwnNode, done: Option<Done>) {
         {
             let mut state = self.state();
@@ -160,8 +163,9 @@ impl LocalQueue {
         self.advance();
     }
 
-    /// Grants the node to the first waiter, or deletes it. This loops instead of recursing, because
-    /// a grant to a cancelled call is released again from inside `grant`.
+    /// Grants the free node to the first waiter, or deletes the node. A cancelled waiter releases
+    /// the lock from inside `grant`, which calls this method again. That inner call returns at once
+    /// and this loop continues, so many cancelled waiters cannot overflow the stack.
     fn advance(self: &Arc<Self>) {
         let mut state = self.state();
         if state.is_advancing {
@@ -187,8 +191,9 @@ impl LocalQueue {
             match granted {
                 Ok(()) => {}
                 Err((claim, own)) => {
-                    // The lease is not valid or the node is gone. The waiter keeps its ticket, so
-                    // it is first for the next node.
+                    // The grant failed because the session's lease is not valid or the node is
+                    // gone. Put the waiter back at its old position, so that it is first when we
+                    // have a new node.
                     state.held = None;
                     state.enter(ticket, Waiter { claim, signal });
                     state = self.delete_node(state, own, None);
@@ -199,7 +204,8 @@ impl LocalQueue {
         state.wake_first();
     }
 
-    /// Starts deleting a node, with the mutex released in between.
+    /// Starts to delete the lock's node. The queue's mutex is unlocked during that step, and the
+    /// new guard is returned.
     fn delete_node<'a>(
         self: &'a Arc<Self>,
         mut state: MutexGuard<'a, State>,
@@ -231,7 +237,8 @@ impl LocalQueue {
         }
     }
 
-    /// Starts a new time slice, because other processes have had their chance at the lock.
+    /// Restarts the count of how long this process has kept the lock, because other processes have
+    /// had a chance to take it.
     pub(crate) fn reset_slice(&self) {
         let mut state = self.state();
         if state.held.is_none() && state.node.is_none() {
@@ -271,15 +278,15 @@ impl State {
         if own.node().is_gone() {
             return None;
         }
-        // A newly created node is always granted once, even if the time slice ran out while it was
-        // being created.
+        // Delete the node if this process has kept the lock for too long, so that other processes
+        // get a chance. A new node is exempt, and is always granted at least once.
         if own.handover() > 0 && self.slice.is_used_up(limit, Tick::now()) {
             return None;
         }
         let first = self.waiting.pop_first();
         if self.waiting.is_empty() {
-            // An emptied `BTreeMap` keeps a node for eleven entries, which would be most of the
-            // memory of a held lock.
+            // Replace the empty map to free its memory. A `BTreeMap` keeps space for eleven
+            // entries, which would be most of the memory that a held lock uses.
             self.waiting = BTreeMap::new();
         }
         first
@@ -315,7 +322,8 @@ impl Signal {
 pub(crate) enum Arrived {
     /// The queue was idle, so this call sends the create request.
     First(Asking),
-    /// The queue was idle, but the time slice is used up, so other processes go first.
+    /// The queue was idle, but this process has kept the lock for too long, so other processes go
+    /// first.
     Late,
     Behind,
 }
@@ -380,8 +388,8 @@ pub(crate) enum Status {
 }
 
 impl LocalHandle {
-    /// Returns the waiter's status. `passes_by` is set for a call with no wait time that has not
-    /// joined the queue.
+    /// Returns the waiter's status. `passes_by` is `true` for a call with no wait time, which sends
+    /// its own create request instead of joining the queue.
     pub(crate) fn status(&self, passes_by: bool) -> Status {
         if self.signal.is_granted.load(Ordering::Acquire) {
             return Status::Granted;
