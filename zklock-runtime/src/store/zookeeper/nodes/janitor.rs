@@ -53,18 +53,18 @@ impl Janitor {
 /// How to delete a node, which depends on the kind of lock.
 #[derive(Debug)]
 pub(crate) enum Removal {
-    /// A node in the queue of a fair lock, whose name no other client can reuse. If `directory` is
-    /// set, we also try to delete that parent directory. `made_in` is the zxid that created the
-    /// parent. `is_awaited` means that another session may be waiting for this delete.
+    /// A contender node, whose name no other client can reuse. If `directory` is set, it is deleted
+    /// too if it becomes empty. `made_in` is the transaction that created the directory.
+    /// `is_awaited` means that another session may be waiting for this delete.
     Fair { directory: Option<Arc<str>>, made_in: Option<i64>, is_awaited: bool },
     /// An unfair lock node, whose path the next holder reuses. Dropping `going` notifies the local
     /// waiters that the delete has finished.
     Unfair { going: Option<Going> },
 }
 
-/// Deletes a node of `session` in the background, retrying as needed. Dropping `done` tells the
-/// releasing caller that it can continue. That happens when the node is gone. It also happens if
-/// the server refuses the delete, because the node may then stay until the session ends.
+/// Deletes a node of `session` in the background, retrying as needed. `done` is dropped when the
+/// node is gone. It is also dropped if the server refuses, because then only the end of the session
+/// may remove the node.
 pub(crate) fn take_away(session: &Arc<Session>, node: Arc<Node>, removal: Removal, done: Option<Done>) {
     if node.is_gone() {
         return session.release_weight(&node);
@@ -90,9 +90,8 @@ struct Job {
     session: Arc<Session>,
     node: Arc<Node>,
     removal: Removal,
-    /// `true` while we can assume that the node at this path is ours. It becomes `false` when a
-    /// delete is refused or its reply is lost, because another holder may then have created a new
-    /// node at the same path.
+    /// `true` until a delete of this node has an unknown outcome or is refused. After that, the
+    /// path may belong to another holder.
     is_certain: bool,
     done: Option<Done>,
 }
@@ -148,9 +147,8 @@ impl Job {
                             );
                         });
                     }
-                    // An operator may now delete our node by hand, and the next holder would create
-                    // its node at the same path. Later retries must therefore check that the node
-                    // is still ours.
+                    // An operator may now delete the node by hand, and the next holder's node may
+                    // have the same path.
                     self.is_certain = false;
                     // Stop blocking the caller of `release` and our local waiters, since the delete
                     // may never succeed.
@@ -199,8 +197,8 @@ impl Job {
             Removal::Fair { directory: Some(directory), .. } => {
                 (Write::DeleteLast { path, directory: directory.clone() }, true)
             }
-            // If an earlier delete may already have removed the node, report this one as likely to
-            // fail. It can then be sent separately, so that it does not abort other writes.
+            // Mark the delete as risky if the node may already be gone, because it would then fail
+            // its whole batch.
             Removal::Fair { directory: None, made_in, is_awaited } => {
                 let (made_in, is_awaited) = (*made_in, *is_awaited);
                 (Write::Delete { path, made_in, version: None, is_awaited }, !self.is_certain)
@@ -260,8 +258,8 @@ impl Job {
                 client.check_stat(path).await
             })
             .await?;
-        // Identify the node by its creation zxid instead of its owning session. This code also
-        // deletes nodes that our requests accidentally created in another session.
+        // Compare the creating transaction instead of the owner, because we also delete stray nodes
+        // of other sessions.
         Ok(matches!(stat, Ok(Some(stat)) if stat.czxid == self.node.czxid))
     }
 }
