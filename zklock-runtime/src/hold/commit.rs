@@ -37,8 +37,8 @@ impl Hold {
     }
 
     /// Like `start_commit`, but for the lock of an inner call that wrote in an outer call's
-    /// transaction. The inner call may already have dropped its guard. That is allowed, because the
-    /// lock stays taken until the transaction ends.
+    /// transaction. If the inner call re-entered this lock, its first holder may already have
+    /// released it. That is allowed, because the lock stays taken until the transaction ends.
     pub(crate) fn start_joined_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.loss().map_or(Ok(()), Err)?;
         self.require_connection()?;
