@@ -83,6 +83,9 @@ pub(super) struct Attempt<'a, DB: Database> {
     /// The qualified name of the `zklock_once` table.
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "it has one name on MySQL"))]
     pub(super) records: &'a str,
+    /// The function that acquires the lock, which is shown to operators and waiters.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL shows it"))]
+    pub(super) function: &'static str,
 }
 
 pub(super) enum TakeOutcome {
@@ -190,6 +193,7 @@ impl<DB: OwnLock> Try<DB> {
             limits,
             once,
             records,
+            function: options.function,
         };
         let sent = Tick::now();
         match DB::take(&mut begun.connection, &wanted).await {

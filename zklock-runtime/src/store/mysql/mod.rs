@@ -191,7 +191,7 @@ impl Server for MySql {
         }
         let tries = kinds::tries(&batch.joins);
         let is_refused = |status: &&Status| match status.turn {
-            Turn::Behind { .. } | Turn::Blocked => tries.contains(&status.entry),
+            Turn::Behind { .. } | Turn::Blocked | Turn::BlockedBy(_) => tries.contains(&status.entry),
             Turn::Disagrees(_) => true,
             Turn::Granted(_) => false,
         };

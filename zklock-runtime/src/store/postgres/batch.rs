@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::{
     Keys,
+    holder::HOLDERS,
     prepared::Statement,
     statements::{ALIVE, ENTRY, HEARTBEAT, NOTHING, Quoted, REMOVED, STATUS, run, wake_next},
 };
@@ -26,7 +27,7 @@ use crate::{
 const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line WHERE session = $1 AND place = v.place \
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
-pub(super) fn statements(session: Uuid, batch: &Batch) -> Vec<Statement> {
+pub(super) fn statements(session: Uuid, batch: &Batch, sees_holders: bool) -> Vec<Statement> {
     let Batch { heartbeat, leaves, joins, checks, reconcile } = batch;
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
@@ -50,7 +51,7 @@ pub(super) fn statements(session: Uuid, batch: &Batch) -> Vec<Statement> {
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
     let rule = Rule::of(batch);
     if !checked.is_empty() {
-        all.push(without_tries(check(&session, &checked, &rule), kinds::tries(joins)));
+        all.push(without_tries(check(&session, &checked, &rule, sees_holders), kinds::tries(joins)));
     }
     let permits = kinds::permits(joins);
     if !permits.is_empty() {
@@ -104,12 +105,24 @@ fn join(session: &str, heartbeat: i64, joins: &[Join]) -> Statement {
 /// To test for that, the statement tries the path's advisory lock and keeps it until this
 /// transaction ends. A transaction that gets the advisory lock afterwards is therefore sure to see
 /// the entry in the queue.
-fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule) -> Statement {
+///
+/// While a transaction lock holds the path, the first entry in the queue is only a waiter, so the
+/// statement reports the transaction as the holder. Reading `pg_locks` is expensive, and happens
+/// only after the attempt at the advisory lock has failed.
+fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, sees_holders: bool) -> Statement {
     let Rule { waits_for, disagrees } = rule;
+    let transaction = if sees_holders {
+        format!(
+            "(SELECT concat_ws(' in ', h.identity, h.function) FROM ({HOLDERS}) h WHERE h.key = v.key LIMIT 1)"
+        )
+    } else {
+        "'a transaction'".to_owned()
+    };
     let text = format!(
         "SELECT {STATUS}, l.place, l.ticket, l.ahead, \
+         coalesce(CASE WHEN NOT pg_try_advisory_xact_lock_shared(v.key) THEN {transaction} END, \
          CASE WHEN l.ahead IS NOT NULL THEN (SELECT (SELECT identity FROM zklock_session WHERE id = f.session) \
-         || ' in ' || f.function FROM zklock_line f WHERE f.path = l.path ORDER BY f.ticket LIMIT 1) END, \
+         || ' in ' || f.function FROM zklock_line f WHERE f.path = l.path ORDER BY f.ticket LIMIT 1) END), \
          CASE WHEN l.ahead IS NULL THEN CASE WHEN pg_try_advisory_xact_lock_shared(v.key) \
          THEN nextval('zklock_ticket') END END AS number, \
          {run}, ({disagrees})::int8, l.row \

@@ -26,6 +26,9 @@ pub(super) struct Connection {
     pub(super) listener: PgListener,
     /// The session on whose channel the connection listens.
     pub(super) listens_for: Option<Uuid>,
+    /// Whether this role may read the activity of other backends, which names the holders of
+    /// transaction locks.
+    pub(super) sees_holders: bool,
     prepared: Prepared,
 }
 
@@ -57,7 +60,7 @@ impl Postgres {
         };
         listener.ignore_pool_close_event(true);
         listener.eager_reconnect(false);
-        Ok(Connection { listener, listens_for: None, prepared: Prepared::default() })
+        Ok(Connection { listener, listens_for: None, sees_holders: false, prepared: Prepared::default() })
     }
 
     pub(super) async fn create_tables(&self, connection: &mut Connection) -> Result<(), Error> {
@@ -126,12 +129,14 @@ impl Connection {
     }
 
     /// Returns whether advisory locks work. Some PostgreSQL-compatible servers accept the functions
-    /// without locking anything.
+    /// without locking anything. Also sets `sees_holders`.
     pub(super) async fn check_locks(&mut self) -> sqlx::Result<bool> {
         let mut text = statements::begin();
         statements::check_locks(&mut text);
         let rows = self.run(text).await?;
-        rows.last().ok_or(sqlx::Error::RowNotFound)?.try_get(1)
+        let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
+        self.sees_holders = row.try_get(2)?;
+        row.try_get(1)
     }
 }
 

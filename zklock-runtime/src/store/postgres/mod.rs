@@ -2,7 +2,7 @@
 //!
 //! `address` creates the store, `connection` talks to the server, and `statements`, `batch` and
 //! `prepared` build the SQL. Advisory locks serialize the transactions that join a path (G1, G9),
-//! and `NOTIFY` wakes the next waiter.
+//! and `NOTIFY` wakes the next waiter. `holder` names the holders of transaction locks.
 //!
 //! `tables.sql` defines these objects:
 //!
@@ -18,6 +18,7 @@
 mod address;
 mod batch;
 mod connection;
+mod holder;
 mod prepared;
 mod statements;
 
@@ -33,7 +34,7 @@ use uuid::Uuid;
 
 pub(super) use self::address::connect;
 use self::connection::{Connection, code};
-pub(crate) use self::statements::STARTED;
+pub(crate) use self::{holder::label, statements::STARTED};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
@@ -134,7 +135,8 @@ impl Server for Postgres {
         if !listens {
             statements::listen(&mut text, session);
         }
-        let rows = connection.execute(text, &batch::statements(session, batch)).await?;
+        let statements = batch::statements(session, batch, connection.sees_holders);
+        let rows = connection.execute(text, &statements).await?;
         connection.listens_for = Some(session);
         let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
         let mut has_run = true;
@@ -251,12 +253,11 @@ fn uuid(row: &PgRow) -> sqlx::Result<Uuid> {
 fn status(row: &PgRow, batch: &Batch, has_run: &mut bool) -> sqlx::Result<Status> {
     let run: Option<i64> = row.try_get(6)?;
     *has_run &= run.is_some();
+    let holder: Option<String> = row.try_get(4)?;
     let turn = match (row.try_get(3)?, row.try_get::<Option<i64>, _>(5)?, run) {
-        (Some(ahead), _, _) => {
-            Turn::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
-        }
+        (Some(ahead), _, _) => Turn::Behind { ahead, holder: holder.unwrap_or_default() },
         (None, Some(number), Some(run)) => Turn::Granted(token(run, number)?),
-        (None, _, _) => Turn::Blocked,
+        (None, _, _) => holder.map_or(Turn::Blocked, Turn::BlockedBy),
     };
     let entry = row.try_get(1)?;
     let turn = kinds::disagreement(batch, entry, row.try_get(7)?).unwrap_or(turn);

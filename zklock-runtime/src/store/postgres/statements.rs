@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 use uuid::Uuid;
 
-use super::Keys;
+use super::{Keys, holder::HOLDERS};
 use crate::{
     path::LockPath,
     store::sql::{
@@ -85,7 +85,8 @@ pub(super) fn check_locks(text: &mut String) {
     let _ = write!(
         text,
         "SELECT {NOTHING}, pg_advisory_xact_lock(hashtextextended('zklock', pg_backend_pid())); \
-         SELECT {NOTHING}, EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()); "
+         SELECT {NOTHING}, EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()), \
+         EXISTS (SELECT FROM pg_proc WHERE proname = 'pg_stat_get_activity' AND has_function_privilege(oid, 'EXECUTE')); "
     );
 }
 
@@ -161,15 +162,11 @@ pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
 /// then the queue entries. A transaction that only attempts the lock can appear too, but only for a
 /// moment.
 pub(super) fn inspect(text: &mut String, path: &LockPath) {
-    let key = Keys::of(path).held.cast_unsigned();
-    let (class, object, path) = (key >> 32, key & u64::from(u32::MAX), Quoted(path.as_str()));
+    let (key, path) = (Keys::of(path).held, Quoted(path.as_str()));
     let _ = write!(
         text,
-        "SELECT {NOTHING}, coalesce(nullif(application_name, ''), 'process ' || pid), NULL, 'transaction', \
-         (date_part('epoch', xact_start) * 1000000)::int8, 0::int8 FROM pg_locks LEFT JOIN pg_stat_activity USING (pid) \
-         WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted AND pid <> pg_backend_pid() \
-         AND classid::int8 = {class} AND objid::int8 = {object} AND objsubid = 1 \
-         AND database = (SELECT oid FROM pg_database WHERE datname = current_database()); \
+        "SELECT {NOTHING}, identity, function, 'transaction', (date_part('epoch', since) * 1000000)::int8, 0::int8 \
+         FROM ({HOLDERS}) holders WHERE key = {key}; \
          SELECT {NOTHING}, s.identity, l.function, 'ticket ' || l.ticket, \
          (date_part('epoch', l.since) * 1000000)::int8, {KIND} \
          FROM zklock_line l JOIN zklock_session s ON s.id = l.session WHERE l.path = {path} \

@@ -40,6 +40,12 @@ impl Reservation {
         self.shared.keep_turn(&self.path, standby);
     }
 
+    /// Returns the identity of this process.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn identity(&self) -> &str {
+        &self.shared.identity
+    }
+
     /// Disables transaction locks for the rest of this session.
     pub(crate) fn mark_unfit(&self) {
         self.shared.mark_unfit(self.expected.session);

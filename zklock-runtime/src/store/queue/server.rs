@@ -245,6 +245,9 @@ pub(crate) enum Turn {
     /// No entry ahead conflicts with this one, but a transaction lock holds the path or is just
     /// being attempted.
     Blocked,
+    /// Like `Blocked`, with a description of the transaction's owner for error messages.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL names the owner"))]
+    BlockedBy(String),
     /// The new entry was rejected, because other entries in the queue declare this different number
     /// of permits.
     Disagrees(u32),

@@ -167,6 +167,7 @@ impl<W, H, D> QueueState<W, H, D> {
             }
             Turn::Disagrees(theirs) => return self.refuse(entry_id, &Refusal::Disagrees(theirs), outcome),
             Turn::Blocked => (None, "a transaction".to_owned()),
+            Turn::BlockedBy(holder) => (None, holder),
             Turn::Behind { ahead, holder } => (Some(ahead), holder),
         };
         if entry.once {

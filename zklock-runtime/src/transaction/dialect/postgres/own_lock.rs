@@ -12,7 +12,7 @@ use sqlx_core::transaction::TransactionManager;
 
 use super::{advance, limits::PendingLimits, once};
 use crate::{
-    store::postgres::{Keys, STARTED, token},
+    store::postgres::{Keys, STARTED, label, token},
     transaction::{
         database::{GUARD, code},
         own_lock::{Attempt, OwnLock, Parked, TakeOutcome},
@@ -27,7 +27,7 @@ impl OwnLock for Postgres {
     }
 
     async fn take(connection: &mut PgConnection, attempt: &Attempt<'_, Self>) -> sqlx::Result<TakeOutcome> {
-        let &Attempt { reservation, row, identity, limits, once, records } = attempt;
+        let &Attempt { reservation, row, identity, limits, once, records, .. } = attempt;
         *identity.limits() = PendingLimits::new(limits, connection);
         PgTransactionManager::begin(connection, Some(AssertSqlSafe(begin(attempt)).into_sql_str())).await?;
         let session = reservation.expected.session.to_string();
@@ -68,12 +68,14 @@ impl OwnLock for Postgres {
 ///
 /// A failed statement undoes everything after the guard savepoint, but the lock stays held. So the
 /// identity's lock and the idle timeout, which are needed to end a hung holder, are also set before
-/// the savepoint. A server that does not support `client_connection_check_interval` rejects this
-/// message, and its calls use the queue.
+/// the savepoint, as is the `application_name` that names the holder. A server that does not
+/// support `client_connection_check_interval` rejects this message, and its calls use the queue.
 fn begin(attempt: &Attempt<'_, Postgres>) -> String {
     let limit = attempt.identity.limits().take_idle();
+    let label = label(attempt.reservation.expected.session, attempt.reservation.identity(), attempt.function);
     format!(
         "BEGIN; SELECT set_config('zklock.taken', 'yes', true), pg_try_advisory_xact_lock({}), \
+         set_config('application_name', '{label}', true), \
          set_config('client_connection_check_interval', '50', true){limit} \
          WHERE pg_try_advisory_xact_lock({}); SAVEPOINT {GUARD}",
         attempt.identity.key,

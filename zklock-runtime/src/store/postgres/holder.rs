@@ -1,0 +1,64 @@
+//! Names the holder of a transaction lock.
+//!
+//! A transaction lock has no row that other connections could read. The holder therefore sets its
+//! `application_name` to a label for the duration of the transaction, and other processes find that
+//! label through `pg_locks`.
+
+use uuid::Uuid;
+
+/// A query for the exclusive advisory locks that other connections hold in this database, with the
+/// columns `key`, `pid`, `virtualtransaction`, `identity`, `function` and `since`.
+///
+/// The identity comes from the holder's session row, which has it in full. If that session has
+/// expired, the identity comes from the label. An older zklock version sets no label, so its
+/// identity is its own `application_name` or the backend's pid, and `function` is NULL.
+pub(super) const HOLDERS: &str = include_str!("holders.sql").trim_ascii_end();
+
+/// The number of bytes that the identity and the function share. PostgreSQL truncates
+/// `application_name` to 63 bytes, of which the prefix and the separators take 13.
+const ROOM: usize = 50;
+
+/// A long identity never shortens the function to fewer bytes than this.
+const MIN_FUNCTION: usize = 20;
+
+/// Returns the label `zk:<first 8 digits of the session id> <identity> <function>`.
+///
+/// The label has only printable ASCII characters and no quote or backslash, so it needs no escaping
+/// in an SQL literal and PostgreSQL stores it unchanged.
+pub(crate) fn label(session: Uuid, identity: &str, function: &str) -> String {
+    let (identity, function) = (printable(identity), printable(function).replace(' ', "_"));
+    let function = shorten(&function, ROOM.saturating_sub(identity.len()).max(MIN_FUNCTION));
+    let identity = shorten(&identity, ROOM - function.len());
+    format!("zk:{:08x} {identity} {function}", session.as_fields().0)
+}
+
+fn printable(text: &str) -> String {
+    let is_kept = |character| matches!(character, ' '..='~') && !matches!(character, '\'' | '\\');
+    text.chars().map(|character| if is_kept(character) { character } else { '?' }).collect()
+}
+
+/// Shortens ASCII `text` to `length` bytes by replacing its middle with two dots. The end gets more
+/// room than the start, because it has the function's own name or the process id.
+fn shorten(text: &str, length: usize) -> String {
+    if text.len() <= length {
+        return text.to_owned();
+    }
+    let start = length / 4;
+    format!("{}..{}", &text[..start], &text[text.len() - (length - start - 2)..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_fits_into_application_name() {
+        assert_eq!(label(Uuid::nil(), "it's ü", "shop::pay"), "zk:00000000 it?s ? shop::pay");
+        for identity in 0..80 {
+            for function in 0..80 {
+                let label = label(Uuid::max(), &"i".repeat(identity), &"f".repeat(function));
+                assert_eq!(label.len(), (13 + identity + function).min(63), "{label}");
+            }
+        }
+    }
+}

@@ -1,0 +1,19 @@
+SELECT
+    (held.classid::int8 << 32) | held.objid::int8 AS key,
+    held.pid,
+    held.virtualtransaction,
+    coalesce(
+        (SELECT s.identity FROM zklock_session s
+         WHERE s.id BETWEEN rpad(label[1], 32, '0')::uuid AND rpad(label[1], 32, 'f')::uuid LIMIT 1),
+        label[2],
+        nullif(activity.application_name, ''),
+        'process ' || held.pid
+    ) AS identity,
+    label[3] AS function,
+    activity.xact_start AS since
+FROM pg_locks held
+LEFT JOIN LATERAL pg_stat_get_activity(held.pid) activity ON true
+LEFT JOIN LATERAL regexp_match(activity.application_name, '^zk:([0-9a-f]{8}) (.*) ([^ ]*)') label ON true
+WHERE held.locktype = 'advisory' AND held.objsubid = 1 AND held.mode = 'ExclusiveLock' AND held.granted
+    AND held.pid <> pg_backend_pid()
+    AND held.database = (SELECT oid FROM pg_database WHERE datname = current_database())
