@@ -192,11 +192,7 @@ pub async fn note<R, DB: Database>(
             noted = tx.store_result(&table, &once, &answer) => noted?,
             reason = hold.ended() => return Err(hold.error(reason)),
         };
-        noted.map_err(|error| Error::NotCommitted {
-            path: once.path.clone(),
-            rolled_back: true,
-            source: Cause::new(error),
-        })?;
+        noted.map_err(|error| crate::transaction::not_stored(hold, error))?;
     }
     Ok(Verdict { value, end: End::CommitOnce })
 }

@@ -172,12 +172,14 @@ async fn check<DB: Database>(
     needs: &[Arc<Hold>],
     lapse: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
-    let hold = session.hold().clone();
+    let (hold, running) = (session.hold().clone(), session.running().clone());
     let pending_result = session.claim.as_mut().and_then(Claim::pending_result);
     let connection = session.connection().map_err(Failed::Known)?;
+    let released =
+        release::<DB>(connection, &running.identity, &hold, remaining(needs), pending_result.as_ref());
     let checked = tokio::select! {
         biased;
-        checked = release::<DB>(connection, &hold, remaining(needs), pending_result.as_ref()) => checked,
+        checked = released => checked,
         () = lapse => Err(Failed::Cut("the database did not answer in time".into())),
     };
     match checked {
@@ -192,13 +194,25 @@ async fn check<DB: Database>(
     if let Some(error) = loss(needs) {
         return Err(Failed::Known(error));
     }
-    checked?.map_err(|error| Failed::Known(not_committed(&hold, error)))
+    checked?.map_err(|error| Failed::Known(not_stored(&hold, error)))
+}
+
+/// Converts the error from storing a `once` result. A dialect reports a result that exceeds the
+/// server's limit as a configuration error, because a retry would fail in the same way.
+pub(crate) fn not_stored(hold: &Hold, error: sqlx::Error) -> Error {
+    match error {
+        sqlx::Error::Configuration(reason) => Error::Config {
+            reason: format!("the `once` call under lock \"{}\" committed nothing: {reason}", hold.path()),
+        },
+        error => not_committed(hold, error),
+    }
 }
 
 /// Releases the guard savepoint, and stores the pending `once` result if there is one. The inner
 /// result is the outcome of storing that result.
 async fn release<DB: Database>(
     connection: &mut DB::Connection,
+    identity: &DB::Identity,
     hold: &Hold,
     remaining: Option<Duration>,
     pending_result: Option<&PendingResult>,
@@ -210,8 +224,10 @@ async fn release<DB: Database>(
     }
     let stored = loop {
         let released = match pending_result {
-            Some(pending_result) => DB::release_guard_and_store(connection, remaining, pending_result).await,
-            None => DB::release_guard(connection, remaining).await.map(Ok),
+            Some(pending_result) => {
+                DB::release_guard_and_store(connection, identity, remaining, pending_result).await
+            }
+            None => DB::release_guard(connection, identity, remaining).await.map(Ok),
         };
         let error = match released {
             Ok(stored) => break stored,

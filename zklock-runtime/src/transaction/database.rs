@@ -154,6 +154,7 @@ pub trait Driver: sqlx::Database {
     /// COMMIT issued by the body would be indistinguishable from ours.
     fn release_guard(
         connection: &mut Self::Connection,
+        identity: &Self::Identity,
         remaining: Option<Duration>,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 

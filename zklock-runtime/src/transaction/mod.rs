@@ -60,7 +60,7 @@ pub(crate) use self::join::watch_snapshot;
 pub(crate) use self::own_lock::take_first;
 pub(crate) use self::{
     abort::Running,
-    commit::{after_rollback, reconnected},
+    commit::{after_rollback, not_stored, reconnected},
     databases::Databases,
     fence::{Fence, adopt, clean_up},
     join::OuterOwner,

@@ -84,7 +84,6 @@ pub(super) struct Attempt<'a, DB: Database> {
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "it has one name on MySQL"))]
     pub(super) records: &'a str,
     /// The function that acquires the lock, which is shown to operators and waiters.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL shows it"))]
     pub(super) function: &'static str,
 }
 

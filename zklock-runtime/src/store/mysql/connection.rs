@@ -64,7 +64,7 @@ impl MySql {
             return Err(missing(""));
         }
         // Override the access mode, because the server's default may be read-only.
-        let text = format!("SET SESSION TRANSACTION READ WRITE; {TABLES}");
+        let text = format!("{}; SET SESSION TRANSACTION READ WRITE; {TABLES}", statements::SETTINGS);
         match raw_sql(AssertSqlSafe(text)).execute(connection).await {
             Ok(_) => Ok(()),
             Err(error) if Self::is_refusal(&error) => {

@@ -15,15 +15,16 @@
 //!   an entry without a session would block its path forever (G8).
 //! - `zklock_permits` has the stored numbers of permits.
 //! - `zklock_path` has the rows that transaction locks lock. Only the row lock matters, not the
-//!   existence of the row.
+//!   existence of the row. The table also has the uncommitted rows with which `label` names holders.
 
 mod address;
 mod connection;
+mod label;
 mod statements;
 
 use std::{
     any::TypeId,
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     time::{Duration, SystemTime},
 };
 
@@ -32,7 +33,10 @@ use uuid::Uuid;
 
 pub(super) use self::address::connect;
 use self::connection::{begin_run, error_number, is_locked, run, unlocked};
-pub(crate) use self::statements::{SERVER, deciding};
+pub(crate) use self::{
+    label::Label,
+    statements::{SERVER, SETTINGS, deciding},
+};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
@@ -164,9 +168,9 @@ impl Server for MySql {
         }
         let joins = batch.joins.iter().map(|join| (&join.path, join.entry));
         let entries = joins.chain(batch.checks.iter().map(|check| (&check.path, check.entry)));
-        let taken: HashSet<i64> = entries
+        let taken: Taken<'_> = entries
             .filter(|(path, _)| taken.contains(path.as_str().as_bytes()))
-            .map(|(_, entry)| entry)
+            .map(|(path, entry)| (entry, path))
             .collect();
         let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
         let mut tokens = Tokens::default();
@@ -204,6 +208,7 @@ impl Server for MySql {
             statements::leave(&mut text, session, &behind);
             run(connection, text).await?;
         }
+        name_holders(connection, &taken, &mut reply.statuses).await?;
         Ok(reply)
     }
 
@@ -253,11 +258,12 @@ impl Server for MySql {
             rows.iter().filter(|row| matches!(row.try_get::<i64, _>(0), Ok(found) if found == kind)).count()
         };
         if count(statements::PATH) > count(statements::FREE_PATH) {
+            let label = label::labels(connection, &[path]).await?.pop();
             let entry = QueueEntry {
                 is_holder: true,
-                identity: Some("a transaction".to_owned()),
-                function: None,
-                since: None,
+                identity: Some(label.as_ref().map_or("a transaction", |label| &label.identity).to_owned()),
+                since: label.as_ref().and_then(Label::time),
+                function: label.map(|label| label.function),
                 name: "transaction".to_owned(),
             };
             entries.push((Kind::Fair, entry));
@@ -326,15 +332,47 @@ impl Tokens {
     }
 }
 
-/// Decodes the status of an entry. `taken` has the ids of the entries whose path is held by a
-/// transaction lock.
-fn status(row: &MySqlRow, batch: &Batch, taken: &HashSet<i64>, tokens: &mut Tokens) -> sqlx::Result<Status> {
+/// The ids and paths of the entries whose path is held by a transaction lock.
+type Taken<'a> = HashMap<i64, &'a LockPath>;
+
+/// Adds the holder's name to the statuses of the entries that wait for a transaction lock.
+async fn name_holders(
+    connection: &mut MySqlConnection,
+    taken: &Taken<'_>,
+    statuses: &mut [Status],
+) -> sqlx::Result<()> {
+    if taken.is_empty() {
+        return Ok(());
+    }
+    let paths: Vec<_> = taken.values().copied().collect::<HashSet<_>>().into_iter().collect();
+    let labels = match label::labels(connection, &paths).await {
+        // The batch has been committed, so it must not be reported as rejected for lack of a name.
+        Err(sqlx::Error::Database(_)) => return Ok(()),
+        labels => labels?,
+    };
+    let labels: HashMap<_, _> = labels.iter().map(|label| (&label.hash, label)).collect();
+    for Status { entry, turn, .. } in statuses {
+        let Some(label) = taken.get(entry).and_then(|path| labels.get(&label::hash(path))) else { continue };
+        let name = format!("{} in {}", label.identity, label.function);
+        match turn {
+            Turn::Blocked => *turn = Turn::BlockedBy(name),
+            Turn::Behind { holder, .. } => *holder = name,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Decodes the status of an entry.
+fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens) -> sqlx::Result<Status> {
     let entry = row.try_get(1)?;
     let turn = match (row.try_get(3)?, row.try_get::<Option<u64>, _>(5)?) {
         (Some(ahead), _) => {
             Turn::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
         }
-        (None, Some(id)) if !taken.contains(&entry) => tokens.token(id)?.map_or(Turn::Blocked, Turn::Granted),
+        (None, Some(id)) if !taken.contains_key(&entry) => {
+            tokens.token(id)?.map_or(Turn::Blocked, Turn::Granted)
+        }
         (None, _) => Turn::Blocked,
     };
     let turn = kinds::disagreement(batch, entry, row.try_get(6)?).unwrap_or(turn);

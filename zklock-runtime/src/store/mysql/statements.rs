@@ -30,12 +30,28 @@ pub(super) const FREE_PATH: i64 = 7;
 /// An expression that identifies the server. Its value changes after a failover.
 pub(crate) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)";
 
-/// Starts a transaction and overrides the defaults that the statements depend on. With READ
-/// COMMITTED, each statement sees everything that was committed before it started.
+/// A SET statement that overrides the session variables on which zklock's SQL depends. An operator
+/// may have changed their defaults, globally or with `init_connect`. It is only for connections that
+/// never run a body.
+///
+/// Most importantly, `sql_select_limit` would truncate results, and a missing row would make a held
+/// path look free.
+pub(crate) const SETTINGS: &str = "SET SESSION autocommit = 1, completion_type = 0, \
+     sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0, \
+     sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', foreign_key_checks = 1, unique_checks = 1, \
+     character_set_results = utf8mb4";
+
+/// The time limits of the lock connection. A low `wait_timeout` would close the connection between
+/// two heartbeats, and a statement timeout would cut short the wait in [`begin_run`].
+const LIMITS: &str = "innodb_lock_wait_timeout = 2, wait_timeout = 28800\
+     /*M!100300 , max_statement_time = 0 *//*!50708 , max_execution_time = 0 */";
+
+/// Starts a transaction. With READ COMMITTED, each statement sees everything that was committed
+/// before it started.
 pub(super) fn begin() -> String {
-    "SET SESSION innodb_lock_wait_timeout = 2; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
-     START TRANSACTION READ WRITE; "
-        .to_owned()
+    format!(
+        "{SETTINGS}, {LIMITS}; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION READ WRITE; "
+    )
 }
 
 /// Starts a new run if there is no valid one, and selects the ensemble's id. A row lock lets only
@@ -234,8 +250,7 @@ pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
     };
 }
 
-/// Queries whether a transaction lock holds the path, and then selects the queue entries. The
-/// server does not reveal which client owns the transaction.
+/// Queries whether a transaction lock holds the path, and then selects the queue entries.
 pub(super) fn inspect(text: &mut String, path: &LockPath) {
     let _ = write!(
         text,

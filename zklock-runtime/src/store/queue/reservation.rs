@@ -41,7 +41,6 @@ impl Reservation {
     }
 
     /// Returns the identity of this process.
-    #[cfg(feature = "postgres")]
     pub(crate) fn identity(&self) -> &str {
         &self.shared.identity
     }

@@ -246,7 +246,10 @@ pub(crate) enum Turn {
     /// being attempted.
     Blocked,
     /// Like `Blocked`, with a description of the transaction's owner for error messages.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL names the owner"))]
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "mysql")),
+        allow(dead_code, reason = "the other stores have no transaction locks")
+    )]
     BlockedBy(String),
     /// The new entry was rejected, because other entries in the queue declare this different number
     /// of permits.

@@ -57,11 +57,12 @@ pub trait Records: Driver {
     /// databases where DDL commits.
     fn release_guard_and_store(
         connection: &mut Self::Connection,
+        identity: &Self::Identity,
         remaining: Option<Duration>,
         pending_result: &PendingResult,
     ) -> impl Future<Output = sqlx::Result<sqlx::Result<()>>> + Send {
         async move {
-            Self::release_guard(&mut *connection, remaining).await?;
+            Self::release_guard(&mut *connection, identity, remaining).await?;
             Ok(Self::store_result(
                 connection,
                 &pending_result.table,

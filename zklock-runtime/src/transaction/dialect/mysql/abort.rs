@@ -10,6 +10,7 @@ use sqlx::{
 use super::{IDENTIFY, Identity, Origin, number};
 use crate::{
     background::clock::Tick,
+    store::mysql::SETTINGS,
     transaction::{
         database::Verdict,
         fence::{Row, Stored},
@@ -88,11 +89,10 @@ pub(super) async fn resolve(
 /// the server's defaults.
 async fn connect(options: &MySqlConnectOptions) -> sqlx::Result<MySqlConnection> {
     let mut connection = options.connect().await?;
-    raw_sql(
-        "SET SESSION innodb_lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
-    )
-    .execute(&mut connection)
-    .await?;
+    let text = format!(
+        "{SETTINGS}, innodb_lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"
+    );
+    raw_sql(AssertSqlSafe(text)).execute(&mut connection).await?;
     Ok(connection)
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, query, raw_sql};
 
 use super::Hex;
+use crate::store::mysql::SETTINGS;
 use crate::transaction::{
     database::Driver,
     fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored},
@@ -63,7 +64,7 @@ impl FenceTable for MySql {
         after: &str,
     ) -> sqlx::Result<Vec<(String, Vec<u8>)>> {
         let text = format!(
-            "{BEGIN}; SELECT path, token FROM zklock_fence WHERE path > {} AND {} ORDER BY path LIMIT {BATCH}; COMMIT",
+            "{SETTINGS}; {BEGIN}; SELECT path, token FROM zklock_fence WHERE path > {} AND {} ORDER BY path LIMIT {BATCH}; COMMIT",
             Hex(after.as_bytes()),
             is_old(old),
         );
@@ -79,7 +80,7 @@ impl FenceTable for MySql {
     ) -> sqlx::Result<u64> {
         let (floor, highest) = (Hex(old.floor.as_bytes()), Hex(highest));
         let text = format!(
-            "{BEGIN}; UPDATE zklock_fence SET token = {highest} WHERE path = {floor} AND token < {highest}; {}; \
+            "{SETTINGS}; {BEGIN}; UPDATE zklock_fence SET token = {highest} WHERE path = {floor} AND token < {highest}; {}; \
              COMMIT; SELECT CAST(@zklock_deleted AS UNSIGNED)",
             delete_unlocked("zklock_fence", keys, &format!("token <= {highest} AND {}", is_old(old))),
         );
@@ -88,7 +89,7 @@ impl FenceTable for MySql {
 
     async fn delete_paths(connection: &mut MySqlConnection, after: &str) -> sqlx::Result<Option<String>> {
         let text = format!(
-            "{BEGIN}; SELECT p.path FROM zklock_path p LEFT JOIN zklock_fence f ON f.path = p.path \
+            "{SETTINGS}; {BEGIN}; SELECT p.path FROM zklock_path p LEFT JOIN zklock_fence f ON f.path = p.path \
              WHERE p.path > {} AND f.path IS NULL ORDER BY p.path LIMIT {BATCH}; COMMIT",
             Hex(after.as_bytes()),
         );
@@ -97,7 +98,7 @@ impl FenceTable for MySql {
             Err(error) if Self::is_missing_table(&error) => return Ok(None),
             rows => rows?.iter().map(key).collect::<sqlx::Result<Vec<_>>>()?,
         };
-        let text = format!("{BEGIN}; {}; COMMIT", delete_unlocked("zklock_path", &paths, "TRUE"));
+        let text = format!("{SETTINGS}; {BEGIN}; {}; COMMIT", delete_unlocked("zklock_path", &paths, "TRUE"));
         raw_sql(AssertSqlSafe(text)).execute(connection).await?;
         Ok(if paths.len() < BATCH { None } else { paths.pop() })
     }
@@ -110,7 +111,8 @@ impl FenceTable for MySql {
         let [a, b, c] = [a, b, c].map(|value| Hex(value).to_string());
         let update = update.replace("$1", &a).replace("$2", &b).replace("$3", &c);
         // Under READ COMMITTED, the update skips locked rows that do not match its condition.
-        let text = format!("COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {update}; COMMIT");
+        let text =
+            format!("{SETTINGS}; COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {update}; COMMIT");
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
@@ -125,7 +127,7 @@ impl FenceTable for MySql {
         let keys = if let Some(key) = key {
             vec![key.as_bytes().to_vec()]
         } else {
-            let text = format!("SELECT f.path FROM zklock_fence f WHERE {foreign}");
+            let text = format!("{SETTINGS}; SELECT f.path FROM zklock_fence f WHERE {foreign}");
             let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
             rows.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<_>>()?
         };

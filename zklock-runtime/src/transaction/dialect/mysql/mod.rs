@@ -1,7 +1,7 @@
 //! Transactions on MySQL and MariaDB.
 //!
 //! A transaction is identified by its connection id, which `abort` kills (G6). Timeouts are session
-//! variables, so they are restored afterwards. DDL and deadlocks end a transaction implicitly, and
+//! variables, so `settings` restores them afterwards. DDL and deadlocks end a transaction implicitly, and
 //! writes to non-transactional tables survive a rollback; both cases are detected and reported
 //! (G12). `snapshot` detects stale reads in joined transactions.
 
@@ -20,6 +20,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+use self::settings::{RESTORE, set_limits};
 use crate::background::clock::Tick;
 use crate::transaction::{
     begin::Begun,
@@ -31,6 +32,7 @@ mod abort;
 mod fence;
 mod once;
 mod own_lock;
+mod settings;
 mod snapshot;
 
 /// Identifies a MySQL transaction by its connection id. The connection is never reused while a
@@ -38,6 +40,8 @@ mod snapshot;
 #[derive(Debug)]
 pub struct Identity {
     origin: Mutex<Option<Origin>>,
+    /// The statement that deletes the label of a transaction lock, which must not be committed.
+    delete_label: Mutex<Option<String>>,
 }
 
 #[derive(Clone, Debug)]
@@ -72,7 +76,7 @@ impl Driver for MySql {
     const UNDOES_ALL: bool = false;
 
     fn identity(_: Uuid, _: MayRun) -> Identity {
-        Identity { origin: Mutex::new(None) }
+        Identity { origin: Mutex::new(None), delete_label: Mutex::new(None) }
     }
 
     fn take_parked(attempt: Uuid) -> Option<Begun<Self>> {
@@ -85,6 +89,7 @@ impl Driver for MySql {
         limits: Limits,
     ) -> sqlx::Result<()> {
         *identity.origin() = None;
+        *identity.delete_label() = None;
         let mut text = set_limits(limits);
         if let Some(isolation) = limits.isolation {
             // With `autocommit = 0`, the previous statement has implicitly begun a transaction,
@@ -119,8 +124,12 @@ impl Driver for MySql {
         identify(connection, Some(identity), IDENTIFY.to_owned()).await.map(drop)
     }
 
-    async fn release_guard(connection: &mut MySqlConnection, _: Option<Duration>) -> sqlx::Result<()> {
-        raw_sql("RELEASE SAVEPOINT zklock_guard").execute(connection).await.map(drop)
+    async fn release_guard(
+        connection: &mut MySqlConnection,
+        identity: &Identity,
+        _: Option<Duration>,
+    ) -> sqlx::Result<()> {
+        raw_sql(AssertSqlSafe(identity.closing_statements().join("; "))).execute(connection).await.map(drop)
     }
 
     async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
@@ -147,8 +156,9 @@ impl Driver for MySql {
 
     async fn has_undone_all(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
         // Warning 1196 means that writes to non-transactional tables were not rolled back. The list
-        // may also contain warnings of earlier statements, so check them all.
-        for warning in raw_sql("SHOW WARNINGS").fetch_all(connection).await? {
+        // may also contain warnings of earlier statements, so check them all. The LIMIT overrides
+        // `sql_select_limit`.
+        for warning in raw_sql("SHOW WARNINGS LIMIT 65535").fetch_all(connection).await? {
             if warning.try_get_unchecked::<u32, _>(1)? == 1196 {
                 return Ok(false);
             }
@@ -222,50 +232,6 @@ impl Driver for MySql {
         // Access to the database (1044) or the table (1142) was denied.
         matches!(number(error), Some(1044 | 1142))
     }
-}
-
-/// Restores the session variables that [`set_limits`] changed.
-const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock_lock_wait\
-                       /*M!100300 , SESSION idle_transaction_timeout = @zklock_idle, \
-                       SESSION max_statement_time = @zklock_statement */\
-                       /*!50708 , SESSION wait_timeout = @zklock_idle, SESSION max_execution_time = @zklock_statement */";
-
-fn set_limits(limits: Limits) -> String {
-    let mut text = String::with_capacity(512);
-    // Set the variables before START TRANSACTION, so that no transaction is open if one is refused.
-    // Always save the old values, even without a timeout, so that `RESTORE` never applies values
-    // saved by an earlier transaction.
-    text.push_str(
-        "SET @zklock_lock_wait = @@innodb_lock_wait_timeout\
-         /*M!100300 , @zklock_idle = @@idle_transaction_timeout, @zklock_statement = @@max_statement_time */\
-         /*!50708 , @zklock_idle = @@wait_timeout, @zklock_statement = @@max_execution_time */",
-    );
-    // Writing to a `String` cannot fail.
-    if let (Some(millis), Some(last)) = (limits.millis(), limits.last_millis()) {
-        // MySQL has no timeout for idle transactions or for writes, so `wait_timeout` and
-        // `max_execution_time` stand in for them. The values are capped at one year, the largest
-        // that the variables accept.
-        let [seconds, last] = [millis, last].map(|millis| millis.div_ceil(1000).min(31_536_000));
-        let millis = millis.min(31_536_000_000);
-        let statement = format!("{}.{:03}", millis / 1000, millis % 1000);
-        // Keep a lower limit that an operator has set. Zero means no limit, except for
-        // `innodb_lock_wait_timeout`. The cast is needed because MySQL accepts only integer-typed
-        // values.
-        let lower = |name: &str, ours: u64| {
-            format!("{name} = CAST(IF(@@{name} > 0 AND @@{name} < {ours}, @@{name}, {ours}) AS UNSIGNED)")
-        };
-        let _ = write!(
-            text,
-            ", SESSION innodb_lock_wait_timeout = CAST(LEAST(@@innodb_lock_wait_timeout, {seconds}) AS UNSIGNED)\
-             /*M!100300 , SESSION {}, SESSION max_statement_time = \
-             IF(@@max_statement_time > 0 AND @@max_statement_time < {statement}, @@max_statement_time, {statement}) */\
-             /*!50708 , SESSION {}, SESSION {} */",
-            lower("idle_transaction_timeout", last),
-            lower("wait_timeout", last),
-            lower("max_execution_time", millis.min(u32::MAX.into())),
-        );
-    }
-    text
 }
 
 const IDENTIFY: &str =
@@ -354,6 +320,17 @@ impl Origin {
 }
 
 impl Identity {
+    /// Returns the statements that precede COMMIT. The label is deleted first, so that it is also
+    /// deleted if the body has committed it and the guard savepoint is gone.
+    fn closing_statements(&self) -> Vec<String> {
+        let delete_label = self.delete_label().clone();
+        delete_label.into_iter().chain([format!("RELEASE SAVEPOINT {GUARD}")]).collect()
+    }
+
+    fn delete_label(&self) -> MutexGuard<'_, Option<String>> {
+        self.delete_label.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn origin(&self) -> MutexGuard<'_, Option<Origin>> {
         self.origin.lock().unwrap_or_else(PoisonError::into_inner)
     }

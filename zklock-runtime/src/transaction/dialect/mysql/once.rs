@@ -5,8 +5,9 @@ use std::{fmt::Write, future::poll_fn, time::Duration};
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, query, raw_sql};
 
 use super::{Hex, IDENTIFY, Identity, identify, number};
+use crate::store::mysql::SETTINGS;
 use crate::transaction::{
-    database::{Driver, GUARD},
+    database::Driver,
     fence::Row,
     once::{BATCH, Claimed, Once, PendingResult, Record, Records},
 };
@@ -64,16 +65,25 @@ impl Records for MySql {
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Option<Record>> {
+        // Read all text as bytes. The server would convert text to the connection's character set,
+        // which may lack some of its characters.
         let row = query(
-            "SELECT CONVERT(function_name USING utf8mb4), CONVERT(parameters USING utf8mb4), CONVERT(path USING utf8mb4), \
-             answer, COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE) \
+            "SELECT function_name, parameters, path, CAST(answer AS BINARY), \
+             COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE) \
              FROM zklock_once WHERE template = ? AND once_key = ? LOCK IN SHARE MODE",
         )
         .bind(once.template.as_bytes())
         .bind(once.key.as_bytes())
         .fetch_optional(connection)
         .await?;
-        row.as_ref().map(Record::read).transpose()
+        let Some(row) = row else { return Ok(None) };
+        Ok(Some(Record {
+            function: row.try_get_unchecked(0)?,
+            parameters: row.try_get_unchecked(1)?,
+            path: row.try_get_unchecked(2)?,
+            answer: row.try_get_unchecked(3)?,
+            is_expired: row.try_get(4)?,
+        }))
     }
 
     async fn store_result(
@@ -86,32 +96,20 @@ impl Records for MySql {
         // If the transaction has ended, the savepoint is gone and the message stops before the
         // update. A record that DDL in the body committed must not look like the record of a
         // finished call.
-        let text = format!("RELEASE SAVEPOINT {savepoint}; {}", update(once, answer));
-        match raw_sql(AssertSqlSafe(text)).execute(connection).await {
+        match store_after(connection, &[format!("RELEASE SAVEPOINT {savepoint}")], once, answer).await {
             Err(error) if Self::is_no_savepoint(&error, &savepoint) => Ok(()),
-            noted => noted.map(drop),
+            stored => stored?,
         }
     }
 
     async fn release_guard_and_store(
         connection: &mut MySqlConnection,
+        identity: &Identity,
         _: Option<Duration>,
         pending_result: &PendingResult,
     ) -> sqlx::Result<sqlx::Result<()>> {
-        // The server stops a multi-statement message at the first error, so the result is stored
-        // only if the guard savepoint still exists.
-        let text =
-            format!("RELEASE SAVEPOINT {GUARD}; {}", update(&pending_result.once, &pending_result.answer));
-        let mut answers = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
-        let mut is_released = false;
-        while let Some(answer) = poll_fn(|context| answers.as_mut().poll_next(context)).await {
-            match answer {
-                Ok(_) => is_released = true,
-                Err(error) if is_released => return Ok(Err(error)),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(Ok(()))
+        let PendingResult { once, answer, .. } = pending_result;
+        store_after(connection, &identity.closing_statements(), once, answer).await
     }
 
     async fn expire(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<()> {
@@ -126,7 +124,7 @@ impl Records for MySql {
     async fn clean_up_records(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<u64> {
         // READ COMMITTED takes no gap locks, which would block other transactions' inserts.
         let text = format!(
-            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
+            "{SETTINGS}; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
              SELECT template, once_key FROM zklock_once WHERE expires_at <= UTC_TIMESTAMP() \
              LIMIT {BATCH} FOR UPDATE SKIP LOCKED",
         );
@@ -175,10 +173,67 @@ pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
     )
 }
 
-/// Returns the statement that writes the result to the existing record. The server runs this upsert
-/// faster than an UPDATE.
-fn update(once: &Once, answer: &str) -> String {
-    format!("{} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {}", insert(once, false), Hex(answer.as_bytes()))
+/// The size in bytes above which a result is sent as a bound parameter. That takes more round trips,
+/// but a hexadecimal literal has twice the size of the result.
+const MAX_LITERAL: usize = 256 * 1024;
+
+/// The number of bytes of a packet that are reserved for the other columns of a record.
+const PACKET_RESERVE: u64 = 4096;
+
+/// Runs the statements `first`, and writes `answer` to the record only if they all succeed. The
+/// inner result is the outcome of writing.
+async fn store_after(
+    connection: &mut MySqlConnection,
+    first: &[String],
+    once: &Once,
+    answer: &str,
+) -> sqlx::Result<sqlx::Result<()>> {
+    let text = first.join("; ");
+    if answer.len() > MAX_LITERAL {
+        raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
+        return Ok(store_large(connection, once, answer).await);
+    }
+    // The server stops a multi-statement message at the first error. It runs this upsert faster than
+    // an UPDATE.
+    let (insert, answer) = (insert(once, false), Hex(answer.as_bytes()));
+    let text = format!("{text}; {insert} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {answer}");
+    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
+    let mut succeeded = 0;
+    while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
+        match reply {
+            Ok(_) => succeeded += 1,
+            Err(error) if succeeded >= first.len() => return Ok(Err(error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Ok(()))
+}
+
+/// Writes a large result to the record. The size is checked first, because the server closes a
+/// connection that sends too large a packet.
+async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str) -> sqlx::Result<()> {
+    // The `/* zklock */` marker keeps this SELECT from counting as a snapshot read by the body.
+    let limit = raw_sql("SELECT /* zklock */ @@max_allowed_packet").fetch_one(&mut *connection).await?;
+    let limit: u64 = limit.try_get_unchecked(0)?;
+    if answer.len() as u64 + PACKET_RESERVE > limit {
+        let reason = format!(
+            "its result has {} bytes as JSON, which does not fit into the server's `max_allowed_packet` of \
+             {limit} bytes; return a smaller value, or raise that limit",
+            answer.len()
+        );
+        return Err(sqlx::Error::Configuration(reason.into()));
+    }
+    // The inner cast keeps the server from reading the bytes in the connection's character set.
+    query(
+        "UPDATE zklock_once SET answer = CONVERT(CAST(? AS BINARY) USING utf8mb4) \
+         WHERE template = ? AND once_key = ?",
+    )
+    .bind(answer.as_bytes())
+    .bind(once.template.as_bytes())
+    .bind(once.key.as_bytes())
+    .execute(connection)
+    .await
+    .map(drop)
 }
 
 /// Returns the name of the savepoint that a joined call sets before inserting its record. The name

@@ -4,6 +4,8 @@
 //! The queue is read before the transaction begins, because the transaction's first plain read
 //! fixes its snapshot and must be left to the body. A named lock (`GET_LOCK`), held for this one
 //! message, stops the queue from granting the path between that read and the row lock.
+//!
+//! The transaction also inserts a [`Label`], which tells other processes who holds the lock.
 
 use sqlx::{
     AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr,
@@ -16,11 +18,11 @@ use super::{Hex, IDENTIFY, Origin, number, once, set_limits, update};
 use crate::{
     background::clock::Tick,
     store::{
-        mysql::{SERVER, deciding, token},
+        mysql::{Label, SERVER, deciding, token},
         sql::numbers,
     },
     transaction::{
-        database::GUARD,
+        database::{Driver, GUARD},
         fence::{Row, Stored},
         own_lock::{Attempt, OwnLock, Parked, TakeOutcome},
     },
@@ -37,7 +39,7 @@ impl OwnLock for MySql {
         connection: &mut MySqlConnection,
         attempt: &Attempt<'_, Self>,
     ) -> sqlx::Result<TakeOutcome> {
-        let &Attempt { reservation, row, identity, limits, once, .. } = attempt;
+        let &Attempt { reservation, row, identity, limits, once, function, .. } = attempt;
         let since = Tick::now();
         let mut rows = lock(connection, &(set_limits(limits) + ","), attempt).await?;
         if let [status] = &rows[..]
@@ -45,8 +47,8 @@ impl OwnLock for MySql {
         {
             let path = Hex(reservation.path.as_str().as_bytes());
             let create = format!("INSERT IGNORE INTO zklock_path (path) VALUES ({path})");
-            // Insert the missing row outside the transaction. Two transactions that both found no
-            // row would hold the same gap lock, and their inserts would deadlock.
+            // Insert the missing row outside the transaction, so that other connections can see
+            // that the row exists and is locked.
             rows = lock(connection, &format!("ROLLBACK; {create}; SET"), attempt).await?;
         }
         let (status, fence) = match &rows[..] {
@@ -63,12 +65,27 @@ impl OwnLock for MySql {
         if !row.may_follow(&Stored::read(fence)?) {
             return Ok(TakeOutcome::Busy);
         }
-        *identity.origin() = Some(Origin::read(status, since)?);
+        let origin = Origin::read(status, since)?;
+        *identity.origin() = Some(origin.clone());
+        let label = Label {
+            connection: origin.connection,
+            since: status.try_get_unchecked("now")?,
+            identity: reservation.identity().to_owned(),
+            function: function.to_owned(),
+            ..Label::of(&reservation.path)
+        };
+        let label = Hex(label.key().as_bytes()).to_string();
+        let mut labelling = insert_label(&label, status.try_get_unchecked("may_label")?);
         // sqlx discards the results of a BEGIN message. They are not needed: we have locked and
         // checked the fence row, so the update is certain to match.
         let claim = once.map(|once| format!("; {}", once::insert(once, false))).unwrap_or_default();
-        let is_claimed = match begin(connection, format!("SAVEPOINT {GUARD}; {}{claim}", update(&row))).await
-        {
+        let text = format!("SAVEPOINT {GUARD}; {}{claim}", update(&row));
+        let mut begun = begin(connection, format!("{labelling}{text}")).await;
+        if !labelling.is_empty() && begun.as_ref().is_err_and(is_label_refused) {
+            labelling.clear();
+            begun = begin(connection, format!("SET @zklock_may_label = 0; {text}")).await;
+        }
+        let is_claimed = match begun {
             // A duplicate key means that this call is a repeat. sqlx did not count the transaction
             // because the message failed, so send a no-op as its BEGIN.
             Err(error) if number(&error) == Some(1062) => {
@@ -76,6 +93,9 @@ impl OwnLock for MySql {
             }
             begun => begun.map(|()| once.is_some()),
         }?;
+        if !labelling.is_empty() {
+            *identity.delete_label() = Some(delete_label(&label, origin.database.as_deref()));
+        }
         Ok(TakeOutcome::Taken { token, is_claimed })
     }
 
@@ -85,6 +105,34 @@ impl OwnLock for MySql {
         let state = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
         state.is_some_and(|state| state.starts_with("42")) || number(error) == Some(1193)
     }
+}
+
+/// Returns the statements that insert `label`, or nothing if the user may not insert and delete it.
+///
+/// `may_label` is the connection's `@zklock_may_label`, which is NULL until the privileges have been
+/// tested. A user without them still gets transaction locks, but without a holder's name.
+fn insert_label(label: &str, may_label: Option<i64>) -> String {
+    let insert = format!("INSERT INTO zklock_path (path) VALUES ({label}); ");
+    match may_label {
+        None => {
+            format!("DELETE FROM zklock_path WHERE path = '' LIMIT 0; {insert}SET @zklock_may_label = 1; ")
+        }
+        Some(0) => String::new(),
+        Some(_) => insert,
+    }
+}
+
+fn is_label_refused(error: &sqlx::Error) -> bool {
+    MySql::is_forbidden(error)
+        && error.as_database_error().is_some_and(|error| error.message().contains("zklock_path"))
+}
+
+/// Returns the statement that deletes `label`. It names the database, because the body may switch to
+/// another one. A name that is not ASCII is left out, because it depends on the character set.
+fn delete_label(label: &str, database: Option<&str>) -> String {
+    let database = database.filter(|name| name.is_ascii());
+    let prefix = database.map(|name| format!("`{}`.", name.replace('`', "``"))).unwrap_or_default();
+    format!("DELETE FROM {prefix}zklock_path WHERE path = {label}")
 }
 
 /// Begins a transaction and tries to lock the path. Returns a status row if this database stores
@@ -103,15 +151,20 @@ async fn lock(
         [] => String::new(),
         leaving => format!(" AND (session <> {session} OR place NOT IN ({}))", numbers(leaving)),
     };
-    // The COMMIT ends the implicit transaction of a connection with `autocommit = 0`.
+    // Each COMMIT ends the implicit transaction of a connection with `autocommit = 0`. Without the
+    // second one, MySQL would carry READ COMMITTED over to the body's transaction.
+    //
+    // A missing row of `zklock_path` is not locked, because the gap lock would block labels.
     let text = format!(
         "{set} @zklock_free = 0, @zklock_decides = GET_LOCK({deciding}, 0); COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
          {IDENTIFY}, run, IF(server = {SERVER}, started, NULL) started, UUID_SHORT() id, p.path IS NULL lacks_row, \
-         @zklock_free := @zklock_decides = 1 AND NOT EXISTS (SELECT 1 FROM zklock_line WHERE path = {path}{counts}) is_free \
+         TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) now, CAST(@zklock_may_label AS SIGNED) may_label, \
+         @zklock_free := @zklock_decides = 1 AND p.path IS NOT NULL \
+         AND NOT EXISTS (SELECT 1 FROM zklock_line WHERE path = {path}{counts}) is_free \
          FROM zklock_server JOIN zklock_session s ON s.id = {session} LEFT JOIN zklock_path p ON p.path = {path} \
          WHERE only_row = 1 AND ensemble = {ensemble}; \
-         START TRANSACTION; \
+         COMMIT; START TRANSACTION; \
          SELECT ensemble, token, attempt, writer FROM zklock_path p JOIN zklock_fence f ON f.path = {key} \
          WHERE @zklock_free = 1 AND p.path = {path} FOR UPDATE SKIP LOCKED; \
          DO RELEASE_LOCK({deciding})"

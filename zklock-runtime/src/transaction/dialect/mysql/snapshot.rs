@@ -95,7 +95,7 @@ pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounte
 /// Returns the ids and texts of the session's recent statements, as far as profiling has recorded
 /// them.
 async fn statements(connection: &mut MySqlConnection) -> sqlx::Result<Vec<(u32, String)>> {
-    let rows = match raw_sql("SHOW PROFILES").fetch_all(connection).await {
+    let rows = match raw_sql(unlimited("SHOW PROFILES")).fetch_all(connection).await {
         Ok(rows) => rows,
         Err(sqlx::Error::Database(_)) => Vec::new(),
         Err(error) => return Err(error),
@@ -143,7 +143,7 @@ struct Counters {
 async fn counters(connection: &mut MySqlConnection) -> sqlx::Result<Counters> {
     let text = "SHOW SESSION STATUS WHERE Variable_name IN ('Com_begin', 'Com_commit', 'Com_rollback', 'Com_select')";
     let mut counters = Counters::default();
-    for row in raw_sql(text).fetch_all(connection).await? {
+    for row in raw_sql(unlimited(text)).fetch_all(connection).await? {
         let (name, value): (String, String) = (row.try_get(0)?, row.try_get(1)?);
         if name.eq_ignore_ascii_case("Com_select") {
             counters.selects = value.parse().unwrap_or(0);
@@ -152,6 +152,16 @@ async fn counters(connection: &mut MySqlConnection) -> sqlx::Result<Counters> {
         }
     }
     Ok(counters)
+}
+
+/// Lifts `sql_select_limit` for one SHOW statement, which has no LIMIT clause of its own. A missing
+/// row could hide a read from the snapshot.
+fn unlimited(show: &str) -> AssertSqlSafe<String> {
+    AssertSqlSafe(format!(
+        "SET @zklock_limit = @@sql_select_limit, SESSION sql_select_limit = {}; {show}; \
+         SET SESSION sql_select_limit = @zklock_limit",
+        u64::MAX
+    ))
 }
 
 #[cfg(test)]

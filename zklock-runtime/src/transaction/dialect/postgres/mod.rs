@@ -188,7 +188,11 @@ impl Driver for Postgres {
         advance::record_identity(connection, identity, &told).await
     }
 
-    async fn release_guard(connection: &mut PgConnection, _: Option<Duration>) -> sqlx::Result<()> {
+    async fn release_guard(
+        connection: &mut PgConnection,
+        _: &Identity,
+        _: Option<Duration>,
+    ) -> sqlx::Result<()> {
         // The SHOW detects an out-of-sync connection as `run_checked` does, at half the cost. No
         // earlier statement of the transaction returns this column.
         let answer =

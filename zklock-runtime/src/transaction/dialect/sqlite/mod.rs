@@ -114,6 +114,7 @@ impl Driver for Sqlite {
 
     async fn release_guard(
         connection: &mut SqliteConnection,
+        _: &Identity,
         remaining: Option<Duration>,
     ) -> sqlx::Result<()> {
         let mut text = String::new();

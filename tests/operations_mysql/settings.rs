@@ -1,0 +1,102 @@
+//! The defaults of a server or of a pool's connections never cause a wrong result.
+
+use anyhow::Result;
+use zklock::{
+    Locks,
+    sqlx::{MySqlConnection, MySqlPool, query_scalar, raw_sql},
+    zk_lock,
+};
+use zklock_testkit::MariaDb;
+
+use crate::{SOON, database, eventually, is_transaction_lock, pool_with, service, sql};
+
+/// Tries many paths at once from `other`, while this call's transaction holds the last of them.
+/// Returns which of them were granted.
+#[zk_lock(path = "/orders/9", once = "{key}", locks = locks, timeout = "60s", transactional)]
+async fn try_all(
+    locks: &Locks,
+    other: &Locks,
+    key: u32,
+    #[tx] _tx: &mut MySqlConnection,
+) -> Result<Option<Vec<bool>>> {
+    if !is_transaction_lock(other, "/orders/9").await? {
+        return Ok(None);
+    }
+    let paths = ["/orders/1", "/orders/2", "/orders/3", "/orders/4", "/orders/9"];
+    let mut granted = Vec::new();
+    for task in paths.map(|path| tokio::spawn(other.mutex(path).try_acquire())) {
+        let Ok(guard) = task.await? else { return Ok(None) };
+        granted.push(guard.is_some());
+    }
+    Ok(Some(granted))
+}
+
+#[tokio::test]
+async fn g01_unusual_server_defaults_are_overridden() -> Result<()> {
+    let server = MariaDb::start().await?;
+    for defaults in [
+        "sql_select_limit = 1",
+        "sql_safe_updates = 1",
+        "completion_type = 'CHAIN'",
+        "completion_type = 'RELEASE'",
+        "max_join_size = 1",
+        "foreign_key_checks = 0, GLOBAL unique_checks = 0",
+        "autocommit = 0",
+    ] {
+        let url = server.create_database("defaults").await?;
+        server.sql(&url, &format!("SET GLOBAL {defaults}")).await?;
+        let (locks, other) =
+            (service(&url, "shop-ä").await?, service(&format!("{url}?charset=latin1"), "b").await?);
+        let mut key = 0;
+        let granted = eventually(async || {
+            key += 1;
+            try_all(&locks, &other, key).await
+        });
+        assert_eq!(granted.await?, [true, true, true, true, false], "{defaults}");
+        assert!(try_all(&locks, &other, key).await?.is_some(), "the result was not stored with {defaults}");
+        other.mutex("/orders/9").wait(SOON).acquire().await?.release().await?;
+        let reset = "SET GLOBAL sql_select_limit = DEFAULT, GLOBAL sql_safe_updates = 0, GLOBAL completion_type = 0, \
+                     GLOBAL max_join_size = DEFAULT, GLOBAL foreign_key_checks = 1, GLOBAL unique_checks = 1, \
+                     GLOBAL autocommit = 1";
+        server.sql(&url, reset).await?;
+        tokio::join!(locks.close(), other.close());
+    }
+    Ok(())
+}
+
+/// Reads a row before and after another connection changes it.
+#[zk_lock(path = "/report", locks = locks, timeout = "60s", transactional)]
+async fn read_twice(locks: &Locks, url: &str, #[tx] tx: &mut MySqlConnection) -> Result<Option<[i64; 2]>> {
+    let before = query_scalar("SELECT cents FROM account").fetch_one(&mut *tx).await?;
+    sql(url, "UPDATE account SET cents = cents + 1").await?;
+    let after = query_scalar("SELECT cents FROM account").fetch_one(tx).await?;
+    Ok(is_transaction_lock(locks, "/report").await?.then_some([before, after]))
+}
+
+async fn with_account() -> Result<String> {
+    let url = database().await?;
+    sql(&url, "CREATE TABLE account (cents bigint); INSERT INTO account VALUES (0)").await?;
+    Ok(url)
+}
+
+#[tokio::test]
+async fn the_body_keeps_its_isolation_level_without_autocommit() -> Result<()> {
+    let url = with_account().await?;
+    let locks = Locks::database(pool_with(&url, "SET autocommit = 0").await?).await?;
+    let [before, after] = eventually(async || read_twice(&locks, &url).await).await?;
+    assert_eq!(before, after);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_connection_returns_with_its_settings_and_without_a_chained_transaction() -> Result<()> {
+    let url = with_account().await?;
+    let pool: MySqlPool = pool_with(&url, "SET completion_type = 'CHAIN', net_write_timeout = 999").await?;
+    let locks = Locks::database(pool.clone()).await?;
+    eventually(async || read_twice(&locks, &url).await).await?;
+    raw_sql("UPDATE account SET cents = -1").execute(&pool).await?;
+    assert_eq!(sql(&url, "SELECT cents FROM account").await?, "-1");
+    let settings = query_scalar::<_, String>("SELECT CONCAT(@@completion_type, ' ', @@net_write_timeout)");
+    assert_eq!(settings.fetch_one(&pool).await?, "CHAIN 999");
+    Ok(())
+}

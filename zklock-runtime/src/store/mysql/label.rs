@@ -1,0 +1,118 @@
+//! Names the holder of a transaction lock.
+//!
+//! The server does not tell an ordinary user which connection has locked a row. The holder therefore
+//! inserts a label into `zklock_path`, and deletes it again just before COMMIT. Other processes read
+//! the label at READ UNCOMMITTED. Because the label is part of the transaction, it disappears with
+//! the lock even if the holder is killed. Labels are only displayed; no grant depends on them.
+
+use std::{
+    fmt::Write,
+    time::{Duration, SystemTime},
+};
+
+use sha2::{Digest, Sha256};
+use sqlx::{AssertSqlSafe, MySqlConnection, Row, raw_sql};
+
+use super::statements::{Hex, SETTINGS};
+use crate::path::LockPath;
+
+/// The first character of every label. No path starts with it.
+const PREFIX: char = '!';
+
+/// The width of the column, and the number of bytes in it for the identity and for the function.
+const MAX_KEY: usize = 512;
+const MAX_IDENTITY: usize = 120;
+const MAX_FUNCTION: usize = 140;
+
+/// The description of a transaction that holds a transaction lock.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Label {
+    /// The first 16 bytes of the SHA-256 of the path, in hexadecimal.
+    pub(crate) hash: String,
+    /// The holder's `CONNECTION_ID()`, which `KILL` accepts.
+    pub(crate) connection: u64,
+    /// When the lock was acquired, in microseconds since 1970 by the server's clock.
+    pub(crate) since: u64,
+    pub(crate) identity: String,
+    pub(crate) function: String,
+    /// The locked path, or `None` if it was too long for the label.
+    pub(crate) path: Option<String>,
+}
+
+impl Label {
+    /// Returns a label for `path` whose holder is not filled in yet.
+    pub(crate) fn of(path: &LockPath) -> Self {
+        Self { hash: hash(path), path: Some(path.as_str().to_owned()), ..Self::default() }
+    }
+
+    /// Returns the text that is stored in `zklock_path`, with a tab between the fields.
+    pub(crate) fn key(&self) -> String {
+        let Self { hash, connection, since, identity, function, path } = self;
+        let (identity, function) = (field(identity, MAX_IDENTITY), field(function, MAX_FUNCTION));
+        let mut key = format!("{PREFIX}{hash}\t{connection}\t{since}\t{identity}\t{function}\t");
+        key.extend(path.as_deref().filter(|path| key.len() + path.len() <= MAX_KEY));
+        key
+    }
+
+    fn parse(key: &[u8]) -> Option<Self> {
+        let mut fields = str::from_utf8(key).ok()?.strip_prefix(PREFIX)?.splitn(6, '\t');
+        Some(Self {
+            hash: fields.next()?.to_owned(),
+            connection: fields.next()?.parse().ok()?,
+            since: fields.next()?.parse().ok()?,
+            identity: fields.next()?.to_owned(),
+            function: fields.next()?.to_owned(),
+            path: fields.next().filter(|path| !path.is_empty()).map(str::to_owned),
+        })
+    }
+
+    pub(super) fn time(&self) -> Option<SystemTime> {
+        SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(self.since))
+    }
+}
+
+/// Returns the labels of the open transactions that hold one of `paths`, or of all such transactions
+/// if `paths` is empty. No transaction may be open on `connection`. Only SELECT is required.
+///
+/// A holder that runs an older zklock version has no label.
+pub(super) async fn labels(
+    connection: &mut MySqlConnection,
+    paths: &[&LockPath],
+) -> sqlx::Result<Vec<Label>> {
+    let mut prefixes: Vec<_> = paths.iter().map(|path| format!("{PREFIX}{}%", hash(path))).collect();
+    if prefixes.is_empty() {
+        prefixes.push(format!("{PREFIX}%"));
+    }
+    let ranges: Vec<_> =
+        prefixes.iter().map(|prefix| format!("path LIKE {}", Hex(prefix.as_bytes()))).collect();
+    let rows = format!("path FROM zklock_path WHERE {}", ranges.join(" OR "));
+    // A body that commits by itself also commits its label, which then stays until the next sweep.
+    // The second query finds those labels, so that they are not mistaken for holders.
+    let text = format!(
+        "{SETTINGS}; SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; SELECT 1, {rows}; \
+         SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT 0, {rows}"
+    );
+    let mut open: Vec<Label> = Vec::new();
+    for row in raw_sql(AssertSqlSafe(text)).fetch_all(connection).await? {
+        let Some(label) = Label::parse(row.try_get(1)?) else { continue };
+        if row.try_get::<i64, _>(0)? == 1 {
+            open.push(label);
+        } else {
+            open.retain(|other| *other != label);
+        }
+    }
+    Ok(open)
+}
+
+/// Returns the value of [`Label::hash`] for `path`.
+pub(super) fn hash(path: &LockPath) -> String {
+    Sha256::digest(path.as_str())[..16].iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+/// Truncates `text` to at most `length` bytes, and replaces the separator.
+fn field(text: &str, length: usize) -> String {
+    text[..text.floor_char_boundary(length)].replace('\t', " ")
+}

@@ -1,0 +1,61 @@
+//! Sets the session variables that a transaction depends on, and restores them afterwards.
+//!
+//! Most of them are time limits, with which the server ends the transaction of a paused process
+//! (G8). `net_read_timeout` and `net_write_timeout` cover a pause in the middle of a statement,
+//! because the server applies no other limit while it is blocked on the socket. `completion_type`
+//! is reset, because COMMIT would otherwise begin another transaction or close the connection.
+
+use std::fmt::Write;
+
+use crate::transaction::database::Limits;
+
+/// Restores the session variables that [`set_limits`] changed.
+pub(super) const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock_lock_wait, \
+                       SESSION net_read_timeout = @zklock_read, SESSION net_write_timeout = @zklock_write, \
+                       SESSION completion_type = @zklock_completion\
+                       /*M!100300 , SESSION idle_transaction_timeout = @zklock_idle, \
+                       SESSION max_statement_time = @zklock_statement */\
+                       /*!50708 , SESSION wait_timeout = @zklock_idle, SESSION max_execution_time = @zklock_statement */";
+
+/// Returns a SET statement that saves the session's values and applies `limits`.
+pub(super) fn set_limits(limits: Limits) -> String {
+    let mut text = String::with_capacity(1024);
+    // Set the variables before START TRANSACTION, so that no transaction is open if one is refused.
+    // Always save the old values, even without a timeout, so that `RESTORE` never applies values
+    // saved by an earlier transaction.
+    text.push_str(
+        "SET @zklock_lock_wait = @@innodb_lock_wait_timeout, @zklock_read = @@net_read_timeout, \
+         @zklock_write = @@net_write_timeout, @zklock_completion = @@completion_type, SESSION completion_type = 0\
+         /*M!100300 , @zklock_idle = @@idle_transaction_timeout, @zklock_statement = @@max_statement_time */\
+         /*!50708 , @zklock_idle = @@wait_timeout, @zklock_statement = @@max_execution_time */",
+    );
+    // Writing to a `String` cannot fail.
+    if let (Some(millis), Some(last)) = (limits.millis(), limits.last_millis()) {
+        // MySQL has no timeout for idle transactions or for writes, so `wait_timeout` and
+        // `max_execution_time` stand in for them. The values are capped at one year, the largest
+        // that the variables accept.
+        let [seconds, last] = [millis, last].map(|millis| millis.div_ceil(1000).min(31_536_000));
+        let millis = millis.min(31_536_000_000);
+        let statement = format!("{}.{:03}", millis / 1000, millis % 1000);
+        // Keep a lower limit that an operator has set. Zero means no limit, except for
+        // `innodb_lock_wait_timeout`. The cast is needed because MySQL accepts only integer-typed
+        // values.
+        let lower = |name: &str, ours: u64| {
+            format!("{name} = CAST(IF(@@{name} > 0 AND @@{name} < {ours}, @@{name}, {ours}) AS UNSIGNED)")
+        };
+        let _ = write!(
+            text,
+            ", SESSION innodb_lock_wait_timeout = CAST(LEAST(@@innodb_lock_wait_timeout, {seconds}) AS UNSIGNED), \
+             SESSION {}, SESSION {}\
+             /*M!100300 , SESSION {}, SESSION max_statement_time = \
+             IF(@@max_statement_time > 0 AND @@max_statement_time < {statement}, @@max_statement_time, {statement}) */\
+             /*!50708 , SESSION {}, SESSION {} */",
+            lower("net_read_timeout", last),
+            lower("net_write_timeout", last),
+            lower("idle_transaction_timeout", last),
+            lower("wait_timeout", last),
+            lower("max_execution_time", millis.min(u32::MAX.into())),
+        );
+    }
+    text
+}
