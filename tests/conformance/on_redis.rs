@@ -281,7 +281,7 @@ async fn full_memory_refuses_new_locks_and_keeps_those_that_are_held() -> Outcom
     server.command("CONFIG SET maxmemory 1")?;
     let since = std::time::Instant::now();
     while since.elapsed() < LEASE {
-        let error = locks.mutex("/other").acquire().await.unwrap_err();
+        let error = locks.mutex("/other").wait(LEASE).acquire().await.unwrap_err();
         assert!(matches!(error, Error::Backend { .. }) && error.to_string().contains("maxmemory"), "{error}");
     }
     guard.release().await?;

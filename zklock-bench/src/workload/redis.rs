@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use redis::{Script, aio::MultiplexedConnection, cmd};
-use tokio::{task::JoinSet, time::sleep};
+use tokio::task::JoinSet;
 use zklock::Locks;
 use zklock_testkit::Redis;
 
@@ -16,9 +16,6 @@ use crate::{
 
 const LEASE: Duration = Duration::from_secs(30);
 
-/// How long a lock is held before a hand-over, so that the next holder is already waiting.
-const HOLD: Duration = Duration::from_millis(1);
-
 #[derive(Clone)]
 enum Locker {
     Rslock(rslock::LockManager),
@@ -28,14 +25,14 @@ enum Locker {
 
 pub(super) async fn run(rounds: usize, time: Duration) -> anyhow::Result<()> {
     let server = Redis::start(&[]).await?;
-    let (locks, other) = (Locks::connect(&server.url()).await?, Locks::connect(&server.url()).await?);
+    let locks = Locks::connect(&server.url()).await?;
     let connection = redis::Client::open(server.url())?.get_multiplexed_async_connection().await?;
     let delete = Script::new("return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1])");
     let lockers = [
         ("rslock", Locker::Rslock(rslock::LockManager::new(vec![server.url()]))),
-        ("`SET NX`, and a script that deletes", Locker::Bare(connection.clone(), delete)),
+        ("`SET NX`, and a script that deletes", Locker::Bare(connection, delete)),
         ("zklock, as the attribute releases", Locker::Zklock { locks: locks.clone(), awaits_release: false }),
-        ("zklock, `release()` awaited", Locker::Zklock { locks: locks.clone(), awaits_release: true }),
+        ("zklock, `release()` awaited", Locker::Zklock { locks, awaits_release: true }),
     ];
     let mut rows =
         vec![["cycles/s", "1 task", "of rslock", "64 tasks", "of rslock"].map(String::from).to_vec()];
@@ -54,14 +51,6 @@ pub(super) async fn run(rounds: usize, time: Duration) -> anyhow::Result<()> {
         }
     }
     println!("{}", markdown(&rows));
-    let time = time * u32::try_from(rounds)?;
-    let (handover, ping) = tokio::spawn(hand_over([locks, other], connection, time)).await??;
-    println!(
-        "hand-over {} µs, PING {} µs: {} times",
-        number(handover),
-        number(ping),
-        number(handover / ping)
-    );
     Ok(())
 }
 
@@ -102,32 +91,6 @@ impl Locker {
         }
         Ok(())
     }
-}
-
-/// Returns two medians in microseconds: the time from a release in one session to the grant in
-/// another, and the round trip of a PING after the same pause.
-async fn hand_over(
-    sessions: [Locks; 2],
-    mut connection: MultiplexedConnection,
-    time: Duration,
-) -> anyhow::Result<(f64, f64)> {
-    let (start, mut handovers, mut pings) = (Instant::now(), Vec::new(), Vec::new());
-    let mut guard = sessions[1].mutex("/handover").acquire().await?;
-    for next in sessions.iter().cycle().take_while(|_| start.elapsed() < time) {
-        let acquire = next.mutex("/handover").acquire();
-        let waiter = tokio::spawn(async { acquire.await.map(|guard| (guard, Instant::now())) });
-        sleep(HOLD).await;
-        let sent = Instant::now();
-        cmd("PING").exec_async(&mut connection).await?;
-        pings.push(sent.elapsed().as_secs_f64() * 1e6);
-        sleep(HOLD).await;
-        let released = Instant::now();
-        drop(guard);
-        let granted;
-        (guard, granted) = waiter.await??;
-        handovers.push(granted.duration_since(released).as_secs_f64() * 1e6);
-    }
-    Ok((middle(&handovers), middle(&pings)))
 }
 
 fn middle(values: &[f64]) -> f64 {

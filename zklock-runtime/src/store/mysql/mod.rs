@@ -44,7 +44,10 @@ use crate::{
     path::LockPath,
     store::{
         QueueEntry,
-        queue::server::{Amendment, Batch, Heartbeat, Reply, Server, Session, Status, Token, Turn},
+        queue::server::{
+            Amendment, Batch, Connecting, Heartbeat, Purpose, Reply, Server, Session, Status, Survey,
+            Surveyed, Token, Turn,
+        },
         sql::{home::Options, kinds},
     },
     token::Ensemble,
@@ -79,7 +82,7 @@ impl Server for MySql {
         }
     }
 
-    async fn connect(&self) -> Result<(MySqlConnection, Ensemble), Error> {
+    async fn connect(&self, connecting: Connecting) -> Result<(MySqlConnection, Ensemble), Error> {
         let asked = Tick::now();
         let unavailable = |error: sqlx::Error| Error::Unavailable {
             servers: self.address(),
@@ -100,7 +103,7 @@ impl Server for MySql {
                 _ => unavailable(error),
             })?;
         let ensemble = match begin_run(&mut connection).await {
-            Err(error) if error_number(&error) == Some(1146) => {
+            Err(error) if error_number(&error) == Some(1146) && connecting.purpose != Purpose::Background => {
                 self.create_tables(&mut connection).await?;
                 begin_run(&mut connection).await
             }
@@ -180,11 +183,7 @@ impl Server for MySql {
                 statements::RUN => tokens.run = Some((row.try_get(1)?, row.try_get(2)?)),
                 statements::STATUS => reply.statuses.push(status(row, batch, &taken, &mut tokens)?),
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
-                statements::HEARTBEAT => reply.heartbeats.push(Heartbeat {
-                    session: uuid(row)?,
-                    number: row.try_get(2)?,
-                    lease: Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs()),
-                }),
+                statements::HEARTBEAT => reply.heartbeats.push(heartbeat(row)?),
                 _ => {}
             }
         }
@@ -212,19 +211,43 @@ impl Server for MySql {
         Ok(reply)
     }
 
-    async fn expire_sessions(
-        &self,
-        connection: &mut MySqlConnection,
-        dead: &[Heartbeat],
-    ) -> sqlx::Result<()> {
-        let mut text = statements::begin();
-        statements::expire_sessions(&mut text, dead);
-        run(connection, text).await.map(drop)
+    fn connection_lifetime(&self) -> Option<Duration> {
+        self.options.max_lifetime()
     }
 
-    async fn close(&self, connection: &mut MySqlConnection, session: Uuid) -> sqlx::Result<()> {
+    async fn survey(&self, connection: &mut MySqlConnection) -> sqlx::Result<Survey> {
         let mut text = statements::begin();
-        statements::close(&mut text, session);
+        statements::survey(&mut text);
+        let mut survey = Survey::default();
+        for row in run(connection, text).await? {
+            match row.try_get::<i64, _>(0)? {
+                statements::CLOCK => survey.now = row.try_get(1)?,
+                statements::HEARTBEAT => survey.sessions.push(Surveyed {
+                    heartbeat: heartbeat(&row)?,
+                    last_heard: row.try_get(2)?,
+                    has_entries: row.try_get::<Option<i64>, _>(4)?.is_some(),
+                }),
+                _ => {}
+            }
+        }
+        Ok(survey)
+    }
+
+    async fn end_session(
+        &self,
+        connection: &mut MySqlConnection,
+        session: Uuid,
+        heartbeat: Option<i64>,
+    ) -> sqlx::Result<bool> {
+        let mut text = statements::begin();
+        statements::end_session(&mut text, session, heartbeat);
+        let rows = run(connection, text).await?;
+        Ok(!rows.iter().any(|row| matches!(row.try_get::<i64, _>(0), Ok(statements::UNFINISHED))))
+    }
+
+    async fn remove_orphans(&self, connection: &mut MySqlConnection, path: &LockPath) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::remove_orphans(&mut text, path);
         run(connection, text).await.map(drop)
     }
 
@@ -291,9 +314,19 @@ impl Server for MySql {
         is_locked(error) || matches!(error_number(error), Some(1213 | 3058 | 1020 | 1317 | 1969 | 3024))
     }
 
+    fn is_outage(error: &sqlx::Error) -> bool {
+        // The codes mean: cluster node not ready, shutdown, and three forms of a read-only server.
+        matches!(error_number(error), Some(1047 | 1053 | 1290 | 1792 | 1836))
+    }
+
     fn is_refusal(error: &sqlx::Error) -> bool {
         matches!(error_number(error), Some(1044 | 1142 | 1143))
     }
+}
+
+fn heartbeat(row: &MySqlRow) -> sqlx::Result<Heartbeat> {
+    let lease = Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs());
+    Ok(Heartbeat { session: uuid(row)?, number: row.try_get(2)?, lease })
 }
 
 fn uuid(row: &MySqlRow) -> sqlx::Result<Uuid> {

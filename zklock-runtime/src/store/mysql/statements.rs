@@ -12,8 +12,9 @@ use uuid::Uuid;
 use crate::{
     path::LockPath,
     store::sql::{
+        MAX_REMOVED,
         kinds::{KIND, Rule},
-        server::{Amendment, Batch, Heartbeat, Join, Session},
+        server::{Amendment, Batch, ENDED, Join, MAX_WATCHED, Reconcile, Session},
         text::{list, numbers},
     },
 };
@@ -26,6 +27,8 @@ pub(super) const HEARTBEAT: i64 = 4;
 pub(super) const RUN: i64 = 5;
 pub(super) const PATH: i64 = 6;
 pub(super) const FREE_PATH: i64 = 7;
+pub(super) const CLOCK: i64 = 20;
+pub(super) const UNFINISHED: i64 = 21;
 
 /// An expression that identifies the server. Its value changes after a failover.
 pub(crate) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)";
@@ -90,12 +93,12 @@ pub(super) fn open(text: &mut String, session: &Session) {
 /// Writes the statements of a batch. It removes `leaves` instead of the batch's own list, so that a
 /// retry can omit entries whose rows are locked.
 pub(super) fn batch(text: &mut String, session: Uuid, batch: &Batch, leaves: &[i64]) {
-    let Batch { heartbeat, joins, checks, reconcile, .. } = batch;
+    let Batch { heartbeat, joins, checks, reconcile, acknowledged, watch, .. } = batch;
     let id = Hex(session.as_bytes());
     if let Some(heartbeat) = heartbeat {
         let _ = write!(
             text,
-            "UPDATE zklock_session SET beat = {heartbeat} WHERE id = {id} AND beat < {heartbeat}; \
+            "UPDATE zklock_session SET beat = {heartbeat} WHERE id = {id} AND beat < {heartbeat} AND beat >= {acknowledged}; \
              SELECT {ALIVE} FROM zklock_session WHERE id = {id} AND beat = {heartbeat}; "
         );
     }
@@ -120,11 +123,19 @@ pub(super) fn batch(text: &mut String, session: Uuid, batch: &Batch, leaves: &[i
     if !checked.is_empty() {
         check(text, session, &checked, &rule);
     }
-    if let Some(oldest) = reconcile {
+    if let Some(Reconcile { from, until, .. }) = reconcile {
         let _ = write!(
             text,
-            "SELECT {ENTRY}, place FROM zklock_line WHERE session = {id} AND place >= {oldest}; \
-             SELECT {HEARTBEAT}, id, beat, lease FROM zklock_session; "
+            "SELECT {ENTRY}, place FROM {ENTRIES} WHERE session = {id} AND place BETWEEN {from} AND {until}; "
+        );
+    }
+    if *watch > 0 {
+        let _ = write!(
+            text,
+            "SELECT {HEARTBEAT}, id, beat, lease FROM (\
+             (SELECT id, beat, lease FROM zklock_session WHERE id > {id} ORDER BY id LIMIT {watch}) UNION ALL \
+             (SELECT id, beat, lease FROM zklock_session WHERE id < {id} ORDER BY id LIMIT {watch})) s \
+             ORDER BY id < {id}, id LIMIT {watch}; "
         );
     }
 }
@@ -214,23 +225,50 @@ fn check(text: &mut String, session: Uuid, checked: &[(i64, &LockPath)], rule: &
     );
 }
 
-/// Deletes dead sessions, and their entries by cascade. A session that is writing a heartbeat has
-/// its row locked and is skipped. Adding an entry requires a heartbeat, so the delete sees every
-/// entry of the session.
-pub(super) fn expire_sessions(text: &mut String, dead: &[Heartbeat]) {
-    for Heartbeat { session, number, .. } in dead {
-        let id = Hex(session.as_bytes());
-        let _ = write!(
-            text,
-            "SET @zklock_dead = NULL; SELECT id INTO @zklock_dead FROM zklock_session \
-             WHERE id = {id} AND beat = {number} FOR UPDATE SKIP LOCKED; \
-             DELETE FROM zklock_session WHERE id = {id} AND id = @zklock_dead; "
-        );
-    }
+/// Selects the server's time and the sessions, each with the id of one of its entries.
+pub(super) fn survey(text: &mut String) {
+    let _ = write!(
+        text,
+        "SELECT {CLOCK}, CAST(UNIX_TIMESTAMP() * 1000000 + MICROSECOND(NOW(6)) AS SIGNED); \
+         SELECT {HEARTBEAT}, id, beat, lease, place FROM (SELECT id, beat, lease, \
+         (SELECT place FROM {ENTRIES} WHERE session = s.id LIMIT 1) place FROM zklock_session s) surveyed \
+         ORDER BY place IS NULL, beat LIMIT {MAX_WATCHED}; "
+    );
 }
 
-pub(super) fn close(text: &mut String, session: Uuid) {
-    let _ = write!(text, "DELETE FROM zklock_session WHERE id = {}; ", Hex(session.as_bytes()));
+/// Ends a session and deletes some of its entries. Adding an entry requires a heartbeat, which locks
+/// the session's row, so the later statements see every entry that the session will ever have. The
+/// entries are deleted explicitly, because the foreign key may have been dropped or disabled.
+pub(super) fn end_session(text: &mut String, session: Uuid, heartbeat: Option<i64>) {
+    let id = Hex(session.as_bytes());
+    let condition = heartbeat.map_or_else(
+        || "FOR UPDATE".to_owned(),
+        |beat| format!("AND beat IN ({beat}, {ENDED}) FOR UPDATE SKIP LOCKED"),
+    );
+    let _ = write!(
+        text,
+        "SET @zklock_ends = 0, @zklock_kept = NULL; \
+         SELECT 1 INTO @zklock_ends FROM zklock_session WHERE id = {id} {condition}; \
+         UPDATE zklock_session SET beat = {ENDED} WHERE id = {id} AND @zklock_ends = 1; \
+         SELECT place INTO @zklock_kept FROM {ENTRIES} WHERE session = {id} ORDER BY place LIMIT 1 OFFSET {MAX_REMOVED}; \
+         DELETE l FROM {ENTRIES} WHERE session = {id} AND place < COALESCE(@zklock_kept, {}) AND @zklock_ends = 1; \
+         DELETE FROM zklock_session WHERE id = {id} AND @zklock_ends = 1 AND @zklock_kept IS NULL; \
+         SELECT {UNFINISHED} FROM DUAL WHERE @zklock_ends = 1 AND @zklock_kept IS NOT NULL; ",
+        i64::MAX
+    );
+}
+
+/// Deletes the first entry on the path that has no session. The entry is selected first, because a
+/// subquery in the DELETE would lock the rows of live sessions.
+pub(super) fn remove_orphans(text: &mut String, path: &LockPath) {
+    let _ = write!(
+        text,
+        "SET @zklock_session = NULL, @zklock_place = NULL; \
+         SELECT session, place INTO @zklock_session, @zklock_place FROM zklock_line l WHERE path = {path} \
+         AND NOT EXISTS (SELECT 1 FROM zklock_session WHERE id = l.session) ORDER BY ticket LIMIT 1; \
+         DELETE l FROM {ENTRIES} WHERE session = @zklock_session AND place = @zklock_place; ",
+        path = Hex(path.as_str().as_bytes())
+    );
 }
 
 pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {

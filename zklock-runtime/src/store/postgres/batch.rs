@@ -18,7 +18,7 @@ use crate::{
     path::LockPath,
     store::sql::{
         kinds::{self, Rule},
-        server::{Batch, Join},
+        server::{Batch, Join, Reconcile},
         text::{list, numbers},
     },
 };
@@ -28,14 +28,16 @@ const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
 pub(super) fn statements(session: Uuid, batch: &Batch, sees_holders: bool) -> Vec<Statement> {
-    let Batch { heartbeat, leaves, joins, checks, reconcile } = batch;
+    let Batch { heartbeat, leaves, joins, checks, reconcile, acknowledged, watch } = batch;
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
     let mut all = Vec::new();
     if let Some(heartbeat) = heartbeat {
-        let text =
-            format!("UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 RETURNING {ALIVE}");
-        all.push(with("beat", text, heartbeat.to_string()));
+        let text = format!(
+            "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 AND beat >= $3 RETURNING {ALIVE}"
+        );
+        let values = vec![session.clone(), heartbeat.to_string(), acknowledged.to_string()];
+        all.push(Statement { label: "beat", text, values });
     }
     if !leaves.is_empty() {
         let gone =
@@ -61,11 +63,20 @@ pub(super) fn statements(session: Uuid, batch: &Batch, sees_holders: bool) -> Ve
         );
         all.push(with("refuse", text, array(permits)));
     }
-    if let Some(oldest) = reconcile {
-        let text = format!("SELECT {ENTRY}, place FROM zklock_line WHERE session = $1 AND place >= $2");
-        all.push(with("places", text, oldest.to_string()));
-        let text = format!("SELECT {HEARTBEAT}, id::text, beat, lease FROM zklock_session");
-        all.push(Statement { label: "beats", text, values: Vec::new() });
+    if let Some(Reconcile { from, until, .. }) = reconcile {
+        let text =
+            format!("SELECT {ENTRY}, place FROM zklock_line WHERE session = $1 AND place BETWEEN $2 AND $3");
+        let values = vec![session.clone(), from.to_string(), until.to_string()];
+        all.push(Statement { label: "places", text, values });
+    }
+    if *watch > 0 {
+        let text = format!(
+            "SELECT {HEARTBEAT}, id::text, beat, lease FROM (\
+             (SELECT id, beat, lease FROM zklock_session WHERE id > $1 ORDER BY id LIMIT $2) UNION ALL \
+             (SELECT id, beat, lease FROM zklock_session WHERE id < $1 ORDER BY id LIMIT $2)) s \
+             ORDER BY s.id < $1, s.id LIMIT $2"
+        );
+        all.push(with("beats", text, watch.to_string()));
     }
     all
 }

@@ -42,7 +42,10 @@ use crate::{
     path::LockPath,
     store::{
         QueueEntry,
-        queue::server::{Amendment, Batch, Heartbeat, Reply, Server, Session, Status, Token, Turn},
+        queue::server::{
+            Amendment, Batch, Connecting, Heartbeat, Purpose, Reply, Server, Session, Status, Survey,
+            Surveyed, Token, Turn,
+        },
         sql::{home::Options, kinds},
     },
     token::Ensemble,
@@ -66,6 +69,8 @@ impl Server for Postgres {
     type Connection = Connection;
     type Error = sqlx::Error;
 
+    const SENDS_WAKEUPS: bool = true;
+
     fn takes() -> Option<TypeId> {
         Some(TypeId::of::<Db>())
     }
@@ -79,7 +84,7 @@ impl Server for Postgres {
         format!("PostgreSQL at {address}")
     }
 
-    async fn connect(&self) -> Result<(Connection, Ensemble), Error> {
+    async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
         let unavailable = |error: sqlx::Error| Error::Unavailable {
             servers: self.address(),
@@ -96,7 +101,9 @@ impl Server for Postgres {
             _ => unavailable(error),
         })?;
         let ensemble = match connection.begin_run().await {
-            Err(error) if code(&error).as_deref() == Some("42P01") => {
+            Err(error)
+                if code(&error).as_deref() == Some("42P01") && connecting.purpose != Purpose::Background =>
+            {
                 self.create_tables(&mut connection).await?;
                 connection.begin_run().await
             }
@@ -154,11 +161,7 @@ impl Server for Postgres {
                         .retain(|status| status.entry != entry || !matches!(status.turn, Turn::Granted(_)));
                 }
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
-                statements::HEARTBEAT => reply.heartbeats.push(Heartbeat {
-                    session: uuid(&row)?,
-                    number: row.try_get(2)?,
-                    lease: Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs()),
-                }),
+                statements::HEARTBEAT => reply.heartbeats.push(heartbeat(&row)?),
                 _ => {}
             }
         }
@@ -170,15 +173,43 @@ impl Server for Postgres {
         Ok(reply)
     }
 
-    async fn expire_sessions(&self, connection: &mut Connection, dead: &[Heartbeat]) -> sqlx::Result<()> {
-        let mut text = statements::begin();
-        statements::expire_sessions(&mut text, dead);
-        connection.run(text).await.map(drop)
+    fn connection_lifetime(&self) -> Option<Duration> {
+        self.options.max_lifetime()
     }
 
-    async fn close(&self, connection: &mut Connection, session: Uuid) -> sqlx::Result<()> {
+    async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {
         let mut text = statements::begin();
-        statements::close(&mut text, session);
+        statements::survey(&mut text);
+        let mut survey = Survey::default();
+        for row in connection.run(text).await? {
+            match row.try_get::<i32, _>(0)? {
+                statements::CLOCK => survey.now = row.try_get(1)?,
+                statements::HEARTBEAT => survey.sessions.push(Surveyed {
+                    heartbeat: heartbeat(&row)?,
+                    last_heard: row.try_get(2)?,
+                    has_entries: row.try_get::<Option<i64>, _>(4)?.is_some(),
+                }),
+                _ => {}
+            }
+        }
+        Ok(survey)
+    }
+
+    async fn end_session(
+        &self,
+        connection: &mut Connection,
+        session: Uuid,
+        heartbeat: Option<i64>,
+    ) -> sqlx::Result<bool> {
+        let mut text = statements::begin();
+        statements::end_session(&mut text, session, heartbeat);
+        let rows = connection.run(text).await?;
+        Ok(!rows.iter().any(|row| matches!(row.try_get::<i32, _>(0), Ok(statements::UNFINISHED))))
+    }
+
+    async fn remove_orphans(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<()> {
+        let mut text = statements::begin();
+        statements::remove_orphans(&mut text, path);
         connection.run(text).await.map(drop)
     }
 
@@ -241,9 +272,19 @@ impl Server for Postgres {
         code(error).is_some_and(|code| ["40001", "40P01", "55P03", "57014", "53200"].contains(&&*code))
     }
 
+    fn is_outage(error: &sqlx::Error) -> bool {
+        // The codes mean: read-only transaction, shutdown, crash shutdown, and still starting.
+        code(error).is_some_and(|code| ["25006", "57P01", "57P02", "57P03"].contains(&&*code))
+    }
+
     fn is_refusal(error: &sqlx::Error) -> bool {
         code(error).is_some_and(|code| code == "42501")
     }
+}
+
+fn heartbeat(row: &PgRow) -> sqlx::Result<Heartbeat> {
+    let lease = Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs());
+    Ok(Heartbeat { session: uuid(row)?, number: row.try_get(2)?, lease })
 }
 
 fn uuid(row: &PgRow) -> sqlx::Result<Uuid> {

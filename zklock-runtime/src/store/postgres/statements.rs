@@ -12,9 +12,9 @@ use super::{Keys, holder::HOLDERS};
 use crate::{
     path::LockPath,
     store::sql::{
+        MAX_REMOVED,
         kinds::KIND,
-        server::{Amendment, Heartbeat, Session},
-        text::list,
+        server::{Amendment, ENDED, MAX_WATCHED, Session},
     },
 };
 
@@ -24,6 +24,8 @@ pub(super) const STATUS: i32 = 2;
 pub(super) const ENTRY: i32 = 3;
 pub(super) const HEARTBEAT: i32 = 4;
 pub(super) const REMOVED: i32 = 5;
+pub(super) const CLOCK: i32 = 20;
+pub(super) const UNFINISHED: i32 = 21;
 
 /// The server's start time in microseconds. It changes with every restart, and differs between the
 /// servers that can be behind one address.
@@ -119,27 +121,45 @@ pub(super) fn wake_next(gone: &str, own: Option<&str>) -> String {
     )
 }
 
-/// Deletes dead sessions and their entries. A session that is writing a heartbeat has its row
-/// locked and is skipped. Adding an entry requires a heartbeat, so this statement sees every entry
-/// of the sessions that it deletes.
-pub(super) fn expire_sessions(text: &mut String, dead: &[Heartbeat]) {
-    let dead = list(dead, |text, Heartbeat { session, number, .. }| {
-        write!(text, "('{session}'::uuid, {number}::int8)")
-    });
-    let gone = format!(
-        "WITH dead AS (SELECT id FROM zklock_session WHERE (id, beat) IN ({dead}) FOR UPDATE SKIP LOCKED), \
-         ended AS (DELETE FROM zklock_session s USING dead WHERE s.id = dead.id), \
-         gone AS (DELETE FROM zklock_line l USING dead WHERE l.session = dead.id RETURNING l.path, l.ticket, l.kind)"
+/// Selects the server's time and the sessions, each with the id of one of its entries.
+pub(super) fn survey(text: &mut String) {
+    let _ = write!(
+        text,
+        "SELECT {CLOCK}, (date_part('epoch', clock_timestamp()) * 1000000)::int8; \
+         SELECT {HEARTBEAT}, id::text, beat, lease, place FROM (SELECT id, beat, lease, \
+         (SELECT place FROM zklock_line WHERE session = s.id LIMIT 1) AS place FROM zklock_session s OFFSET 0) s \
+         ORDER BY place IS NULL, beat LIMIT {MAX_WATCHED}; "
     );
-    let _ = write!(text, "{}; ", wake_next(&gone, None));
 }
 
-pub(super) fn close(text: &mut String, session: Uuid) {
+/// Ends a session and deletes some of its entries. Adding an entry requires a heartbeat, which locks
+/// the session's row, so the later statements see every entry that the session will ever have.
+pub(super) fn end_session(text: &mut String, session: Uuid, heartbeat: Option<i64>) {
+    let id = format!("'{session}'");
+    let unchanged =
+        heartbeat.map_or_else(String::new, |beat| format!("AND beat = {beat} FOR UPDATE SKIP LOCKED"));
+    let ended = format!("FROM zklock_session WHERE id = {id} AND beat = {ENDED}");
     let gone = format!(
-        "WITH ended AS (DELETE FROM zklock_session WHERE id = '{session}'), \
-         gone AS (DELETE FROM zklock_line WHERE session = '{session}' RETURNING path, ticket, kind)"
+        "WITH gone AS (DELETE FROM zklock_line WHERE ctid = ANY (ARRAY(SELECT ctid FROM zklock_line \
+         WHERE session = {id} AND EXISTS (SELECT {ended}) LIMIT {MAX_REMOVED})) RETURNING path, ticket, kind)"
     );
-    let _ = write!(text, "{}; ", wake_next(&gone, Some(&format!("'{session}'"))));
+    let _ = write!(
+        text,
+        "UPDATE zklock_session SET beat = {ENDED} WHERE id = (SELECT id FROM zklock_session WHERE id = {id} {unchanged}); \
+         {}; DELETE {ended} AND NOT EXISTS (SELECT FROM zklock_line WHERE session = {id}); \
+         SELECT {UNFINISHED} {ended}; ",
+        wake_next(&gone, Some(&id))
+    );
+}
+
+pub(super) fn remove_orphans(text: &mut String, path: &LockPath) {
+    let gone = format!(
+        "WITH gone AS (DELETE FROM zklock_line WHERE ctid = ANY (ARRAY(SELECT ctid FROM zklock_line l WHERE path = {} \
+         AND NOT EXISTS (SELECT FROM zklock_session WHERE id = l.session) \
+         LIMIT {MAX_REMOVED} FOR UPDATE SKIP LOCKED)) RETURNING path, ticket, kind)",
+        Quoted(path.as_str())
+    );
+    let _ = write!(text, "{}; ", wake_next(&gone, None));
 }
 
 pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {

@@ -1,23 +1,21 @@
 //! The background task that talks to the server for the whole process, over one connection and one
 //! transaction at a time.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use uuid::Uuid;
 
 use super::{
     expiry::{Liveness, watch_lease},
-    server::{Batch, Failure, Reply, Server, valid_for},
-    session::{Session, convert_error, request_timeout},
+    reconnect::{Backoff, Renewal},
+    server::{Batch, Failure, Heartbeat, Purpose, Reply, Server, Turn, valid_for},
+    session::{Session, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
 use crate::{
-    background::clock::Tick,
-    error::{Error, LostReason},
-    kind::Kind,
-    observe::tell,
-    store::QueueEntry,
+    background::clock::Tick, error::Error, kind::Kind, observe::tell, path::LockPath, store::QueueEntry,
 };
 
 /// The maximum number of entries that one batch adds. The server keeps a lock on each of their
@@ -29,6 +27,13 @@ const MAX_JOINS: usize = 200;
 /// the server may wake only some of those that are admitted together.
 const CHECK_INTERVAL: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(25)];
 
+/// If the server can send wakeups, each waiting path adds this much to the interval between checks,
+/// up to the longer [`CHECK_INTERVAL`]. Many idle waiters would otherwise keep the server busy.
+const CHECK_INTERVAL_PER_PATH: Duration = Duration::from_micros(250);
+
+/// The pause between the pages of a reconciliation.
+const PAGE_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The shortest and longest interval between checks of an entry that waits for a transaction lock.
 /// The end of a transaction sends no wakeup, so the driver polls quickly at first and then backs
 /// off.
@@ -38,8 +43,8 @@ const BLOCKED_INTERVAL: [Duration; 2] = [Duration::from_millis(2), Duration::fro
 /// handover on a busy path would cost the server a transaction.
 const GATHER_DELAY: Duration = Duration::from_millis(10);
 
-/// The pause before a batch is retried after a transient error.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The shortest and longest pause before a batch is retried after a transient error.
+const RETRY_DELAY: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(160)];
 
 /// How long the driver waits for the server to remove the session at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,12 +52,22 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Sends this process's batches and heartbeats, and replaces the connection or the session when one
 /// is lost.
 pub(super) struct Driver<S: Server> {
-    server: Arc<S>,
-    shared: Arc<Shared>,
-    session_timeout: Duration,
-    liveness: Liveness,
-    last_reconciliation: Tick,
-    last_check: Tick,
+    pub(super) server: Arc<S>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) session_timeout: Duration,
+    pub(super) connect_timeout: Duration,
+    pub(super) liveness: Liveness,
+    pub(super) backoff: Backoff,
+    pub(super) renewal: Renewal<S>,
+    /// The dead sessions that this process has yet to remove.
+    dead: VecDeque<Heartbeat>,
+    /// Earlier sessions of this process that may still be stored, each with the time from which it
+    /// may be removed.
+    pub(super) abandoned: VecDeque<(Uuid, Tick)>,
+    /// The time when the last periodic heartbeat was sent.
+    pub(super) last_heartbeat: Tick,
+    last_page: Tick,
+    pub(super) last_check: Tick,
     last_reply: Tick,
     /// The time since which an entry at the front of its queue has been waiting for a transaction
     /// lock.
@@ -62,35 +77,49 @@ pub(super) struct Driver<S: Server> {
     gets_wakeups: bool,
     /// The maximum number of new entries in the next batch. After the server rejects a batch, the
     /// limit drops to zero so that heartbeats and removals get through. It then becomes one, to
-    /// find the entry that caused the rejection, and doubles after each success.
+    /// find the entry that caused the rejection, and doubles after each quick success.
     joins: usize,
     /// Whether the last batch failed with a transient error, such as a lock timeout.
     had_transient_error: bool,
+    retry_delay: Duration,
 }
 
 /// The reason why the driver stopped using a session or its connection.
-enum End {
+pub(super) enum End {
     Closed,
-    /// The session no longer exists on the server, usually because another process expired it.
+    /// The session no longer exists on the server, usually because another process expired it, or
+    /// the server has gone back to an earlier state.
     Expired,
     Broken(Error),
 }
 
 impl<S: Server> Driver<S> {
-    pub(super) fn new(server: Arc<S>, shared: Arc<Shared>, session_timeout: Duration) -> Self {
+    pub(super) fn new(
+        server: Arc<S>,
+        shared: Arc<Shared>,
+        session_timeout: Duration,
+        connect_timeout: Duration,
+    ) -> Self {
         let now = Tick::now();
         Self {
+            renewal: Renewal::new(&*server),
             server,
             shared,
             session_timeout,
             liveness: Liveness::default(),
-            last_reconciliation: now,
+            connect_timeout,
+            backoff: Backoff::default(),
+            dead: VecDeque::new(),
+            abandoned: VecDeque::new(),
+            last_heartbeat: now,
+            last_page: now,
             last_check: now,
             last_reply: now,
             blocked_since: None,
             gets_wakeups: false,
             joins: MAX_JOINS,
             had_transient_error: false,
+            retry_delay: RETRY_DELAY[0],
         }
     }
 
@@ -99,14 +128,11 @@ impl<S: Server> Driver<S> {
         let (shared, session_timeout) = (self.shared.clone(), self.session_timeout);
         let drive = async {
             loop {
-                let end = self.serve(&mut session).await;
+                let Err(end) = self.serve(&mut session).await;
                 match end {
                     End::Closed => break,
                     End::Expired => {
-                        // End the holds now, because opening a new session may take a long time.
-                        session.lease.end();
-                        self.shared.revoke(LostReason::SessionExpired);
-                        self.shared.on_no_reply();
+                        self.abandon(&session);
                         tell(
                             || warn!(target: "zklock", "the session has expired in the lock store; opening a new one"),
                         );
@@ -126,10 +152,11 @@ impl<S: Server> Driver<S> {
             // Remove the session, so that other processes get its locks without waiting for the
             // session timeout.
             let close = async {
-                if self.server.close(&mut session.connection, session.id).await.is_err()
-                    && let Ok((mut connection, _)) = self.server.connect().await
+                if self.close(&mut session.connection, session.id).await.is_err()
+                    && let Ok((mut connection, _)) =
+                        self.server.connect(connecting(Purpose::Background, session_timeout)).await
                 {
-                    let _ = self.server.close(&mut connection, session.id).await;
+                    let _ = self.close(&mut connection, session.id).await;
                 }
             };
             let _ = timeout(CLOSE_TIMEOUT, close).await;
@@ -141,9 +168,17 @@ impl<S: Server> Driver<S> {
         shared.end();
     }
 
+    async fn close(&mut self, connection: &mut S::Connection, session: Uuid) -> Result<(), S::Error> {
+        while !self.server.end_session(connection, session, None).await? {}
+        while let Some((id, _)) = self.abandoned.pop_front() {
+            while !self.server.end_session(connection, id, None).await? {}
+        }
+        Ok(())
+    }
+
     /// Sends batches and applies their replies until the store is closed or the session or
     /// connection is lost.
-    async fn serve(&mut self, session: &mut Session<S>) -> End {
+    async fn serve(&mut self, session: &mut Session<S>) -> Result<std::convert::Infallible, End> {
         // Start each connection with a heartbeat. The higher counter makes the server ignore any
         // batch that is still in flight on the previous connection.
         let mut heartbeat_due = true;
@@ -151,65 +186,75 @@ impl<S: Server> Driver<S> {
             if std::mem::take(&mut self.had_transient_error) {
                 // The failed batch rolled back its heartbeat too. Send a bare heartbeat, which
                 // nothing can block, so that the lease does not run out.
-                if let Err(end) = self.send_batch(session, Batch::default(), true, false).await {
-                    return end;
-                }
+                self.send_batch(session, Batch::default(), true, false).await?;
             }
-            let mut checks = false;
-            let next_heartbeat = self.last_reconciliation
-                + self.session_timeout / if self.shared.is_in_use() { 12 } else { 4 };
+            let mut was_woken = false;
+            let next_heartbeat =
+                self.last_heartbeat + self.session_timeout / if self.shared.is_in_use() { 12 } else { 4 };
+            let is_reconciling = self.shared.lock().queues.is_reconciling();
+            let next_page = if is_reconciling { self.last_page + PAGE_INTERVAL } else { Tick::NEVER };
             let next_check = self.next_check();
             let next_batch_due = self.shared.next_batch_due(self.last_reply + GATHER_DELAY);
-            let has_work = heartbeat_due || next_batch_due <= Tick::now();
+            let next_work = next_heartbeat.min(next_page).min(next_check).min(next_batch_due);
+            self.renewal.start_if_due(&self.server, &self.shared, self.session_timeout, self.connect_timeout);
+            let wake_at = next_work.min(self.next_removal()).min(self.renewal.due());
+            let mut renewed = None;
             tokio::select! {
                 // Poll for wakeups first, so that a process that always has work to send still
                 // receives them.
                 biased;
+                connected = self.renewal.connected() => renewed = Some(connected),
                 wakeup = self.server.wakeup(&mut session.connection, self.shared.is_waiting()) => {
-                    match wakeup {
-                        Ok(Some(granted)) => {
+                    match wakeup.map_err(|error| End::Broken(convert_error(error, &*self.server)))? {
+                        Some(granted) => {
                             let reply = Reply { statuses: vec![granted], ..Reply::default() };
                             self.shared.on_reply(&Batch::default(), reply);
                         }
-                        Ok(None) => checks = true,
-                        Err(error) => return End::Broken(convert_error(error, &*self.server)),
+                        None => was_woken = true,
                     }
                     self.gets_wakeups = true;
                 }
-                () = std::future::ready(()), if has_work => {}
+                () = std::future::ready(()), if heartbeat_due || wake_at <= Tick::now() => {}
                 () = self.shared.work.notified() => {}
-                () = sleep(next_heartbeat.min(next_check).min(next_batch_due).remaining().min(self.session_timeout)) => {}
+                () = sleep(wake_at.remaining().min(self.session_timeout)) => {}
             }
             if self.shared.is_closed() {
-                return End::Closed;
+                return Err(End::Closed);
+            }
+            if let Some(connected) = renewed {
+                self.renew(session, connected).await;
+                if session.lease.has_ended() {
+                    // The new server lacks the session, and opening another one there has failed.
+                    return Err(End::Expired);
+                }
+                heartbeat_due = true;
             }
             let now = Tick::now();
-            let was_woken = checks;
-            checks |= self.shared.take_freed();
-            checks |= now >= next_check;
+            let checks = was_woken | self.shared.take_freed() | (now >= next_check);
             heartbeat_due |= now >= next_heartbeat;
-            if !(has_work || checks || heartbeat_due)
-                && now < self.shared.next_batch_due(self.last_reply + GATHER_DELAY)
+            if checks
+                || heartbeat_due
+                || now >= next_work
+                || now >= self.shared.next_batch_due(self.last_reply + GATHER_DELAY)
             {
-                continue;
-            }
-            let batch = self.shared.next_batch(self.joins, checks, heartbeat_due);
-            self.joins = self.joins.max(1);
-            heartbeat_due = batch.reconcile.is_some();
-            let Batch { joins, leaves, checks: checked, .. } = &batch;
-            if heartbeat_due || !(joins.is_empty() && leaves.is_empty() && checked.is_empty()) {
+                let mut batch = self.shared.next_batch(self.joins, checks, heartbeat_due || now >= next_page);
+                self.joins = self.joins.max(1);
+                if heartbeat_due {
+                    batch.watch = self.liveness.window();
+                }
                 if checks {
                     self.last_check = now;
                 }
-                if let Err(end) = self.send_batch(session, batch, heartbeat_due, was_woken).await {
-                    return end;
+                let Batch { joins, leaves, checks, reconcile, .. } = &batch;
+                if reconcile.is_some() || !(joins.is_empty() && leaves.is_empty() && checks.is_empty()) {
+                    self.send_batch(session, batch, std::mem::take(&mut heartbeat_due), was_woken).await?;
                 }
-                heartbeat_due = false;
             }
-            if let Some(admin_request) = self.shared.next_admin_request()
-                && let Err(end) = self.run_admin_request(session, admin_request).await
-            {
-                return end;
+            if self.next_removal() <= Tick::now() {
+                self.remove_session(session).await?;
+            }
+            if let Some(admin_request) = self.shared.next_admin_request() {
+                self.run_admin_request(session, admin_request).await?;
             }
         }
     }
@@ -220,8 +265,13 @@ impl<S: Server> Driver<S> {
         }
         if !self.shared.is_blocked() {
             self.blocked_since = None;
-            return self.last_check
-                + CHECK_INTERVAL[usize::from(!self.gets_wakeups || self.shared.has_waiting_sharer())];
+            let [slow, fast] = CHECK_INTERVAL;
+            if self.gets_wakeups && !self.shared.has_waiting_sharer() {
+                return self.last_check + slow;
+            }
+            let paths = if S::SENDS_WAKEUPS { self.shared.lock().queues.waiting_paths() } else { 0 };
+            let interval = CHECK_INTERVAL_PER_PATH * u32::try_from(paths).unwrap_or(u32::MAX);
+            return self.last_check + interval.clamp(fast, slow);
         }
         let [soon, later] = BLOCKED_INTERVAL;
         let since = *self.blocked_since.get_or_insert_with(Tick::now);
@@ -235,35 +285,16 @@ impl<S: Server> Driver<S> {
         heartbeat_due: bool,
         was_woken: bool,
     ) -> Result<(), End> {
+        let (sent, limit) = (Tick::now(), request_timeout(self.session_timeout));
         // A batch that adds entries always carries a heartbeat, which proves that the session still
         // exists.
         if heartbeat_due || !batch.joins.is_empty() {
-            session.heartbeat += 1;
-            batch.heartbeat = Some(session.heartbeat);
+            session.counter.stamp(&mut batch, sent);
         }
-        let sent = Tick::now();
         let reply = self.server.send_batch(&mut session.connection, session.id, &batch);
-        let reply = match timeout(request_timeout(self.session_timeout), reply).await {
+        let reply = match timeout(limit, reply).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(error)) if S::is_transient(&error) => {
-                tell(
-                    || info!(target: "zklock", %error, "retrying a request to the lock store after a transient error"),
-                );
-                self.shared.on_no_reply();
-                self.had_transient_error = true;
-                sleep(RETRY_DELAY).await;
-                return Ok(());
-            }
-            Ok(Err(error)) if error.is_server_reply() && !batch.joins.is_empty() => {
-                if batch.joins.len() == 1 {
-                    self.shared.refused(&batch, &convert_error(error, &*self.server));
-                } else {
-                    self.shared.on_no_reply();
-                }
-                self.joins = 0;
-                return Ok(());
-            }
-            Ok(Err(error)) => return Err(End::Broken(convert_error(error, &*self.server))),
+            Ok(Err(error)) => return self.on_error(&batch, error).await,
             Err(_) => {
                 // The batch may have timed out because it was too large, so start again with small
                 // batches.
@@ -276,39 +307,116 @@ impl<S: Server> Driver<S> {
         }
         let replied = Tick::now();
         self.last_reply = replied;
+        self.backoff.on_reply();
         if !batch.joins.is_empty() {
-            self.joins = (self.joins * 2).min(MAX_JOINS);
+            self.retry_delay = RETRY_DELAY[0];
+            if replied.since(sent) < limit / 2 {
+                self.joins = (self.joins * 2).min(MAX_JOINS);
+            }
         }
-        let mut dead = Vec::new();
         if batch.heartbeat.is_some() {
+            session.counter.acknowledge(&batch);
             session.lease.confirm(sent + valid_for(self.session_timeout));
             session.lease.connected(true);
         }
         if batch.reconcile.is_some() {
-            if sent.since(self.last_reconciliation) > self.session_timeout / 2 {
+            self.last_page = replied;
+        }
+        if batch.watch > 0 {
+            if sent.since(self.last_heartbeat) > self.session_timeout / 2 {
                 self.liveness.forget();
             }
-            self.last_reconciliation = sent;
-            dead = self.liveness.observe(reply.heartbeats.clone(), session.id, sent, replied);
+            self.last_heartbeat = sent;
+            self.dead = self.liveness.observe(reply.heartbeats.clone(), session.id, sent, replied).into();
+            if !self.dead.is_empty() {
+                tell(
+                    || info!(target: "zklock", sessions = self.dead.len(), "expiring the sessions of dead processes and releasing their locks"),
+                );
+            }
+        }
+        // Remove an orphan before the callers hear about it. A program that tries only once may exit
+        // as soon as it has the reply, and its next run would find the same orphan.
+        if let Some(path) = orphaned_path(&batch, &reply) {
+            let removed = timeout(limit, self.server.remove_orphans(&mut session.connection, path)).await;
+            self.after_cleanup(removed.ok(), replied)?;
         }
         if self.shared.on_reply(&batch, reply) && !was_woken {
             self.gets_wakeups = false;
         }
-        if !dead.is_empty() {
-            tell(
-                || info!(target: "zklock", sessions = dead.len(), "expiring the sessions of dead processes and releasing their locks"),
-            );
-            let expire_sessions = timeout(
-                request_timeout(self.session_timeout),
-                self.server.expire_sessions(&mut session.connection, &dead),
-            )
-            .await;
-            match expire_sessions {
-                Ok(Ok(())) => self.last_check = Tick::from_nanos(0),
-                Ok(Err(error)) if S::is_transient(&error) => {}
-                Ok(Err(error)) => return Err(End::Broken(convert_error(error, &*self.server))),
-                Err(_) => return Err(End::Broken(self.unavailable(sent))),
+        Ok(())
+    }
+
+    /// Decides how to continue after a batch has failed.
+    async fn on_error(&mut self, batch: &Batch, error: S::Error) -> Result<(), End> {
+        if S::is_transient(&error) || S::is_full(&error) {
+            if self.retry_delay == RETRY_DELAY[0] || S::is_transient(&error) {
+                tell(
+                    || info!(target: "zklock", %error, "retrying a request to the lock store after a transient error"),
+                );
             }
+            if S::is_full(&error) {
+                self.shared.lock().full = Some(convert_error(error, &*self.server));
+            }
+            self.shared.on_no_reply();
+            self.had_transient_error = true;
+            self.joins = 0;
+            sleep(self.retry_delay.min(self.session_timeout / 12)).await;
+            self.retry_delay = (self.retry_delay * 2).min(RETRY_DELAY[1]);
+            return Ok(());
+        }
+        if !error.is_server_reply() || S::is_outage(&error) || batch.joins.is_empty() {
+            return Err(End::Broken(convert_error(error, &*self.server)));
+        }
+        if batch.joins.len() == 1 {
+            self.shared.refused(batch, &convert_error(error, &*self.server));
+        } else {
+            self.shared.on_no_reply();
+        }
+        self.joins = 0;
+        Ok(())
+    }
+
+    /// Returns when a dead or abandoned session is next due for removal.
+    fn next_removal(&self) -> Tick {
+        if self.dead.is_empty() {
+            self.abandoned.front().map_or(Tick::NEVER, |(_, due)| *due)
+        } else {
+            Tick::from_nanos(0)
+        }
+    }
+
+    /// Sends one request that removes a dead or abandoned session, or a part of its entries.
+    /// Heartbeats are sent between these requests.
+    async fn remove_session(&mut self, session: &mut Session<S>) -> Result<(), End> {
+        let (id, heartbeat) = match (self.dead.pop_front(), self.abandoned.front()) {
+            (Some(dead), _) => (dead.session, Some(dead)),
+            (None, Some(&(id, _))) => (id, None),
+            (None, None) => return Ok(()),
+        };
+        let asked = Tick::now();
+        let number = heartbeat.as_ref().map(|dead| dead.number);
+        let end = self.server.end_session(&mut session.connection, id, number);
+        let ended = timeout(request_timeout(self.session_timeout), end).await.ok();
+        // A failed removal is not repeated here, because the session will be found dead again.
+        match (heartbeat, matches!(ended, Some(Ok(false)))) {
+            (Some(dead), true) => self.dead.push_front(dead),
+            (None, false) => drop(self.abandoned.pop_front()),
+            _ => {}
+        }
+        self.after_cleanup(ended, asked)
+    }
+
+    /// Handles the result of a request that removes rows of other sessions. `None` means that the
+    /// request timed out. A rejection leaves the connection and this process's locks intact.
+    fn after_cleanup<T>(&mut self, result: Option<Result<T, S::Error>>, asked: Tick) -> Result<(), End> {
+        match result {
+            Some(Ok(_)) => self.last_check = Tick::from_nanos(0),
+            Some(Err(error)) if S::is_transient(&error) => {}
+            Some(Err(error)) if error.is_server_reply() => {
+                tell(|| warn!(target: "zklock", %error, "cannot remove the queue entries of a dead process"));
+            }
+            Some(Err(error)) => return Err(End::Broken(convert_error(error, &*self.server))),
+            None => return Err(End::Broken(self.unavailable(asked))),
         }
         Ok(())
     }
@@ -352,54 +460,19 @@ impl<S: Server> Driver<S> {
         Err(End::Broken(error))
     }
 
-    /// Reconnects with backoff, and opens a new session if the old one has expired. Returns false
-    /// if the store is closed in the meantime.
-    async fn resume(&mut self, session: &mut Session<S>) -> bool {
-        let mut pause = Duration::from_millis(20);
-        loop {
-            if self.shared.is_closed() {
-                return false;
-            }
-            let asked = Tick::now();
-            let resumed = timeout(request_timeout(self.session_timeout), self.connect(session)).await;
-            let error = match resumed {
-                Ok(Ok(())) => return true,
-                Ok(Err(error)) => error,
-                Err(_) => self.unavailable(asked),
-            };
-            self.shared.on_disconnect(error);
-            tokio::select! {
-                () = sleep(pause) => {}
-                () = async { while !self.shared.is_closed() { self.shared.work.notified().await } } => {}
-            }
-            pause = (pause * 2).min(Duration::from_secs(1));
-        }
-    }
-
-    async fn connect(&mut self, session: &mut Session<S>) -> Result<(), Error> {
-        let (mut connection, ensemble) = self.server.connect().await?;
-        // Send a bare heartbeat on the new connection to find out whether the session still exists.
-        let heartbeat = Batch { heartbeat: Some(session.heartbeat + 1), ..Batch::default() };
-        session.heartbeat += 1;
-        let reply = self.server.send_batch(&mut connection, session.id, &heartbeat).await;
-        let reply = reply.map_err(|error| convert_error(error, &*self.server))?;
-        let has_ended = session.lease.verdict(Tick::now()) == Some(LostReason::SessionExpired);
-        if !reply.is_expired && !has_ended && ensemble == session.ensemble {
-            session.connection = connection;
-            return Ok(());
-        }
-        let identity = &self.shared.identity;
-        *session =
-            Session::open_on(connection, ensemble, &*self.server, identity, self.session_timeout).await?;
-        self.liveness.forget();
-        self.last_reconciliation = Tick::now();
-        self.shared.start_new_session(session.id, session.lease.clone(), ensemble);
-        Ok(())
-    }
-
-    fn unavailable(&self, asked: Tick) -> Error {
+    pub(super) fn unavailable(&self, asked: Tick) -> Error {
         Error::Unavailable { servers: self.server.address(), waited: asked.elapsed(), source: None }
     }
+}
+
+/// Returns a path whose first entry has no session, if the reply has found one.
+fn orphaned_path<'a>(batch: &'a Batch, reply: &Reply) -> Option<&'a LockPath> {
+    let mut statuses = reply.statuses.iter();
+    let status =
+        statuses.find(|status| matches!(&status.turn, Turn::Behind { holder, .. } if holder.is_empty()))?;
+    let joins = batch.joins.iter().map(|join| (join.entry, &join.path));
+    let mut entries = joins.chain(batch.checks.iter().map(|check| (check.entry, &check.path)));
+    entries.find(|(entry, _)| *entry == status.entry).map(|(_, path)| path)
 }
 
 fn mark_holders(queue: Vec<(Kind, QueueEntry)>) -> Vec<QueueEntry> {

@@ -7,12 +7,15 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::{
-    server::{Heartbeat, valid_for},
+    server::{ENDED, Heartbeat, MAX_WATCHED, valid_for},
     shared::Shared,
 };
 use crate::{background::clock::Tick, error::LostReason};
 
-/// Records the heartbeat counter of every other session and the time when that value was first
+/// How many sessions a process watches while all of them are alive.
+const WATCHED: usize = 16;
+
+/// Records the heartbeat counter of every watched session and the time when that value was first
 /// seen.
 ///
 /// Expiry depends only on how long a counter stays unchanged by this process's clock. A wrong clock
@@ -20,6 +23,8 @@ use crate::{background::clock::Tick, error::LostReason};
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     seen: HashMap<Uuid, (i64, Tick)>,
+    /// How many of the watched sessions have missed a heartbeat.
+    overdue: usize,
 }
 
 impl Liveness {
@@ -34,6 +39,7 @@ impl Liveness {
     ) -> Vec<Heartbeat> {
         let mut last = std::mem::take(&mut self.seen);
         let mut dead = Vec::new();
+        self.overdue = 0;
         for heartbeat in heartbeats.into_iter().filter(|heartbeat| heartbeat.session != own) {
             let since = match last.remove(&heartbeat.session) {
                 Some((number, since)) if number == heartbeat.number => since,
@@ -43,11 +49,18 @@ impl Liveness {
             self.seen.insert(heartbeat.session, (heartbeat.number, since));
             // The server read the value again no earlier than `asked`, so it has been unchanged at
             // least until then.
-            if asked.since(since) >= heartbeat.lease {
+            self.overdue += usize::from(asked.since(since) >= heartbeat.lease / 3);
+            if asked.since(since) >= heartbeat.lease || heartbeat.number == ENDED {
                 dead.push(heartbeat);
             }
         }
         dead
+    }
+
+    /// Returns how many sessions to watch. A dead process no longer watches the sessions that follow
+    /// its own, so this process takes over for each session that has missed a heartbeat.
+    pub(super) fn window(&self) -> usize {
+        (WATCHED * (1 + self.overdue)).min(MAX_WATCHED)
     }
 
     /// Restarts every session's timeout. This is needed after an outage, during which no process

@@ -8,15 +8,16 @@
 //!   from task to task in memory. It does no I/O, and it keeps the FIFO order (G9).
 //! - `shared` puts that state behind a mutex, and `waiters` is the side of it that callers use. A
 //!   cancelled waiter removes its entry (G8), and every wait has a deadline (G13).
-//! - `driver` is the background task that sends batches and heartbeats and reconnects. `session`
-//!   opens the sessions that it uses.
+//! - `driver` is the background task that sends batches and heartbeats, and `reconnect` replaces its
+//!   connection. `session` opens the sessions that it uses.
+//! - `survey` frees the locks of dead processes while a program connects (G8).
 //! - `expiry` ends this process's holds when its lease runs out (G1, G7) and detects dead processes
 //!   (G8).
 //! - `reservation` and `standby` coordinate the queue with transaction locks.
 
 mod driver;
 mod expiry;
-mod relay;
+mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;
 pub(super) mod server;
@@ -25,6 +26,7 @@ mod shared;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod standby;
 mod state;
+mod survey;
 mod waiters;
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -85,15 +87,9 @@ impl QueueStore {
         // Connect on the background thread, because a connection stops working when the runtime
         // that created it shuts down.
         background.handle().spawn(async move {
-            let asked = Tick::now();
-            let opening = tokio::time::timeout(connect_timeout, Session::open(&*server, &identity, lease));
-            let session = match opening.await {
-                Ok(Ok(session)) => session,
-                Ok(Err(error)) => return drop(started.send(Err(error))),
-                Err(_) => {
-                    let (servers, waited) = (server.address(), asked.elapsed());
-                    return drop(started.send(Err(Error::Unavailable { servers, waited, source: None })));
-                }
+            let session = match Session::start(&*server, &identity, lease, connect_timeout).await {
+                Ok(session) => session,
+                Err(error) => return drop(started.send(Err(error))),
             };
             let Session { id, lease: session_lease, ensemble, .. } = &session;
             let shared = Shared::new(identity, server.address(), *id, session_lease.clone(), *ensemble);
@@ -102,12 +98,7 @@ impl QueueStore {
                 // immediately.
                 shared.close();
             }
-            let drive = Driver::new(server, shared.clone(), lease).run(session);
-            if S::IS_RELAYED {
-                shared.relay.run(Box::pin(drive)).await;
-            } else {
-                drive.await;
-            }
+            Driver::new(server, shared, lease, connect_timeout).run(session).await;
             drop(alive);
         });
         let shared = opened.await.unwrap_or(Err(Error::Closed))?;
@@ -116,7 +107,7 @@ impl QueueStore {
             #[cfg(any(feature = "postgres", feature = "mysql"))]
             takes: S::takes(),
             #[cfg(feature = "sqlx")]
-            in_use: Box::new(move || Box::pin(in_use(asked.clone()))),
+            in_use: Box::new(move || Box::pin(in_use(asked.clone(), lease))),
             timers,
             lease,
             outage_wait,
@@ -141,8 +132,9 @@ impl QueueStore {
 /// Lists the paths that have queue entries. It opens a separate connection so that a long list
 /// cannot delay heartbeats.
 #[cfg(feature = "sqlx")]
-async fn in_use<S: Server>(server: Arc<S>) -> Option<super::InUse> {
-    let (mut connection, ensemble) = server.connect().await.ok()?;
+async fn in_use<S: Server>(server: Arc<S>, session_timeout: Duration) -> Option<super::InUse> {
+    let connecting = session::connecting(server::Purpose::Background, session_timeout);
+    let (mut connection, ensemble) = server.connect(connecting).await.ok()?;
     Some(super::InUse { ensemble, paths: server.paths(&mut connection).await?, tokens_from: None })
 }
 

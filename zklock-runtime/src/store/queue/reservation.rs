@@ -117,9 +117,11 @@ impl Shared {
     }
 
     /// Disables transaction locks if `session` is still the current session. A transaction calls
-    /// this when it cannot confirm that it runs in the database that stores the locks.
+    /// this when it cannot confirm that it runs in the database that stores the locks. The driver then
+    /// renews its connection, because the pool may have moved to another server.
     pub(crate) fn mark_unfit(&self, session: Uuid) {
         let mut state = self.lock();
         state.is_unfit |= state.session == session;
+        self.work.notify_one();
     }
 }

@@ -28,18 +28,18 @@ use crate::{
 /// - The tickets of a path become visible in order: an entry is never committed after an entry with
 ///   a higher ticket. Otherwise both could see themselves as first. Transactions that join the same
 ///   path must therefore be serialized.
+/// - The work of a method does not grow with the number of held locks or of processes.
 /// - No decision depends on the clock of the server or of another machine.
 /// - No method relies on connection state left by an earlier call, because the connection may go
 ///   through a pooler.
 pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     /// A dedicated connection. The application's pool is not used, because tasks that wait for a
     /// lock may have exhausted it.
-    type Connection: Send;
+    type Connection: Send + 'static;
     type Error: Failure;
 
-    /// Whether a batch can be sent within one short poll. If so, a task that releases a lock [sends
-    /// the batch](super::relay) from its own thread.
-    const IS_RELAYED: bool = false;
+    /// Whether the server implements [`wakeup`](Self::wakeup).
+    const SENDS_WAKEUPS: bool = false;
 
     /// Returns the sqlx database type whose transactions can take these locks as transaction locks,
     /// if there is one.
@@ -56,7 +56,23 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     ///
     /// Returns [`Error::Config`] if the server cannot store locks, [`Error::Refused`] if a
     /// privilege is missing, and [`Error::Unavailable`] if the server cannot be reached.
-    fn connect(&self) -> impl Future<Output = Result<(Self::Connection, Ensemble), Error>> + Send;
+    fn connect(
+        &self,
+        connecting: Connecting,
+    ) -> impl Future<Output = Result<(Self::Connection, Ensemble), Error>> + Send;
+
+    /// Returns the age at which the driver replaces its connection, so that the locks follow an
+    /// address that now leads to another server.
+    fn connection_lifetime(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Reads the server's clock and up to [`MAX_WATCHED`] sessions, preferring those that have
+    /// entries and old heartbeats. It is called only while a program connects.
+    fn survey(
+        &self,
+        connection: &mut Self::Connection,
+    ) -> impl Future<Output = Result<Survey, Self::Error>> + Send;
 
     /// Inserts the row of a new session, with its heartbeat counter at zero.
     fn open(
@@ -73,21 +89,30 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         batch: &Batch,
     ) -> impl Future<Output = Result<Reply, Self::Error>> + Send;
 
-    /// Removes the `dead` sessions and their entries, provided that their heartbeat counters still
-    /// have the observed values. A session that is writing a heartbeat right now is skipped without
+    /// Ends a session: sets its heartbeat counter to [`ENDED`], removes a bounded number of its
+    /// entries, and removes the session itself if no entry is left. Returns false if entries remain
+    /// and the call must be repeated.
+    ///
+    /// If `heartbeat` is given, the session is ended only if its counter still has that value or is
+    /// already [`ENDED`]. A session that is writing a heartbeat right now is then skipped without
     /// waiting for it.
-    fn expire_sessions(
-        &self,
-        connection: &mut Self::Connection,
-        dead: &[Heartbeat],
-    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
-
-    /// Removes the session and all its entries, regardless of its heartbeat counter.
-    fn close(
+    fn end_session(
         &self,
         connection: &mut Self::Connection,
         session: Uuid,
-    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
+        heartbeat: Option<i64>,
+    ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
+
+    /// Removes entries on the path whose session does not exist. The driver calls this method when
+    /// a status has an empty description of the holder.
+    fn remove_orphans(
+        &self,
+        connection: &mut Self::Connection,
+        path: &LockPath,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        let _ = (connection, path);
+        std::future::ready(Ok(()))
+    }
 
     /// Downgrades a writer, or changes the stored number of permits of a path.
     fn amend(
@@ -132,6 +157,67 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
 
     /// Returns whether the server rejected the request because a privilege is missing.
     fn is_refusal(error: &Self::Error) -> bool;
+
+    /// Returns whether the server replied that it accepts no writes for now, for example because it
+    /// is read-only during a switchover. The driver reconnects with backoff, since the address may
+    /// lead to a new primary, and callers keep waiting.
+    fn is_outage(_error: &Self::Error) -> bool {
+        false
+    }
+
+    /// Returns whether the server has no room for new entries, although it still accepts heartbeats
+    /// and removals. The driver retries on the same connection, and a caller whose wait runs out
+    /// gets this error.
+    fn is_full(_error: &Self::Error) -> bool {
+        false
+    }
+}
+
+/// The heartbeat counter of a session that is being removed. The session's owner can never send a
+/// higher value. This is the highest integer that Lua represents exactly.
+pub(crate) const ENDED: i64 = (1 << 53) - 1;
+
+/// The maximum number of sessions that one request reads.
+pub(crate) const MAX_WATCHED: usize = 1000;
+
+/// The circumstances of a call to [`Server::connect`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Connecting {
+    pub(crate) purpose: Purpose,
+    /// How long the driver waits for the reply to one request. A server should abort its own work
+    /// sooner, because an abandoned transaction would block the heartbeats on the next connection.
+    #[allow(dead_code, reason = "not every server can limit the time of a statement")]
+    pub(crate) request_timeout: Duration,
+}
+
+/// The reason why a connection is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The program connects for the first time.
+    Start,
+    /// The driver reconnects while a call is waiting for the server.
+    Call,
+    /// The driver reconnects, renews its connection or cleans up while no call is waiting. It must
+    /// not create tables, because a dump may be about to be loaded into the empty database.
+    Background,
+}
+
+/// The result of [`Server::survey`].
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    /// The server's time in microseconds since 1970.
+    pub(crate) now: i64,
+    pub(crate) sessions: Vec<Surveyed>,
+}
+
+/// One session in a [`Survey`].
+#[derive(Debug)]
+pub(crate) struct Surveyed {
+    pub(crate) heartbeat: Heartbeat,
+    /// The time of the last heartbeat on the server's clock, in microseconds since 1970. A server
+    /// that does not record this time reports the counter, which follows its clock.
+    pub(crate) last_heard: i64,
+    pub(crate) has_entries: bool,
 }
 
 /// An error from the client library of a server.
@@ -174,6 +260,10 @@ pub(crate) struct Batch {
     /// second case the batch was delayed on a broken connection and a later batch has overtaken it.
     /// The value is `None` if the batch neither adds entries nor renews the lease.
     pub(crate) heartbeat: Option<i64>,
+    /// The last heartbeat that the server acknowledged. If the stored counter is lower, the server
+    /// has gone back to an earlier state, and must treat the heartbeat as if the session were
+    /// missing.
+    pub(crate) acknowledged: i64,
     /// The ids of the entries to remove, some of which may already be gone. The server skips an
     /// entry whose row is locked, and the next reconciliation finds it again. If the server can
     /// send wakeups, it wakes the session of the entry behind each removed one.
@@ -183,10 +273,22 @@ pub(crate) struct Batch {
     pub(crate) joins: Vec<Join>,
     /// The existing entries whose status is requested. New entries always get a status.
     pub(crate) checks: Vec<Check>,
-    /// Requests a reconciliation: the reply lists the heartbeats of all sessions and the entries of
-    /// this session. The value is a lower bound for the ids of those entries. It is set only
-    /// together with `heartbeat`.
-    pub(crate) reconcile: Option<i64>,
+    /// Requests one page of a reconciliation.
+    pub(crate) reconcile: Option<Reconcile>,
+    /// How many heartbeats of other sessions the reply should list. The server picks the sessions
+    /// that follow this one in a fixed circular order, so that every session has watchers.
+    pub(crate) watch: usize,
+}
+
+/// A request for the entries of this session whose ids are between `from` and `until`, inclusive.
+#[derive(Debug)]
+#[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis cannot select a range of ids"))]
+pub(crate) struct Reconcile {
+    pub(crate) from: i64,
+    pub(crate) until: i64,
+    /// The ids in that range that the process believes to exist. A server that never skips a
+    /// removal may look up only these ids.
+    pub(crate) expected: Vec<i64>,
 }
 
 /// A request to add an entry to the queue of a path.
@@ -222,9 +324,9 @@ pub(crate) struct Reply {
     /// The statuses of the entries that the batch added or checked. If such an entry is missing
     /// from this list, it is not in the queue.
     pub(crate) statuses: Vec<Status>,
-    /// The ids of all entries of this session after the batch, if it requested a reconciliation.
+    /// The ids of the entries that the reconciliation found after the batch.
     pub(crate) entries: Vec<i64>,
-    /// The heartbeats of all sessions, if the batch requested a reconciliation.
+    /// The heartbeats of the watched sessions.
     pub(crate) heartbeats: Vec<Heartbeat>,
 }
 
@@ -258,7 +360,8 @@ pub(crate) enum Turn {
     Behind {
         /// The ticket of the entry directly ahead.
         ahead: i64,
-        /// A description of the first entry in the queue, for error messages.
+        /// A description of the first entry in the queue, for error messages. It is empty if that
+        /// entry has no session.
         holder: String,
     },
 }

@@ -2,9 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::server::{self, Failure, Server, valid_for};
+use super::{
+    server::{self, Batch, Connecting, Failure, Purpose, Server, valid_for},
+    survey,
+};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
@@ -16,31 +20,96 @@ use crate::{
 pub(super) struct Session<S: Server> {
     pub(super) connection: S::Connection,
     pub(super) id: Uuid,
-    pub(super) heartbeat: i64,
+    pub(super) counter: Counter,
     pub(super) lease: Arc<Lease>,
     pub(super) ensemble: Ensemble,
 }
 
 impl<S: Server> Session<S> {
-    pub(super) async fn open(server: &S, identity: &str, session_timeout: Duration) -> Result<Self, Error> {
-        let (connection, ensemble) = server.connect().await?;
-        Self::open_on(connection, ensemble, server, identity, session_timeout).await
-    }
-
-    pub(super) async fn open_on(
-        mut connection: S::Connection,
-        ensemble: Ensemble,
+    /// Connects for the first time, frees the locks of dead processes, and opens a session. The time
+    /// spent on dead processes has its own limit, and does not count against `connect_timeout`.
+    pub(super) async fn start(
         server: &S,
         identity: &str,
         session_timeout: Duration,
+        connect_timeout: Duration,
     ) -> Result<Self, Error> {
+        let asked = Tick::now();
+        let silent =
+            |_| Error::Unavailable { servers: server.address(), waited: asked.elapsed(), source: None };
+        let connect = async {
+            let (mut connection, ensemble) =
+                server.connect(connecting(Purpose::Start, session_timeout)).await?;
+            let found = server.survey(&mut connection).await.map_err(|error| convert_error(error, server))?;
+            Ok::<_, Error>((connection, ensemble, found))
+        };
+        let (mut connection, ensemble, found) = timeout(connect_timeout, connect).await.map_err(silent)??;
+        let time_left = connect_timeout.saturating_sub(asked.elapsed());
+        let counter = Counter::new(found.now, Tick::now());
+        let watch = survey::expire_dead(server, &mut connection, found, connect_timeout);
+        let watched = timeout(connect_timeout.saturating_mul(2), watch).await.map_err(silent)?;
+        watched.map_err(|error| convert_error(error, server))?;
+        let open = async {
+            let (id, lease) = Self::open(server, &mut connection, identity, session_timeout).await?;
+            Ok(Self { connection, id, counter, lease, ensemble })
+        };
+        timeout(time_left, open).await.map_err(silent)?
+    }
+
+    /// Inserts the row of a new session, and returns its id and its lease.
+    pub(super) async fn open(
+        server: &S,
+        connection: &mut S::Connection,
+        identity: &str,
+        session_timeout: Duration,
+    ) -> Result<(Uuid, Arc<Lease>), Error> {
         let id = Uuid::new_v4();
         let sent = Tick::now();
         let session = server::Session { id, lease: session_timeout, identity: identity.to_owned() };
-        server.open(&mut connection, &session).await.map_err(|error| convert_error::<S>(error, server))?;
-        let lease = Lease::until(sent + valid_for(session_timeout), "");
-        Ok(Self { connection, id, heartbeat: 0, lease, ensemble })
+        server.open(connection, &session).await.map_err(|error| convert_error::<S>(error, server))?;
+        Ok((id, Lease::until(sent + valid_for(session_timeout), "")))
     }
+}
+
+/// Numbers the heartbeats of a process.
+///
+/// The numbers only have to increase. They also follow the server's clock, so that a process that
+/// connects can tell from a single read which sessions may be dead.
+#[derive(Debug)]
+pub(super) struct Counter {
+    /// A reading of the server's clock in microseconds, and the local time of that reading.
+    origin: (i64, Tick),
+    last: i64,
+    acknowledged: i64,
+}
+
+impl Counter {
+    pub(super) fn new(server_time: i64, now: Tick) -> Self {
+        Self { origin: (server_time, now), last: 0, acknowledged: 0 }
+    }
+
+    /// Adds the next heartbeat to the batch.
+    pub(super) fn stamp(&mut self, batch: &mut Batch, now: Tick) {
+        let (server_time, then) = self.origin;
+        let passed = i64::try_from(now.since(then).as_micros()).unwrap_or(0);
+        self.last = (self.last + 1).max(server_time + passed);
+        batch.heartbeat = Some(self.last);
+        batch.acknowledged = self.acknowledged;
+    }
+
+    /// Records that the server has stored the batch's heartbeat, if it had one.
+    pub(super) fn acknowledge(&mut self, batch: &Batch) {
+        self.acknowledged = batch.heartbeat.unwrap_or(self.acknowledged);
+    }
+
+    /// Forgets the acknowledged heartbeat, because the counter of a new session starts at zero.
+    pub(super) fn start_new_session(&mut self) {
+        self.acknowledged = 0;
+    }
+}
+
+pub(super) fn connecting(purpose: Purpose, session_timeout: Duration) -> Connecting {
+    Connecting { purpose, request_timeout: request_timeout(session_timeout) }
 }
 
 /// Returns the time limit for one request. The limit leaves enough time to try another connection
@@ -53,7 +122,7 @@ pub(super) fn request_timeout(session_timeout: Duration) -> Duration {
 pub(super) fn convert_error<S: Server>(error: S::Error, server: &S) -> Error {
     if S::is_refusal(&error) {
         Error::Refused { path: None, reason: error.to_string() }
-    } else if error.is_server_reply() {
+    } else if error.is_server_reply() && !S::is_outage(&error) {
         Error::Backend { path: None, source: Cause::new(error) }
     } else {
         Error::Unavailable {

@@ -14,7 +14,6 @@ use uuid::Uuid;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use super::reservation::Reserved;
 use super::{
-    relay::Relay,
     server::{Amendment, Batch, Reply, Turn},
     state::{self, QueueState, Refusal},
     waiters::Waiter,
@@ -38,9 +37,6 @@ pub(crate) struct Shared {
     state: Mutex<State>,
     /// Wakes the driver when there is something to send to the server.
     pub(super) work: Notify,
-    /// Lets a releasing task send the release from its own thread, if the driver runs inside this
-    /// relay.
-    pub(super) relay: Relay,
     pub(super) identity: Arc<str>,
     server: String,
 }
@@ -53,6 +49,9 @@ pub(super) struct State {
     pub(super) ensemble: Ensemble,
     pub(super) last_reply: Tick,
     pub(super) last_error: Option<Error>,
+    /// The error with which the server last said that it has no room for new entries. It is cleared
+    /// when the server accepts one.
+    pub(super) full: Option<Error>,
     pub(super) is_closed: bool,
     /// The id of the current session. A transaction looks for this row to verify that it runs in
     /// the database that stores the locks.
@@ -104,6 +103,7 @@ impl Shared {
             ensemble,
             last_reply: Tick::now(),
             last_error: None,
+            full: None,
             is_closed: false,
             session,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -111,13 +111,7 @@ impl Shared {
             is_unfit: false,
             has_freed: false,
         };
-        Arc::new(Self {
-            state: Mutex::new(state),
-            work: Notify::new(),
-            relay: Relay::default(),
-            identity,
-            server,
-        })
+        Arc::new(Self { state: Mutex::new(state), work: Notify::new(), identity, server })
     }
 
     pub(super) fn server(&self) -> &str {
@@ -198,6 +192,12 @@ impl Shared {
         !self.lock().queues.is_empty()
     }
 
+    /// Returns whether a call is waiting for a lock or for the reply to an admin request.
+    pub(super) fn has_callers(&self) -> bool {
+        let state = self.lock();
+        state.queues.has_waiters() || state.admin_requests.iter().any(|request| !request.reply.is_closed())
+    }
+
     /// See [`QueueState::next_batch`].
     pub(super) fn next_batch(&self, joins: usize, checks: bool, reconcile: bool) -> Batch {
         self.lock().queues.next_batch(joins, checks, reconcile)
@@ -210,6 +210,9 @@ impl Shared {
         let mut state = self.lock();
         state.last_reply = now;
         state.last_error = None;
+        if !batch.joins.is_empty() {
+            state.full = None;
+        }
         let State { queues, lease, ensemble, .. } = &mut *state;
         if lease.verdict(now).is_some() {
             // The lease ran out before this reply arrived, so granting a lock would be unsafe. Keep
@@ -220,7 +223,7 @@ impl Shared {
                 }
             }
         }
-        let grant = self.grant(lease, *ensemble, &batch.joins, &mut untaken);
+        let grant = self.grant(lease, *ensemble, &mut untaken);
         let outcome = queues.on_reply(now, batch, reply, grant);
         drop(state);
         let state::Outcome { left, refused, lost, has_turn } = outcome;

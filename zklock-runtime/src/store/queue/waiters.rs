@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 use super::{
-    server::{Amendment, Join},
+    server::Amendment,
     shared::{AdminCommand, Holder, REPLY_TIMEOUT, Shared, State},
     state::{self, Granted},
 };
@@ -57,13 +57,10 @@ impl Shared {
 
     /// Returns a function that creates a hold and sends it to a waiter. A hold whose waiter has
     /// just left is pushed to `untaken`, because dropping it here would lock the state mutex again.
-    /// `joins` lists the entries that the current batch added, which therefore did not have to
-    /// wait.
     pub(super) fn grant<'a>(
         self: &'a Arc<Self>,
         lease: &'a Arc<Lease>,
         ensemble: Ensemble,
-        joins: &'a [Join],
         untaken: &'a mut Vec<Arc<Hold>>,
     ) -> impl state::Grant<Waiter, Holder> + 'a {
         move |path: &LockPath, granted: Granted, waiter: Waiter| {
@@ -79,8 +76,7 @@ impl Shared {
                 lease: lease.clone(),
             };
             let entry_id = granted.entry;
-            let has_waited = joins.first().is_none_or(|first| entry_id < first.entry);
-            let hold = Hold::new(grant, Box::new(HeldEntry { shared: self.clone(), entry_id, has_waited }));
+            let hold = Hold::new(grant, Box::new(HeldEntry { shared: self.clone(), entry_id }));
             request.granted(&hold);
             let noted = Holder { hold: Arc::downgrade(&hold), function: request.options.function };
             if let Err(Ok(hold)) = turn.send(Ok(hold)) {
@@ -90,23 +86,16 @@ impl Shared {
         }
     }
 
-    fn release(self: &Arc<Self>, entry_id: i64, has_waited: bool, done: Done) {
+    fn release(self: &Arc<Self>, entry_id: i64, done: Done) {
         let mut untaken = Vec::new();
         let now = Tick::now();
         let mut state = self.lock();
         let State { queues, lease, ensemble, .. } = &mut *state;
         let may_pass = lease.verdict(now).is_none();
-        let grant = self.grant(lease, *ensemble, &[], &mut untaken);
+        let grant = self.grant(lease, *ensemble, &mut untaken);
         let done = queues.released(now, entry_id, done, may_pass, grant);
         drop(state);
-        if has_waited {
-            // This holder had to wait, so the path is contended. Send the release right away,
-            // because another waiter probably needs it.
-            self.relay.step(|| self.work.notify_one());
-        } else {
-            // Leave the release to the driver, which may combine it with the caller's next request.
-            self.work.notify_one();
-        }
+        self.work.notify_one();
         drop((done, untaken));
     }
 }
@@ -155,11 +144,15 @@ impl Waiting {
         // A call that tries only once gets `Busy` from the server's reply. If it times out here, no
         // reply arrived, so the lock is not known to be held.
         let is_silent = self.once || state.last_reply < self.asked && waited >= REPLY_TIMEOUT;
-        let error = if !state.queues.is_queued(self.id) && (is_silent || state.last_error.is_some()) {
-            state.unavailable(self.shared.server(), waited)
-        } else {
-            Error::Busy { path, waited, holder: state.holder(&self.shared.identity, &self.request.path) }
-        };
+        let is_queued = state.queues.is_queued(self.id);
+        let error =
+            if let Some(full) = state.full.as_ref().filter(|_| !is_queued && state.last_error.is_none()) {
+                full.clone()
+            } else if !is_queued && (is_silent || state.last_error.is_some()) {
+                state.unavailable(self.shared.server(), waited)
+            } else {
+                Error::Busy { path, waited, holder: state.holder(&self.shared.identity, &self.request.path) }
+            };
         state.queues.give_up(self.id);
         drop(state);
         self.shared.work.notify_one();
@@ -179,12 +172,11 @@ impl Drop for Waiting {
 struct HeldEntry {
     shared: Arc<Shared>,
     entry_id: i64,
-    has_waited: bool,
 }
 
 impl Contender for HeldEntry {
     fn release(self: Box<Self>, done: Done) {
-        self.shared.release(self.entry_id, self.has_waited, done);
+        self.shared.release(self.entry_id, done);
     }
 
     fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {

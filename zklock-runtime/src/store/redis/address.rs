@@ -11,13 +11,30 @@ pub(crate) fn is_address(url: &str) -> bool {
 /// Parses a Redis URL. The error text never contains the password.
 pub(super) fn parse(url: &str) -> Result<ConnectionInfo, String> {
     let after_login = url.rsplit('@').next().unwrap_or(url);
+    if after_login.contains(',') && after_login.contains('=') {
+        return Err(
+            "it has options after a comma; write `redis://:password@host:port`, or `rediss://` for TLS"
+                .to_owned(),
+        );
+    }
     if after_login.contains(',') {
         return Err("it lists several servers; give the address of the primary only".to_owned());
+    }
+    if url.ends_with("#insecure") {
+        return Err(
+            "certificates are always checked; remove `#insecure`, and name a file with the server's \
+                    certificate in `SSL_CERT_FILE`"
+                .to_owned(),
+        );
     }
     // Reject all options, because the `redis` crate ignores unknown ones: with `?db=2`, the locks
     // would silently go to database 0.
     if url.contains(['?', '#']) {
         return Err("options are not supported; in a password, write `?` as %3F and `#` as %23".to_owned());
+    }
+    let login = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+    if login.is_some_and(|(login, _)| login.contains('/')) {
+        return Err("in a user name or a password, write `/` as %2F".to_owned());
     }
     let info = url.into_connection_info().map_err(|error| error.to_string())?;
     // RESP3 lets one connection carry both requests and pub/sub wakeups.

@@ -3,29 +3,27 @@
 
 local commands = {}
 
-local function end_session(session)
-  in_chunks(call('HKEYS', 'zklock:places:' .. session), function(part) remove(session, part) end)
-  call('HDEL', SERVER, 'beat:' .. session, 'heard:' .. session)
-  call('HDEL', SESSIONS, session)
-end
-
--- Returns the session's timeout in microseconds.
-local function lease_of(session)
-  return string.match(call('HGET', SESSIONS, session), '%d+') * 1000
-end
+-- The heartbeat counter of a session that is being removed.
+local ENDED = '9007199254740991'
 
 -- Returns how long this server has kept its data without interruption, and the longest session
 -- timeout that it knows of, both in milliseconds. `age` is the value to assume if the server has no
 -- data. `lease` is the caller's session timeout if the caller may still hold locks, and otherwise
--- 0.
-function commands.settle(run, age, lease)
-  local time, state = now(), call('HMGET', SERVER, 'run', 'since', 'longest')
+-- 0. `promotion` identifies the server's last promotion, and is empty if there was none.
+function commands.settle(run, age, lease, promotion)
+  local time, state = now(), call('HMGET', SERVER, 'run', 'since', 'longest', 'promotion')
   local since, longest = tonumber(state[2]), (state[3] or 0) * 1000
-  if state[1] ~= run or not since or since > time then
+  local was_promoted = promotion ~= '' and state[4] and state[4] ~= promotion
+  if state[1] ~= run or was_promoted or not since or since > time then
     since, longest = state[1] and time or time - age * 1000, 0
-    call('HSET', SERVER, 'run', run, 'since', digits(since), 'longest', '0')
+    call('HSET', SERVER, 'run', run, 'since', digits(since), 'longest', '0', 'promotion', promotion)
+  elseif not state[4] then
+    -- Only older versions have used this server. A full memory must not make this write fatal.
+    redis.pcall('HSET', SERVER, 'promotion', promotion)
   end
-  for _, session in ipairs(call('HKEYS', SESSIONS)) do longest = math.max(longest, lease_of(session)) end
+  for _, session in ipairs(call('HVALS', SESSIONS)) do
+    longest = math.max(longest, string.match(session, '%d+') * 1000)
+  end
   -- Record the caller's timeout, because the server may have forgotten its session. Write only if
   -- the value matters: when memory is full, a write would make the reconnect fail.
   if lease * 1000 > math.max(longest, time - since) then
@@ -35,25 +33,56 @@ function commands.settle(run, age, lease)
   return { (time - since) / 1000, longest / 1000 }
 end
 
--- Creates a session, and expires dead sessions by the server's clock, because a short-lived process
--- cannot observe them for a whole session timeout. A session that is still subscribed to its
--- channel is kept, because the clock may have jumped.
-function commands.open(lease, identity)
-  local time = now()
-  call('HSET', SERVER, 'beat:' .. own, '0', 'heard:' .. own, digits(time))
-  call('HSET', SESSIONS, own, lease .. ' ' .. identity)
-  for _, session in ipairs(call('HKEYS', SESSIONS)) do
-    local heard = call('HGET', SERVER, 'heard:' .. session) or time
-    if time - heard > lease_of(session) and call('PUBLISH', 'zklock:' .. session, '') == 0 then end_session(session) end
+-- Returns whether a client is subscribed to the session's channel. `PUBLISH` also counts clients
+-- that subscribe to a pattern, so it is used only if this user may not run `PUBSUB`.
+local function is_connected(session)
+  local counted = redis.pcall('PUBSUB', 'NUMSUB', 'zklock:' .. session)
+  return (counted[2] or call('PUBLISH', 'zklock:' .. session, '')) > 0
+end
+
+-- Returns the server's time, and up to `most` sessions that have timed out by the server's clock.
+-- The clock may have jumped, so a session is reported as dead (with a timeout of 0) only if its
+-- connection is gone too.
+function commands.survey(most)
+  local time, sessions, overdue = now(), call('HGETALL', SESSIONS), {}
+  for at = 1, #sessions, 2 do
+    local session, lease = sessions[at], string.match(sessions[at + 1], '%d+')
+    local state = call('HMGET', SERVER, 'beat:' .. session, 'heard:' .. session)
+    local heard = tonumber(state[2]) or time
+    if #overdue < tonumber(most) and (time - heard > lease * 1000 or state[1] == ENDED) then
+      local has_entries = call('HLEN', 'zklock:places:' .. session) > 0 and 1 or 0
+      overdue[#overdue + 1] = { session, state[1] or '0', is_connected(session) and lease or 0, heard, has_entries }
+    end
   end
+  return { time, overdue }
 end
 
-function commands.expire(heartbeat)
-  if (call('HGET', SERVER, 'beat:' .. own) or '0') == heartbeat then end_session(own) end
+function commands.open(lease, identity)
+  call('HSET', SERVER, 'beat:' .. own, '0', 'heard:' .. own, digits(now()))
+  call('HSET', SESSIONS, own, lease .. ' ' .. identity)
 end
 
-function commands.close()
-  end_session(own)
+-- Ends the session, unless its counter has moved on from `heartbeat`, and removes about 500 of its
+-- entries. Returns 0 if entries remain, and otherwise 1.
+function commands.finish(heartbeat)
+  local key, stored = 'zklock:places:' .. own, call('HGET', SERVER, 'beat:' .. own) or '0'
+  if heartbeat and stored ~= heartbeat and stored ~= ENDED then return 1 end
+  -- Start with a delete, so that the script may also write when memory is full.
+  call('HDEL', SERVER, 'heard:' .. own)
+  local cursor, removed = '0', 0
+  repeat
+    local scan, ids = call('HSCAN', key, cursor, 'COUNT', '250'), {}
+    for at = 1, math.min(#scan[2], 2000), 2 do ids[#ids + 1] = scan[2][at] end
+    if #ids > 0 then remove(own, ids) end
+    cursor, removed = scan[1], removed + #ids
+  until cursor == '0' or removed >= 500
+  if call('HLEN', key) > 0 then
+    call('HSET', SERVER, 'beat:' .. own, ENDED)
+    return 0
+  end
+  call('HDEL', SERVER, 'beat:' .. own)
+  call('HDEL', SESSIONS, own)
+  return 1
 end
 
 function commands.downgrade(entry)

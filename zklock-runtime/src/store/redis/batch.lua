@@ -1,7 +1,8 @@
--- Executes one batch. ARGV has the session id, the heartbeat (0 for none), the reconciliation flag
--- (0 or 1), the number of leaves and the number of joins. After those come an entry id for each
--- leave; the path, entry id, kind, try-once flag and function for each join; and an entry id for
--- each check.
+-- Executes one batch. ARGV has the session id, the heartbeat (0 for none), the last acknowledged
+-- heartbeat, the number of sessions to watch, the number of expected entries plus one (0 for no
+-- reconciliation), the number of leaves and the number of joins. After those come an entry id for
+-- each leave; the path, entry id, kind, try-once flag and function for each join; an entry id for
+-- each check; and the ids of the expected entries.
 --
 -- Returns nil if the session has ended. Otherwise it returns the last ticket, the statuses, the
 -- entry ids and the heartbeats, or only the ticket if the three lists are empty. Joins get
@@ -11,14 +12,17 @@
 -- grant, the ticket ahead for a waiting entry, and the negated number of permits of the queue for
 -- an entry that declares another number.
 
-local heartbeat, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local heartbeat, watch, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[6]), tonumber(ARGV[7])
+local reconciles, last_check = ARGV[5] ~= '0', #ARGV - math.max(ARGV[5] - 1, 0)
 local ENTRIES = 'zklock:places:' .. own
 local statuses, entry_ids, heartbeats = {}, {}, {}
 
 local state = call('HMGET', SERVER, 'beat:' .. own, 'ticket')
--- Ignore the batch if the session is gone or a later batch has overtaken this one.
-if not state[1] or heartbeat > 0 and tonumber(state[1]) >= heartbeat then return nil end
-if ARGV[3] == '1' and call('HEXISTS', SESSIONS, own) == 0 then return nil end
+-- Ignore the batch if the session is gone, a later batch has overtaken this one, or the server has
+-- lost a heartbeat that it acknowledged.
+local stored = tonumber(state[1])
+if not stored or heartbeat > 0 and (stored >= heartbeat or stored < tonumber(ARGV[3])) then return nil end
+if reconciles and call('HEXISTS', SESSIONS, own) == 0 then return nil end
 local ticket = 0
 if heartbeat > 0 then
   -- When memory is full, Redis rejects a script whose first write adds data. Start with a delete
@@ -30,7 +34,7 @@ if heartbeat > 0 then
   call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, digits(time), 'ticket', digits(ticket + joins))
 end
 
-local free = leaves > 0 and remove(own, { unpack(ARGV, 6, 5 + leaves) }) or {}
+local free = leaves > 0 and remove(own, { unpack(ARGV, 8, 7 + leaves) }) or {}
 
 -- New entries are buffered and written together. The buffer is flushed early if a join has to see
 -- an earlier entry on the same path.
@@ -74,8 +78,8 @@ local function judge(path, number, kind, is_joining)
   return tonumber(string.sub(before, #path + 2, #path + 17)), holders[path]
 end
 
-local first_check = 6 + leaves + 5 * joins
-for at = 6 + leaves, first_check - 1, 5 do
+local first_check = 8 + leaves + 5 * joins
+for at = 8 + leaves, first_check - 1, 5 do
   local path, entry, kind = ARGV[at], ARGV[at + 1], ARGV[at + 2] == '0' and 0 or tonumber(ARGV[at + 2])
   if is_new[path] then write() end
   ticket = ticket + 1
@@ -97,7 +101,7 @@ for at = 6 + leaves, first_check - 1, 5 do
 end
 write()
 
-for at = first_check, #ARGV do
+for at = first_check, last_check do
   local member = call('HGET', ENTRIES, ARGV[at])
   if member and call('ZSCORE', QUEUES, member) then
     local path, number, _, kind = parse(member)
@@ -106,16 +110,41 @@ for at = first_check, #ARGV do
   end
 end
 
-if ARGV[3] == '1' then
-  in_chunks(call('HKEYS', ENTRIES), function(part)
-    for index, score in ipairs(call('ZMSCORE', QUEUES, unpack(call('HMGET', ENTRIES, unpack(part))))) do
-      -- An entry that was deleted from the queue by hand is removed from the session's index too.
-      if score then entry_ids[#entry_ids + 1] = tonumber(part[index]) else remove(own, { part[index] }) end
+if reconciles then
+  -- A hash has no order to page through, so only a small one is read in full.
+  local ids = call('HLEN', ENTRIES) <= 1000 and call('HKEYS', ENTRIES) or { unpack(ARGV, last_check + 1) }
+  local members = #ids > 0 and call('HMGET', ENTRIES, unpack(ids)) or {}
+  for index = 1, #members do members[index] = members[index] or '' end
+  for index, score in ipairs(#ids > 0 and call('ZMSCORE', QUEUES, unpack(members)) or {}) do
+    -- An entry that was deleted from the queue by hand is removed from the session's index too.
+    if score then entry_ids[#entry_ids + 1] = tonumber(ids[index]) else remove(own, { ids[index] }) end
+  end
+end
+
+if watch > 0 then
+  -- A scan returns a small hash in full, and the watched sessions are those that follow this one.
+  -- In a large hash, the scan starts at a position that the session's id determines.
+  local cursor = call('HLEN', SESSIONS) > watch + 1 and tonumber(sub(own, 1, 7), 16) or 0
+  local scan = call('HSCAN', SESSIONS, cursor, 'COUNT', watch + 1)
+  local found, start = scan[2], 0
+  if #found < 2 * watch and cursor ~= 0 then
+    for _, item in ipairs(call('HSCAN', SESSIONS, '0', 'COUNT', watch)[2]) do found[#found + 1] = item end
+  elseif scan[1] == '0' then
+    for at = 1, #found, 2 do
+      if found[at] == own then start = at + 1 end
     end
-  end)
-  local sessions = call('HGETALL', SESSIONS)
-  for at = 1, #sessions, 2 do
-    heartbeats[#heartbeats + 1] = { sessions[at], call('HGET', SERVER, 'beat:' .. sessions[at]) or '0', string.match(sessions[at + 1], '%d+') }
+  end
+  local fields, is_listed = {}, { [own] = true }
+  for step = 0, #found - 2, 2 do
+    local at = (start + step) % #found + 1
+    if #fields < watch and not is_listed[found[at]] then
+      is_listed[found[at]] = true
+      fields[#fields + 1] = 'beat:' .. found[at]
+      heartbeats[#fields] = { found[at], '0', string.match(found[at + 1], '%d+') }
+    end
+  end
+  for index, number in ipairs(#fields > 0 and call('HMGET', SERVER, unpack(fields)) or {}) do
+    heartbeats[index][2] = number or '0'
   end
 end
 

@@ -3,19 +3,15 @@
 use std::io;
 
 use redis::{
-    AsyncConnectionConfig, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, InfoDict, PushInfo, PushKind,
-    RedisResult, ToRedisArgs, Value, aio::MultiplexedConnection, cmd,
+    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, InfoDict, PushInfo,
+    PushKind, RedisResult, ToRedisArgs, Value, aio::MultiplexedConnection, cmd,
 };
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use super::{
-    statements::{ADMIN, BATCH, script},
-    wire::Wire,
-};
+use super::statements::{ADMIN, BATCH, script};
 
 pub(super) struct Connection {
-    wire: Wire,
     connection: MultiplexedConnection,
     pushes: mpsc::UnboundedReceiver<PushInfo>,
     /// The session whose wakeups the connection is subscribed to, and the name of its channel.
@@ -39,19 +35,30 @@ impl Connection {
             .set_push_sender(sender)
             .set_connection_timeout(None)
             .set_response_timeout(None);
-        let (mut wire, mut connection) = Wire::open(address, config).await?;
-        let batch_digest = wire.carry(load(&mut connection)).await?;
-        Ok(Self { wire, connection, pushes, listens_for: None, batch_digest })
+        let client = Client::open(address.clone())?;
+        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+        let batch_digest = load(&mut connection).await?;
+        Ok(Self { connection, pushes, listens_for: None, batch_digest })
     }
 
     pub(super) async fn info(&mut self) -> RedisResult<InfoDict> {
-        self.wire.carry(cmd("INFO").query_async(&mut self.connection)).await
+        cmd("INFO").query_async(&mut self.connection).await
     }
 
+    pub(super) async fn ping(&mut self) -> RedisResult<()> {
+        cmd("PING").exec_async(&mut self.connection).await
+    }
+
+    /// Subscribes to the session's wakeups. Redis 8 rejects subscriptions while its memory is full.
+    /// That is not an error, because heartbeats and releases still work and waiters poll. The next
+    /// call tries again.
     pub(super) async fn listen(&mut self, session: Uuid) -> RedisResult<()> {
         if self.listens_for.as_ref().is_none_or(|(heard, _)| *heard != session) {
             let channel = format!("zklock:{}", session.simple());
-            self.wire.carry(self.connection.subscribe(&channel)).await?;
+            match self.connection.subscribe(&channel).await {
+                Err(error) if error.code() == Some("OOM") => return Ok(()),
+                subscribed => subscribed?,
+            }
             self.listens_for = Some((session, channel));
         }
         Ok(())
@@ -60,7 +67,7 @@ impl Connection {
     /// Waits for the next wakeup message for the session. This method is cancel safe.
     pub(super) async fn message(&mut self) -> RedisResult<String> {
         loop {
-            match self.wire.carry(self.pushes.recv()).await {
+            match self.pushes.recv().await {
                 Some(PushInfo { kind: PushKind::Message, data }) => {
                     if let [Value::BulkString(to), text] = &data[..]
                         && self.listens_for.as_ref().is_some_and(|(_, channel)| channel.as_bytes() == to)
@@ -84,12 +91,12 @@ impl Connection {
         self.listen(session).await?;
         let mut command = script("EVALSHA", &self.batch_digest, session);
         arguments(&mut command);
-        match self.wire.carry(command.query_async(&mut self.connection)).await {
+        match command.query_async(&mut self.connection).await {
             // The server's script cache was flushed and the batch did not run, so load the script
             // and retry.
             Err(error) if error.code() == Some("NOSCRIPT") => {
-                self.wire.carry(load(&mut self.connection)).await?;
-                self.wire.carry(command.query_async(&mut self.connection)).await
+                load(&mut self.connection).await?;
+                command.query_async(&mut self.connection).await
             }
             reply => reply,
         }
@@ -103,7 +110,7 @@ impl Connection {
         arguments: impl ToRedisArgs,
     ) -> RedisResult<T> {
         let mut command = script("EVAL", ADMIN, session);
-        self.wire.carry(command.arg(arguments).query_async(&mut self.connection)).await
+        command.arg(arguments).query_async(&mut self.connection).await
     }
 }
 

@@ -5,9 +5,9 @@
 
 do
   local ARGV, call, match, QUEUES, SERVER = ARGV, redis.call, string.match, 'zklock:line', 'zklock:server'
-  local own, leave, path = ARGV[1], ARGV[4] == '1' and ARGV[6], ARGV[5] == '1' and ARGV[#ARGV - 4]
+  local own, leave, path = ARGV[1], ARGV[6] == '1' and ARGV[8], ARGV[7] == '1' and ARGV[#ARGV - 4]
   local entries_key = 'zklock:places:' .. own
-  local is_single = ARGV[3] == '0' and #ARGV == (leave and 6 or 5) + (path and 5 or 0)
+  local is_single = ARGV[4] == '0' and ARGV[5] == '0' and #ARGV == (leave and 8 or 7) + (path and 5 or 0)
     and (path and ARGV[#ARGV - 2] == '0' or leave and not path and ARGV[2] == '0')
 
   local member, left, follower, ticket, session, entry
@@ -24,7 +24,7 @@ do
   if is_single and path then
     local is_free = path == left and not follower or call('ZLEXCOUNT', QUEUES, '(' .. path .. '\1', '(' .. path .. '\2') == 0
     local state = is_free and call('HMGET', SERVER, 'beat:' .. own, 'ticket')
-    local time = state and state[1] and state[1] + 0 < ARGV[2] + 0 and call('TIME')
+    local time = state and state[1] and state[1] + 0 < ARGV[2] + 0 and state[1] + 0 >= ARGV[3] + 0 and call('TIME')
     -- The current time becomes the ticket. If the clock is behind the last ticket, the general path
     -- handles the batch.
     local number = time and time[1] .. string.sub('00000', #time[2]) .. time[2]

@@ -10,11 +10,9 @@
 mod address;
 mod connection;
 mod statements;
-mod wire;
 
 use std::{
     collections::HashSet,
-    sync::atomic::{AtomicBool, Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -28,8 +26,8 @@ use super::{
     queue::{
         Connect,
         server::{
-            Amendment, Batch, Failure, Heartbeat, Join, Reply, Server, Session, Status, Token, Turn,
-            valid_for,
+            Amendment, Batch, Connecting, Failure, Heartbeat, Join, MAX_WATCHED, Purpose, Reply, Server,
+            Session, Status, Survey, Surveyed, Token, Turn, valid_for,
         },
     },
 };
@@ -45,11 +43,15 @@ use crate::{
 /// comparable even after all data is lost.
 const ENSEMBLE: Uuid = Uuid::from_bytes(*b"zklock: redis v1");
 
+/// How often a connection is used while it waits for old leases. The server's `timeout` setting
+/// closes idle connections, and can be as low as one second.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(400);
+
 /// Returns the store for a Redis URL, or the reason why the URL is invalid.
 pub(crate) fn at_address(url: &str, lease: Duration, connect_timeout: Duration) -> Result<Connect, String> {
     let address = address::parse(url)?;
     let connect_until = Tick::now() + connect_timeout;
-    Ok(Connect::to(move |_| Redis { address, lease, connect_until, has_connected: AtomicBool::new(false) }))
+    Ok(Connect::to(move |_| Redis { address, lease, connect_until }))
 }
 
 #[derive(Debug)]
@@ -58,7 +60,6 @@ struct Redis {
     lease: Duration,
     /// The deadline for the first connection.
     connect_until: Tick,
-    has_connected: AtomicBool,
 }
 
 /// The result of `batch.lua`: the last ticket, the statuses, the entry ids and the heartbeats.
@@ -68,19 +69,18 @@ impl Server for Redis {
     type Connection = Connection;
     type Error = RedisError;
 
-    const IS_RELAYED: bool = true;
+    const SENDS_WAKEUPS: bool = true;
 
     fn address(&self) -> String {
         format!("Redis at {}", self.address.addr())
     }
 
-    async fn connect(&self) -> Result<(Connection, Ensemble), Error> {
+    async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let mut connection =
             Connection::open(&self.address).await.map_err(|error| self.not_connected(error))?;
         let info = connection.info().await.map_err(|error| self.not_connected(error))?;
         self.check(&info)?;
-        self.wait_for_old_leases(&mut connection, &info).await?;
-        self.has_connected.store(true, Ordering::Relaxed);
+        self.wait_for_old_leases(&mut connection, &info, connecting.purpose == Purpose::Start).await?;
         Ok((connection, Ensemble::new(ENSEMBLE)))
     }
 
@@ -97,15 +97,19 @@ impl Server for Redis {
         session: Uuid,
         batch: &Batch,
     ) -> RedisResult<Reply> {
-        let Batch { heartbeat, leaves, joins, checks, reconcile } = batch;
+        let Batch { heartbeat, acknowledged, leaves, joins, checks, reconcile, watch } = batch;
         let reply = connection.send_batch(session, |command| {
-            command.arg((heartbeat.unwrap_or(0), reconcile.is_some(), leaves.len(), joins.len())).arg(leaves);
+            let expected = reconcile.as_ref().map(|page| &page.expected);
+            command.arg((heartbeat.unwrap_or(0), acknowledged, watch));
+            command.arg(expected.map_or(0, |expected| expected.len() + 1));
+            command.arg((leaves.len(), joins.len())).arg(leaves);
             for Join { path, entry, kind, function, once } in joins {
                 command.arg((path.as_str(), entry, kind.code(), once, function));
             }
             for check in checks {
                 command.arg(check.entry);
             }
+            command.arg(expected);
         });
         let (last, reported, entries, heartbeats): ScriptReply = match reply.await? {
             Value::Nil => return Ok(Reply { is_expired: true, ..Reply::default() }),
@@ -129,15 +133,24 @@ impl Server for Redis {
         Ok(Reply { is_expired: false, statuses, entries, heartbeats: heartbeats.collect() })
     }
 
-    async fn expire_sessions(&self, connection: &mut Connection, dead: &[Heartbeat]) -> RedisResult<()> {
-        for Heartbeat { session, number, .. } in dead {
-            connection.run_admin::<()>(*session, ("expire", number)).await?;
-        }
-        Ok(())
+    async fn survey(&self, connection: &mut Connection) -> RedisResult<Survey> {
+        type Row = (String, i64, u64, i64, bool);
+        let (now, rows): (i64, Vec<Row>) = connection.run_admin(Uuid::nil(), ("survey", MAX_WATCHED)).await?;
+        let sessions = rows.into_iter().filter_map(|(session, number, lease, last_heard, has_entries)| {
+            let heartbeat =
+                Heartbeat { session: session.parse().ok()?, number, lease: Duration::from_millis(lease) };
+            Some(Surveyed { heartbeat, last_heard, has_entries })
+        });
+        Ok(Survey { now, sessions: sessions.collect() })
     }
 
-    async fn close(&self, connection: &mut Connection, session: Uuid) -> RedisResult<()> {
-        connection.run_admin(session, "close").await
+    async fn end_session(
+        &self,
+        connection: &mut Connection,
+        session: Uuid,
+        heartbeat: Option<i64>,
+    ) -> RedisResult<bool> {
+        connection.run_admin(session, ("finish", heartbeat)).await
     }
 
     async fn amend(
@@ -189,13 +202,24 @@ impl Server for Redis {
         error.kind() == ErrorKind::AuthenticationFailed
             || matches!(error.code(), Some("NOPERM" | "NOAUTH" | "WRONGPASS"))
     }
+
+    fn is_outage(error: &RedisError) -> bool {
+        // The codes mean: a replica, a replica without its primary, still loading, blocked by a
+        // script, too few replicas, and a failed snapshot.
+        matches!(
+            error.code(),
+            Some("READONLY" | "MASTERDOWN" | "LOADING" | "BUSY" | "NOREPLICAS" | "MISCONF")
+        )
+    }
+
+    fn is_full(error: &RedisError) -> bool {
+        error.code() == Some("OOM")
+    }
 }
 
 impl Failure for RedisError {
     fn is_server_reply(&self) -> bool {
-        // These codes mean that the server is not a working primary. Treat them as connection
-        // errors, because reconnecting may reach a new primary.
-        self.code().is_some_and(|code| !["READONLY", "MASTERDOWN", "LOADING", "BUSY"].contains(&code))
+        self.code().is_some()
     }
 }
 
@@ -224,8 +248,12 @@ impl Redis {
     /// Waits until the server can safely grant locks. A server that was restarted, promoted or
     /// flushed may have forgotten holders whose leases are still valid, so those leases must run
     /// out first.
-    async fn wait_for_old_leases(&self, connection: &mut Connection, info: &InfoDict) -> Result<(), Error> {
-        let is_first = !self.has_connected.load(Ordering::Relaxed);
+    async fn wait_for_old_leases(
+        &self,
+        connection: &mut Connection,
+        info: &InfoDict,
+        is_first: bool,
+    ) -> Result<(), Error> {
         let was_promoted = info.get::<i64>("second_repl_offset").is_some_and(|offset| offset >= 0);
         // If the server has no zklock data, assume that nothing was lost since it started. That
         // does not hold after a promotion or if this process has seen data before. Subtract one
@@ -236,6 +264,9 @@ impl Redis {
             .unwrap_or(0)
             .saturating_sub(1);
         let run = info.get::<String>("run_id").unwrap_or_default();
+        // A promotion keeps the run id but changes the replication id. Attaching the first replica
+        // changes the replication id too, so the id counts only on a server that was promoted.
+        let promotion = info.get::<String>("master_replid").filter(|_| was_promoted).unwrap_or_default();
         let mut assumed_age = uptime.saturating_mul(1000);
         // A reconnecting process may still hold locks, so it reports its session timeout for other
         // processes to wait out.
@@ -243,7 +274,8 @@ impl Redis {
         // Ask again after each wait, because a holder with a longer session timeout may have
         // reconnected in the meantime.
         loop {
-            let settled = connection.run_admin(Uuid::nil(), ("settle", &run, assumed_age, &lease)).await;
+            let settled =
+                connection.run_admin(Uuid::nil(), ("settle", &run, assumed_age, &lease, &promotion)).await;
             let (age, longest): (u64, u64) = settled.map_err(|error| self.not_connected(error))?;
             let left = valid_for(self.lease.max(Duration::from_millis(longest)))
                 .saturating_sub(Duration::from_millis(age));
@@ -258,7 +290,11 @@ impl Redis {
                 return Err(self.unavailable(reason));
             }
             tracing::info!(target: "zklock", "waiting for {}: {reason}", self.address());
-            tokio::time::sleep(left).await;
+            let until = Tick::now() + left;
+            while Tick::now() < until {
+                tokio::time::sleep(until.remaining().min(KEEPALIVE_INTERVAL)).await;
+                connection.ping().await.map_err(|error| self.not_connected(error))?;
+            }
             // The script has now written data. If that data is missing next time, the server was
             // just flushed.
             assumed_age = 0;
@@ -268,6 +304,10 @@ impl Redis {
     fn not_connected(&self, error: RedisError) -> Error {
         if Self::is_refusal(&error) {
             Error::Refused { path: None, reason: error.to_string() }
+        } else if error.kind() == ErrorKind::RESP3NotSupported || error.to_string().contains("HELLO") {
+            // Drop the server's message, because it repeats the arguments of the login command.
+            let reason = "it does not support the `HELLO` command; use Redis 7 or newer, or Valkey, without a proxy that rejects the command";
+            Error::Config { reason: format!("{} cannot store locks: {reason}", self.address()) }
         } else {
             self.unavailable(error)
         }

@@ -121,8 +121,3 @@ local function remove(session, entry_ids)
   end
   return free
 end
-
--- Calls `each` with chunks of 1000 items, because `unpack` can return only a few thousand values.
-local function in_chunks(list, each)
-  for from = 1, #list, 1000 do each({ unpack(list, from, math.min(from + 999, #list)) }) end
-end

@@ -34,6 +34,15 @@ impl<DB: sqlx::Database> Options<DB> {
             Self::OfPool(pool) => pool.connect_options(),
         }
     }
+
+    /// Returns the age at which the pool replaces its connections. Without a pool, this is sqlx's
+    /// default.
+    pub(in crate::store) fn max_lifetime(&self) -> Option<std::time::Duration> {
+        match self {
+            Self::Own(_) => sqlx::pool::PoolOptions::<DB>::new().get_max_lifetime(),
+            Self::OfPool(pool) => pool.options().get_max_lifetime(),
+        }
+    }
 }
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]

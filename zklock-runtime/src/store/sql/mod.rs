@@ -17,6 +17,9 @@ pub(crate) use self::home::Home;
 pub(crate) use self::text::numbers;
 pub(super) use super::queue::server;
 
+/// The maximum number of entries that one transaction deletes when it ends a session.
+pub(super) const MAX_REMOVED: usize = 2000;
+
 impl server::Failure for sqlx::Error {
     fn is_server_reply(&self) -> bool {
         matches!(self, Self::Database(_))

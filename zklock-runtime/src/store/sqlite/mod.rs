@@ -42,7 +42,10 @@ use crate::{
     path::LockPath,
     store::{
         QueueEntry,
-        queue::server::{Amendment, Batch, Heartbeat, Reply, Server, Session, Status, Token, Turn},
+        queue::server::{
+            Amendment, Batch, Connecting, Heartbeat, Reply, Server, Session, Status, Survey, Surveyed, Token,
+            Turn,
+        },
         sql::kinds,
     },
     token::Ensemble,
@@ -72,6 +75,8 @@ impl Server for Sqlite {
     type Connection = Connection;
     type Error = sqlx::Error;
 
+    const SENDS_WAKEUPS: bool = true;
+
     fn address(&self) -> String {
         match &self.location {
             Ok(location) => format!("SQLite in {location}"),
@@ -79,7 +84,9 @@ impl Server for Sqlite {
         }
     }
 
-    async fn connect(&self) -> Result<(Connection, Ensemble), Error> {
+    /// A background reconnect creates a missing lock file too, because no dump of the data contains
+    /// the lock tables.
+    async fn connect(&self, _: Connecting) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
         let location = self.location.clone().map_err(|reason| Error::Config { reason })?;
         let failed = |error: sqlx::Error| match primary_code(&error) {
@@ -142,28 +149,34 @@ impl Server for Sqlite {
                 statements::ALIVE => reply.is_expired = false,
                 statements::STATUS => reply.statuses.push(status(&row, batch)?),
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
-                statements::HEARTBEAT => {
-                    let lease = Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs());
-                    reply.heartbeats.push(Heartbeat {
-                        session: uuid(row.try_get(1)?)?,
-                        number: row.try_get(2)?,
-                        // A process that has exited sends no more heartbeats, so its session can be
-                        // expired immediately.
-                        lease: if has_ended(row.try_get(4)?) { Duration::ZERO } else { lease },
-                    });
-                }
+                statements::HEARTBEAT => reply.heartbeats.push(heartbeat(&row)?),
                 _ => {}
             }
         }
         Ok(reply)
     }
 
-    async fn expire_sessions(&self, connection: &mut Connection, dead: &[Heartbeat]) -> sqlx::Result<()> {
-        connection.run(|| statements::expire_sessions(dead)).await.map(drop)
+    async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+        let mut survey = Survey { now: i64::try_from(now).unwrap_or(0), sessions: Vec::new() };
+        for row in connection.run(statements::survey).await? {
+            let (last_heard, has_entries) = (row.try_get(2)?, row.try_get(5)?);
+            survey.sessions.push(Surveyed { heartbeat: heartbeat(&row)?, last_heard, has_entries });
+        }
+        Ok(survey)
     }
 
-    async fn close(&self, connection: &mut Connection, session: Uuid) -> sqlx::Result<()> {
-        connection.run(|| statements::close(session)).await.map(drop)
+    async fn end_session(
+        &self,
+        connection: &mut Connection,
+        session: Uuid,
+        heartbeat: Option<i64>,
+    ) -> sqlx::Result<bool> {
+        Ok(connection.run(|| statements::end_session(session, heartbeat)).await?.is_empty())
+    }
+
+    async fn remove_orphans(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<()> {
+        connection.run(|| statements::remove_orphans(path)).await.map(drop)
     }
 
     async fn amend(
@@ -229,6 +242,17 @@ fn missing(location: &Location) -> Error {
     Error::Config {
         reason: format!("the lock tables are missing in {location}; create them there once with:\n{TABLES}"),
     }
+}
+
+fn heartbeat(row: &SqliteRow) -> sqlx::Result<Heartbeat> {
+    let lease = Duration::from_millis(row.try_get::<i64, _>(3)?.unsigned_abs());
+    Ok(Heartbeat {
+        session: uuid(row.try_get(1)?)?,
+        number: row.try_get(2)?,
+        // A process that has exited sends no more heartbeats, so its session can be expired
+        // immediately.
+        lease: if has_ended(row.try_get(4)?) { Duration::ZERO } else { lease },
+    })
 }
 
 fn uuid(text: &str) -> sqlx::Result<Uuid> {

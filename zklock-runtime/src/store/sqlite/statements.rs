@@ -14,8 +14,9 @@ use super::process;
 use crate::{
     path::LockPath,
     store::sql::{
+        MAX_REMOVED,
         kinds::{self, KIND, Rule},
-        server::{Amendment, Batch, Heartbeat, Session},
+        server::{Amendment, Batch, ENDED, MAX_WATCHED, Session},
     },
 };
 
@@ -31,7 +32,8 @@ pub(super) type Text = Query<'static, Sqlite, SqliteArguments>;
 const BEGIN: &str = "BEGIN IMMEDIATE; ";
 
 /// Advances the heartbeat counter. In every statement of a batch, `$1` is the session id.
-const SET_HEARTBEAT: &str = "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 RETURNING 1; ";
+const SET_HEARTBEAT: &str =
+    "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 AND beat >= $9 RETURNING 1; ";
 
 const LEAVE: &str =
     "DELETE FROM zklock_line WHERE session = $1 AND place IN (SELECT value FROM json_each($3)); ";
@@ -45,7 +47,7 @@ fn check(Rule { waits_for, disagrees }: &Rule) -> String {
     format!(
         "SELECT 5, data_version FROM pragma_data_version; SELECT 2, l.place, l.ticket, \
          {waits_for}, \
-         (SELECT s.identity || ' in ' || f.function FROM zklock_line f JOIN zklock_session s ON s.id = f.session \
+         (SELECT (SELECT identity FROM zklock_session WHERE id = f.session) || ' in ' || f.function FROM zklock_line f \
          WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1), \
          (SELECT run FROM zklock_server), {disagrees} \
          FROM json_each($5) looked CROSS JOIN zklock_line l ON l.session = $1 AND l.place = looked.value; "
@@ -63,13 +65,17 @@ fn refuse(Rule { waits_for, disagrees }: &Rule) -> String {
     )
 }
 
-const RECONCILE: &str = "SELECT 3, place FROM zklock_line WHERE session = $1 AND place >= $7; \
-     SELECT 4, id, beat, lease, process FROM zklock_session; ";
+const RECONCILE: &str = "SELECT 3, place FROM zklock_line WHERE session = $1 AND place BETWEEN $7 AND $10; ";
+
+const WATCH: &str = "SELECT 4, id, beat, lease, process FROM (\
+     SELECT * FROM (SELECT * FROM zklock_session WHERE id > $1 ORDER BY id LIMIT $11) UNION ALL \
+     SELECT * FROM (SELECT * FROM zklock_session WHERE id < $1 ORDER BY id LIMIT $11)) \
+     ORDER BY id < $1, id LIMIT $11; ";
 
 const COMMIT: &str = "COMMIT";
 
 pub(super) fn batch(session: Uuid, batch: &Batch) -> Text {
-    let Batch { heartbeat, leaves, joins, checks, reconcile } = batch;
+    let Batch { heartbeat, leaves, joins, checks, reconcile, acknowledged, watch } = batch;
     let checked: Vec<i64> =
         joins.iter().map(|join| join.entry).chain(checks.iter().map(|check| check.entry)).collect();
     let (once, permits, rule) = (kinds::tries(joins), kinds::permits(joins), Rule::of(batch));
@@ -84,6 +90,7 @@ pub(super) fn batch(session: Uuid, batch: &Batch) -> Text {
         (!checked.is_empty(), &check(&rule)),
         (!once.is_empty() || !permits.is_empty(), &refuse(&rule)),
         (reconcile.is_some(), RECONCILE),
+        (*watch > 0, WATCH),
         (writes, COMMIT),
     ];
     let text: String = parts.iter().filter(|(is_asked, _)| *is_asked).map(|(_, text)| *text).collect();
@@ -94,8 +101,11 @@ pub(super) fn batch(session: Uuid, batch: &Batch) -> Text {
         .bind(json(&joins))
         .bind(json(&checked))
         .bind(json(&once))
-        .bind(*reconcile)
+        .bind(reconcile.as_ref().map(|page| page.from))
         .bind(json(&permits))
+        .bind(*acknowledged)
+        .bind(reconcile.as_ref().map(|page| page.until))
+        .bind(i64::try_from(*watch).unwrap_or(i64::MAX))
 }
 
 fn json(items: &[impl Serialize]) -> Cow<'static, str> {
@@ -130,17 +140,34 @@ pub(super) fn open(session: &Session) -> Text {
         .bind(process::own())
 }
 
-pub(super) fn expire_sessions(dead: &[Heartbeat]) -> Text {
-    let dead: Vec<_> = dead.iter().map(|dead| (dead.session.to_string(), dead.number)).collect();
-    query(
-        "DELETE FROM zklock_session AS s WHERE EXISTS (SELECT 1 FROM json_each($1) dead \
-         WHERE json_extract(dead.value, '$[0]') = s.id AND json_extract(dead.value, '$[1]') = s.beat)",
-    )
-    .bind(json(&dead))
+/// Selects the sessions, each with a flag that says whether it has entries.
+pub(super) fn survey() -> Text {
+    query(AssertSqlSafe(format!(
+        "SELECT 4, id, beat, lease, process, EXISTS (SELECT 1 FROM zklock_line WHERE session = s.id) AS has_entries \
+         FROM zklock_session s ORDER BY has_entries DESC, beat LIMIT {MAX_WATCHED}"
+    )))
 }
 
-pub(super) fn close(session: Uuid) -> Text {
-    query("DELETE FROM zklock_session WHERE id = $1").bind(session.to_string())
+/// Ends a session and deletes some of its entries. Selects a row if entries remain.
+pub(super) fn end_session(session: Uuid, heartbeat: Option<i64>) -> Text {
+    let ended = format!("FROM zklock_session WHERE id = $1 AND beat = {ENDED}");
+    query(AssertSqlSafe(format!(
+        "{BEGIN}UPDATE zklock_session SET beat = {ENDED} WHERE id = $1 AND beat = coalesce($2, beat); \
+         DELETE FROM zklock_line WHERE session = $1 AND EXISTS (SELECT 1 {ended}) \
+         AND place IN (SELECT place FROM zklock_line WHERE session = $1 LIMIT {MAX_REMOVED}); \
+         DELETE {ended} AND NOT EXISTS (SELECT 1 FROM zklock_line WHERE session = $1); \
+         SELECT 1 {ended}; {COMMIT}"
+    )))
+    .bind(session.to_string())
+    .bind(heartbeat)
+}
+
+pub(super) fn remove_orphans(path: &LockPath) -> Text {
+    query(
+        "DELETE FROM zklock_line AS l WHERE path = $1 \
+         AND NOT EXISTS (SELECT 1 FROM zklock_session WHERE id = l.session)",
+    )
+    .bind(path.as_str().to_owned())
 }
 
 pub(super) fn amend(session: Uuid, amendment: &Amendment) -> Text {

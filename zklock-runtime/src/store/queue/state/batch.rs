@@ -10,7 +10,7 @@ use super::{Entry, Grant, Granted, Leaving, QueueState, Stage};
 use crate::{
     background::clock::Tick,
     path::LockPath,
-    store::queue::server::{Batch, Check, Join, Reply, Status, Turn},
+    store::queue::server::{Batch, Check, Join, Reconcile, Reply, Status, Turn},
 };
 
 /// The maximum number of entries that one batch removes.
@@ -23,6 +23,9 @@ pub(super) const MAX_CHECKS: usize = 300;
 /// The maximum number of readers or permits that one batch admits to a path. A database reads the
 /// queue once for each of them, and heartbeats have to wait meanwhile.
 const MAX_ADMITTED: usize = 64;
+
+/// The maximum number of entries that one batch reconciles.
+pub(super) const MAX_RECONCILED: usize = 1000;
 
 /// The work that the caller must do after applying a reply, once it has unlocked the state mutex.
 #[derive(Debug)]
@@ -48,10 +51,18 @@ pub(crate) enum Refusal {
 impl<W, H, D> QueueState<W, H, D> {
     /// Builds the next batch, with at most `joins` new entries. If `checks` is set, all waiting
     /// paths are checked, spread over several batches if necessary. If `reconcile` is set, the
-    /// batch requests a reconciliation.
+    /// batch requests the next page of a reconciliation.
+    ///
+    /// If `joins` is zero, the batch does not read any queue, so that a slow path cannot delay its
+    /// heartbeat and its removals.
     pub(crate) fn next_batch(&mut self, joins: usize, checks: bool, reconcile: bool) -> Batch {
-        let reconcile = (reconcile || self.needs_reconciliation).then_some(self.oldest);
-        let mut batch = Batch { reconcile, ..Batch::default() };
+        let reconcile = (reconcile || self.needs_reconciliation).then(|| self.page());
+        let (leaves, may_join) = self.leaves(joins);
+        let mut batch = Batch { leaves, reconcile, ..Batch::default() };
+        if joins == 0 || !may_join {
+            self.to_check = self.behind.len();
+            return batch;
+        }
         for _ in 0..joins {
             let Some(entry) = self.new.pop_first() else { break };
             let Some(&Entry { ref path, kind, function, once, .. }) = self.entries.get(&entry) else {
@@ -60,8 +71,7 @@ impl<W, H, D> QueueState<W, H, D> {
             batch.joins.push(Join { path: path.clone(), entry, kind, function, once });
             self.asked.insert(entry);
         }
-        batch.leaves = self.leaving.keys().take(MAX_LEAVES).copied().collect();
-        for (path, count) in self.paths_to_check(checks) {
+        for (path, count) in self.paths_to_check(checks, &batch.leaves) {
             let waiting = self.paths.get(&path).into_iter().flat_map(|local| &local.waiting);
             for &entry in waiting.take(count) {
                 if let Some(&Entry { kind, stage: Stage::Queued { .. }, .. }) = self.entries.get(&entry) {
@@ -72,10 +82,43 @@ impl<W, H, D> QueueState<W, H, D> {
         batch
     }
 
+    /// Selects the entries to remove in the next batch, and returns whether the batch may also add
+    /// `joins` entries. A new entry must not overtake a removal on its path, because a caller that
+    /// tries once would find the lock taken by an entry that this process has released.
+    fn leaves(&self, joins: usize) -> (Vec<i64>, bool) {
+        if self.leaving.len() <= MAX_LEAVES || self.new.is_empty() {
+            return (self.leaving.keys().take(MAX_LEAVES).copied().collect(), true);
+        }
+        let new = self.new.iter().take(joins).filter_map(|entry_id| self.entries.get(entry_id));
+        let joined: HashSet<&LockPath> = new.map(|entry| &entry.path).collect();
+        let (mut leaves, mut others) = (Vec::new(), Vec::new());
+        for (entry_id, leaving) in &self.leaving {
+            let is_joined = leaving.path.as_ref().is_some_and(|path| joined.contains(path));
+            if is_joined { &mut leaves } else { &mut others }.push(*entry_id);
+        }
+        let may_join = leaves.len() <= MAX_LEAVES;
+        leaves.extend(others);
+        leaves.truncate(MAX_LEAVES);
+        (leaves, may_join)
+    }
+
+    /// Returns the next page of the current reconciliation, or the first page of a new one.
+    fn page(&self) -> Reconcile {
+        let from = self.next_page.unwrap_or(self.oldest);
+        let ends = [
+            self.entries.range(from..).nth(MAX_RECONCILED).map(|(entry_id, _)| entry_id - 1),
+            self.leaving.range(from..).nth(MAX_RECONCILED).map(|(entry_id, _)| entry_id - 1),
+        ];
+        let until = ends.into_iter().flatten().min().unwrap_or(i64::MAX);
+        let known = self.entries.range(from..=until);
+        let confirmed = known.filter(|(_, entry)| !matches!(entry.stage, Stage::Joining));
+        Reconcile { from, until, expected: confirmed.map(|(entry_id, _)| *entry_id).collect() }
+    }
+
     /// Selects the paths to check in the next batch, each with the number of its waiting entries to
     /// check.
-    fn paths_to_check(&mut self, all: bool) -> BTreeMap<LockPath, usize> {
-        let leaving = self.leaving.values().take(MAX_LEAVES);
+    fn paths_to_check(&mut self, all: bool, leaves: &[i64]) -> BTreeMap<LockPath, usize> {
+        let leaving = leaves.iter().filter_map(|entry_id| self.leaving.get(entry_id));
         if all || leaving.clone().any(|leaving| leaving.path.is_none()) {
             self.to_check = self.behind.len();
         }
@@ -94,15 +137,20 @@ impl<W, H, D> QueueState<W, H, D> {
         paths
     }
 
-    /// Handles a batch whose outcome is unknown. Its new entries are sent again under new ids. If
-    /// the server did add the old ids, the next reconciliation reports them as unknown and they are
-    /// removed.
+    /// Handles a batch whose outcome is unknown. Its new entries are sent again under new ids, and
+    /// the old ids are removed in case the server did add them.
     pub(crate) fn on_no_reply(&mut self) {
         self.needs_reconciliation = true;
         // Reconcile all ids, because a server that lost its latest writes may have old entries
         // again.
         self.oldest = 0;
+        self.next_page = None;
         let mut again = mem::take(&mut self.asked);
+        for entry_id in &again {
+            if let Some(entry) = self.entries.get(entry_id) {
+                self.leaving.insert(*entry_id, Leaving { path: Some(entry.path.clone()), done: None });
+            }
+        }
         again.append(&mut self.new);
         self.requeue(again);
     }
@@ -123,8 +171,8 @@ impl<W, H, D> QueueState<W, H, D> {
             missing.remove(&status.entry);
             self.apply_status(now, status, &mut outcome, &mut grant);
         }
-        if batch.reconcile.is_some() {
-            self.compare(&reply.entries.into_iter().collect(), &mut missing);
+        if let Some(page) = &batch.reconcile {
+            self.compare(page, &reply.entries.into_iter().collect(), &mut missing);
         }
         outcome.lost = self.requeue(missing);
         outcome
@@ -186,14 +234,17 @@ impl<W, H, D> QueueState<W, H, D> {
 
     /// Compares the entries on the server with the local ones. Entries that only the server has are
     /// scheduled for removal, and entries that the server lacks are added to `missing`.
-    fn compare(&mut self, there: &HashSet<i64>, missing: &mut BTreeSet<i64>) {
+    fn compare(&mut self, page: &Reconcile, there: &HashSet<i64>, missing: &mut BTreeSet<i64>) {
         self.needs_reconciliation = false;
         for unknown in there.iter().filter(|entry_id| !self.entries.contains_key(entry_id)) {
             self.leaving.entry(*unknown).or_insert(Leaving { path: None, done: None });
         }
-        let known = self.entries.iter().filter(|(_, entry)| !matches!(entry.stage, Stage::Joining));
-        missing.extend(known.map(|(entry_id, _)| *entry_id).filter(|entry_id| !there.contains(entry_id)));
-        let first = self.entries.keys().next().into_iter().chain(self.leaving.keys().next()).min();
-        self.oldest = first.copied().unwrap_or(self.last_entry);
+        missing.extend(page.expected.iter().filter(|entry_id| !there.contains(entry_id)));
+        if self.next_page.is_none() {
+            // This was the first page, so every entry that exists up to its end is now known.
+            let first = self.entries.keys().next().into_iter().chain(self.leaving.keys().next()).min();
+            self.oldest = first.copied().unwrap_or(self.last_entry).min(page.until);
+        }
+        self.next_page = page.until.checked_add(1);
     }
 }

@@ -47,6 +47,8 @@ pub(super) struct QueueState<W, H, D> {
     needs_reconciliation: bool,
     /// A lower bound for the ids of this session's entries on the server.
     oldest: i64,
+    /// The id at which the next page of an unfinished reconciliation starts.
+    next_page: Option<i64>,
     /// The entries that still have to be removed from the server.
     leaving: BTreeMap<i64, Leaving<D>>,
 }
@@ -118,6 +120,7 @@ impl<W, H, D> QueueState<W, H, D> {
             admitting: BTreeMap::new(),
             needs_reconciliation: false,
             oldest: 0,
+            next_page: None,
             leaving: BTreeMap::new(),
         }
     }
@@ -207,6 +210,22 @@ impl<W, H, D> QueueState<W, H, D> {
         !self.behind.is_empty()
     }
 
+    /// Returns the number of paths on which an entry waits for another process or for a transaction
+    /// lock.
+    pub(super) fn waiting_paths(&self) -> usize {
+        self.behind.len()
+    }
+
+    /// Returns whether any task waits for a lock.
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Returns whether a reconciliation has more pages to read.
+    pub(super) fn is_reconciling(&self) -> bool {
+        self.next_page.is_some()
+    }
+
     /// Returns whether an entry at the front of its queue waits for a transaction lock.
     pub(super) fn is_blocked(&self) -> bool {
         let is_first = |path| {
@@ -238,6 +257,7 @@ impl<W, H, D> QueueState<W, H, D> {
     pub(super) fn start_new_session(&mut self) -> (Vec<H>, Vec<D>) {
         self.asked.clear();
         self.new.clear();
+        self.next_page = None;
         let left = mem::take(&mut self.leaving).into_values().filter_map(|leaving| leaving.done).collect();
         let all = self.entries.keys().copied().collect();
         (self.requeue(all), left)

@@ -97,8 +97,9 @@ impl FakeServer {
             }
             reply.statuses.push(Status { entry, ticket, turn });
         }
-        let there =
-            self.rows.iter().filter(|row| row.2 == session && row.3 >= batch.reconcile.unwrap_or(i64::MAX));
+        let is_on_page =
+            |entry| batch.reconcile.as_ref().is_some_and(|page| (page.from..=page.until).contains(&entry));
+        let there = self.rows.iter().filter(|row| row.2 == session && is_on_page(row.3));
         reply.entries = there.map(|row| row.3).collect();
         reply.heartbeats = Vec::<Heartbeat>::new();
         reply

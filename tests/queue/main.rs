@@ -1,0 +1,12 @@
+//! Tests of the queue engine through restores, outages and dead processes, on the stores that share
+//! it.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod outage;
+mod redis;
+mod restore;
+mod scale;
+mod store;
+mod stuck;

@@ -1,0 +1,229 @@
+//! Replaces the driver's connection when it breaks or gets old, and its session when the server no
+//! longer has it.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use tracing::{debug, warn};
+
+use super::{
+    driver::Driver,
+    server::{Batch, Purpose, Server, valid_for},
+    session::{Session, connecting, convert_error, request_timeout},
+    shared::Shared,
+};
+use crate::{
+    background::clock::Tick,
+    error::{Error, LostReason},
+    observe::tell,
+    token::Ensemble,
+};
+
+/// The shortest and longest pause between attempts to reconnect.
+const PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+
+type Connected<S> = Result<(<S as Server>::Connection, Ensemble), Error>;
+
+impl<S: Server> Driver<S> {
+    /// Reconnects with backoff, and opens a new session if the old one has expired. Returns false
+    /// if the store is closed in the meantime.
+    pub(super) async fn resume(&mut self, session: &mut Session<S>) -> bool {
+        // A short time limit lets another attempt save the lease if the first one hangs. On a slow
+        // network no such attempt can succeed, so the limit doubles up to `connect_timeout`.
+        let shortest = request_timeout(self.session_timeout);
+        let (mut limit, mut purpose) = (shortest, Purpose::Call);
+        loop {
+            let shared = self.shared.clone();
+            // A new call may create missing tables, so it does not wait for the end of the pause.
+            let is_needed = || shared.is_closed() || purpose == Purpose::Background && shared.has_callers();
+            let pause = self.backoff.next_pause();
+            if !pause.is_zero() {
+                tokio::select! {
+                    () = sleep(pause) => {}
+                    () = async { while !is_needed() { shared.work.notified().await } } => {}
+                }
+            }
+            if shared.is_closed() {
+                return false;
+            }
+            purpose = if shared.has_callers() { Purpose::Call } else { Purpose::Background };
+            let asked = Tick::now();
+            let attempt = async {
+                let (connection, ensemble) =
+                    self.server.connect(connecting(purpose, self.session_timeout)).await?;
+                self.switch_to(session, connection, ensemble).await
+            };
+            let error = match timeout(limit, attempt).await {
+                Ok(Ok(())) => return true,
+                Ok(Err(error)) => error,
+                Err(_) => {
+                    let longest = self.connect_timeout;
+                    limit = if limit < longest { limit.saturating_mul(2).min(longest) } else { shortest };
+                    self.unavailable(asked)
+                }
+            };
+            shared.on_disconnect(error);
+        }
+    }
+
+    /// Switches to a connection that was opened while the old one still worked. If that fails, the
+    /// driver keeps the old connection and tries again later.
+    pub(super) async fn renew(&mut self, session: &mut Session<S>, connected: Connected<S>) {
+        let (asked, id) = (Tick::now(), session.id);
+        let limit = request_timeout(self.session_timeout);
+        let attempt = async {
+            let (connection, ensemble) = connected?;
+            self.switch_to(session, connection, ensemble).await
+        };
+        match timeout(limit, attempt).await.unwrap_or_else(|_| Err(self.unavailable(asked))) {
+            Ok(()) if session.id == id => {}
+            Ok(()) => tell(|| {
+                warn!(target: "zklock", "the address of the lock store now leads to other data; opened a new session there");
+            }),
+            Err(error) => {
+                tell(|| debug!(target: "zklock", %error, "cannot renew the connection to the lock store"));
+                self.renewal.due = Tick::now() + self.session_timeout;
+            }
+        }
+    }
+
+    /// Continues the session on a new connection, or opens a new session if the server behind that
+    /// connection does not have the current one.
+    async fn switch_to(
+        &mut self,
+        session: &mut Session<S>,
+        mut connection: S::Connection,
+        ensemble: Ensemble,
+    ) -> Result<(), Error> {
+        if !session.lease.has_ended() {
+            // A bare heartbeat finds out whether the session still exists. It also makes the server
+            // ignore any batch that is still in flight on the previous connection.
+            let mut probe = Batch::default();
+            session.counter.stamp(&mut probe, Tick::now());
+            let reply = self.server.send_batch(&mut connection, session.id, &probe).await;
+            let reply = reply.map_err(|error| convert_error(error, &*self.server))?;
+            if reply.is_expired || ensemble != session.ensemble {
+                self.abandon(session);
+            }
+        }
+        if session.lease.has_ended() {
+            let identity = &self.shared.identity;
+            let (id, lease) =
+                Session::open(&*self.server, &mut connection, identity, self.session_timeout).await?;
+            (session.id, session.lease, session.ensemble) = (id, lease.clone(), ensemble);
+            session.counter.start_new_session();
+            self.liveness.forget();
+            self.last_heartbeat = Tick::now();
+            self.shared.start_new_session(id, lease, ensemble);
+        }
+        session.connection = connection;
+        self.renewal.restart(&*self.server);
+        // A wakeup may have been lost with the previous connection.
+        self.last_check = Tick::from_nanos(0);
+        Ok(())
+    }
+
+    /// Gives up a session that the server has lost or rolled back, and ends its holds.
+    ///
+    /// A server that was restored may still have the session and its entries, so the session is
+    /// scheduled for removal. Its holders first get the same time to stop as after a lost lease.
+    pub(super) fn abandon(&mut self, session: &Session<S>) {
+        if session.lease.has_ended() {
+            return;
+        }
+        let margin = self.session_timeout.saturating_sub(valid_for(self.session_timeout));
+        let has_holds = self.shared.lock().queues.holds().next().is_some();
+        let ended = session.lease.valid_until().min(Tick::now());
+        self.abandoned.push_back((session.id, if has_holds { ended + margin } else { ended }));
+        session.lease.end();
+        self.shared.revoke(LostReason::SessionExpired);
+        self.shared.on_no_reply();
+    }
+}
+
+/// The pause before the next attempt to reconnect. It keeps growing until a connection has proved
+/// to work, because a server may accept every connection and then fail its first request.
+#[derive(Debug, Default)]
+pub(super) struct Backoff {
+    pause: Duration,
+    /// Whether the current connection has carried a batch.
+    has_reply: bool,
+}
+
+impl Backoff {
+    /// Records a successful batch. The second one on a connection ends the backoff.
+    pub(super) fn on_reply(&mut self) {
+        if std::mem::replace(&mut self.has_reply, true) {
+            self.pause = Duration::ZERO;
+        }
+    }
+
+    fn next_pause(&mut self) -> Duration {
+        let pause = self.pause;
+        *self = Self { pause: (pause * 2).clamp(PAUSE[0], PAUSE[1]), has_reply: false };
+        pause
+    }
+}
+
+/// Opens the next connection in a separate task, so that heartbeats continue on the current one.
+pub(super) struct Renewal<S: Server> {
+    due: Tick,
+    /// The last session for which a transaction has asked for a renewal.
+    requested_for: Option<uuid::Uuid>,
+    /// The attempt in progress, if any. Dropping the set aborts it.
+    attempt: JoinSet<Connected<S>>,
+}
+
+impl<S: Server> Renewal<S> {
+    pub(super) fn new(server: &S) -> Self {
+        let mut renewal = Self { due: Tick::NEVER, requested_for: None, attempt: JoinSet::new() };
+        renewal.restart(server);
+        renewal
+    }
+
+    /// Starts to count the lifetime of a new connection.
+    fn restart(&mut self, server: &S) {
+        // A tiny lifetime would keep the driver busy with connecting.
+        self.due = server.connection_lifetime().map_or(Tick::NEVER, |age| Tick::now() + age.max(PAUSE[1]));
+        self.attempt = JoinSet::new();
+    }
+
+    pub(super) fn due(&self) -> Tick {
+        self.due
+    }
+
+    /// Starts to connect if the connection has reached its lifetime, or if a transaction has just
+    /// failed to find the session in the pool's database.
+    pub(super) fn start_if_due(
+        &mut self,
+        server: &Arc<S>,
+        shared: &Shared,
+        session_timeout: Duration,
+        connect_timeout: Duration,
+    ) {
+        let unfit = Some(shared.lock()).filter(|state| state.is_unfit).map(|state| state.session);
+        if self.due > Tick::now() && (unfit.is_none() || unfit == self.requested_for) {
+            return;
+        }
+        (self.due, self.requested_for) = (Tick::NEVER, unfit);
+        let server = server.clone();
+        self.attempt = JoinSet::new();
+        self.attempt.spawn(async move {
+            let connect = server.connect(connecting(Purpose::Background, session_timeout));
+            let silent =
+                || Error::Unavailable { servers: server.address(), waited: connect_timeout, source: None };
+            timeout(connect_timeout, connect).await.unwrap_or_else(|_| Err(silent()))
+        });
+    }
+
+    /// Waits for the result of the attempt in progress, if there is one. This method is cancel safe.
+    pub(super) async fn connected(&mut self) -> Connected<S> {
+        match self.attempt.join_next().await {
+            Some(connected) => connected.unwrap_or(Err(Error::Closed)),
+            None => std::future::pending().await,
+        }
+    }
+}
