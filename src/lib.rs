@@ -156,7 +156,7 @@ pub use zklock_runtime::{
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{
     Database, LockDatabase, OnceCall, Replay, TestTransaction, TxParam, fence_table_sql, lock_tables_sql,
-    once_table_sql,
+    once_table_sql, track_replay,
 };
 
 // The modules below turn the Rust examples of the README and the manual into doctests.

@@ -17,7 +17,7 @@ use crate::{
     values::{Limit, equals, flag, function, limit, string, timeout, ungrouped, value},
 };
 
-const OPTIONS: [&str; 15] = [
+const OPTIONS: [&str; 16] = [
     "path",
     "fair",
     "read",
@@ -30,6 +30,7 @@ const OPTIONS: [&str; 15] = [
     "once",
     "same",
     "keep",
+    "name",
     "locks",
     "on_error",
     "crate",
@@ -108,7 +109,7 @@ impl Args {
             "timeout" => self.timeout = timeout(key, input)?,
             "wait" => self.wait = limit(key, input)?,
             "transactional" => self.transactional.insert(Transactional::new(key)).parse(input, errors)?,
-            "once" | "same" | "keep" => self.once.option(key, input)?,
+            "once" | "same" | "keep" | "name" => self.once.option(key, input)?,
             "locks" => self.locks = Some(value(key, input, "the `Locks` to use, such as `self.locks`")?),
             "on_error" => self.on_error = Some(function(key, input)?),
             "crate" => {

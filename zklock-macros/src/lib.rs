@@ -267,10 +267,13 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// | `once` | Uses the path as the key, so the body commits once per path. | |
 /// | `same = "{from} {cents}"` | The values that a repeated call must share with the first call. If they differ, the repeated call fails with `Error::KeyReused`. | Nothing is compared |
 /// | `keep = "24h"` | How long zklock remembers a key. | Forever |
+/// | `name = "shop::pay"` | The function name that is stored with each key. When you rename or move the function, set this to its former path. | The function's path |
 ///
 /// Keys are scoped by the path's template (`/accounts/{}` above), not by its values. The same key
 /// from another account therefore counts as the same payment. If clients choose the keys, include
 /// the user in the key: `once = "{user} {key}"`.
+///
+/// To learn whether a result is a stored one, wrap the call in `zklock::track_replay`.
 ///
 /// zklock stores the `Ok` value with serde, as described on `Replay`. The unit type `()` works as
 /// it is. The [guide to `once`](https://github.com/zklock/zklock/blob/main/docs/once.md) shows an

@@ -1,4 +1,4 @@
-//! Parses and checks the options for idempotent calls: `once`, `same` and `keep`.
+//! Parses and checks the options for idempotent calls: `once`, `same`, `keep` and `name`.
 
 use std::time::Duration;
 
@@ -12,12 +12,13 @@ use crate::{
     values::{self, Limit},
 };
 
-/// The options `once`, `same` and `keep`, as the user wrote them.
+/// The options `once`, `same`, `keep` and `name`, as the user wrote them.
 #[derive(Default)]
 pub(crate) struct OnceArgs {
     once: Option<(Span, Option<LitStr>)>,
     same: Option<LitStr>,
     keep: Option<(Span, Limit)>,
+    name: Option<LitStr>,
 }
 
 /// The checked settings of a function that commits at most once per key.
@@ -32,6 +33,8 @@ pub(crate) struct Once {
     /// The span that type errors about the placeholder values point at.
     pub(crate) span: Span,
     pub(crate) keep: Option<Duration>,
+    /// The name that is stored in place of the function's own name.
+    pub(crate) name: Option<String>,
 }
 
 impl OnceArgs {
@@ -51,6 +54,7 @@ impl OnceArgs {
                      with the first call, such as `same = \"{amount} {account}\"`";
                 self.same = Some(values::text(key, input, what)?);
             }
+            "name" => self.name = Some(name(key, input)?),
             _ => {
                 let keep = values::limit(key, input)?;
                 if let Limit::Some(Duration::ZERO) = keep {
@@ -86,6 +90,9 @@ impl OnceArgs {
             }
             if let Some((keep, _)) = self.keep {
                 errors.on(keep, "`keep` has no effect without an idempotency key; add `once = \"{key}\"`");
+            }
+            if let Some(name) = &self.name {
+                errors.at(name, "`name` has no effect without an idempotency key; add `once = \"{key}\"`");
             }
             return None;
         };
@@ -124,10 +131,28 @@ impl OnceArgs {
             key: key.unwrap_or_default(),
             same: same.unwrap_or_default(),
             span: at,
+            name: self.name.as_ref().map(LitStr::value),
             keep: match self.keep {
                 Some((_, Limit::Some(keep))) => Some(keep),
                 _ => None,
             },
         })
     }
+}
+
+fn name(key: &Ident, input: ParseStream<'_>) -> syn::Result<LitStr> {
+    let what = "`name` takes the function name to store with each key as a string, such as \
+         `name = \"shop::pay\"`";
+    let name = values::text(key, input, what)?;
+    if name.value().trim().is_empty() {
+        return Err(syn::Error::new(name.span(), what));
+    }
+    // The compiler's name for a function that is declared inside a closure or an async function
+    // contains `{{closure}}`, and must be accepted as the function's former name.
+    if name.value().replace("{{closure}}", "").contains('{') {
+        let message = "`name` is the same for every call, so it cannot have a placeholder; put the \
+             value into the key, as in `once = \"{kind} {key}\"`";
+        return Err(syn::Error::new(name.span(), message));
+    }
+    Ok(name)
 }

@@ -67,7 +67,7 @@ pub(crate) enum Source {
 
 impl Source {
     /// Returns `true` if the call joins the caller's transaction instead of beginning one.
-    fn joins(&self) -> bool {
+    pub(crate) fn joins(&self) -> bool {
         match self {
             Self::Join(_) => true,
             Self::Reference(Expr::Reference(reference)) => reference.mutability.is_some(),

@@ -49,7 +49,7 @@ pub use api::lock::Lock;
 #[cfg(feature = "sqlx")]
 pub use api::lock_database::{LockDatabase, lock_tables_sql};
 #[cfg(feature = "sqlx")]
-pub use api::once::OnceCall;
+pub use api::once::{OnceCall, track_replay};
 pub use api::outcome::{Commits, FromLockError};
 pub use api::resume::{Resume, ResumeToken};
 pub use background::clock::TestClock;

@@ -164,6 +164,7 @@ impl Expansion<'_> {
             }
             _ => enter,
         };
+        let replay_if_busy = self.replay_if_busy(&given_locks);
         quote! {
             #warnings
             let #path = #key;
@@ -175,6 +176,7 @@ impl Expansion<'_> {
                     #lend_guard
                     #held
                 }
+                #replay_if_busy
                 #err(#error) => #err(#error),
             };
             match #out {

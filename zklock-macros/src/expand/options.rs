@@ -30,12 +30,12 @@ impl Expansion<'_> {
         quote!(#rt::path(const { &[#(#parts),*] }, #values))
     }
 
-    /// Generates the statement that builds the idempotency key for `once`. The statement runs
+    /// Generates the statements that build the idempotency key for `once`. The statements run
     /// before the lock is acquired.
     pub(super) fn once(&self, once: &Once, path: &Ident) -> TokenStream {
         let rt = &self.rt;
         let core = quote!(#rt::core);
-        let Once { template, key, same, span, keep } = once;
+        let Once { template, key, same, span, keep, name } = once;
         let option = |value: Option<TokenStream>| {
             value.map_or_else(
                 || quote!(#core::option::Option::None),
@@ -51,6 +51,10 @@ impl Expansion<'_> {
             Path::List(_) => (quote!(#rt::once_all), quote!(&#path)),
             Path::Template(_) | Path::Expression(_) => (quote!(#rt::once), quote!(#path)),
         };
+        let rename = name.as_ref().map(|name| quote!(let #binding = #rt::with_name(#binding, #name);));
+        // `once` stores the return value, so an error about a missing `Replay` implementation must
+        // point at the return type.
+        let (answers, codec) = (local("answers"), self.at_output(&quote!(#rt::answers())));
         quote! {
             let #binding = #once(
                 const { &#rt::OnceSpec {
@@ -69,6 +73,8 @@ impl Expansion<'_> {
                 #key_values,
                 #same_values,
             );
+            #rename
+            let #answers = #codec;
         }
     }
 

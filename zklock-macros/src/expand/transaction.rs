@@ -34,14 +34,7 @@ impl Expansion<'_> {
             const { &#rt::TxSpec { isolation: #isolation, unfenced: #unfenced, requires_new: #requires_new } }
         };
         let (keep, kept) = self.keep_lock(&call);
-        // The span of the `pool` expression is kept, so that a type error about the pool points at
-        // that expression.
-        let (source, pool) = match source {
-            Source::Installed => (quote!(#rt::Installed), None),
-            Source::Reference(source) => (quote!(#source), Some(source.span())),
-            Source::Join(source) => (respan(&quote!(&mut *#source), source.span()), Some(source.span())),
-            Source::Pool(source) => (respan(&quote!(&(#source)), source.span()), Some(source.span())),
-        };
+        let (source, pool) = self.source(source);
         // Wrapping the function in a closure makes the compiler report a mismatched signature only
         // once.
         let commits = {
@@ -78,12 +71,8 @@ impl Expansion<'_> {
             }
         };
         let run = if self.plan.once.is_some() {
-            // `once` stores the return value, so an error about a missing `Replay` implementation
-            // must point at the return type.
-            let answers = self.at_output(&quote!(#rt::answers()));
             let kept = local("answers");
-            quote! {{
-                let #kept = #answers;
+            quote! {
                 match #rt::earlier(&#call, &mut #tx, &#kept) {
                     #core::option::Option::Some(#out) => #out,
                     #core::option::Option::None => {
@@ -91,7 +80,7 @@ impl Expansion<'_> {
                         #rt::note(&#call, &mut #tx, &#kept, #out).await
                     }
                 }
-            }}
+            }
         } else {
             run
         };
@@ -105,6 +94,34 @@ impl Expansion<'_> {
                 }
                 #err(#error) => #rt::abandon(#call, #error).await,
             }
+        }
+    }
+
+    /// Generates the match arm for a `once` call that did not get its lock. Such a call still
+    /// returns the stored result if an earlier call has finished. `locks` is the optional `Locks`.
+    pub(super) fn replay_if_busy(&self, locks: &TokenStream) -> Option<TokenStream> {
+        let Self { plan, rt, .. } = self;
+        let Transaction { connection, source, .. } = plan.transaction.as_ref()?;
+        if plan.once.is_none() || source.joins() {
+            return None;
+        }
+        let [error, once, answers] = ["error", "once", "answers"].map(local);
+        let (source, pool) = self.source(source);
+        let replay =
+            quote!(#rt::without_lock::<#connection, _, _>(#locks, #source, #once, &#answers, #error).await);
+        let replay = respan(&replay, pool.unwrap_or_else(|| connection.span()));
+        Some(quote!(#rt::core::result::Result::Err(#error) if #rt::is_busy(&#error) => #replay,))
+    }
+
+    /// Generates the source of the connection. Also returns the span of the `pool` expression, so
+    /// that a type error about the pool can point at that expression.
+    fn source(&self, source: &Source) -> (TokenStream, Option<Span>) {
+        let rt = &self.rt;
+        match source {
+            Source::Installed => (quote!(#rt::Installed), None),
+            Source::Reference(source) => (quote!(#source), Some(source.span())),
+            Source::Join(source) => (respan(&quote!(&mut *#source), source.span()), Some(source.span())),
+            Source::Pool(source) => (respan(&quote!(&(#source)), source.span()), Some(source.span())),
         }
     }
 

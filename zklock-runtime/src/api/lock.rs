@@ -127,8 +127,13 @@ impl Lock {
     }
 
     #[cfg(feature = "sqlx")]
-    pub(crate) fn path(&self) -> Result<LockPath, Error> {
-        self.paths.as_ref().map(|paths| paths.first().clone()).map_err(Clone::clone)
+    pub(crate) fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn paths(&self) -> Result<&Paths, Error> {
+        self.paths.as_ref().map_err(Clone::clone)
     }
 
     /// Sets whether the lock is granted in the order of the requests across all processes. The

@@ -1,6 +1,6 @@
-//! Idempotent calls (`once`) without the attribute.
+//! Idempotent calls (`once`) without the attribute, and the detection of replayed results.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{cell::Cell, fmt, sync::Arc, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -18,6 +18,8 @@ use crate::{
 pub struct OnceCall {
     lock: Lock,
     name: String,
+    /// The function name to store, if it differs from `name`.
+    function: Option<String>,
     key: String,
     same: Option<String>,
     keep: Option<Duration>,
@@ -45,7 +47,7 @@ impl Lock {
     /// # let _ = paid; Ok(()) }
     /// ```
     pub fn once(self, name: impl Into<String>, key: impl Into<String>) -> OnceCall {
-        OnceCall { lock: self, name: name.into(), key: key.into(), same: None, keep: None }
+        OnceCall { lock: self, name: name.into(), function: None, key: key.into(), same: None, keep: None }
     }
 }
 
@@ -55,6 +57,17 @@ impl OnceCall {
     /// [`Error::KeyReused`].
     pub fn same(mut self, parameters: impl Into<String>) -> Self {
         self.same = Some(parameters.into());
+        self
+    }
+
+    /// Sets the function name that is stored with the key, as the attribute's `name` option does. A
+    /// call that finds its key stored under another name fails with [`Error::KeyReused`]. The
+    /// default is the name that was passed to [`Lock::once`], which still scopes the key.
+    ///
+    /// Use this to take over the records of an annotated function. For a function `shop::pay` on
+    /// `/accounts/{id}`, write `.once("/accounts/{}", key).name("shop::pay")`.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.function = Some(name.into());
         self
     }
 
@@ -68,6 +81,8 @@ impl OnceCall {
     /// Acquires the lock, runs `body` in a transaction and commits. If an earlier call with the
     /// same key has committed, this returns that call's stored result instead. If `body` returns
     /// `Err`, the transaction is rolled back and nothing is stored.
+    ///
+    /// Wrap the call in [`track_replay`] to learn whether the result is a stored one.
     ///
     /// `source` is either a pool or a connection with an open transaction. In the second case, the
     /// call joins that transaction, and both its writes and its stored result are committed or
@@ -93,9 +108,28 @@ impl OnceCall {
         E: From<Error>,
     {
         const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
-        let Self { lock, name, key, same, keep } = self;
-        let once = Arc::new(Once::named(lock.path()?, &name, &key, same.as_deref(), keep)?);
-        let call = Call::new(lock.acquire().await?, false);
+        set_replayed(false);
+        let Self { lock, name, function, key, same, keep } = self;
+        let mut once = Once::named(lock.paths()?, &name, &key, same.as_deref(), keep)?;
+        if let Some(function) = function {
+            if function.trim().is_empty() {
+                let reason =
+                    "the `name` of a `once` call is blank; pass a name, or do not call `name`".to_owned();
+                return Err(Error::Config { reason }.into());
+            }
+            once.rename(&function);
+        }
+        let (once, locks) = (Arc::new(once), lock.locks().clone());
+        let answers = private::answers::<Result<T, E>>();
+        let call = match lock.acquire().await {
+            Ok(guard) => Call::new(guard, false),
+            Err(error @ Error::Busy { .. }) => {
+                let replay =
+                    private::replay_without_lock(Some(&locks), source.origin(), Ok(once), &answers, error);
+                return replay.await?;
+            }
+            Err(error) => return Err(error.into()),
+        };
         if private::guard(&call).hold().kind().is_shared() {
             let reason =
                 "`Lock::once` needs an exclusive lock to fence its transaction; use a mutex or a write lock"
@@ -108,7 +142,6 @@ impl OnceCall {
                 return Err(private::abandon::<()>(call, error).await.err().unwrap_or(Error::Closed).into());
             }
         };
-        let answers = private::answers::<Result<T, E>>();
         let verdict = if let Some(earlier) = private::earlier(&call, &mut tx, &answers) {
             earlier
         } else {
@@ -128,4 +161,41 @@ impl fmt::Debug for OnceCall {
             .field("key", &self.key)
             .finish_non_exhaustive()
     }
+}
+
+/// Awaits a call with `once`, and returns its output together with a flag. The flag is `true` if the
+/// body did not run and the output is the stored result of an earlier call.
+///
+/// If `call` makes several `once` calls, the flag describes the last one. A `once` call in the body
+/// of another does not count, and neither does a call in a spawned task.
+///
+/// ```no_run
+/// # use zklock_runtime as zklock;
+/// # async fn pay(key: &str) -> Result<u64, zklock::Error> { Ok(1) }
+/// # async fn handle(key: &str) -> Result<(), zklock::Error> {
+/// let (payment, is_replayed) = zklock::track_replay(pay(key)).await;
+/// let status = if is_replayed { 200 } else { 201 };
+/// println!("{status}: payment {}", payment?);
+/// # Ok(()) }
+/// ```
+///
+/// # Cancel safety
+///
+/// Dropping the returned future drops `call`.
+pub async fn track_replay<F: Future>(call: F) -> (F::Output, bool) {
+    let tracked = async { (call.await, IS_REPLAYED.with(Cell::get)) };
+    let (output, is_replayed) = IS_REPLAYED.scope(Cell::new(false), tracked).await;
+    // Pass the flag on, in case this function runs inside another `track_replay`.
+    set_replayed(is_replayed);
+    (output, is_replayed)
+}
+
+tokio::task_local! {
+    /// Whether the latest `once` call inside [`track_replay`] returned a stored result.
+    static IS_REPLAYED: Cell<bool>;
+}
+
+/// Reports to the enclosing [`track_replay`], if there is one.
+pub(crate) fn set_replayed(is_replayed: bool) {
+    let _ = IS_REPLAYED.try_with(|flag| flag.set(is_replayed));
 }

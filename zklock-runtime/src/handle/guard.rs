@@ -143,8 +143,12 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Overrun`] or [`Error::Lost`] if the lock was no longer held. The lock is
-    /// released in either case.
+    /// - [`Error::Overrun`] or [`Error::Lost`] if the lock was no longer held. It is released in
+    ///   either case.
+    /// - [`Error::Unavailable`] if the lock has a [`ttl`](crate::Lock::ttl) and ZooKeeper did not
+    ///   respond within the session timeout. zklock keeps trying in the background, but if the
+    ///   process exits first, the lock stays taken until its TTL expires.
+    /// - [`Error::Refused`] or [`Error::Backend`] if ZooKeeper refused to delete the lock's node.
     ///
     /// # Cancel safety
     ///
@@ -157,7 +161,8 @@ impl Guard {
         let hold = self.hold().clone();
         drop(self);
         hold.released().await;
-        verdict
+        verdict?;
+        hold.release_error().map_or(Ok(()), Err)
     }
 
     pub(crate) fn hold(&self) -> &Arc<Hold> {

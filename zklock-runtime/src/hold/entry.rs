@@ -143,6 +143,12 @@ impl Hold {
         self.lease().is_some_and(super::Lease::has_ended)
     }
 
+    /// Returns the reason why the lock may still be taken after its release, if the store gave one.
+    pub(crate) fn release_error(&self) -> Option<Error> {
+        let own = self.slot().work.as_ref().and_then(|work| work.release_error.as_deref().cloned());
+        own.or_else(|| self.list_parts().iter().find_map(|part| part.release_error()))
+    }
+
     fn mark_gone(&self) {
         self.life.update(|life| life.is_removed = true);
         self.notify();
@@ -161,6 +167,14 @@ impl Done {
     pub(crate) fn not_detached(self) {
         if let Some(lease) = self.0.as_deref().and_then(Hold::lease) {
             lease.end();
+        }
+    }
+
+    /// Reports that the queue entry could not be removed, and that it may keep blocking other
+    /// waiters. `Guard::release` returns `error`.
+    pub(crate) fn failed(self, error: Error) {
+        if let Some(hold) = &self.0 {
+            hold.slot().work().release_error = Some(Box::new(error));
         }
     }
 }

@@ -39,6 +39,9 @@ pub(super) struct Work {
     /// transaction's id.
     pub(super) joined: Vec<(u64, Arc<Hold>)>,
     pub(super) release_wanted: bool,
+    /// The reason why the store could not remove the queue entry. It is stored here because it is
+    /// rare, and would otherwise enlarge every hold.
+    pub(super) release_error: Option<Box<Error>>,
 }
 
 /// An open transaction that keeps a lock from being released.

@@ -30,8 +30,8 @@ pub use core;
 pub use self::{
     handed::{AnythingElse, Argument, Connection, Kept, Nothing, Snapshot, Unwatched},
     once::{
-        Answers, Once, OnceSpec, Replay, answers, begin_once, earlier, note, once, once_all, path_of,
-        paths_of,
+        Answers, Once, OnceSpec, Replay, answers, begin_once, earlier, is_busy, note, once, once_all,
+        path_of, paths_of, with_name, without_lock,
     },
     transaction::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close, finish, open,
@@ -152,7 +152,10 @@ impl fmt::Debug for Call {
 }
 
 #[cfg(feature = "sqlx")]
-pub(crate) use self::transaction::{begin_with, judge};
+pub(crate) use self::{
+    once::replay_without_lock,
+    transaction::{begin_with, judge},
+};
 
 #[cfg(feature = "sqlx")]
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -4,6 +4,7 @@
 use std::{
     fmt::{self, Display},
     sync::Arc,
+    time::Duration,
 };
 
 use super::{
@@ -12,9 +13,15 @@ use super::{
 };
 pub use crate::transaction::{Once, OnceSpec, Replay};
 use crate::{
+    api::once::set_replayed,
+    call::chain,
     error::{Cause, Error},
+    handle::locks::Locks,
     path::{LockPath, list::Paths},
-    transaction::{Database, NOTHING, NotStorable, Record, State, Tx, TxParam, TxSpec, keep, replay},
+    transaction::{
+        Database, NOTHING, NotStorable, Origin, Record, State, Tx, TxParam, TxSpec, finished_record, keep,
+        replay,
+    },
 };
 
 /// Builds the idempotency key of a call. `key` and `same` have one value for each `Part::Value` of
@@ -25,8 +32,7 @@ pub fn once(
     key: &[&dyn Display],
     same: &[&dyn Display],
 ) -> Result<Arc<Once>, Error> {
-    let path = path?;
-    Once::new(spec, path.clone(), path.as_str(), key, same).map(Arc::new)
+    once_all(spec, &path.map(Paths::from), key, same)
 }
 
 /// Builds the idempotency key of a call that locks several paths.
@@ -36,14 +42,23 @@ pub fn once_all(
     key: &[&dyn Display],
     same: &[&dyn Display],
 ) -> Result<Arc<Once>, Error> {
-    let paths = paths.as_ref().map_err(Clone::clone)?;
-    Once::new(spec, paths.first().clone(), &paths.name(), key, same).map(Arc::new)
+    set_replayed(false);
+    Once::new(spec, paths.as_ref().map_err(Clone::clone)?, key, same).map(Arc::new)
+}
+
+/// Applies the `name` option to a key that [`once`] or [`once_all`] has just built.
+pub fn with_name(mut once: Result<Arc<Once>, Error>, name: &str) -> Result<Arc<Once>, Error> {
+    // The `Arc` has not been cloned yet, so `get_mut` succeeds.
+    if let Some(once) = once.as_mut().ok().and_then(Arc::get_mut) {
+        once.rename(name);
+    }
+    once
 }
 
 /// Returns the path to lock, or the error of an invalid key, so that the call fails before it
 /// acquires the lock.
 pub fn path_of(once: &Result<Arc<Once>, Error>) -> Result<LockPath, Error> {
-    once.as_ref().map(|once| once.path.clone()).map_err(Clone::clone)
+    once.as_ref().map(|once| once.first_path.clone()).map_err(Clone::clone)
 }
 
 /// Returns the paths to lock, or the error of an invalid key, so that the call fails before it
@@ -91,7 +106,7 @@ pub fn answers<R: Replay>() -> Answers<R> {
 /// Returns the stored result if the key has been used before. Returns `None` if this is the first
 /// call, whose body should run.
 pub fn earlier<R, DB: Database>(
-    call: &Call,
+    _call: &Call,
     tx: &mut Tx<'_, DB>,
     answers: &Answers<R>,
 ) -> Option<Result<Verdict<R>, Error>> {
@@ -106,49 +121,107 @@ pub fn earlier<R, DB: Database>(
         // Unreachable, because this function is called once per call, before a result is stored.
         State::Ends(_) | State::Over => return None,
     };
-    let (once, path) = (&claim.once, call.guard.path());
-    let reused = |reason| Error::KeyReused { path: path.clone(), key: once.key.clone(), reason };
+    let value = stored_result::<R, DB>(&claim.once, &record, answers);
+    Some(value.map(|value| Verdict { value, end: End::Repeat }))
+}
+
+/// Returns whether a call that failed to get its lock with `error` should try [`without_lock`].
+pub fn is_busy(error: &Error) -> bool {
+    matches!(error, Error::Busy { .. })
+}
+
+/// Returns the stored result for a call that did not get its lock, if an earlier call with the same
+/// key has finished. Otherwise returns the error `busy`.
+pub fn without_lock<'f, 'a, T, S, R: 'f>(
+    locks: Option<&Locks>,
+    source: S,
+    once: Result<Arc<Once>, Error>,
+    answers: &'f Answers<R>,
+    busy: Error,
+) -> Boxed<'f, Result<R, Error>>
+where
+    T: TxParam,
+    S: Connections<'a, T::Database>,
+{
+    replay_without_lock::<T::Database, R>(locks, source.origin(), once, answers, busy)
+}
+
+/// Does the work of [`without_lock`], for a database type instead of a connection type.
+pub(crate) fn replay_without_lock<'f, DB: Database, R: 'f>(
+    locks: Option<&Locks>,
+    origin: Origin<'_, DB>,
+    once: Result<Arc<Once>, Error>,
+    answers: &'f Answers<R>,
+    busy: Error,
+) -> Boxed<'f, Result<R, Error>> {
+    let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
+    let pool = match origin {
+        Origin::Installed => locks.as_ref().and_then(|locks| locks.databases().pool()),
+        Origin::Pool(pool) => Some(pool),
+        // Do not read in the caller's transaction. The read could fail that transaction, or take
+        // its snapshot before it has any lock.
+        Origin::Outer(_) => None,
+    };
+    // A nested call must leave its caller enough time to roll back.
+    let mut time_limit = LOOKUP_TIMEOUT;
+    if let Some(frame) = chain::current() {
+        frame.each_hold(|hold| time_limit = time_limit.min(hold.remaining().unwrap_or(Duration::MAX) / 4));
+    }
+    Box::pin(async move {
+        let (Some(locks), Some(pool), Ok(once)) = (locks, pool, once) else { return Err(busy) };
+        let fence = locks.databases().fence().clone();
+        let Some(record) = finished_record(pool, fence, once.clone(), time_limit).await else {
+            return Err(busy);
+        };
+        stored_result::<R, DB>(&once, &record, answers).inspect(|_| set_replayed(true))
+    })
+}
+
+/// How long a call that did not get its lock waits for the database to return its record.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Checks that `record` belongs to the same request as `once`, and deserializes its result.
+fn stored_result<R, DB: Database>(once: &Once, record: &Record, answers: &Answers<R>) -> Result<R, Error> {
+    let (path, key) = (&once.first_path, once.shown_key());
+    let reused = |reason| Error::KeyReused { path: path.clone(), key: key.to_owned(), reason };
     if record.function != once.function {
-        return Some(Err(reused(format!(
-            "`{}` has used it, and this is `{}` (if the function was renamed, run: UPDATE zklock_once SET \
-             function_name = '{}' WHERE function_name = '{}')",
+        return Err(reused(format!(
+            "`{}` has used it, and this is `{}` (if the function was renamed, set its `name` to {:?}, or \
+             run: UPDATE zklock_once SET function_name = '{}' WHERE function_name = '{}')",
             record.function,
             once.function,
+            record.function,
             once.function.replace('\'', "''"),
             record.function.replace('\'', "''")
-        ))));
+        )));
     }
     if let (Some(first), Some(now)) = (&record.parameters, &once.parameters)
         && first != now
     {
-        return Some(Err(reused("the first call had other parameters".to_owned())));
+        return Err(reused("the first call had other parameters".to_owned()));
     }
-    if record.path != path.as_str() {
+    if !once.has_path(&record.path) {
         tracing::warn!(
-            target: "zklock", %path, first = record.path, key = once.key, function = once.function,
+            target: "zklock", path = %once.path, first = record.path, key = once.key, function = once.function,
             "a `once` key that was first used under another path is returning its stored result; if these \
              are meant to be separate calls, add the value that distinguishes them to the key"
         );
     }
     if DB::COMMITS_BY_DDL && record.answer.is_none() {
-        return Some(Err(Error::TransactionEnded {
+        return Err(Error::TransactionEnded {
             path: path.clone(),
             source: Cause::new(format!(
-                "the first call with the `once` key {:?} was partly committed and did not finish; repair \
-                 its data, then delete its row from `zklock_once`",
-                once.key
+                "the first call with the `once` key {key:?} was partly committed and did not finish; repair \
+                 its data, then delete its row from `zklock_once`"
             )),
-        }));
+        });
     }
-    Some(match (answers.replay)(&record) {
-        Ok(value) => Ok(Verdict { value, end: End::Repeat }),
-        Err(error) => Err(Error::Config {
-            reason: format!(
-                "the stored result for the `once` key {:?} of lock \"{path}\" cannot be read as the \
-                 current return type of `{}`; keep that type compatible with stored results: {error}",
-                once.key, once.function
-            ),
-        }),
+    (answers.replay)(record).map_err(|error| Error::Config {
+        reason: format!(
+            "the stored result for the `once` key {key:?} of lock \"{path}\" cannot be read as the \
+             current return type of `{}`; keep that type compatible with stored results: {error}",
+            once.function
+        ),
     })
 }
 
@@ -157,7 +230,9 @@ fn nested(once: &Once) -> Error {
         reason: format!(
             "`{}` was called inside of itself under lock \"{}\" with the same `once` key {:?}; the outer \
              call has no result to repeat yet, so give the inner call another key",
-            once.function, once.path, once.key
+            once.function,
+            once.first_path,
+            once.shown_key()
         ),
     }
 }
@@ -180,7 +255,7 @@ pub async fn note<R, DB: Database>(
         reason: format!(
             "the result of `{}` under lock \"{}\" cannot be stored for `once`, so nothing was committed: \
              {why}",
-            once.function, once.path
+            once.function, once.first_path
         ),
     })?;
     if DB::COMMITS_BY_DDL && is_own {

@@ -9,6 +9,7 @@ use self::nesting::{UNSEEN, check_joining, check_nesting, nesting_error};
 use super::{Boxed, Call, Interrupted, end};
 pub use crate::transaction::{Isolation, Source as Connections, Tx, TxParam, TxSpec};
 use crate::{
+    api::once::set_replayed,
     call::chain::OpenTransaction,
     error::{Cause, Error},
     handle::guard::Guard,
@@ -270,6 +271,10 @@ pub async fn finish<R, DB: Database>(
     mut tx: Tx<'_, DB>,
     verdict: Result<Verdict<R>, Error>,
 ) -> Result<R, Error> {
+    if tx.claim().is_some() {
+        // This overwrites what `once` calls inside the body have reported.
+        set_replayed(matches!(verdict, Ok(Verdict { end: End::Repeat, .. })));
+    }
     let (value, outcome) = match verdict {
         Ok(Verdict { value, end: End::Commit }) => return commit(call, tx).await.map(|()| value),
         Ok(Verdict { value, end: End::CommitOnce }) => {
@@ -315,6 +320,9 @@ pub async fn finish<R, DB: Database>(
             // Report the lost lock instead of the body's error, which may only be a symptom of the
             // loss.
             Err(reason) => {
+                if outcome == "repeated" {
+                    set_replayed(false);
+                }
                 let error = call.guard.hold().error(reason).with_rolled_back(is_undone);
                 Err(Box::pin(failed(call, error)).await)
             }

@@ -53,6 +53,8 @@ struct End {
     /// An abort or cancellation has started. It can hit the connection at any later time, even
     /// after the transaction has ended normally, so the connection must not return to the pool.
     forced: bool,
+    /// A failed abort has been logged. Aborts are retried, and only the first failure is logged.
+    is_reported: bool,
 }
 
 impl<DB: Database> Running<DB> {
@@ -172,7 +174,9 @@ impl<DB: Database> Running<DB> {
                     let stop = DB::stop(&options, &running.identity, running.row.as_ref());
                     match tokio::time::timeout(STOP_TIMEOUT, stop).await {
                         Ok(Ok(true)) => Ok(()),
-                        Ok(Ok(false)) => Err(Cause::new("the transaction was not found on the server")),
+                        Ok(Ok(false)) => Err(Cause::new(
+                            "the transaction was not found; the server has probably restarted or been replaced",
+                        )),
                         Ok(Err(error)) => Err(Cause::new(error)),
                         Err(_) => Err(Cause::new("timed out while aborting the transaction")),
                     }
@@ -188,7 +192,12 @@ impl<DB: Database> Running<DB> {
                 () = running.ended() => Ok(()),
             };
             outcome.map_err(|source| {
-                tracing::warn!(target: "zklock", path = %running.path, %source, "a transaction could not be ended from outside its own connection");
+                if !std::mem::replace(&mut running.lock().is_reported, true) {
+                    tracing::warn!(
+                        target: "zklock", path = %running.path, %source,
+                        "a transaction could not be ended from outside its own connection"
+                    );
+                }
                 Error::Database { path: running.path.clone(), source }
             })
         }

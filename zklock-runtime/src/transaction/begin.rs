@@ -11,7 +11,7 @@ use super::{
     Tx, TxSpec,
     abort::Running,
     database::{Database, Driver, Limits},
-    fence::{CLOSED, Fence, NotReady, Row, Stored},
+    fence::{self, CLOSED, Fence, NotReady, Row, Stored},
     once::{self, Claim, Once},
     rollback,
     run_to_completion::RunToCompletion,
@@ -218,11 +218,10 @@ impl<DB: Database> Begin<DB> {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
             session.enter(Phase::Busy);
-            for row in running.rows() {
-                let ready = self.fence.prepare(session.connection()?, &self.pool, row).await;
-                ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
-                self.hold.check().map_err(|reason| self.hold.error(reason))?;
-            }
+            let ready =
+                self.fence.prepare_all(session.connection()?, &self.pool, running.rows().collect()).await;
+            ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
+            self.hold.check().map_err(|reason| self.hold.error(reason))?;
             let began = DB::begin(session.connection()?, &running.identity, self.limits()).await;
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
@@ -236,10 +235,14 @@ impl<DB: Database> Begin<DB> {
                     self.undo(session).await?;
                     let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
                     let stored = stored.map_err(|error| failed(&self.hold, error))?;
-                    if stored.is_none() {
-                        self.fence.forget(&self.pool, row);
-                    }
                     refused(hold, row, stored.as_ref(), changed > 3)?;
+                    if stored.is_none() {
+                        // A sweep that deleted this row has probably deleted others of the list.
+                        // Create this row on its own, which also replaces a missing floor.
+                        running.rows().for_each(|row| self.fence.forget(&self.pool, row));
+                        let ready = self.fence.prepare(session.connection()?, &self.pool, row).await;
+                        ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
+                    }
                 }
                 Err(error) if DB::is_missing_once_table(&error) && changed < 3 => {
                     changed += 1;
@@ -299,13 +302,10 @@ impl<DB: Database> Begin<DB> {
             // Only a fence row can reject the transaction, so `first` is always `Some` here.
             return first.map(Some).ok_or(sqlx::Error::RowNotFound);
         }
-        for (hold, row) in rows {
-            let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
-            if !DB::advance_another(connection, identity, row).await? {
-                return Ok(Some((hold, row)));
-            }
-        }
-        Ok(None)
+        let (holds, rows): (Vec<_>, Vec<_>) = rows.unzip();
+        let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
+        let refused = fence::advance_all::<DB>(connection, identity, &rows).await?;
+        Ok(refused.map(|index| (holds[index], rows[index])))
     }
 
     /// Creates the `zklock_once` table. No transaction may be open on the session.

@@ -9,8 +9,8 @@ use uuid::Uuid;
 use super::{
     Isolation,
     begin::Begun,
-    fence::{FenceTable, Row},
-    once::Records,
+    fence::{FenceLists, FenceTable, Row},
+    once::{CommittedRecords, Records},
     tables::Found,
 };
 
@@ -27,9 +27,9 @@ pub(crate) const GUARD: &str = "zklock_guard";
 
 /// A database on which zklock can run a transaction: `sqlx::Postgres`, `sqlx::MySql` or
 /// `sqlx::Sqlite`, with the feature `postgres`, `mysql` or `sqlite`. This trait is sealed.
-pub trait Database: Driver + FenceTable + Records {}
+pub trait Database: Driver + FenceTable + FenceLists + Records + CommittedRecords {}
 
-impl<DB: Driver + FenceTable + Records> Database for DB {}
+impl<DB: Driver + FenceTable + FenceLists + Records + CommittedRecords> Database for DB {}
 
 /// The transaction operations that differ between databases. Methods return plain sqlx errors,
 /// which the shared code classifies with the `is_*` methods.

@@ -179,8 +179,14 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// Advances the fence row of every path that the call has locked.
     async fn advance(&mut self, fence: &Fence, table: Arc<str>) -> Result<(), Error> {
         let hold = self.hold.clone();
-        let mut stale_since = None;
-        for part in hold.parts() {
+        let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
+        // Advancing the first row also creates the table and the floor, if they are missing.
+        let mut stale_since = self.advance_one(fence, first, table.clone()).await?.then_some(first);
+        let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
+        let rows: Vec<_> = rows.iter().collect();
+        let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;
+        for index in remaining.map_err(|error| self.to_error(error))? {
+            let part = &others[index];
             if self.advance_one(fence, part, table.clone()).await? {
                 stale_since = Some(part);
             }
@@ -417,12 +423,11 @@ pub(crate) async fn watch_snapshot<DB: Database>(
     };
     // Create the rows first. Updating a missing row takes a gap lock, which would block calls on
     // other new paths.
-    for part in hold.parts() {
-        let row = Row::new(part, Uuid::nil(), table.clone());
-        match fence::create::<DB>(connection, &row, CreateIn::Outer).await {
-            Err(NotReady::Failed(error)) if DB::is_conflict(&error) => return Err(ended(hold, error)),
-            created => created.map_err(|error| not_ready::<DB>(hold, error))?,
-        }
+    let rows: Vec<_> = hold.parts().iter().map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
+    let rows: Vec<_> = rows.iter().collect();
+    match fence::create_all::<DB>(connection, &rows, CreateIn::Outer).await {
+        Err(NotReady::Failed(error)) if DB::is_conflict(&error) => return Err(ended(hold, error)),
+        created => created.map_err(|error| not_ready::<DB>(hold, error))?,
     }
     let outer_owner = OuterOwner::Ours(outer.pool().clone());
     let mut joined =

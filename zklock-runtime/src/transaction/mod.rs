@@ -64,7 +64,7 @@ pub(crate) use self::{
     databases::Databases,
     fence::{Fence, adopt, clean_up},
     join::OuterOwner,
-    once::{Claim, NOTHING, NotStorable, Record, State, clean_up_soon, keep, replay},
+    once::{Claim, NOTHING, NotStorable, Record, State, clean_up_soon, finished_record, keep, replay},
     param::{close, open, param},
     source::Origin,
     test_transaction::{Outer, WeakTestTransaction},

@@ -152,13 +152,14 @@ impl<DB: Database> Drop for Session<DB> {
         self.running.background().handle().spawn(async move {
             let until = tokio::time::Instant::now() + ABORT_RETRY_PERIOD;
             let mut pause = Duration::from_millis(10);
-            while running.stop().await.is_err() {
+            while let Err(error) = running.stop().await {
                 if tokio::time::Instant::now() >= until {
                     tracing::error!(
                         target: "zklock",
                         path = %hold.path(),
-                        "could not confirm that a transaction has ended; the database's own timeouts will \
-                         end it"
+                        %error,
+                        "could not confirm that a transaction has ended; if it is still open, the database's \
+                         own timeouts will end it"
                     );
                     break;
                 }

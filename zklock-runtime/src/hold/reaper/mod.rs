@@ -260,12 +260,16 @@ impl Reaper {
     /// Aborts the holder's transaction, if there is one, and then releases the lock.
     fn stop(&self, hold: &Arc<Hold>) {
         let transaction = hold.transaction();
-        let what = if transaction.is_none() && !hold.has_body() {
-            "the lock has ended, but its guard is still kept; releasing the lock, although the code that owns \
-             the guard keeps running (run it in `Guard::run` to have it stopped)"
-        } else {
+        let has_body = hold.has_body();
+        let what = if has_body {
             "the body does not yield (it blocks its thread, or its future is not polled); aborting its \
              transaction and releasing the lock, so its COMMIT will be refused"
+        } else if transaction.is_some() {
+            "no body is running, but the database has not confirmed the end of the transaction; aborting \
+             the transaction and releasing the lock"
+        } else {
+            "the lock has ended, but its guard is still kept; releasing the lock, although the code that owns \
+             the guard keeps running (run it in `Guard::run` to have it stopped)"
         };
         tell(|| {
             tracing::error!(
@@ -282,7 +286,11 @@ impl Reaper {
             Some(transaction) => {
                 let hold = hold.clone();
                 self.background.spawn(async move {
-                    if let Err(error) = transaction.stop().await {
+                    // The transaction logs why an abort failed. That failure is an error only if a
+                    // body may still use the transaction.
+                    if let Err(error) = transaction.stop().await
+                        && has_body
+                    {
                         tell(|| {
                             tracing::error!(
                                 target: "zklock",

@@ -117,6 +117,12 @@ pub(crate) fn after(started: Tick, error: Error) -> Error {
     }
 }
 
+/// Builds the error for a release whose request to delete `node` was refused.
+pub(crate) fn undeletable(node: &str, error: zk::Error) -> Error {
+    let parent = node.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| !parent.is_empty());
+    refused(None, "DELETE", parent.unwrap_or("/"), error)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

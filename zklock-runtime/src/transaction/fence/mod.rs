@@ -6,10 +6,11 @@
 //!
 //! Tokens are comparable only within one ensemble, that is, one lock store. Each ensemble has a
 //! floor row, whose token new rows start with. `sweep` deletes unused rows and lifts the floor to
-//! their tokens. `adopt` moves rows to another ensemble, and `table` declares the statements that
-//! each dialect provides.
+//! their tokens. `adopt` moves rows to another ensemble, `list` handles many rows at once, and
+//! `table` declares the statements that each dialect provides.
 
 mod adopt;
+mod list;
 mod sweep;
 mod table;
 
@@ -24,8 +25,11 @@ use sha2::{Digest, Sha256};
 use sqlx::{ColumnIndex, ConnectOptions, Connection, Decode, Pool, Type, pool::PoolConnection};
 use uuid::Uuid;
 
+#[cfg(feature = "mysql")]
+pub(crate) use self::list::create_all;
 pub(crate) use self::{
     adopt::adopt,
+    list::{FenceLists, advance_all, advance_all_joined},
     sweep::clean_up,
     table::{FenceTable, Old},
 };

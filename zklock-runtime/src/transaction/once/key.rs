@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     error::Error,
-    path::{LockPath, Part},
+    path::{LockPath, Part, list::Paths},
 };
 
 /// The idempotency key of one call. Of all calls with the same `template` and `key`, at most one
@@ -24,11 +24,14 @@ pub struct Once {
     pub(crate) template: String,
     /// The key in its stored form, which may be a hash.
     pub(crate) key: String,
-    /// The function's full name, including its module and type.
+    /// The `name` option, or else the function's full name, including its module and type.
     pub(crate) function: String,
     /// The rendered `same` option, which a repeat must match.
     pub(crate) parameters: Option<String>,
-    pub(crate) path: LockPath,
+    /// The value for the record's `path` column: the locked path, or the name of the whole list.
+    pub(crate) path: String,
+    /// The locked path, or the first path of a list.
+    pub(crate) first_path: LockPath,
     /// How long the record is kept. `None` means forever.
     pub(crate) keep: Option<Duration>,
 }
@@ -50,25 +53,24 @@ pub struct OnceSpec {
 }
 
 impl Once {
-    /// Builds the key from the attribute's templates and the call's values. `whole_name` names all
-    /// locked paths, and is used as the template if `spec` lacks a template or a key.
+    /// Builds the key from the attribute's templates and the call's values.
     pub(crate) fn new(
         spec: &OnceSpec,
-        path: LockPath,
-        whole_name: &str,
+        paths: &Paths,
         key: &[&dyn Display],
         same: &[&dyn Display],
     ) -> Result<Self, Error> {
         // A bare `once` runs once per path, so the full path identifies the call, however that path
         // was built.
-        let template = spec.template.filter(|_| !spec.key.is_empty()).unwrap_or(whole_name).to_owned();
+        let template =
+            spec.template.filter(|_| !spec.key.is_empty()).map_or_else(|| paths.name(), str::to_owned);
         let key = fill(spec.key, key);
         if let Some((argument, key)) = key.blank {
             return Err(blank(key, argument));
         }
         let same = (!spec.same.is_empty()).then(|| fill(spec.same, same).text);
         Ok(Self::assemble(
-            path,
+            paths,
             &template,
             &key.text,
             &function_around((spec.function)()),
@@ -80,7 +82,7 @@ impl Once {
     /// Builds the key for `Lock::once`, which has no attribute. `name` serves as both the template
     /// and the function name.
     pub(crate) fn named(
-        path: LockPath,
+        paths: &Paths,
         name: &str,
         key: &str,
         same: Option<&str>,
@@ -97,11 +99,27 @@ impl Once {
                 .to_owned();
             return Err(Error::Config { reason });
         }
-        Ok(Self::assemble(path, name, key, name, same, keep))
+        Ok(Self::assemble(paths, name, key, name, same, keep))
+    }
+
+    /// Replaces the function name that is stored in the record, and nothing else.
+    pub(crate) fn rename(&mut self, name: &str) {
+        self.function = stored(name);
+    }
+
+    /// Returns the key as messages show it. A bare `once` has an empty key, and uses its path instead.
+    pub(crate) fn shown_key(&self) -> &str {
+        if self.key.is_empty() { &self.template } else { &self.key }
+    }
+
+    /// Returns whether `path`, the column of an existing record, names the paths of this call. Older
+    /// releases store only the first path of a list.
+    pub(crate) fn has_path(&self, path: &str) -> bool {
+        path == self.path || path == self.first_path.as_str()
     }
 
     fn assemble(
-        path: LockPath,
+        paths: &Paths,
         template: &str,
         key: &str,
         function: &str,
@@ -109,6 +127,7 @@ impl Once {
         keep: Option<Duration>,
     ) -> Self {
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
+        let is_list = paths.iter().nth(1).is_some();
         Self {
             number: NUMBERS.fetch_add(1, Ordering::Relaxed),
             template: stored(template),
@@ -116,7 +135,8 @@ impl Once {
             function: stored(function),
             parameters: same.map(stored),
             keep: keep.filter(|&keep| keep <= LONGEST_KEEP),
-            path,
+            path: if is_list { stored(&paths.name()) } else { paths.first().as_str().to_owned() },
+            first_path: paths.first().clone(),
         }
     }
 }

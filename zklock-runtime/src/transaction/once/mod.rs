@@ -7,9 +7,11 @@
 //!
 //! `key` builds the key, `record` claims it, and `in_flight` detects a nested call with the same
 //! key. `result` and `round_trip` serialize the result, and `sweep` deletes expired records.
+//! `look_up` reads the record of a call that did not get its lock.
 
 mod in_flight;
 mod key;
+mod look_up;
 mod record;
 mod result;
 mod round_trip;
@@ -20,6 +22,7 @@ pub use self::{
     result::Replay,
 };
 pub(crate) use self::{
+    look_up::{CommittedRecords, finished_record},
     record::{Claim, Claimed, PendingResult, Record, Records, State, claim, no_table},
     result::{NOTHING, keep, replay},
     round_trip::NotStorable,

@@ -24,7 +24,7 @@ use crate::{
                 self,
                 write::{Failure, Step, Write, Written},
             },
-            errors::{AttemptError, Kind, kind},
+            errors::{AttemptError, Kind, kind, undeletable},
             mutex::unfair::local_queue::Going,
             session::Session,
         },
@@ -63,8 +63,8 @@ pub(crate) enum Removal {
 }
 
 /// Deletes a node of `session` in the background, retrying as needed. `done` is dropped when the
-/// node is gone. It is also dropped if the server refuses, because then only the end of the session
-/// may remove the node.
+/// node is gone. If the server refuses, `done` reports the failure, because then only the end of the
+/// session may remove the node.
 pub(crate) fn take_away(session: &Arc<Session>, node: Arc<Node>, removal: Removal, done: Option<Done>) {
     if node.is_gone() {
         return session.release_weight(&node);
@@ -152,7 +152,9 @@ impl Job {
                     self.is_certain = false;
                     // Stop blocking the caller of `release` and our local waiters, since the delete
                     // may never succeed.
-                    self.done = None;
+                    if let Some(done) = self.done.take() {
+                        done.failed(undeletable(&self.node.path(), reason));
+                    }
                     if let Removal::Unfair { going } = &mut self.removal {
                         *going = None;
                     }

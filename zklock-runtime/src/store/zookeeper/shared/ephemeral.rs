@@ -16,7 +16,7 @@ use crate::{
         zookeeper::{
             batch::write::Created,
             call::{Call, attempt::Attempt, common::Common, progress::Stage},
-            errors::AttemptError,
+            errors::{AttemptError, undeletable},
             nodes::{
                 janitor::{self, Removal},
                 node::Node,
@@ -178,7 +178,10 @@ impl Drop for Own {
                     session.release_weight(&node);
                 }
             }
-            drop((pending, done));
+            if let (Ok(Err(error)), Some(done)) = (deleted, done) {
+                done.failed(undeletable(&pair.lock, error));
+            }
+            drop(pending);
         });
     }
 }

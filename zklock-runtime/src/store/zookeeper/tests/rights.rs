@@ -165,7 +165,8 @@ async fn a_delete_that_is_refused_is_neither_silent_nor_waited_for() {
     make(&admin, "/a", P::CREATE | P::READ | P::WRITE).await;
     let session = peer.session().unwrap();
     let hold = peer.lock("/a").await;
-    release(hold).await;
+    release(hold.clone()).await;
+    assert!(matches!(hold.release_error(), Some(Error::Refused { .. })));
     assert!(session.janitor.deletes().refused >= 1);
     assert_eq!(session.janitor.deletes().pending, 1);
     // The undeletable node is ours, so this process can acquire the lock again. Other processes

@@ -12,7 +12,7 @@ use zookeeper_client as zk;
 use super::record::{Periods, Record, State};
 use crate::{
     background::clock::Tick,
-    error::Error,
+    error::{Cause, Error},
     hold::Done,
     observe::tell,
     options::LockOptions,
@@ -43,15 +43,20 @@ impl Drop for TtlLock {
         let common = &self.nodes.common;
         let (pending, patience) = (common.recipe.deletes.subscribe(), common.config.session_timeout);
         common.tasks.spawn(async move {
+            let servers = nodes.common.config.address.servers();
             let ended = timeout(nodes.periods.ttl, nodes.end(detach));
             tokio::pin!(ended);
             // Let the caller's `release` return after one session timeout, so that a long outage
             // does not block it. The request continues in the background.
             match (timeout(patience, &mut ended).await, done) {
-                (Ok(Ok(false) | Err(_)), Some(done)) if detach => done.not_detached(),
+                (Ok(Ok(Ok(false)) | Err(_)), Some(done)) if detach => done.not_detached(),
+                (Ok(Ok(Err(error))), Some(done)) if !detach => done.failed(error),
                 (Ok(_), _) => {}
                 (Err(_), done) => {
-                    drop(done);
+                    if let Some(done) = done.filter(|_| !detach) {
+                        let source = Some(Cause::new(UNCONFIRMED_RELEASE));
+                        done.failed(Error::Unavailable { servers, waited: patience, source });
+                    }
                     let _ = ended.await;
                 }
             }
@@ -59,6 +64,9 @@ impl Drop for TtlLock {
         });
     }
 }
+
+const UNCONFIRMED_RELEASE: &str = "the release of a lock with a `ttl` was not confirmed; zklock keeps trying, but if \
+     this process exits first, the lock stays taken until its TTL expires";
 
 /// The owner's view of a TTL lock's nodes. Every write checks the marker's version, so it cannot
 /// affect a later owner's lock.
@@ -101,17 +109,18 @@ impl Nodes {
         Ok(is_renewed)
     }
 
-    /// Detaches or deletes the nodes. Returns whether they remain detached, as far as we know.
-    async fn end(&mut self, detach: bool) -> bool {
+    /// Detaches or deletes the nodes. Returns whether they remain detached, as far as we know, or
+    /// the error that prevented a release.
+    async fn end(&mut self, detach: bool) -> Result<bool, Error> {
         let is_kept = if detach { self.renew(State::Detached).await } else { Ok(false) };
         let stays = !matches!(is_kept, Ok(false));
         let ended = if stays { is_kept } else { self.write(None).await };
-        if let Err(error) = ended {
+        if let Err(error) = &ended {
             tell(
                 || warn!(target: "zklock", path = %self.pair.path, %error, "cannot release or detach the lock; it stays taken until its TTL expires"),
             );
         }
-        stays
+        if detach { Ok(stays) } else { ended.map(|_| false) }
     }
 
     /// Writes `state`, or deletes the nodes for `None`. Returns `false` if we no longer own them.

@@ -30,6 +30,8 @@ use crate::transaction::{
 
 mod abort;
 mod fence;
+mod list;
+mod look_up;
 mod once;
 mod own_lock;
 mod settings;

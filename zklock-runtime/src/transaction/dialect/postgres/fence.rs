@@ -149,7 +149,7 @@ fn is_old(old: &Old<'_>) -> String {
 
 /// Formats bytes as a hex-encoded SQL expression, as `Text` does for strings. The value needs no
 /// escaping, so the session's string settings cannot change its meaning.
-struct Bytes<'a>(&'a [u8]);
+pub(super) struct Bytes<'a>(pub(super) &'a [u8]);
 pub(super) struct Text<'a>(pub(super) &'a str);
 
 impl fmt::Display for Bytes<'_> {

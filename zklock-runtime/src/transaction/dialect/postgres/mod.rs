@@ -8,6 +8,8 @@ mod abort;
 mod advance;
 mod fence;
 mod limits;
+mod list;
+mod look_up;
 mod once;
 mod own_lock;
 

@@ -1,0 +1,65 @@
+use zklock::{Error, sqlx};
+
+use super::{
+    Connection,
+    site::{Site, paths},
+};
+use crate::support::{Outcome, Problem};
+
+/// Long enough to need two messages.
+const LONG: usize = 300;
+
+async fn advanced_rows(site: &Site) -> Outcome<usize> {
+    let count = sqlx::query_scalar("SELECT COUNT(*) FROM zklock_fence WHERE LENGTH(attempt) = 16");
+    let count: i64 = count.fetch_one(&site.pool).await?;
+    Ok(count.try_into()?)
+}
+
+async fn settle_joined(site: &Site, key: &str) -> Result<(), Problem> {
+    let mut outer = site.pool.begin().await?;
+    let call = site.locks.all(paths(LONG)).once("settle", key);
+    let settled = call.run(&mut outer, async |_: &mut Connection| Ok(())).await;
+    outer.commit().await?;
+    settled
+}
+
+#[tokio::test]
+async fn g02_every_row_of_a_long_list_is_advanced_even_after_a_sweep() -> Outcome {
+    let site = Site::open().await?;
+    site.settle(paths(LONG), "new").await?;
+    assert_eq!(advanced_rows(&site).await?, LONG);
+    site.run("DELETE FROM zklock_fence WHERE path LIKE '/accounts/%7'").await?;
+    site.settle(paths(LONG), "swept").await?;
+    assert_eq!(advanced_rows(&site).await?, LONG);
+    site.run("DELETE FROM zklock_fence WHERE path LIKE '/accounts/%7'").await?;
+    settle_joined(&site, "joined").await?;
+    assert_eq!(advanced_rows(&site).await?, LONG);
+    // Without a floor, no row can be created in bulk.
+    site.run("DELETE FROM zklock_fence WHERE path LIKE '/accounts/%7' OR path LIKE 'floor:%'").await?;
+    site.settle(paths(LONG), "no floor").await?;
+    assert_eq!(advanced_rows(&site).await?, LONG);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_one_newer_token_fences_a_long_list() -> Outcome {
+    let site = Site::open().await?;
+    site.settle(paths(LONG), "first").await?;
+    // Give one row a token above all that the store has issued, and the floor the same token.
+    let mut newer = vec![0xff_u8; 14];
+    newer[0] = 0xfe;
+    for path in ["/accounts/0277", "floor:%"] {
+        let mut update = sqlx::QueryBuilder::<super::Database>::new("UPDATE zklock_fence SET token = ");
+        update.push_bind(&newer).push(" WHERE path LIKE ").push_bind(path);
+        assert_eq!(update.build().execute(&site.pool).await?.rows_affected(), 1);
+    }
+    for _ in 0..2 {
+        for refused in [site.settle(paths(LONG), "own").await, settle_joined(&site, "joined").await] {
+            let Err(Problem::Lock(Error::Fenced { path })) = refused else { panic!("{refused:?}") };
+            assert_eq!(path.as_str(), "/accounts/0277");
+        }
+        // In the second round, the row is created again and must inherit the floor's token.
+        site.run("DELETE FROM zklock_fence WHERE path = '/accounts/0277'").await?;
+    }
+    Ok(())
+}

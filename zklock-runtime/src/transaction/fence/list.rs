@@ -1,0 +1,138 @@
+//! Creates and advances the fence rows of a long list of paths, in a few round trips.
+//!
+//! The statements in this module only do the common case in bulk. If a row turns out to be missing
+//! or rejects our token, the caller handles that row in the same way as the row of a single path.
+
+use sqlx::Pool;
+
+use super::{CreateIn, Fence, NotReady, Row, create};
+use crate::transaction::database::{Database, Driver};
+
+/// The number of rows per message. It keeps a message under one megabyte, even with long paths.
+const ROWS_PER_MESSAGE: usize = 250;
+
+/// Up to this many rows are handled one at a time. The statements for a single row are prepared
+/// only once per connection, which makes them faster for a short list.
+const SHORT_LIST: usize = 3;
+
+/// The database-specific statements for many fence rows at once. `rows` is never empty, and all of
+/// its rows are in one table.
+pub trait FenceLists: Driver {
+    /// Creates those of `rows` that are missing, each with the token of the floor. All rows have the
+    /// same floor. If that floor is missing, no row is created.
+    fn create_rows(
+        connection: &mut Self::Connection,
+        rows: &[&Row],
+    ) -> impl Future<Output = sqlx::Result<()>> + Send;
+
+    /// Advances the rows in the given order, and returns for each row whether it was advanced.
+    /// `identity` is `None` in a joined transaction.
+    fn advance_rows(
+        connection: &mut Self::Connection,
+        identity: Option<&Self::Identity>,
+        rows: &[&Row],
+    ) -> impl Future<Output = sqlx::Result<Vec<bool>>> + Send;
+
+    /// Advances the rows in a joined transaction, and returns for each row whether it was advanced.
+    /// Skips the rows whose last commit may be newer than the transaction's snapshot.
+    fn advance_current_rows(
+        connection: &mut Self::Connection,
+        rows: &[&Row],
+    ) -> impl Future<Output = sqlx::Result<Vec<bool>>> + Send {
+        Self::advance_rows(connection, None, rows)
+    }
+}
+
+impl Fence {
+    /// Does the same as [`prepare`](Self::prepare) for each of `rows`.
+    pub(crate) async fn prepare_all<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        pool: &Pool<DB>,
+        mut rows: Vec<&Row>,
+    ) -> Result<(), NotReady> {
+        rows.retain(|row| !self.known().contains(self.name(pool, row)));
+        create_all::<DB>(connection, &rows, CreateIn::NoTransaction { migrate: self.migrate }).await?;
+        for row in rows {
+            self.known().insert(self.name(pool, row));
+        }
+        Ok(())
+    }
+}
+
+/// Does the same as [`create`] for each of `rows`.
+pub(crate) async fn create_all<DB: Database>(
+    connection: &mut DB::Connection,
+    rows: &[&Row],
+    within: CreateIn,
+) -> Result<(), NotReady> {
+    let Some((first, others)) = rows.split_first() else { return Ok(()) };
+    // Creating the first row also creates the table and the floor, if they are missing.
+    create::<DB>(connection, first, within).await?;
+    if others.len() > SHORT_LIST {
+        match create_in_bulk::<DB>(connection, others).await {
+            Ok(()) => return Ok(()),
+            // Another process is creating some of the same rows. `create` retries after a conflict.
+            Err(error) if DB::is_conflict(&error) && within != CreateIn::Outer => {}
+            Err(error) => return Err(NotReady::Failed(error)),
+        }
+    }
+    for row in others {
+        create::<DB>(connection, row, within).await?;
+    }
+    Ok(())
+}
+
+async fn create_in_bulk<DB: Database>(connection: &mut DB::Connection, rows: &[&Row]) -> sqlx::Result<()> {
+    let mut rest = rows;
+    while let Some(first) = rest.first() {
+        // The floors differ only if the lock store was replaced while the list was being locked.
+        let alike = rest.iter().take(ROWS_PER_MESSAGE).take_while(|row| row.floor == first.floor).count();
+        let (message, later) = rest.split_at(alike);
+        DB::create_rows(connection, message).await?;
+        rest = later;
+    }
+    Ok(())
+}
+
+/// Advances the additional rows of a call's own transaction. Returns the index of the first row that
+/// is missing or rejects our token, if there is one.
+pub(crate) async fn advance_all<DB: Database>(
+    connection: &mut DB::Connection,
+    identity: &DB::Identity,
+    rows: &[&Row],
+) -> sqlx::Result<Option<usize>> {
+    if rows.len() <= SHORT_LIST {
+        for (index, row) in rows.iter().enumerate() {
+            if !DB::advance_another(connection, identity, row).await? {
+                return Ok(Some(index));
+            }
+        }
+        return Ok(None);
+    }
+    for (number, message) in rows.chunks(ROWS_PER_MESSAGE).enumerate() {
+        let advanced = DB::advance_rows(connection, Some(identity), message).await?;
+        if let Some(index) = (0..message.len()).find(|&index| advanced.get(index) != Some(&true)) {
+            return Ok(Some(number * ROWS_PER_MESSAGE + index));
+        }
+    }
+    Ok(None)
+}
+
+/// Creates and advances the additional rows of a joined call, as far as that is possible in bulk.
+/// Returns the indices of the rows that the caller still has to advance one at a time.
+pub(crate) async fn advance_all_joined<DB: Database>(
+    connection: &mut DB::Connection,
+    rows: &[&Row],
+) -> sqlx::Result<Vec<usize>> {
+    let mut advanced = Vec::new();
+    if rows.len() > SHORT_LIST {
+        create_in_bulk::<DB>(connection, rows).await?;
+        for message in rows.chunks(ROWS_PER_MESSAGE) {
+            let mut results = DB::advance_current_rows(connection, message).await?;
+            results.resize(message.len(), false);
+            advanced.extend(results);
+        }
+    }
+    Ok((0..rows.len()).filter(|&index| advanced.get(index) != Some(&true)).collect())
+}

@@ -1,0 +1,62 @@
+//! Reads the record of a `once` call that did not get its lock.
+//!
+//! Repeats of a finished call can keep each other from getting the lock. They need no lock, because
+//! a committed record never changes.
+
+use std::{sync::Arc, time::Duration};
+
+use sqlx::Pool;
+use tokio::{runtime::Handle, time::timeout};
+
+use super::{Once, Record};
+use crate::transaction::{
+    database::{Database, Driver},
+    fence::Fence,
+    tables::Needs,
+};
+
+/// The time limit for getting a connection, and again for the query.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The database-specific statement that reads a record outside a call's transaction.
+pub trait CommittedRecords: Driver {
+    /// Reads the record if it has been committed, without waiting for a transaction that is
+    /// inserting it. The connection has no open transaction, and must be closed after an error.
+    fn read_committed(
+        connection: &mut Self::Connection,
+        table: &str,
+        once: &Once,
+    ) -> impl Future<Output = sqlx::Result<Option<Record>>> + Send;
+}
+
+/// Returns the record of `once` if an earlier call with its key has finished. Returns `None` if
+/// there is no such record, or if the database fails or does not respond within `time_limit`.
+pub(crate) async fn finished_record<DB: Database>(
+    pool: Pool<DB>,
+    fence: Arc<Fence>,
+    once: Arc<Once>,
+    time_limit: Duration,
+) -> Option<Record> {
+    // The query runs as a task of its own. If it were cancelled with its caller, the connection
+    // could return to the pool with an open transaction.
+    let task = Handle::try_current().ok()?.spawn(async move {
+        let mut connection = timeout(STEP_TIMEOUT, pool.acquire()).await.ok()?.ok()?;
+        let read = async {
+            let names =
+                fence.tables.locate(&mut *connection, &pool, Needs { fence: false, once: true }).await?;
+            DB::read_committed(&mut connection, &names.once, &once).await
+        };
+        if let Ok(Ok(record)) = timeout(STEP_TIMEOUT, read).await {
+            return record;
+        }
+        // SQLite opens no transaction here, and closing could destroy an in-memory database.
+        if !DB::IN_PROCESS {
+            connection.close_on_drop();
+        }
+        None
+    });
+    let record = timeout(time_limit, task).await.ok()?.ok()??;
+    // Where DDL commits, a record without a result may belong to a call that is still running.
+    let is_finished = record.answer.is_some() || !DB::COMMITS_BY_DDL;
+    (is_finished && !record.is_expired).then_some(record)
+}
