@@ -90,8 +90,9 @@ struct Job {
     session: Arc<Session>,
     node: Arc<Node>,
     removal: Removal,
-    /// `true` until a delete of this node has an unknown outcome or is refused. After that, the
-    /// path may belong to another holder.
+    /// `true` while we can assume that the node at this path is ours. It becomes `false` when a
+    /// delete is refused or its reply is lost, because another holder may then have created a new
+    /// node at the same path.
     is_certain: bool,
     done: Option<Done>,
 }
@@ -147,8 +148,9 @@ impl Job {
                             );
                         });
                     }
-                    // An operator may now delete the node by hand, and the next holder's node may
-                    // have the same path.
+                    // An operator may now delete our node by hand, and the next holder would create
+                    // its node at the same path. Later retries must therefore check that the node
+                    // is still ours.
                     self.is_certain = false;
                     // Stop blocking the caller of `release` and our local waiters, since the delete
                     // may never succeed.
@@ -199,8 +201,8 @@ impl Job {
             Removal::Fair { directory: Some(directory), .. } => {
                 (Write::DeleteLast { path, directory: directory.clone() }, true)
             }
-            // Mark the delete as risky if the node may already be gone, because it would then fail
-            // its whole batch.
+            // If an earlier delete may already have removed the node, report this one as likely to
+            // fail. It can then be sent separately, so that it does not abort other writes.
             Removal::Fair { directory: None, made_in, is_awaited } => {
                 let (made_in, is_awaited) = (*made_in, *is_awaited);
                 (Write::Delete { path, made_in, version: None, is_awaited }, !self.is_certain)
@@ -260,8 +262,8 @@ impl Job {
                 client.check_stat(path).await
             })
             .await?;
-        // Compare the creating transaction instead of the owner, because we also delete stray nodes
-        // of other sessions.
+        // Identify the node by its creation zxid instead of its owning session. This code also
+        // deletes nodes that our requests accidentally created in another session.
         Ok(matches!(stat, Ok(Some(stat)) if stat.czxid == self.node.czxid))
     }
 }
