@@ -276,8 +276,8 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// To learn whether a result is a stored one, wrap the call in `zklock::track_replay`.
 ///
 /// zklock stores the `Ok` value with serde, as described on `Replay`. The unit type `()` works as
-/// it is. The [guide to `once`](https://github.com/zklock/zklock/blob/main/docs/once.md) shows an
-/// `Idempotency-Key` header, a scheduled job and a migration.
+/// it is. The guide in `docs/once.md` shows an `Idempotency-Key` header, a scheduled job and a
+/// migration.
 ///
 /// # Accessing the guard
 ///
