@@ -9,14 +9,15 @@ impl Error {
     /// A retry is safe if the call is known to have written nothing to the database, or if the call
     /// uses `once`, so that the retry finds the result of the first attempt.
     /// [`Overrun`](Self::Overrun) is never retryable, because the same call would probably exceed
-    /// its `timeout` again.
+    /// its `timeout` again. [`Database`](Self::Database) is not retryable if the pool has been
+    /// closed, or if the database rejected the credentials or a privilege is missing.
     ///
     /// The result describes only the database. The body may have run before [`Lost`](Self::Lost) or
     /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone. If
     /// a body passes on the error of a nested call, the result describes only the nested call.
     ///
-    /// Retry only a few times, with a pause between attempts, because some causes are permanent,
-    /// such as a missing privilege or a violated deferred constraint. After
+    /// Retry only a few times, with a pause between attempts, because zklock cannot recognize every
+    /// permanent cause. A violated deferred constraint is one example. After
     /// [`Deadlock`](Self::Deadlock), release the outer lock before you retry, because the other
     /// call in the cycle is waiting for it.
     pub fn is_retryable(&self) -> bool {
@@ -26,8 +27,8 @@ impl Error {
             | Self::Fenced { .. }
             | Self::NotCommitted { rolled_back: true, .. }
             | Self::Deadlock { .. }
-            | Self::Unavailable { .. }
-            | Self::Database { .. } => true,
+            | Self::Unavailable { .. } => true,
+            Self::Database { source, .. } => !source.is_permanent(),
             Self::CommitUnknown { source, .. } => source.is_idempotent,
             Self::Overrun { .. }
             | Self::Lost { rolled_back: false, .. }

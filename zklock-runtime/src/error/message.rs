@@ -4,7 +4,7 @@
 
 use std::{fmt, time::Duration};
 
-use super::{Cause, Error, LostReason};
+use super::{Cause, Error, LostReason, cause::Reply};
 use crate::path::LockPath;
 
 /// The advice for a contender that declares a different number of permits than the others.
@@ -210,6 +210,17 @@ fn unavailable(
     waited: Duration,
     source: Option<&Cause>,
 ) -> fmt::Result {
+    if let Some(source) = source
+        && let Some(reply) = source.reply()
+    {
+        let advice = match reply {
+            Reply::ReadOnly => {
+                "connect to the primary server, which accepts writes, or wait for a failover to finish"
+            }
+            Reply::Other => "correct the cause, or try again later if it is temporary",
+        };
+        return write!(f, "{servers} responded, but cannot grant locks ({source}); {advice}");
+    }
     write!(f, "no answer from {servers}")?;
     if !is_immediate(waited) {
         write!(f, " within {waited:.1?}")?;

@@ -1,14 +1,17 @@
 //! The error type of zklock.
 //!
 //! This file defines the variants. `classify` decides what an error means for the caller, in
-//! particular whether a retry is safe, and `message` has the text of each error. An error never
-//! claims that writes were rolled back unless that is known (G12).
+//! particular whether a retry is safe, `cause` interprets the underlying error of a driver, and
+//! `message` has the text of each error. An error never claims that writes were rolled back unless
+//! that is known (G12).
 
+mod cause;
 mod classify;
 pub(crate) mod message;
 
-use std::{convert::Infallible, error::Error as StdError, fmt, sync::Arc, time::Duration};
+use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
+pub use self::cause::Cause;
 use crate::path::LockPath;
 
 /// The reason why a locked call failed, or why its outcome is unknown.
@@ -195,7 +198,8 @@ pub enum Error {
         /// A message that says whether the `Locks` or the pool is missing.
         what: &'static str,
     },
-    /// No server of the lock store responded in time.
+    /// No server of the lock store responded in time, or the server responded that it cannot grant
+    /// locks at the moment, for example because it is read-only. The message says which.
     Unavailable {
         /// The addresses of the servers that were tried.
         servers: String,
@@ -288,37 +292,4 @@ pub enum LostReason {
     Released,
     /// A lock with a TTL could not be resumed, because it had expired or had been released.
     Expired,
-}
-
-/// An error from a driver or a server that caused an [`Error`].
-#[derive(Clone)]
-pub struct Cause {
-    error: Arc<dyn StdError + Send + Sync>,
-    /// `true` if the failed call has an idempotency key (`once`). The flag is stored here because
-    /// the public variants of `Error` cannot gain fields.
-    is_idempotent: bool,
-}
-
-impl Cause {
-    /// Wraps `error` so that it can be used as the source of an [`Error`].
-    pub fn new(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { error: Arc::from(error.into()), is_idempotent: false }
-    }
-
-    /// Returns the wrapped error, which can be downcast to its concrete type.
-    pub fn inner(&self) -> &(dyn StdError + Send + Sync + 'static) {
-        &*self.error
-    }
-}
-
-impl fmt::Debug for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&self.error, f)
-    }
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.error, f)
-    }
 }

@@ -1,0 +1,131 @@
+//! The underlying error of a driver or a server, and what zklock concludes from it.
+
+use std::{error::Error as StdError, fmt, sync::Arc};
+
+use super::Error;
+
+/// An error from a driver or a server that caused an [`Error`].
+#[derive(Clone)]
+pub struct Cause {
+    error: Arc<dyn StdError + Send + Sync>,
+    /// `true` if the failed call has an idempotency key (`once`). The flag is stored here because
+    /// the public variants of `Error` cannot gain fields.
+    pub(super) is_idempotent: bool,
+    /// What the store said about the server when it created this cause.
+    reply: Option<Reply>,
+}
+
+/// The way in which a server that did respond declined a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    /// The server is a replica, or has been switched to read-only.
+    ReadOnly,
+    Other,
+}
+
+impl Cause {
+    /// Wraps `error` so that it can be used as the source of an [`Error`].
+    pub fn new(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self { error: Arc::from(error.into()), is_idempotent: false, reply: None }
+    }
+
+    /// Returns the wrapped error, which can be downcast to its concrete type.
+    pub fn inner(&self) -> &(dyn StdError + Send + Sync + 'static) {
+        &*self.error
+    }
+
+    /// Wraps an error with which a server responded, so that an `Error::Unavailable` with this
+    /// source does not call the server silent.
+    ///
+    /// `Cause::new` is enough for a `sqlx::Error::Database`, for an error reply of Redis and for an
+    /// `Error` such as `Refused`, because `reply` recognizes those by their type.
+    #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
+    pub(crate) fn answered(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self { reply: Some(Reply::Other), ..Self::new(error) }
+    }
+
+    /// Like `answered`, for a replica or a read-only server. The message then advises the user to
+    /// connect to the primary. The usual error codes for this state are recognized by `Cause::new`.
+    #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
+    pub(crate) fn read_only(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self { reply: Some(Reply::ReadOnly), ..Self::new(error) }
+    }
+
+    /// Returns how the server declined the request, or `None` if it is not known to have responded.
+    pub(super) fn reply(&self) -> Option<Reply> {
+        if self.reply.is_some() {
+            return self.reply;
+        }
+        #[cfg(feature = "sqlx")]
+        if let Some(sqlx::Error::Database(error)) = self.error.downcast_ref() {
+            // 25006 is the SQLSTATE for a write in a read-only transaction. MySQL reports
+            // `read_only` as 1290, and InnoDB's read-only mode as 1836.
+            let is_read_only = error.code().is_some_and(|code| code == "25006")
+                || matches!(mysql_number(&**error), Some(1290 | 1836));
+            return Some(if is_read_only { Reply::ReadOnly } else { Reply::Other });
+        }
+        #[cfg(feature = "redis")]
+        if let Some(code) = self.error.downcast_ref().and_then(redis::RedisError::code) {
+            return Some(if code == "READONLY" { Reply::ReadOnly } else { Reply::Other });
+        }
+        match self.error.downcast_ref()? {
+            Error::Unavailable { source, .. } => source.as_ref()?.reply(),
+            Error::Backend { source, .. } => source.reply().or(Some(Reply::Other)),
+            Error::Refused { .. } | Error::Config { .. } => Some(Reply::Other),
+            _ => None,
+        }
+    }
+
+    /// Returns `true` if the same request will fail again until the program, its configuration or
+    /// its privileges change.
+    pub(super) fn is_permanent(&self) -> bool {
+        #[cfg(feature = "sqlx")]
+        if let Some(error) = self.error.downcast_ref() {
+            return is_permanent(error);
+        }
+        matches!(
+            self.error.downcast_ref(),
+            Some(Error::Closed | Error::Config { .. } | Error::Refused { .. })
+        )
+    }
+}
+
+/// Lists permanent errors one by one rather than by SQLSTATE class. Class 42, for example, also
+/// contains a missing table, which the next call creates, and MySQL's limits on connections.
+#[cfg(feature = "sqlx")]
+fn is_permanent(error: &sqlx::Error) -> bool {
+    match error {
+        sqlx::Error::PoolClosed | sqlx::Error::Configuration(_) | sqlx::Error::InvalidArgument(_) => true,
+        sqlx::Error::Database(error) => {
+            // In order: rejected credentials, an unknown database, no schema to create a table in,
+            // a missing privilege, and text that the database's encoding cannot represent.
+            let states = ["28000", "28P01", "3D000", "3F000", "42501", "22021", "22P05"];
+            // MySQL's numbers for an unknown database (1049) and for missing privileges.
+            error.code().is_some_and(|code| states.contains(&&*code))
+                || matches!(mysql_number(&**error), Some(1044 | 1049 | 1142 | 1143 | 1227))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(feature = "mysql")]
+fn mysql_number(error: &dyn sqlx::error::DatabaseError) -> Option<u16> {
+    error.try_downcast_ref().map(sqlx::mysql::MySqlDatabaseError::number)
+}
+
+#[cfg(all(feature = "sqlx", not(feature = "mysql")))]
+fn mysql_number(_: &dyn sqlx::error::DatabaseError) -> Option<u16> {
+    None
+}
+
+impl fmt::Debug for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.error, f)
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.error, f)
+    }
+}
