@@ -125,6 +125,9 @@
 //! [`Locks::snapshot`] returns the locks that this process holds or waits for. [`Locks::inspect`]
 //! returns the queue of one path across all processes.
 //!
+//! [`Locks::health`] answers a readiness probe without I/O. An [`Observer`] receives the waits, holds
+//! and outcomes of all calls, and `docs/metrics.md` describes the metrics that are built on it.
+//!
 //! # Cargo features
 //!
 //! | feature | enables |
@@ -134,6 +137,8 @@
 //! | `mysql` | locks and transactions on MySQL and MariaDB |
 //! | `sqlite` | locks and transactions on SQLite |
 //! | `redis` | locks in Redis and Valkey |
+//! | `metrics` | `MetricsObserver`, which records to the `metrics` crate |
+//! | `axum` | `IntoResponse` for [`Error`] |
 //!
 //! You can combine any of the features. Each database feature also re-exports [`sqlx`], so that your
 //! code and zklock use the same version. To use sqlx's derives, macros or TLS, add
@@ -146,12 +151,14 @@ pub use zklock_macros::zk_lock;
 pub use zklock_macros::zk_lock as lock;
 #[cfg(feature = "zookeeper")]
 pub use zklock_runtime::Acl;
+#[cfg(feature = "metrics")]
+pub use zklock_runtime::MetricsObserver;
 #[doc(hidden)]
 pub use zklock_runtime::private as __private;
 pub use zklock_runtime::{
-    Cause, Commits, Deletes, Ensemble, Error, FencingToken, FromLockError, Guard, HeldLock, HoldPhase, Lock,
-    LockPath, Locks, LocksBuilder, LostReason, QueueEntry, Resume, ResumeToken, Snapshot, Term, TestClock,
-    WaitingLock,
+    CallInfo, Cause, Commits, Deletes, Ensemble, Error, Event, FencingToken, FromLockError, Guard, Health,
+    HeldLock, HoldPhase, Lock, LockPath, Locks, LocksBuilder, LostReason, Observer, QueueEntry, Resume,
+    ResumeToken, Snapshot, Term, TestClock, WaitingLock,
 };
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{

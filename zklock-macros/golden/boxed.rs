@@ -23,20 +23,24 @@ impl Service {
                 },
                 &[&id],
             );
+            let spec = const {
+                &::zklock::__private::Templated {
+                    spec: ::zklock::__private::Spec {
+                        function: ::zklock::__private::core::concat!(
+                            ::zklock::__private::core::module_path!(), "::", "pay"
+                        ),
+                        fair: true,
+                        timeout: ::zklock::__private::Limit::Default,
+                        wait: ::zklock::__private::Limit::Default,
+                    },
+                    template: "/orders/{id}",
+                }
+            };
             let out = match {
                 #[allow(unused_imports)]
                 use ::zklock::__private::Entrance as _;
                 ::zklock::__private::enter(
-                        const {
-                            &::zklock::__private::Spec {
-                                function: ::zklock::__private::core::concat!(
-                                    ::zklock::__private::core::module_path!(), "::", "pay"
-                                ),
-                                fair: true,
-                                timeout: ::zklock::__private::Limit::Default,
-                                wait: ::zklock::__private::Limit::Default,
-                            }
-                        },
+                        spec,
                         ::zklock::__private::core::option::Option::None,
                         path,
                     )

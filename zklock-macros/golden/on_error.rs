@@ -1,17 +1,18 @@
 impl Service {
     async fn pay(path: LockPath, outer: &mut PgConnection) {
         let path = ::zklock::__private::ready_path(path);
+        let spec = const {
+            &::zklock::__private::Spec {
+                function: ::zklock::__private::core::concat!(
+                    ::zklock::__private::core::module_path!(), "::", "pay"
+                ),
+                fair: true,
+                timeout: ::zklock::__private::Limit::None,
+                wait: ::zklock::__private::Limit::Default,
+            }
+        };
         let out = match ::zklock::__private::enter(
-                const {
-                    &::zklock::__private::Spec {
-                        function: ::zklock::__private::core::concat!(
-                            ::zklock::__private::core::module_path!(), "::", "pay"
-                        ),
-                        fair: true,
-                        timeout: ::zklock::__private::Limit::None,
-                        wait: ::zklock::__private::Limit::Default,
-                    }
-                },
+                spec,
                 ::zklock::__private::core::option::Option::None,
                 path,
             )

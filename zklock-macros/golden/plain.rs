@@ -15,22 +15,26 @@ impl Service {
             },
             &[&id, &order.region],
         );
-        let out = match ::zklock::__private::enter(
-                const {
-                    &::zklock::__private::Spec {
-                        function: ::zklock::__private::core::concat!(
-                            ::zklock::__private::core::module_path!(), "::", "pay"
+        let spec = const {
+            &::zklock::__private::Templated {
+                spec: ::zklock::__private::Spec {
+                    function: ::zklock::__private::core::concat!(
+                        ::zklock::__private::core::module_path!(), "::", "pay"
+                    ),
+                    fair: true,
+                    timeout: ::zklock::__private::Limit::Some(
+                        ::zklock::__private::core::time::Duration::new(
+                            60u64,
+                            500000000u32,
                         ),
-                        fair: true,
-                        timeout: ::zklock::__private::Limit::Some(
-                            ::zklock::__private::core::time::Duration::new(
-                                60u64,
-                                500000000u32,
-                            ),
-                        ),
-                        wait: ::zklock::__private::Limit::Default,
-                    }
+                    ),
+                    wait: ::zklock::__private::Limit::Default,
                 },
+                template: "/orders/{id}/{order.region}-x",
+            }
+        };
+        let out = match ::zklock::__private::enter(
+                spec,
                 ::zklock::__private::core::option::Option::None,
                 path,
             )

@@ -31,17 +31,18 @@ impl Service {
             &[&key],
             &[],
         );
+        let spec = const {
+            &::zklock::__private::Spec {
+                function: ::zklock::__private::core::concat!(
+                    ::zklock::__private::core::module_path!(), "::", "pay"
+                ),
+                fair: true,
+                timeout: ::zklock::__private::Limit::Default,
+                wait: ::zklock::__private::Limit::Default,
+            }
+        };
         let out = match ::zklock::__private::enter_all(
-                const {
-                    &::zklock::__private::Spec {
-                        function: ::zklock::__private::core::concat!(
-                            ::zklock::__private::core::module_path!(), "::", "pay"
-                        ),
-                        fair: true,
-                        timeout: ::zklock::__private::Limit::Default,
-                        wait: ::zklock::__private::Limit::Default,
-                    }
-                },
+                spec,
                 ::zklock::__private::core::option::Option::None,
                 ::zklock::__private::paths_of(&once, path),
             )

@@ -10,19 +10,23 @@ impl Service {
             &[&id],
         );
         let locks: &::zklock::__private::Locks = &(self.locks);
-        let out = match ::zklock::__private::enter(
-                const {
-                    &::zklock::__private::Spec {
-                        function: ::zklock::__private::core::concat!(
-                            ::zklock::__private::core::module_path!(), "::", "pay"
-                        ),
-                        fair: false,
-                        timeout: ::zklock::__private::Limit::Default,
-                        wait: ::zklock::__private::Limit::Some(
-                            ::zklock::__private::core::time::Duration::new(0u64, 0u32),
-                        ),
-                    }
+        let spec = const {
+            &::zklock::__private::Templated {
+                spec: ::zklock::__private::Spec {
+                    function: ::zklock::__private::core::concat!(
+                        ::zklock::__private::core::module_path!(), "::", "pay"
+                    ),
+                    fair: false,
+                    timeout: ::zklock::__private::Limit::Default,
+                    wait: ::zklock::__private::Limit::Some(
+                        ::zklock::__private::core::time::Duration::new(0u64, 0u32),
+                    ),
                 },
+                template: "/orders/{id}",
+            }
+        };
+        let out = match ::zklock::__private::enter(
+                spec,
                 ::zklock::__private::core::option::Option::Some(locks),
                 path,
             )

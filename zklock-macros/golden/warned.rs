@@ -27,13 +27,16 @@ impl Service {
             },
             &[],
         );
-        let spec = ::zklock::__private::Spec {
-            function: ::zklock::__private::core::concat!(
-                ::zklock::__private::core::module_path!(), "::", "book"
-            ),
-            fair: true,
-            timeout: ::zklock::__private::limit(config.limit),
-            wait: ::zklock::__private::Limit::Default,
+        let spec = ::zklock::__private::Templated {
+            spec: ::zklock::__private::Spec {
+                function: ::zklock::__private::core::concat!(
+                    ::zklock::__private::core::module_path!(), "::", "book"
+                ),
+                fair: true,
+                timeout: ::zklock::__private::limit(config.limit),
+                wait: ::zklock::__private::Limit::Default,
+            },
+            template: "/seats/:seat",
         };
         let out = match ::zklock::__private::enter(
                 &spec,

@@ -31,8 +31,8 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         let (unit, after) = split(after, char::is_alphabetic);
         let Some((_, one)) = UNITS.iter().find(|(name, _)| *name == unit) else {
             return Err(match unit {
-                "" => format!("`{number}` has no unit; use {NAMES}"),
-                other => format!("unknown time unit `{other}`; use {NAMES}"),
+                "" => missing_unit(number, after),
+                other => unknown_unit(other),
             });
         };
         total = whole
@@ -44,6 +44,27 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         rest = after.trim_start();
     }
     Ok(total)
+}
+
+/// Explains why `number` is not directly followed by a unit. `after` is the text that follows it.
+fn missing_unit(number: &str, after: &str) -> String {
+    let (word, _) = split(after.trim_start(), char::is_alphabetic);
+    match after.chars().next() {
+        Some(',') => {
+            format!("`{number}` is followed by a comma; write a fraction with a point, as in `1.5s`")
+        }
+        Some('_') => format!("`{number}` is followed by an underscore; write the digits without separators"),
+        Some(':') => format!("`{number}` is followed by a colon; give each part a unit, as in `1m 30s`"),
+        _ if word.is_empty() => format!("`{number}` has no unit; use {NAMES}"),
+        _ if UNITS.iter().any(|(name, _)| *name == word) => {
+            format!("there is a space between `{number}` and its unit; write `{number}{word}`")
+        }
+        _ => unknown_unit(word),
+    }
+}
+
+fn unknown_unit(unit: &str) -> String {
+    format!("unknown time unit `{unit}`; use {NAMES}")
 }
 
 /// Multiplies `one` by the decimal fraction `0.<digits>`, using integer arithmetic. Digits that are
@@ -108,6 +129,22 @@ mod tests {
             let text = texts.collect::<Vec<_>>().concat();
             let sum: Duration = parts.iter().map(|(count, unit, _)| UNITS[*unit].1 * *count).sum();
             prop_assert_eq!(parse(&text), Ok(sum));
+        }
+
+        /// The message names the typing mistake, and does not claim that the unit is missing.
+        #[test]
+        fn a_typing_mistake_is_named(count in 0..10_000_u32, unit in 0..UNITS.len(), blank in "[ \t\u{a0}]{1,2}") {
+            let unit = UNITS[unit].0;
+            for (text, cause) in [
+                (format!("{count}{blank}{unit}"), format!("write `{count}{unit}`")),
+                (format!("{count}{blank}seconds"), "unknown time unit `seconds`".to_owned()),
+                (format!("{count}{}", unit.to_uppercase()), "unknown time unit".to_owned()),
+                (format!("{count},5{unit}"), "comma".to_owned()),
+                (format!("{count}_000{unit}"), "underscore".to_owned()),
+                (format!("{count}:30"), "colon".to_owned()),
+            ] {
+                prop_assert!(parse(&text).is_err_and(|message| message.contains(&cause)), "{}", text);
+            }
         }
 
         #[test]

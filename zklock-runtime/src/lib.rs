@@ -56,7 +56,9 @@ pub use background::clock::TestClock;
 pub use error::{Cause, Error, LostReason};
 pub use handle::guard::Guard;
 pub use handle::locks::Locks;
-pub use observe::{HeldLock, HoldPhase, Snapshot, WaitingLock};
+#[cfg(feature = "metrics")]
+pub use observe::MetricsObserver;
+pub use observe::{CallInfo, Event, Health, HeldLock, HoldPhase, Observer, Snapshot, WaitingLock};
 pub use path::LockPath;
 #[cfg(feature = "zookeeper")]
 pub use store::zookeeper::Acl;

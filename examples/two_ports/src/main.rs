@@ -6,13 +6,15 @@
 //!
 //! Start reading at `orders.rs`, which contains the locked handlers. `database` connects them to a
 //! database, and `failure` maps their errors to HTTP responses. `timeline` turns zklock's tracing
-//! spans into events, which `server` streams to the page and `drive` checks.
+//! spans into events, which `server` streams to the page and `drive` checks. `monitoring` serves
+//! `/metrics` and `/ready`.
 // `orders.rs` is compiled once for each type of database.
 #![allow(clippy::duplicate_mod)]
 
 mod database;
 mod drive;
 mod failure;
+mod monitoring;
 mod server;
 mod timeline;
 
@@ -110,8 +112,10 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         (None, None) => default_database()?,
     };
     let timeline = Timeline::start();
+    let metrics = monitoring::install_recorder()?;
     let (locks, orders) = database::open(&database, args.url.as_deref()).await?;
     locks.install();
+    let routes = orders.merge(monitoring::routes(metrics, locks.clone()));
 
     let (stop, stopping) = watch::channel(false);
     let mut serving = JoinSet::new();
@@ -123,7 +127,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
             database: if folder.is_some() { "sqlite".to_owned() } else { without_password(&database) },
             now: 0.0,
         };
-        serving.spawn(server.serve(orders.clone(), about, timeline.clone(), stopping.clone()));
+        serving.spawn(server.serve(routes.clone(), about, timeline.clone(), stopping.clone()));
     }
 
     let ended = match both {

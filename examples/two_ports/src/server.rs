@@ -56,7 +56,7 @@ impl Server {
     /// Serves requests until `stop` is set and all running requests have finished.
     pub(crate) async fn serve(
         self,
-        orders: Router,
+        routes: Router,
         about: About,
         timeline: Timeline,
         stop: watch::Receiver<bool>,
@@ -66,7 +66,7 @@ impl Server {
             .route("/", get(Html(include_str!("page.html"))))
             .route("/orders.rs", get(include_str!("orders.rs")))
             .route("/events", get(events))
-            .merge(orders)
+            .merge(routes)
             .layer(Extension((about, timeline, stop.clone())))
             .layer(middleware::from_fn(move |request: Request, next: Next| {
                 next.run(request).instrument(Timeline::request(port))

@@ -62,6 +62,19 @@ async fn the_page_asks_nobody_else() {
 }
 
 #[tokio::test]
+async fn readiness_and_metrics_are_served() {
+    let mut both = Demo::alone(2, ["--port", "0,0"]).await;
+    let port = both.ports[0];
+    assert_eq!(get(port, "/ready").await, (200, "ready".into()));
+    assert_eq!(post(port, "/orders/42/pay").await.0, 200);
+    let (status, metrics) = get(port, "/metrics").await;
+    assert_eq!(status, 200);
+    assert!(metrics.contains(r#"template="/orders/{id}",outcome="committed"} 1"#), "{metrics}");
+    assert!(metrics.contains("zklock_wait_seconds_bucket") && !metrics.contains("/orders/42"), "{metrics}");
+    assert_eq!(both.end(Signal::TERM).await, Some(0));
+}
+
+#[tokio::test]
 async fn an_order_can_be_paid_and_read_on_either_port() {
     let mut both = Demo::alone(2, ["--port", "0,0"]).await;
     let [left, right] = both.ports[..] else { panic!("two ports, not {:?}", both.ports) };

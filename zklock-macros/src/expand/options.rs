@@ -79,10 +79,11 @@ impl Expansion<'_> {
     }
 
     /// Generates the runtime's `Spec`, which holds the function name, `fair`, `timeout` and `wait`.
+    /// If the path is a template, the `Spec` is wrapped in a `Templated`.
     ///
-    /// Returns a statement that declares the value and an expression that borrows it. The statement
-    /// is empty if the value is constant. An inline `const` block is used instead of an item, so
-    /// that no name leaks into the user's scope.
+    /// Returns a statement that declares the value and an expression that borrows it. A constant
+    /// value uses an inline `const` block instead of an item, so that no name leaks into the user's
+    /// scope.
     pub(super) fn spec(&self) -> (TokenStream, TokenStream) {
         let Self { plan, name, rt, .. } = self;
         let (fair, timeout, wait) = (plan.fair, self.limit(&plan.timeout), self.limit(&plan.wait));
@@ -94,13 +95,19 @@ impl Expansion<'_> {
                 wait: #wait,
             }
         };
+        let value = match template(&plan.path) {
+            Some(template) => quote!(#rt::Templated { spec: #value, template: #template }),
+            None => value,
+        };
+        let spec = local("spec");
         if let (Limit::Expression(_), _) | (_, Limit::Expression(_)) = (&plan.timeout, &plan.wait) {
             // A separate `let` statement ends the temporary borrows of the user's expressions
             // before the first await.
-            let spec = local("spec");
             return (quote!(let #spec = #value;), quote!(&#spec));
         }
-        (TokenStream::new(), quote!(const { &#value }))
+        // A separate `let` statement keeps the coercion from `Templated` to `Spec` out of the
+        // `const` block, where it is not allowed.
+        (quote!(let #spec = const { &#value };), quote!(#spec))
     }
 
     /// Generates a constant slice that describes the text and the placeholders of `parts` to the
@@ -134,6 +141,28 @@ impl Expansion<'_> {
         let rt = &self.rt;
         let (secs, nanos) = (duration.as_secs(), duration.subsec_nanos());
         quote!(#rt::core::time::Duration::new(#secs, #nanos))
+    }
+}
+
+/// Returns the text of the path's template for use as a metric label, or `None` if the path is an
+/// expression. The templates of a list are joined with commas.
+fn template(path: &Path) -> Option<String> {
+    match path {
+        Path::Template(Template { segments, .. }) => {
+            let mut text = String::new();
+            for segment in segments {
+                text.push('/');
+                for part in segment {
+                    match part {
+                        Part::Text(literal) => text.push_str(literal),
+                        Part::Value { name, .. } => text.extend(["{", name, "}"]),
+                    }
+                }
+            }
+            Some(text)
+        }
+        Path::Expression(_) => None,
+        Path::List(paths) => Some(paths.iter().map(template).collect::<Option<Vec<_>>>()?.join(",")),
     }
 }
 

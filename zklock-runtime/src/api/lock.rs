@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    call::acquire::{self, Acquiring},
+    call::acquire::{self, Acquiring, Written},
     error::Error,
     handle::{guard::Guard, locks::Locks},
     kind::Kind,
@@ -232,7 +232,7 @@ impl Lock {
     ///   invalid, for example because `timeout` is zero.
     /// - [`Error::Deadlock`] if the holder is waiting for a lock that the caller holds.
     /// - [`Error::Refused`] or [`Error::Backend`] if the lock store rejected the request.
-    /// - [`Error::Closed`] if the `Locks` has been closed.
+    /// - [`Error::Closed`] if the `Locks` has been closed or is shutting down.
     /// - [`Error::Overrun`] or [`Error::Lost`] if the call re-enters a lock that is no longer held.
     ///
     /// # Cancel safety
@@ -240,7 +240,8 @@ impl Lock {
     /// This method is cancel safe. Dropping the future removes the request from the queue, and
     /// releases the lock if it was granted at that moment.
     pub async fn acquire(self) -> Result<Guard, Error> {
-        let waits = match acquire::start_all(self.locks, self.paths?, self.options, self.wait_is_default) {
+        let written = Written { wait_is_default: self.wait_is_default, template: None };
+        let waits = match acquire::start_all(self.locks, self.paths?, self.options, written) {
             Acquiring::Ready(result) => return result,
             Acquiring::Pending(waits) => waits,
         };

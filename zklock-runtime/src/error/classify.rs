@@ -108,6 +108,20 @@ impl Error {
         self
     }
 
+    /// Converts the error of a `once` call that lost its lock in an outage and could not confirm its
+    /// rollback. Such a call is safe to repeat, but `Lost` has no field that could say so.
+    /// `CommitUnknown` makes the same claim about the writes, and is retryable with `once`.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn lost_under_once(self) -> Self {
+        use super::LostReason::{Disconnected, SessionExpired, Unconfirmed};
+        match &self {
+            Self::Lost { path, reason: Unconfirmed | Disconnected | SessionExpired, rolled_back: false } => {
+                Self::CommitUnknown { path: path.clone(), source: super::Cause::new(self) }.of_once()
+            }
+            _ => self,
+        }
+    }
+
     /// Returns `true` if this error guarantees that all writes of the transaction were rolled back.
     #[cfg(feature = "sqlx")]
     pub(crate) fn says_undone(&self) -> bool {

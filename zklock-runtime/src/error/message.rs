@@ -79,9 +79,9 @@ impl fmt::Display for Error {
                 write!(f, "the lock store refused access to lock \"{path}\": {reason}")
             }
             Self::Refused { path: None, reason } => write!(f, "the lock store refused access: {reason}"),
-            Self::Closed => {
-                f.write_str("this `Locks` has been closed; connect a new one to acquire more locks")
-            }
+            Self::Closed => f.write_str(
+                "this `Locks` has been closed or is shutting down; connect a new one to acquire more locks",
+            ),
             Self::Config { reason } => f.write_str(reason),
             Self::Backend { path: Some(path), source } => {
                 write!(f, "the lock store returned an error for lock \"{path}\": {source}")
@@ -164,11 +164,13 @@ fn not_committed(
 }
 
 fn commit_unknown(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause) -> fmt::Result {
-    write!(
-        f,
-        "the transaction under lock \"{path}\" may or may not have been committed, because the reply to COMMIT was \
-         lost ({source}); "
-    )?;
+    write!(f, "the transaction under lock \"{path}\" may or may not have been committed, because ")?;
+    match source.inner().downcast_ref() {
+        Some(Error::Lost { reason, .. }) => {
+            write!(f, "the lock was lost ({reason}) and the database did not confirm the rollback; ")?;
+        }
+        _ => write!(f, "the reply to COMMIT was lost ({source}); ")?,
+    }
     f.write_str(if source.is_idempotent {
         "repeat the call with the same idempotency key, which commits at most once and returns the result"
     } else {

@@ -7,6 +7,7 @@
 
 mod cause;
 mod classify;
+mod http;
 pub(crate) mod message;
 
 use std::{convert::Infallible, error::Error as StdError, time::Duration};
@@ -117,6 +118,9 @@ pub enum Error {
     ///
     /// Check the data before you retry. A call with `once` can simply be repeated, and
     /// [`is_retryable`](Error::is_retryable) returns `true` for it.
+    ///
+    /// A call with `once` also gets this error if it loses its lock in an outage and the database
+    /// does not confirm the rollback. The source is then the [`Lost`](Self::Lost) error.
     CommitUnknown {
         /// The path that was locked.
         path: LockPath,
@@ -216,7 +220,7 @@ pub enum Error {
         /// The permission that is missing, or the credentials that were rejected.
         reason: String,
     },
-    /// The `Locks` has been closed.
+    /// The `Locks` has been closed or is shutting down, so the body did not run.
     Closed,
     /// The configuration or the request cannot work, for example because of a malformed address, an
     /// unsupported option or a missing table.

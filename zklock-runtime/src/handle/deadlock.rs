@@ -98,6 +98,10 @@ impl WaitGraph {
         }
     }
 
+    pub(crate) fn waiting_count(&self) -> usize {
+        self.graph().waiting.len()
+    }
+
     pub(crate) fn waiting(&self) -> Vec<Waiting> {
         let mut all: Vec<Waiting> = self.graph().waiting.values().cloned().collect();
         all.sort_by_key(|waiting| waiting.since);

@@ -2,13 +2,12 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use tracing::Span;
-
 use crate::{
+    background::clock::Tick,
     error::{Error, LostReason},
     handle::locks::Locks,
     hold::Hold,
-    observe,
+    observe::{self, CallSpan},
     path::LockPath,
     token::FencingToken,
 };
@@ -40,17 +39,22 @@ use crate::{
 pub struct Guard {
     hold: Arc<Hold>,
     locks: Locks,
-    /// The call's tracing span, or `None` if the span is disabled. It is boxed because the guard is
-    /// part of every call's future.
-    span: Option<Box<Span>>,
+    /// Dropping this field calls the observer. That happens after `Guard::drop` has released the
+    /// lock, so the observer cannot delay the next holder.
+    span: CallSpan,
 }
 
-/// The disabled span that `Guard::span` returns if the guard has no span.
-static NO_SPAN: Span = Span::none();
-
 impl Guard {
-    pub(crate) fn new(hold: Arc<Hold>, locks: Locks, span: Span) -> Self {
-        Self { hold, locks, span: (!span.is_disabled()).then(|| Box::new(span)) }
+    pub(crate) fn new(hold: Arc<Hold>, locks: Locks, span: impl Into<CallSpan>) -> Self {
+        Self { hold, locks, span: span.into() }
+    }
+
+    /// Creates the guard for a request that was made at `asked`, and reports the grant. The guard
+    /// exists before the report, so the lock is released if a tracing subscriber panics.
+    pub(crate) fn granted(hold: Arc<Hold>, locks: Locks, span: CallSpan, asked: Tick) -> Self {
+        let mut guard = Self::new(hold, locks, span);
+        guard.span.granted(&guard.hold, asked);
+        guard
     }
 
     /// Returns the locked path. If the guard has several paths, this is the first one that
@@ -173,14 +177,14 @@ impl Guard {
         &self.locks
     }
 
-    pub(crate) fn span(&self) -> &Span {
-        self.span.as_deref().unwrap_or(&NO_SPAN)
+    pub(crate) fn span(&self) -> &CallSpan {
+        &self.span
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        observe::tell(|| observe::released(self.span(), self.hold()));
+        observe::tell(|| self.span.released(self.hold()));
         // Update the wait graph before releasing, because the next holder can register under the
         // same path as soon as the lock is free.
         self.hold().parts().iter().for_each(|part| self.locks().wait_graph().remove_holder(part));

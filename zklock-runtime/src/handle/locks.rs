@@ -3,7 +3,7 @@
 use std::{
     fmt,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -14,12 +14,12 @@ use tokio::sync::{Notify, futures::Notified};
 use crate::{
     background::{clock::Clock, thread::Background},
     error::Error,
-    handle::deadlock::WaitGraph,
+    handle::{deadlock::WaitGraph, health::Reporter},
     hold::{Hold, reaper::Reaper},
     kind::Kind,
-    observe::{HeldLock, Snapshot, WaitingLock},
+    observe::{Health, HeldLock, Observer, Snapshot, WaitingLock},
     path::LockPath,
-    store::{QueueEntry, Store},
+    store::{QueueEntry, Store, lazy::Lazy},
 };
 
 /// A connection to a lock store, and the set of locks that this process holds there.
@@ -55,10 +55,17 @@ pub struct Locks(Arc<Inner>);
 pub(crate) struct Inner {
     id: u64,
     store: Arc<dyn Store>,
+    /// Set if `store` is a stand-in that connects in the background.
+    lazy: Option<Lazy>,
     reaper: Arc<Reaper>,
     wait_graph: Arc<WaitGraph>,
     background: Arc<Background>,
     defaults: Defaults,
+    leader_stall: LeaderStall,
+    reporter: Option<Reporter>,
+    /// Set by both `shutdown` and `close`. New calls are refused from then on.
+    is_stopping: AtomicBool,
+    stopping: Notify,
     closed: AtomicBool,
     closing: Notify,
     #[cfg(feature = "sqlx")]
@@ -72,29 +79,55 @@ pub(crate) struct Defaults {
     pub(crate) wait: Option<Duration>,
 }
 
+/// What happens when the task of a leader is no longer polled.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaderStall {
+    /// The time after which the stall is logged.
+    pub(crate) log_after: Duration,
+    /// The time after which the leader's term is ended, or `None` to let it continue.
+    pub(crate) limit: Option<Duration>,
+}
+
+/// The builder's options that do not concern the store.
+pub(crate) struct Parts {
+    pub(crate) defaults: Defaults,
+    pub(crate) grace: Duration,
+    pub(crate) leader_stall: LeaderStall,
+    pub(crate) observer: Option<Arc<dyn Observer>>,
+    #[cfg(feature = "sqlx")]
+    pub(crate) databases: crate::transaction::Databases,
+}
+
 impl Locks {
+    /// Creates the `Locks` for a store. If the store is still connecting, `lazy` is that store.
     pub(crate) fn assemble(
         store: Arc<dyn Store>,
+        lazy: Option<Lazy>,
         background: Arc<Background>,
-        defaults: Defaults,
-        grace: Duration,
-        #[cfg(feature = "sqlx")] databases: crate::transaction::Databases,
+        parts: Parts,
     ) -> Self {
         static IDS: AtomicU64 = AtomicU64::new(1);
-        let reaper = Reaper::start(&background, grace);
+        let reaper = Reaper::start(&background, parts.grace);
         store.overseen_by(reaper.clone());
-        Self(Arc::new(Inner {
+        let locks = Self(Arc::new(Inner {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             reaper,
             wait_graph: WaitGraph::new(store.clone()),
             store,
+            lazy,
             background,
-            defaults,
+            defaults: parts.defaults,
+            leader_stall: parts.leader_stall,
+            reporter: parts.observer.map(Reporter::new),
+            is_stopping: AtomicBool::new(false),
+            stopping: Notify::new(),
             closed: AtomicBool::new(false),
             closing: Notify::new(),
             #[cfg(feature = "sqlx")]
-            databases,
-        }))
+            databases: parts.databases,
+        }));
+        locks.start_reporting();
+        locks
     }
 
     /// Stores the number of permits for the semaphore at `path`. The stored number overrides the
@@ -172,9 +205,7 @@ impl Locks {
     /// waiting for the session timeout. If a body does not reach an await point, its lock is
     /// released after the grace period.
     ///
-    /// Call this method last when the process shuts down. First stop accepting requests, then let
-    /// the running calls finish (`wait` and `timeout` bound them), and then close to stop any that
-    /// remain.
+    /// To let running calls finish first, use [`shutdown`](Self::shutdown) instead.
     ///
     /// # Cancel safety
     ///
@@ -183,6 +214,7 @@ impl Locks {
     pub async fn close(&self) {
         let inner = &self.0;
         inner.closed.store(true, Ordering::Release);
+        self.stop();
         inner.closing.notify_waiters();
         inner.reaper.close();
         inner.reaper.empty().await;
@@ -194,6 +226,44 @@ impl Locks {
     /// Returns `true` if [`close`](Self::close) has been called.
     pub fn is_closed(&self) -> bool {
         self.0.closed.load(Ordering::Acquire)
+    }
+
+    /// Refuses new calls from now on, and asks leaders to stop.
+    pub(super) fn stop(&self) {
+        self.0.is_stopping.store(true, Ordering::Release);
+        self.0.stopping.notify_waiters();
+        self.report_health();
+    }
+
+    /// Returns `true` if `shutdown` or `close` has been called.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.0.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Waits until `shutdown` or `close` has been called. This future is cancel safe.
+    pub(crate) async fn stopping(&self) {
+        // A `Notified` receives `notify_waiters` from the moment it is created, so a call between
+        // these two steps is not missed.
+        let stopping = self.0.stopping.notified();
+        if !self.is_stopping() {
+            stopping.await;
+        }
+    }
+
+    pub(crate) fn leader_stall(&self) -> LeaderStall {
+        self.0.leader_stall
+    }
+
+    pub(super) fn reporter(&self) -> Option<&Reporter> {
+        self.0.reporter.as_ref()
+    }
+
+    pub(super) fn downgrade(&self) -> Weak<Inner> {
+        Arc::downgrade(&self.0)
+    }
+
+    pub(super) fn from_inner(inner: Arc<Inner>) -> Self {
+        Self(inner)
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -223,7 +293,7 @@ impl Locks {
     }
 
     pub(crate) fn store(&self) -> &dyn Store {
-        &*self.0.store
+        self.0.lazy.as_ref().map_or(&*self.0.store, Lazy::store)
     }
 
     pub(crate) fn clock(&self) -> &Clock {
@@ -253,6 +323,9 @@ impl Locks {
 /// Closes the session in the background if the user did not call `close`.
 impl Drop for Inner {
     fn drop(&mut self) {
+        if let Some(reporter) = &self.reporter {
+            reporter.report(|| Health::Closed);
+        }
         let (reaper, store) = (self.reaper.clone(), self.store.clone());
         self.background.stop_after(async move {
             // The transaction of a cancelled call finishes in the background without keeping the

@@ -5,8 +5,11 @@
 //! held (G1, G7) and releases the lock when dropped (G5).
 //!
 //! Each `Locks` also has a wait graph (in `deadlock`), which detects deadlocks among the calls of
-//! this process (G10).
+//! this process (G10). `health` and `shutdown` add the methods for readiness probes and for a
+//! graceful shutdown.
 
 pub(crate) mod deadlock;
 pub(crate) mod guard;
+mod health;
 pub(crate) mod locks;
+mod shutdown;

@@ -48,7 +48,7 @@ pub use crate::{
 };
 use crate::{
     call::{
-        acquire::{self, Acquiring, Via},
+        acquire::{self, Acquiring, Via, Written},
         chain::{Frame, OwnedFrame},
     },
     error::Error,
@@ -71,6 +71,42 @@ pub struct Spec {
     pub timeout: Limit,
     /// The attribute's `wait` option.
     pub wait: Limit,
+}
+
+/// A `Spec` together with the attribute's path template. `Spec` itself cannot gain a field, because
+/// code that was written against a release destructures it.
+#[derive(Debug)]
+pub struct Templated {
+    /// The options written in the attribute.
+    pub spec: Spec,
+    /// The template, such as `/orders/{id}`.
+    pub template: &'static str,
+}
+
+impl std::ops::Deref for Templated {
+    type Target = Spec;
+
+    fn deref(&self) -> &Spec {
+        &self.spec
+    }
+}
+
+/// Lets `enter` accept both a `Spec` and a `Templated`.
+pub trait Attribute: Sync {
+    /// Returns the attribute's options, and its path template if it has one.
+    fn parts(&self) -> (&Spec, Option<&'static str>);
+}
+
+impl Attribute for Spec {
+    fn parts(&self) -> (&Spec, Option<&'static str>) {
+        (self, None)
+    }
+}
+
+impl Attribute for Templated {
+    fn parts(&self) -> (&Spec, Option<&'static str>) {
+        (&self.spec, Some(self.template))
+    }
 }
 
 /// The value of the attribute's `timeout` or `wait` option.
@@ -161,30 +197,34 @@ pub(crate) use self::{
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Returns a future that acquires the mutex on `path`.
-pub fn enter<'a>(spec: &'a Spec, locks: Option<&'a Locks>, path: Result<LockPath, Error>) -> Enter<'a> {
+pub fn enter<'a>(
+    spec: &'a dyn Attribute,
+    locks: Option<&'a Locks>,
+    path: Result<LockPath, Error>,
+) -> Enter<'a> {
     Enter(Entering::Unstarted { spec, locks, path, via: Via::Queue })
 }
 
 /// Acquires the mutexes on all `paths`. If one of them fails, the others are released.
 pub fn enter_all(
-    spec: &Spec,
+    spec: &dyn Attribute,
     locks: Option<&Locks>,
     paths: Result<Paths, Error>,
 ) -> impl Future<Output = Result<Call, Error>> {
-    enter_as(Kind::mutex(spec.fair), spec, locks, paths)
+    enter_as(Kind::mutex(spec.parts().0.fair), spec, locks, paths)
 }
 
 /// Acquires locks of the given `kind` on one path or several.
 pub async fn enter_as(
     kind: Kind,
-    spec: &Spec,
+    spec: &dyn Attribute,
     locks: Option<&Locks>,
     paths: Result<impl Into<Paths>, Error>,
 ) -> Result<Call, Error> {
     let paths = paths?.into();
-    let (locks, options) = options(spec, locks)?;
+    let (locks, options, written) = options(spec, locks)?;
     let options = LockOptions { kind, ..options };
-    let (guard, just_granted) = match acquire::start_all(locks, paths, options, spec.has_default_wait()) {
+    let (guard, just_granted) = match acquire::start_all(locks, paths, options, written) {
         Acquiring::Ready(result) => (result?, true),
         Acquiring::Pending(waits) => (waits.await?, false),
     };
@@ -239,7 +279,7 @@ impl Enter<'_> {
 pub struct Enter<'a>(Entering<'a>);
 
 enum Entering<'a> {
-    Unstarted { spec: &'a Spec, locks: Option<&'a Locks>, path: Result<LockPath, Error>, via: Via },
+    Unstarted { spec: &'a dyn Attribute, locks: Option<&'a Locks>, path: Result<LockPath, Error>, via: Via },
     Waiting(BoxFuture<Result<Guard, Error>>),
     Done,
 }
@@ -270,14 +310,15 @@ impl fmt::Debug for Enter<'_> {
     }
 }
 
-fn start(spec: &Spec, locks: Option<&Locks>, path: Result<LockPath, Error>, via: Via) -> Acquiring {
+fn start(spec: &dyn Attribute, locks: Option<&Locks>, path: Result<LockPath, Error>, via: Via) -> Acquiring {
     match path.and_then(|path| Ok((path, options(spec, locks)?))) {
-        Ok((path, (locks, options))) => acquire::start(locks, path, options, spec.has_default_wait(), via),
+        Ok((path, (locks, options, written))) => acquire::start(locks, path, options, written, via),
         Err(error) => Acquiring::Ready(Err(error)),
     }
 }
 
-fn options(spec: &Spec, locks: Option<&Locks>) -> Result<(Locks, LockOptions), Error> {
+fn options(spec: &dyn Attribute, locks: Option<&Locks>) -> Result<(Locks, LockOptions, Written), Error> {
+    let (spec, template) = spec.parts();
     let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok)?;
     let defaults = locks.defaults();
     let options = LockOptions {
@@ -286,13 +327,7 @@ fn options(spec: &Spec, locks: Option<&Locks>) -> Result<(Locks, LockOptions), E
         wait: spec.wait.or(defaults.wait),
         function: spec.function,
     };
-    Ok((locks, options))
-}
-
-impl Spec {
-    fn has_default_wait(&self) -> bool {
-        matches!(self.wait, Limit::Default)
-    }
+    Ok((locks, options, Written { wait_is_default: matches!(spec.wait, Limit::Default), template }))
 }
 
 impl Call {

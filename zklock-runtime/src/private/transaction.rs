@@ -275,10 +275,13 @@ pub async fn finish<R, DB: Database>(
         // This overwrites what `once` calls inside the body have reported.
         set_replayed(matches!(verdict, Ok(Verdict { end: End::Repeat, .. })));
     }
+    // Repeating a `once` call is safe only if all of its writes belong to its own transaction.
+    let is_once = tx.claim().is_some() && !tx.is_joined() && !call.frame.may_stand();
+    let retryable = |error: Error| if is_once { error.lost_under_once() } else { error };
     let (value, outcome) = match verdict {
         Ok(Verdict { value, end: End::Commit }) => return commit(call, tx).await.map(|()| value),
         Ok(Verdict { value, end: End::CommitOnce }) => {
-            return commit(call, tx).await.map(|()| value).map_err(Error::of_once);
+            return commit(call, tx).await.map(|()| value).map_err(|error| retryable(error.of_once()));
         }
         Ok(Verdict { value, end: End::RollBack }) => match tx.stale_read_error().await {
             // Report the stale read instead of the body's error, which the stale data may have
@@ -324,10 +327,12 @@ pub async fn finish<R, DB: Database>(
                     set_replayed(false);
                 }
                 let error = call.guard.hold().error(reason).with_rolled_back(is_undone);
-                Err(Box::pin(failed(call, error)).await)
+                Err(Box::pin(failed(call, retryable(error))).await)
             }
         },
-        Err(error) => Err(Box::pin(failed(call, transaction::after_rollback::<DB>(error, is_undone))).await),
+        Err(error) => {
+            Err(Box::pin(failed(call, retryable(transaction::after_rollback::<DB>(error, is_undone)))).await)
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 //!   only connects to its server and translates the engine's requests. `sql` has the code that the
 //!   three databases share.
 //! - `zookeeper` has its own queues and sessions.
+//! - `lazy` stands in for one of these stores until it has connected.
 //!
 //! Every store keeps the same promises: one holder at a time (G1), no orphaned queue entries (G8),
 //! FIFO order for fair locks (G9) and bounded waits (G13). A store also issues the fencing tokens
@@ -17,14 +18,16 @@ use crate::token::Ensemble;
 use crate::{
     background::clock::Tick,
     error::Error,
-    hold::{Hold, Overseer},
+    hold::{Hold, Lease, Overseer},
     kind::Kind,
+    observe::Health,
     options::LockOptions,
     path::LockPath,
 };
 
 #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 mod attempt;
+pub(crate) mod lazy;
 pub(crate) mod memory;
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;
@@ -136,6 +139,21 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
 
     /// Returns statistics on the removal of queue entries from the server.
     fn deletes(&self) -> Deletes;
+
+    /// Returns the lease of the current session, or `None` if the store has no session.
+    fn lease(&self) -> Option<Arc<Lease>> {
+        None
+    }
+
+    /// Returns whether the store can grant locks, without contacting its server.
+    fn health(&self) -> Health {
+        match self.lease() {
+            Some(lease) if !lease.is_connected() || lease.verdict(Tick::now()).is_some() => {
+                Health::Disconnected
+            }
+            _ => Health::Ready,
+        }
+    }
 
     /// Removes this process's session and locks from the server, within a time limit. No lock is
     /// granted afterwards.

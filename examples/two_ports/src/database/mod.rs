@@ -12,7 +12,7 @@ use std::{fmt::Display, time::Duration};
 use axum::Router;
 use tokio::time::timeout;
 use zklock::{
-    Locks,
+    Locks, MetricsObserver,
     sqlx::{ConnectOptions, Connection, pool::PoolOptions},
 };
 
@@ -43,7 +43,8 @@ pub(crate) async fn open(url: &str, locks: Option<&str>) -> Result<(Locks, Route
                 Some(address) => Locks::builder(address).pool(pool.clone()),
                 None => Locks::database(pool.clone()),
             };
-            let locks = locks.grace(GRACE).await.map_err(|error| error.to_string())?;
+            let locks = locks.grace(GRACE).observer(MetricsObserver::new());
+            let locks = locks.await.map_err(|error| error.to_string())?;
             let guard = locks.mutex("/orders-table").acquire().await.map_err(|error| error.to_string())?;
             let created = guard.run($database::orders::create_table(&pool)).await;
             created.map_err(|error| error.to_string())?.map_err(|error| unusable(url, &error))?;

@@ -1,12 +1,13 @@
 //! Chooses the lock store from the builder's URL, and connects to it.
 
-use std::sync::Arc;
-#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 #[cfg(any(feature = "sqlx", feature = "redis"))]
 use super::ServerOptions;
-use super::{LocksBuilder, without_secrets};
+use super::{
+    LocksBuilder,
+    address::{self, without_secrets},
+};
 #[cfg(any(feature = "sqlx", feature = "redis"))]
 use crate::store::queue::{Connect, Settings};
 #[cfg(feature = "redis")]
@@ -21,9 +22,16 @@ use crate::{
 use crate::{
     background::thread::Background,
     error::Error,
-    handle::locks::Locks,
-    store::{Store, memory::Memory},
+    handle::locks::{LeaderStall, Locks, Parts},
+    store::{
+        BoxFuture, Store,
+        lazy::{Lazy, LazySettings},
+        memory::Memory,
+    },
 };
+
+/// One attempt to connect to a store whose address and options have been checked.
+type Attempt = Box<dyn FnOnce(Arc<Background>) -> BoxFuture<Result<Arc<dyn Store>, Error>> + Send>;
 
 impl LocksBuilder {
     /// Connects to the lock store.
@@ -37,80 +45,16 @@ impl LocksBuilder {
     /// # Cancel safety
     ///
     /// This method is cancel safe. Dropping the future leaves no session or thread behind.
-    #[cfg_attr(
-        not(feature = "sqlx"),
-        expect(unused_mut, reason = "only the database of a pool is taken out")
-    )]
     pub async fn connect(mut self) -> Result<Locks, Error> {
+        self.url = address::normalize(&self.url);
         if self.url == "memory:" {
             return self.open_memory();
         }
-        if self.clock.is_some() {
-            return Err(only_in_memory("test_clock"));
-        }
-        #[cfg(feature = "sqlx")]
-        if self.databases.has_lent() {
-            return Err(only_in_memory("test_transaction"));
-        }
-        #[cfg(feature = "zookeeper")]
-        if self.url.starts_with("zk://") {
-            return self.connect_zookeeper().await;
-        }
-        #[cfg(feature = "redis")]
-        if redis::is_address(&self.url) {
-            return self.connect_redis().await;
-        }
-        #[cfg(feature = "sqlx")]
-        if let Some(database) = self.database.take() {
-            return self.connect_queue(database).await;
-        }
-        #[cfg(feature = "sqlx")]
-        if let Some(database) = sql::at_address(&self.url) {
-            return self.connect_queue(database?).await;
-        }
-        #[cfg(feature = "zookeeper")]
-        let suggestion = Address::meant_by(&self.url).map(|url| format!("{url:?}"));
-        #[cfg(not(feature = "zookeeper"))]
-        let suggestion: Option<String> = None;
-        Err(Error::Config {
-            reason: format!(
-                "{:?} is not a supported lock store URL; write {}",
-                without_secrets(&self.url),
-                suggestion.unwrap_or_else(supported_urls)
-            ),
-        })
-    }
-
-    pub(super) fn open_memory(self) -> Result<Locks, Error> {
-        let background = match &self.clock {
-            Some(clock) => Arc::new(Background::of_test(clock)),
-            None => start_background()?,
-        };
-        let memory = Memory::new(self.identity.as_str().into(), background.timers().clone());
-        Ok(self.assemble(Arc::new(memory), background))
-    }
-
-    #[cfg(feature = "zookeeper")]
-    async fn connect_zookeeper(mut self) -> Result<Locks, Error> {
-        let server = std::mem::take(&mut self.server);
-        let session_timeout = checked_session_timeout(server.session_timeout)?;
-        let config = Config {
-            address: Address::parse(&self.url).map_err(|reason| Error::Config {
-                reason: format!("{:?} is not a ZooKeeper address: {reason}", without_secrets(&self.url)),
-            })?,
-            session_timeout,
-            identity: self.identity.as_str().into(),
-            auth: server.auth,
-            acl: server.acl,
-            share: Limit::default(),
-            outage_wait: server.outage_wait,
-            known: Known::default(),
-        };
+        self.check_test_options()?;
+        let attempt = self.attempt()?;
         let background = start_background()?;
-        let deadline = Tick::now() + server.connect_timeout;
-        let connected = Sessions::connect(background.clone(), config, deadline).await;
-        match connected {
-            Ok(zookeeper) => Ok(self.assemble(Arc::new(zookeeper), background)),
+        match attempt(background.clone()).await {
+            Ok(store) => Ok(Locks::assemble(store, None, background, self.take_parts())),
             Err(error) => {
                 background.stop_after(async {});
                 Err(error)
@@ -118,8 +62,137 @@ impl LocksBuilder {
         }
     }
 
+    /// Returns the `Locks` immediately, and connects to the lock store in the background. Use this
+    /// method if the service must be able to start before its database does.
+    ///
+    /// zklock retries after every error, at least once per second, and logs the errors. Until it
+    /// has connected, [`Locks::health`] returns [`Connecting`](crate::Health::Connecting), and calls
+    /// behave as during an outage: they wait for their `wait` or `outage_wait`, and then fail with
+    /// [`Error::Unavailable`], whose source is the last error. A wrong password is therefore not
+    /// reported here, and shows as a service that never becomes ready.
+    ///
+    /// ```no_run
+    /// # use zklock_runtime as zklock;
+    /// # #[cfg(feature = "postgres")]
+    /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
+    /// let pool = sqlx::PgPool::connect_lazy("postgres://shop@db/shop")?;
+    /// let locks = zklock::Locks::database(pool).connect_lazy()?;
+    /// locks.install();
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Config`] if the URL or an option is invalid.
+    pub fn connect_lazy(mut self) -> Result<Locks, Error> {
+        self.url = address::normalize(&self.url);
+        if self.url == "memory:" {
+            return self.open_memory();
+        }
+        self.check_test_options()?;
+        drop(self.attempt()?);
+        let (parts, (session_timeout, outage_wait)) = (self.take_parts(), self.outage_options());
+        let settings = LazySettings {
+            address: if self.url.is_empty() { "the database".to_owned() } else { without_secrets(&self.url) },
+            supports_ttl: self.url.starts_with("zk://"),
+            session_timeout,
+            outage_wait,
+        };
+        let background = start_background()?;
+        let thread = background.clone();
+        let lazy = Lazy::start(&background, settings, move || match self.attempt() {
+            Ok(attempt) => attempt(thread.clone()),
+            Err(error) => Box::pin(async { Err(error) }),
+        });
+        Ok(Locks::assemble(Arc::new(lazy.clone()), Some(lazy), background, parts))
+    }
+
+    pub(super) fn open_memory(mut self) -> Result<Locks, Error> {
+        let background = match &self.clock {
+            Some(clock) => Arc::new(Background::of_test(clock)),
+            None => start_background()?,
+        };
+        let memory = Memory::new(self.identity.as_str().into(), background.timers().clone());
+        Ok(Locks::assemble(Arc::new(memory), None, background, self.take_parts()))
+    }
+
+    fn check_test_options(&self) -> Result<(), Error> {
+        if self.clock.is_some() {
+            return Err(only_in_memory("test_clock"));
+        }
+        #[cfg(feature = "sqlx")]
+        if self.databases.has_lent() {
+            return Err(only_in_memory("test_transaction"));
+        }
+        Ok(())
+    }
+
+    /// Chooses the store, and checks its address and options without contacting it.
+    fn attempt(&self) -> Result<Attempt, Error> {
+        #[cfg(feature = "zookeeper")]
+        if self.url.starts_with("zk://") {
+            return self.zookeeper_attempt();
+        }
+        #[cfg(feature = "redis")]
+        if redis::is_address(&self.url) {
+            return self.redis_attempt();
+        }
+        #[cfg(feature = "sqlx")]
+        if let Some(database) = &self.database {
+            return self.queue_attempt(database());
+        }
+        #[cfg(feature = "sqlx")]
+        if let Some(database) = sql::at_address(&self.url) {
+            return self.database_attempt(database);
+        }
+        #[cfg(feature = "zookeeper")]
+        let suggestion = Address::meant_by(&self.url)
+            .filter(|_| !address::has_ambiguous_login(&self.url))
+            .map(|url| format!("{url:?}"));
+        #[cfg(not(feature = "zookeeper"))]
+        let suggestion: Option<String> = None;
+        let advice = address::advice(&self.url)
+            .unwrap_or_else(|| format!("write {}", suggestion.unwrap_or_else(supported_urls)));
+        let reason = format!("{:?} is not a supported lock store URL; {advice}", without_secrets(&self.url));
+        Err(Error::Config { reason })
+    }
+
+    #[cfg(feature = "zookeeper")]
+    fn zookeeper_attempt(&self) -> Result<Attempt, Error> {
+        let server = &self.server;
+        let session_timeout = checked_session_timeout(server.session_timeout)?;
+        let address = Address::parse(&self.url).map_err(|reason| {
+            // The parser suggests the text after the `@` as the host, which may be part of a password.
+            let reason = if address::has_ambiguous_login(&self.url) {
+                "remove the credentials and options from it, and pass the credentials to `auth`"
+            } else {
+                &reason
+            };
+            Error::Config {
+                reason: format!("{:?} is not a ZooKeeper address: {reason}", without_secrets(&self.url)),
+            }
+        })?;
+        let config = Config {
+            address,
+            session_timeout,
+            identity: self.identity.as_str().into(),
+            auth: server.auth.clone(),
+            acl: server.acl.clone(),
+            share: Limit::default(),
+            outage_wait: server.outage_wait,
+            known: Known::default(),
+        };
+        let connect_timeout = server.connect_timeout;
+        Ok(Box::new(move |background| {
+            Box::pin(async move {
+                let sessions = Sessions::connect(background, config, Tick::now() + connect_timeout).await?;
+                Ok(Arc::new(sessions) as Arc<dyn Store>)
+            })
+        }))
+    }
+
     #[cfg(any(feature = "sqlx", feature = "redis"))]
-    async fn connect_queue(self, store: Connect) -> Result<Locks, Error> {
+    fn queue_attempt(&self, store: Connect) -> Result<Attempt, Error> {
         let ServerOptions { session_timeout, connect_timeout, outage_wait, .. } = self.server;
         let session_timeout = checked_session_timeout(session_timeout)?;
         let identity = self.identity.as_str().into();
@@ -130,18 +203,24 @@ impl LocksBuilder {
             identity,
             migrate: self.migrate,
         };
-        let background = start_background()?;
-        match store.run(background.clone(), settings).await {
-            Ok(locks) => Ok(self.assemble(locks, background)),
-            Err(error) => {
-                background.stop_after(async {});
-                Err(error)
-            }
-        }
+        Ok(Box::new(|background| store.run(background, settings)))
+    }
+
+    /// If the URL has a password in the wrong place, this replaces all errors with one that says
+    /// so. The URL is still tried, because a database may really have an `@` in its name.
+    #[cfg(feature = "sqlx")]
+    fn database_attempt(&self, database: Result<Connect, Error>) -> Result<Attempt, Error> {
+        let Some(reason) = address::misplaced_password(&self.url) else {
+            return self.queue_attempt(database?);
+        };
+        let reason = format!("cannot connect to {:?}: {reason}", without_secrets(&self.url));
+        let error = Error::Config { reason };
+        let attempt = self.queue_attempt(database.map_err(|_| error.clone())?)?;
+        Ok(Box::new(|background| Box::pin(async move { attempt(background).await.map_err(|_| error) })))
     }
 
     #[cfg(feature = "redis")]
-    async fn connect_redis(self) -> Result<Locks, Error> {
+    fn redis_attempt(&self) -> Result<Attempt, Error> {
         let ServerOptions { session_timeout, connect_timeout, .. } = self.server;
         let store = redis::at_address(&self.url, checked_session_timeout(session_timeout)?, connect_timeout).map_err(|reason| {
             let url = without_secrets(&self.url);
@@ -149,18 +228,32 @@ impl LocksBuilder {
                 reason: format!("{url:?} is not a Redis address, such as \"redis://user:password@host:6379/0\": {reason}"),
             }
         })?;
-        self.connect_queue(store).await
+        self.queue_attempt(store)
     }
 
-    fn assemble(self, store: Arc<dyn Store>, background: Arc<Background>) -> Locks {
-        Locks::assemble(
-            store,
-            background,
-            self.defaults,
-            self.grace,
+    /// Returns the session timeout and the `outage_wait`.
+    #[cfg_attr(
+        not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")),
+        expect(clippy::unused_self, reason = "the options exist only with a store that has a server")
+    )]
+    fn outage_options(&self) -> (Duration, Option<Duration>) {
+        #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+        return (self.server.session_timeout, self.server.outage_wait);
+        #[cfg(not(any(feature = "zookeeper", feature = "sqlx", feature = "redis")))]
+        (super::DEFAULT_SESSION_TIMEOUT, None)
+    }
+
+    fn take_parts(&mut self) -> Parts {
+        // The memory store accepts any session timeout, including zero.
+        let log_after = self.outage_options().0.max(Duration::from_secs(1));
+        Parts {
+            defaults: self.defaults,
+            grace: self.grace,
+            leader_stall: LeaderStall { log_after, limit: self.leader_stall_limit },
+            observer: self.observer.take(),
             #[cfg(feature = "sqlx")]
-            self.databases,
-        )
+            databases: std::mem::take(&mut self.databases),
+        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! Configures and connects a `Locks`.
 //!
-//! This file has the builder and its options. `connect` chooses the lock store from the URL and
-//! starts it. The rest of the runtime sees only the `Store` trait, so calls behave the same on
-//! every store (G15).
+//! This file has the builder and its options. `address` corrects the spelling of the URL and
+//! hides its password, and `connect` chooses the lock store from the URL and starts it. The rest of
+//! the runtime sees only the `Store` trait, so calls behave the same on every store (G15).
 
+mod address;
 mod connect;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use std::{
     future::{Future, IntoFuture},
     pin::Pin,
     process,
+    sync::Arc,
     time::Duration,
 };
 
@@ -26,6 +28,7 @@ use crate::{
     background::clock::TestClock,
     error::Error,
     handle::locks::{Defaults, Locks},
+    observe::Observer,
 };
 
 /// Configures and connects a [`Locks`].
@@ -35,13 +38,15 @@ use crate::{
 #[must_use = "nothing happens until it is awaited"]
 pub struct LocksBuilder {
     url: String,
-    /// The database given to `Locks::database`. If this is set, it stores the locks and `url` is
-    /// empty.
+    /// Prepares an attempt to connect to the database given to `Locks::database`. If this is set,
+    /// that database stores the locks and `url` is empty.
     #[cfg(feature = "sqlx")]
-    database: Option<Connect>,
+    database: Option<Box<dyn Fn() -> Connect + Send + Sync>>,
     identity: String,
     defaults: Defaults,
     grace: Duration,
+    leader_stall_limit: Option<Duration>,
+    observer: Option<Arc<dyn Observer>>,
     clock: Option<TestClock>,
     #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     server: ServerOptions,
@@ -81,6 +86,8 @@ impl Locks {
     /// | `redis://user:password@host:port/database` or `rediss://..` | `redis` |
     /// | `zk://host:port,host:port/chroot` | `zookeeper` |
     /// | `memory:` | none |
+    ///
+    /// Except in a ZooKeeper URL, the case of the scheme and blanks around the URL are ignored.
     ///
     /// In a ZooKeeper URL, the port defaults to 2181. The chroot appears once, after the last
     /// server, and is used literally: query options and percent escapes are not supported.
@@ -122,6 +129,8 @@ impl LocksBuilder {
             identity: default_identity(),
             defaults: Defaults { timeout: Some(Duration::from_secs(5)), wait: Some(Duration::from_secs(30)) },
             grace: Duration::from_secs(1),
+            leader_stall_limit: None,
+            observer: None,
             clock: None,
             #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
             server: ServerOptions::default(),
@@ -134,8 +143,8 @@ impl LocksBuilder {
 
     #[cfg(feature = "sqlx")]
     fn of_database<DB: LockDatabase>(pool: sqlx::Pool<DB>) -> Self {
-        let builder = Self { database: Some(DB::connect(pool.clone())), ..Self::new("") };
-        builder.pool(pool)
+        let builder = Self::new("").pool(pool.clone());
+        Self { database: Some(Box::new(move || DB::connect(pool.clone()))), ..builder }
     }
 
     /// Sets how long a lock may be held if the call specifies no `timeout`. `None` means no limit.
@@ -157,6 +166,29 @@ impl LocksBuilder {
     /// is 1 second.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
+        self
+    }
+
+    /// Sets how long the task of a [leader](Locks::lead) may go without being polled before zklock
+    /// ends its term. The default is `None`, which means no limit. Values below 100 ms count as 100
+    /// ms.
+    ///
+    /// Heartbeats run on zklock's own thread, so a leader whose runtime hangs, or whose work blocks
+    /// its thread, keeps its lock. zklock logs an error after one session timeout in that state.
+    /// With a limit, another instance takes over after at most 1.25 times the limit plus the
+    /// [`grace`](Self::grace) period. The blocked work cannot be stopped before its next await
+    /// point, so choose a limit that is longer than any step that is expected to block.
+    ///
+    /// The limit does not apply to work that is idle at an await point.
+    pub fn leader_stall_limit(mut self, limit: impl Into<Option<Duration>>) -> Self {
+        self.leader_stall_limit = limit.into().map(|limit| limit.max(Duration::from_millis(100)));
+        self
+    }
+
+    /// Sets the [`Observer`] that receives the events of the `Locks`. It replaces an observer that
+    /// was set earlier.
+    pub fn observer(mut self, observer: impl Observer) -> Self {
+        self.observer = Some(Arc::new(observer));
         self
     }
 
@@ -274,6 +306,8 @@ impl LocksBuilder {
     }
 }
 
+const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The options that apply to every lock store except the in-memory one.
 #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 struct ServerOptions {
@@ -290,7 +324,7 @@ struct ServerOptions {
 impl Default for ServerOptions {
     fn default() -> Self {
         Self {
-            session_timeout: Duration::from_secs(10),
+            session_timeout: DEFAULT_SESSION_TIMEOUT,
             connect_timeout: Duration::from_secs(10),
             outage_wait: None,
             #[cfg(feature = "zookeeper")]
@@ -311,16 +345,6 @@ impl IntoFuture for LocksBuilder {
     }
 }
 
-/// Returns `url` in a form that is safe to log. The user info (before `@`) and the query (after
-/// `?`) are replaced with `..`, because either can contain a password.
-fn without_secrets(url: &str) -> String {
-    let (scheme, rest) =
-        url.split_once("://").map_or(("", url), |(scheme, _)| url.split_at(scheme.len() + 3));
-    let (hidden, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("..@", rest));
-    let (rest, options) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?.."));
-    format!("{scheme}{hidden}{rest}{options}")
-}
-
 fn default_identity() -> String {
     #[cfg(any(target_os = "linux", target_vendor = "apple"))]
     let host = Some(rustix::system::uname().nodename().to_string_lossy().into_owned());
@@ -332,7 +356,7 @@ fn default_identity() -> String {
 impl fmt::Debug for LocksBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LocksBuilder")
-            .field("url", &without_secrets(&self.url))
+            .field("url", &address::without_secrets(&self.url))
             .field("identity", &self.identity)
             .finish_non_exhaustive()
     }

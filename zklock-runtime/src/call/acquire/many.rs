@@ -3,7 +3,7 @@
 
 use std::{mem, sync::Arc};
 
-use super::{Acquiring, Attempt, Trace, Via, check_timeout, first_attempt, wait};
+use super::{Acquiring, Attempt, Trace, Via, Written, check_timeout, first_attempt, wait};
 use crate::{
     background::clock::Tick,
     call::{
@@ -13,25 +13,19 @@ use crate::{
     error::{Error, LostReason},
     handle::locks::Locks,
     hold::Hold,
-    observe,
     options::LockOptions,
     path::{LockPath, list::Paths},
 };
 
 /// Acquires the locks on all `paths`. If one of them fails, the others are released.
-pub(crate) fn start_all(
-    locks: Locks,
-    paths: Paths,
-    options: LockOptions,
-    wait_is_default: bool,
-) -> Acquiring {
+pub(crate) fn start_all(locks: Locks, paths: Paths, options: LockOptions, written: Written) -> Acquiring {
     let paths = match paths.single() {
-        Ok(path) => return super::start(locks, path, options, wait_is_default, Via::Queue),
+        Ok(path) => return super::start(locks, path, options, written, Via::Queue),
         Err(paths) => paths,
     };
-    let trace = Trace { span: observe::span(&paths, &options), asked: locks.clock().now() };
+    let trace = Trace::start(&locks, &paths, paths.first(), &options, written.template);
     Acquiring::Pending(Box::pin(async move {
-        let hold = acquire_all(&locks, &paths, options, wait_is_default, trace.asked).await;
+        let hold = acquire_all(&locks, &paths, options, written.wait_is_default, trace.asked).await;
         trace.finish(locks, hold)
     }))
 }

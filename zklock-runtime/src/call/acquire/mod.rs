@@ -12,9 +12,7 @@
 mod many;
 mod waiter;
 
-use std::{future::poll_fn, sync::Arc, time::Duration};
-
-use tracing::Span;
+use std::{fmt, future::poll_fn, sync::Arc, time::Duration};
 
 use self::waiter::Waiter;
 use crate::{
@@ -30,7 +28,7 @@ use crate::{
     handle::{guard::Guard, locks::Locks},
     hold::Hold,
     kind::Kind,
-    observe,
+    observe::{CallInfo, CallSpan},
     options::LockOptions,
     path::LockPath,
     store::{self, BoxFuture, Request},
@@ -57,20 +55,26 @@ pub(crate) enum Via {
     Transaction(Option<Arc<crate::transaction::Once>>),
 }
 
+/// What the call site wrote, as far as the resolved `LockOptions` no longer show it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Written {
+    /// `true` if the call specified no `wait`, so the default of the `Locks` applies.
+    pub(crate) wait_is_default: bool,
+    /// The attribute's path template, which the observer receives.
+    pub(crate) template: Option<&'static str>,
+}
+
 /// Starts to acquire the lock on `path`, or re-enters the lock if the current call chain already
 /// holds it.
-///
-/// `wait_is_default` says that `options.wait` is the default of the `Locks` rather than a value
-/// that the call specified.
 pub(crate) fn start(
     locks: Locks,
     path: LockPath,
     options: LockOptions,
-    wait_is_default: bool,
+    written: Written,
     via: Via,
 ) -> Acquiring {
-    let trace = Trace { span: observe::span(&path, &options), asked: locks.clock().now() };
-    match first_attempt(&locks, path, options, wait_is_default, via, trace.asked) {
+    let trace = Trace::start(&locks, &path, &path, &options, written.template);
+    match first_attempt(&locks, path, options, written.wait_is_default, via, trace.asked) {
         Ok(Attempt::Granted(hold)) => Acquiring::Ready(trace.finish(locks, Ok(hold))),
         Ok(Attempt::Pending(grant, waiter)) => Acquiring::Pending(Box::pin(async move {
             let hold = wait(&locks, grant, waiter).await;
@@ -87,8 +91,9 @@ pub(crate) async fn resume(
     options: LockOptions,
     id: uuid::Uuid,
 ) -> Result<Guard, Error> {
-    let trace = Trace { span: observe::span(&path, &options), asked: locks.clock().now() };
+    let trace = Trace::start(&locks, &path, &path, &options, None);
     let resumed = async {
+        check_open(&locks)?;
         check_timeout(&path, options)?;
         check_kind(&locks, &path, options.kind)?;
         let waiter = Waiter::new(&locks, None, &path, options.function, trace.asked)?;
@@ -102,7 +107,7 @@ pub(crate) async fn resume(
 
 /// The tracing span and start time of one lock request.
 struct Trace {
-    span: Span,
+    span: CallSpan,
     asked: Tick,
 }
 
@@ -119,9 +124,7 @@ fn first_attempt(
     via: Via,
     asked: Tick,
 ) -> Result<Attempt, Error> {
-    if locks.is_closed() {
-        return Err(Error::Closed);
-    }
+    check_open(locks)?;
     check_timeout(&path, options)?;
     if !matches!(options.kind, Kind::Fair | Kind::Unfair) {
         check_kind(locks, &path, options.kind)?;
@@ -172,6 +175,16 @@ fn first_attempt(
     #[cfg(not(any(feature = "postgres", feature = "mysql")))]
     let _ = via;
     Ok(Attempt::Pending(grant, waiter))
+}
+
+/// Refuses a call after `close`, and a new call during `shutdown`. A call inside another lock is
+/// not new, because the enclosing call needs it in order to finish.
+fn check_open(locks: &Locks) -> Result<(), Error> {
+    let is_nested = || chain::current().is_some_and(|frame| !frame.enclosing_holds().is_empty());
+    if locks.is_stopping() && (locks.is_closed() || !is_nested()) {
+        return Err(Error::Closed);
+    }
+    Ok(())
 }
 
 fn check_kind(locks: &Locks, path: &LockPath, kind: Kind) -> Result<(), Error> {
@@ -237,18 +250,27 @@ fn reenter(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc
 }
 
 impl Trace {
+    /// Starts the span for a request for `paths`, the lowest of which is `first`.
+    fn start(
+        locks: &Locks,
+        paths: &impl fmt::Display,
+        first: &LockPath,
+        options: &LockOptions,
+        template: Option<&'static str>,
+    ) -> Self {
+        let mut span = CallSpan::new(paths, options);
+        if let Some(observer) = locks.observer() {
+            span.observe(observer, CallInfo::new(first, options, template), locks.clock());
+        }
+        Self { span, asked: locks.clock().now() }
+    }
+
     fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
         let Self { span, asked } = self;
         match hold {
-            Ok(hold) => {
-                // Create the guard before logging, so that the lock is released if a tracing
-                // subscriber panics.
-                let guard = Guard::new(hold, locks, span);
-                observe::granted(guard.span(), guard.hold(), asked);
-                Ok(guard)
-            }
+            Ok(hold) => Ok(Guard::granted(hold, locks, span, asked)),
             Err(error) => {
-                observe::refused(&span, locks.clock(), asked, &error);
+                span.refused(locks.clock(), asked, &error);
                 Err(error)
             }
         }

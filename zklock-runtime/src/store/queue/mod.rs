@@ -205,6 +205,10 @@ impl Store for QueueStore {
         (self.in_use)()
     }
 
+    fn lease(&self) -> Option<Arc<crate::hold::Lease>> {
+        Some(self.shared.lease())
+    }
+
     fn deletes(&self) -> Deletes {
         Deletes { pending: self.shared.leaving(), ..Deletes::default() }
     }

@@ -20,8 +20,9 @@ use crate::token::Ensemble;
 use crate::{
     background::{clock::Tick, thread::Background},
     error::Error,
-    hold::Hold,
+    hold::{Hold, Lease},
     kind::Kind,
+    observe::Health,
     path::LockPath,
     store::{BoxFuture, Deletes, QueueEntry, Request, Store},
 };
@@ -154,6 +155,14 @@ impl Store for Sessions {
     #[cfg(feature = "sqlx")]
     fn in_use(&self) -> BoxFuture<Option<crate::store::InUse>> {
         self.first.in_use()
+    }
+
+    fn lease(&self) -> Option<Arc<Lease>> {
+        self.first.lease()
+    }
+
+    fn health(&self) -> Health {
+        self.first.health()
     }
 
     fn deletes(&self) -> Deletes {

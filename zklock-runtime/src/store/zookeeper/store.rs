@@ -29,8 +29,9 @@ use crate::{
         thread::{Background, sleep_until},
     },
     error::Error,
-    hold::Hold,
+    hold::{Hold, Lease},
     kind::Kind,
+    observe::Health,
     path::LockPath,
     store::{BoxFuture, Deletes, QueueEntry, Request, Store},
 };
@@ -150,6 +151,22 @@ impl Store for ZooKeeper {
             let client = zk::Client::clone(&*session.client().ok()?);
             marker::in_use(client, &session.id_node).await
         })
+    }
+
+    fn lease(&self) -> Option<Arc<Lease>> {
+        match &*self.common.current.borrow() {
+            Current::Live(session) => Some(session.lease.clone()),
+            Current::None(_) | Current::Closed => None,
+        }
+    }
+
+    /// An idle session writes nothing and lets its lease run out, so the lease alone would report a
+    /// healthy session as disconnected.
+    fn health(&self) -> Health {
+        match &*self.common.current.borrow() {
+            Current::Live(session) if session.lease.is_connected() && session.may_ask() => Health::Ready,
+            _ => Health::Disconnected,
+        }
     }
 
     fn deletes(&self) -> Deletes {

@@ -1,6 +1,9 @@
 //! Leader election: long-running work that runs in one process at a time.
 
+mod stall;
+
 use std::{
+    any::{Any, type_name},
     error::Error as StdError,
     fmt,
     future::Future,
@@ -19,7 +22,7 @@ use crate::{
     handle::{guard::Guard, locks::Locks},
     hold::{Hold, Stop, Unstoppable},
     kind::Kind,
-    observe::tell,
+    observe::{Event, tell},
     options::LockOptions,
     path::LockPath,
     store::BoxFuture,
@@ -31,7 +34,7 @@ type WorkResult = Result<(), String>;
 
 impl Locks {
     /// Takes part in a leader election on `path`, and runs `work` whenever this process is the
-    /// leader. The returned future runs until this `Locks` is closed.
+    /// leader. The returned future runs until this `Locks` is shut down or closed.
     ///
     /// Spawn the future in every instance of a service. One instance becomes the leader, and the
     /// others wait in the queue of `path`. The first of them takes over when the leader is closed,
@@ -58,13 +61,20 @@ impl Locks {
     ///   second and doubles with each further failure, up to a minute.
     /// - The lock is lost, or [`Term::resign`] is called. `work` is stopped at its next await
     ///   point, as in [`Guard::run`], before another instance can lead.
-    /// - [`close`](Self::close) is called. The future then returns `Ok`.
+    /// - [`shutdown`](Self::shutdown) is called. `work` should notice that through
+    ///   [`Term::is_stopping`] and return; otherwise it is stopped when the shutdown's limit has
+    ///   passed. The future then returns `Ok`.
+    /// - [`close`](Self::close) is called. `work` is stopped, and the future returns `Ok`.
+    /// - The future is not polled for the
+    ///   [`leader_stall_limit`](crate::LocksBuilder::leader_stall_limit), if one is set. Without a
+    ///   limit, a leader whose runtime hangs is logged, but remains the leader.
     ///
     /// # Errors
     ///
     /// Returns an error if the lock cannot be requested at all, such as [`Error::InvalidPath`],
-    /// [`Error::WrongKind`] or [`Error::Refused`]. Once this process has been the leader, all
-    /// errors are retried, and only `close` completes the future.
+    /// [`Error::WrongKind`] or [`Error::Refused`]. The error is also logged, because the result of
+    /// a spawned future is easily overlooked. Once this process has been the leader, all errors are
+    /// retried, and only `shutdown` or `close` completes the future.
     ///
     /// # Cancel safety
     ///
@@ -82,9 +92,21 @@ impl Locks {
         let (locks, path) = (self.clone(), path.try_into().map_err(Into::into));
         let work: Work = Box::new(move |term| {
             let work = work(term);
-            Box::pin(async { work.await.map_err(|error| error.to_string()) })
+            Box::pin(async { work.await.map_err(|error| with_sources(&*error)) })
         });
-        async move { lead(locks, path?, work).await }
+        let function = type_name::<W>().trim_end_matches("::{{closure}}");
+        async move {
+            let result = async move { lead(locks, path?, function, work).await }.await;
+            if let Err(error) = &result {
+                tell(|| {
+                    tracing::error!(
+                        target: "zklock", function, %error,
+                        "this process cannot take part in the leader election, and will not try again"
+                    );
+                });
+            }
+            result
+        }
     }
 }
 
@@ -118,6 +140,40 @@ impl Term {
     /// Waits until the term ends, and returns the reason. This method is cancel safe.
     pub async fn ended(&self) -> LostReason {
         self.hold.ended().await
+    }
+
+    /// Returns `true` if the leader is asked to stop, because [`Locks::shutdown`] has been called or
+    /// the term has already ended.
+    ///
+    /// During a shutdown this process remains the leader until the work returns or the shutdown's
+    /// limit passes. Check this method between batches, so that no batch is interrupted:
+    ///
+    /// ```no_run
+    /// # use zklock_runtime as zklock;
+    /// # async fn send_batch() -> std::io::Result<()> { Ok(()) }
+    /// # async fn start(locks: zklock::Locks) {
+    /// tokio::spawn(locks.lead("/outbox", |term| async move {
+    ///     while !term.is_stopping() {
+    ///         send_batch().await?;
+    ///         tokio::select! {
+    ///             () = tokio::time::sleep(std::time::Duration::from_secs(5)) => {}
+    ///             () = term.stopping() => {}
+    ///         }
+    ///     }
+    ///     Ok(())
+    /// }));
+    /// # }
+    /// ```
+    pub fn is_stopping(&self) -> bool {
+        self.locks.is_stopping() || !self.is_leading()
+    }
+
+    /// Waits until [`is_stopping`](Self::is_stopping) is `true`. This method is cancel safe.
+    pub async fn stopping(&self) {
+        tokio::select! {
+            () = self.locks.stopping() => {}
+            _ = self.hold.ended() => {}
+        }
     }
 
     /// Ends the term. The work is stopped, the next process in the queue becomes the leader, and
@@ -193,38 +249,37 @@ const MAX_BACKOFF: Duration = Duration::from_mins(1);
 /// The pause after a term that ended without a failure. It prevents a busy loop if the work returns
 /// immediately.
 const PAUSE_BETWEEN_TERMS: Duration = Duration::from_millis(100);
+/// The pause after the store rejected a request to join the election. It never grows, so that a
+/// leader is elected as soon as the store has recovered.
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
 /// The leader's work, with its types erased. If the caller's closure and error types appeared in
 /// `lead`, the compiler could not prove that its future is `Send`.
 type Work = Box<dyn FnMut(Term) -> BoxFuture<WorkResult> + Send>;
 
-async fn lead(locks: Locks, path: LockPath, mut work: Work) -> Result<(), Error> {
+async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Work) -> Result<(), Error> {
     let mut has_led = false;
     let mut failures = 0;
-    while !locks.is_closed() {
-        let lock = locks.mutex(&path).function(OPTIONS.function).timeout(None).wait(None);
-        let guard = match lock.acquire().await {
-            Ok(guard) => guard,
-            Err(Error::Closed) => break,
-            Err(error) => {
-                if !has_led && is_permanent(&error) {
-                    return Err(error);
-                }
-                failures += 1;
-                tell(
-                    || tracing::warn!(target: "zklock", %path, %error, "could not join the leader election; retrying after a pause"),
-                );
-                pause(&locks, backoff(failures)).await;
-                continue;
-            }
+    loop {
+        let asked = locks.clock().now();
+        let guard = tokio::select! {
+            biased;
+            () = locks.stopping() => return Ok(()),
+            guard = join_election(&locks, &path, has_led) => match guard {
+                Err(Error::Closed) => return Ok(()),
+                guard => guard?,
+            },
         };
         has_led = true;
-        let granted = locks.clock().now();
         tell(
             || tracing::info!(target: "zklock", %path, token = %guard.fencing_token(), "this process is now the leader"),
         );
+        let leadership = Leadership::report(&locks, &path, function);
         let done = run_term(guard, &mut work).await;
-        if locks.clock().elapsed(granted) > MAX_BACKOFF {
+        drop(leadership);
+        // Earlier failures no longer count after a long time without one, whether this process
+        // spent that time leading or waiting in the queue.
+        if locks.clock().elapsed(asked) > MAX_BACKOFF {
             failures = 0;
         }
         match done {
@@ -251,7 +306,52 @@ async fn lead(locks: Locks, path: LockPath, mut work: Work) -> Result<(), Error>
             }
         }
     }
-    Ok(())
+}
+
+/// Waits until this process is elected. Errors of the store are retried, unless they are permanent
+/// and this process has never been the leader.
+async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<Guard, Error> {
+    let mut logged = None;
+    loop {
+        let lock = locks.mutex(path).function(OPTIONS.function).timeout(None).wait(None);
+        let error = match lock.acquire().await {
+            Ok(guard) => return Ok(guard),
+            Err(error) => error,
+        };
+        if matches!(error, Error::Closed) || !has_led && is_permanent(&error) {
+            return Err(error);
+        }
+        if logged.replace(error.kind()) != Some(error.kind()) {
+            tell(
+                || tracing::warn!(target: "zklock", %path, %error, "could not join the leader election; retrying"),
+            );
+        }
+        // The store limits its own attempts to reconnect, so asking again during an outage sends
+        // nothing to the server.
+        let is_outage = matches!(error, Error::Unavailable { .. });
+        pause(locks, if is_outage { PAUSE_BETWEEN_TERMS } else { PAUSE_AFTER_REFUSAL }).await;
+    }
+}
+
+/// Reports a term to the observer. The end is reported on drop, which covers a cancelled `lead`.
+struct Leadership<'a> {
+    locks: &'a Locks,
+    path: &'a LockPath,
+    function: &'static str,
+}
+
+impl<'a> Leadership<'a> {
+    fn report(locks: &'a Locks, path: &'a LockPath, function: &'static str) -> Self {
+        locks.notify(&Event::LeadershipChanged { function, path, is_leader: true });
+        Self { locks, path, function }
+    }
+}
+
+impl Drop for Leadership<'_> {
+    fn drop(&mut self) {
+        let Self { locks, path, function } = *self;
+        locks.notify(&Event::LeadershipChanged { function, path, is_leader: false });
+    }
 }
 
 /// Runs the work for one term, and then waits until the lock is released. The outer error says why
@@ -259,7 +359,11 @@ async fn lead(locks: Locks, path: LockPath, mut work: Work) -> Result<(), Error>
 async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
     let (hold, locks) = (guard.hold().clone(), guard.locks().clone());
     let term = Term { hold: hold.clone(), locks: locks.clone() };
-    let done = guard.run(CatchPanic { work: async { work(term).await } }).await;
+    let done = tokio::select! {
+        biased;
+        never = stall::reply_to_watchdog(&locks, &hold) => match never {},
+        done = guard.run(CatchPanic { work: async { work(term).await } }) => done,
+    };
     drop(guard);
     locks.let_go_of(&hold).await;
     done
@@ -277,20 +381,32 @@ fn backoff(failures: u32) -> Duration {
     MIN_BACKOFF.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(MAX_BACKOFF)
 }
 
-/// Sleeps for `time`, or until the `Locks` is closed.
+/// Sleeps for `time`, or until the `Locks` is shut down or closed.
 async fn pause(locks: &Locks, time: Duration) {
-    let closing = locks.closing();
-    tokio::pin!(closing);
-    // Register for the notification before checking `is_closed`. Otherwise a `close` between the
-    // two steps would be missed.
-    closing.as_mut().enable();
-    if locks.is_closed() {
-        return;
-    }
     tokio::select! {
-        () = closing => {}
+        () = locks.stopping() => {}
         () = locks.background().sleep_until(locks.clock().now() + time) => {}
     }
+}
+
+/// Returns the messages of `error` and of its sources. A source is skipped if an earlier message
+/// already includes its text.
+fn with_sources(error: &(dyn StdError + 'static)) -> String {
+    let mut text = error.to_string();
+    // The limit protects against an error that is its own source.
+    for source in std::iter::successors(error.source(), |&source| source.source()).take(32) {
+        let message = source.to_string();
+        if !text.contains(&message) {
+            text.extend([": ", &message]);
+        }
+    }
+    text
+}
+
+fn panic_message(payload: &(dyn Any + Send)) -> String {
+    let message =
+        payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref().map(String::as_str));
+    message.map_or_else(|| "the work panicked".to_owned(), |message| format!("the work panicked: {message}"))
 }
 
 pin_project! {
@@ -309,7 +425,7 @@ impl<F: Future<Output = WorkResult>> Future for CatchPanic<F> {
         let work = self.project().work;
         match panic::catch_unwind(AssertUnwindSafe(|| work.poll(context))) {
             Ok(done) => done,
-            Err(_) => Poll::Ready(Err("the work panicked".to_owned())),
+            Err(payload) => Poll::Ready(Err(panic_message(&*payload))),
         }
     }
 }

@@ -1,5 +1,15 @@
-//! Observability: the tracing span of each call, and the snapshot types that describe held and
-//! awaited locks. This module only reads state and never changes it.
+//! Observability. This module only reads state and never changes it.
+//!
+//! - `span` reports each call to `tracing` and to the user's `observer`.
+//! - `metrics` is an observer for the crate of that name.
+//! - `health` has the states for a readiness probe.
+//! - This file has the snapshot types, which describe held and awaited locks.
+
+mod health;
+#[cfg(feature = "metrics")]
+mod metrics;
+mod observer;
+mod span;
 
 use std::{
     fmt,
@@ -7,77 +17,24 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use tracing::{Span, field};
-
+#[cfg(feature = "metrics")]
+pub use self::metrics::MetricsObserver;
+pub(crate) use self::span::{CallSpan, outcome};
+pub use self::{
+    health::Health,
+    observer::{CallInfo, Event, Observer},
+};
 use crate::{
-    background::clock::{Clock, Tick},
-    error::{Error, LostReason},
     hold::{Hold, State},
-    options::LockOptions,
     path::LockPath,
     token::FencingToken,
 };
 
-/// Creates the tracing span for one locked call. The empty fields are recorded as their values
-/// become known. `wait` and `held` are in microseconds, and the documentation of the `zklock` crate
-/// lists the values of `outcome`.
-pub(crate) fn span(path: &impl fmt::Display, options: &LockOptions) -> Span {
-    tracing::info_span!(
-        target: "zklock",
-        "zk_lock",
-        path = %path,
-        kind = options.kind.name(),
-        function = options.function,
-        wait = field::Empty,
-        held = field::Empty,
-        token = field::Empty,
-        outcome = field::Empty,
-    )
-}
-
-/// Runs a closure that logs or records to a span, and catches any panic. Tracing subscribers are
-/// application code, and a panic in one must not skip the caller's next step, such as releasing a
-/// lock.
+/// Runs a closure that logs, records to a span or calls the observer, and catches any panic.
+/// Tracing subscribers and observers are application code, and a panic in one must not skip the
+/// caller's next step, such as releasing a lock.
 pub(crate) fn tell(say: impl FnOnce()) {
     drop(panic::catch_unwind(AssertUnwindSafe(say)));
-}
-
-pub(crate) fn granted(span: &Span, hold: &Hold, asked: Tick) {
-    if span.is_disabled() {
-        return;
-    }
-    span.record("wait", micros(hold.clock().elapsed(asked)));
-    span.record("token", field::display(hold.token()));
-    tracing::debug!(target: "zklock", parent: span, "granted");
-}
-
-pub(crate) fn refused(span: &Span, clock: &Clock, asked: Tick, error: &Error) {
-    if span.is_disabled() {
-        return;
-    }
-    span.record("wait", micros(clock.elapsed(asked)));
-    outcome(span, error.kind());
-    tracing::debug!(target: "zklock", parent: span, %error, "not granted");
-}
-
-pub(crate) fn outcome(span: &Span, outcome: &'static str) {
-    span.record("outcome", outcome);
-}
-
-pub(crate) fn released(span: &Span, hold: &Hold) {
-    if span.is_disabled() {
-        return;
-    }
-    span.record("held", micros(hold.held_for()));
-    match hold.state() {
-        State::Ended(LostReason::Overrun) => outcome(span, "overrun"),
-        State::Held | State::Committing | State::Released | State::Ended(LostReason::Released) => {}
-        State::Ended(_) => outcome(span, "lost"),
-    }
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// The locks that one [`Locks`](crate::Locks) holds and waits for at one moment. Returned by

@@ -1,0 +1,84 @@
+//! An address with a typing mistake works like the clean one, or its error names the mistake. No
+//! address gets its password into an error, a log or a `Debug` output.
+
+use std::fmt::Write;
+
+use zklock::{Error, Locks};
+use zklock_testkit::{Folder, Postgres};
+
+use crate::support::{collect_log, logged};
+
+#[tokio::test]
+async fn blanks_and_an_upper_case_scheme_lead_to_the_same_locks() {
+    let folder = Folder::create("typed").unwrap();
+    let postgres = Postgres::shared().await.unwrap().create_database("typed").await.unwrap();
+    for clean in [format!("sqlite:{}", folder.path().join("z.db").display()), postgres] {
+        let holder = Locks::connect(&clean).await.unwrap();
+        let _guard = holder.mutex("/a").timeout(None).acquire().await.unwrap();
+        let (scheme, rest) = clean.split_once(':').unwrap();
+        for typed in
+            [format!("{clean}\n"), format!(" {clean} \r\n"), format!("{}:{rest}", scheme.to_uppercase())]
+        {
+            let other = Locks::connect(&typed).await.unwrap();
+            assert_eq!(other.inspect("/a").await.unwrap().len(), 1, "{typed:?}");
+            other.close().await;
+        }
+    }
+}
+
+/// Earlier releases kept the line break in the file name, and may still hold locks in that file.
+#[cfg(unix)]
+#[tokio::test]
+async fn an_existing_lock_file_with_a_line_break_in_its_name_stays_in_use() {
+    collect_log();
+    let folder = Folder::create("line-break").unwrap();
+    let file = folder.path().join("old.db");
+    let old = Locks::connect(&format!("sqlite:{}%0A", file.display())).await.unwrap();
+    let _guard = old.mutex("/a").timeout(None).acquire().await.unwrap();
+    let new = Locks::connect(&format!("sqlite:{}\n", file.display())).await.unwrap();
+    assert_eq!(new.inspect("/a").await.unwrap().len(), 1);
+    assert_eq!(logged(&["old.db", "line break"]), 1);
+}
+
+#[test]
+fn the_error_names_the_mistake() {
+    for (url, advice) in [
+        ("jdbc:postgresql://127.0.0.1/shop", "`jdbc:`"),
+        ("postgresql+asyncpg://127.0.0.1/shop", "`+asyncpg`"),
+        ("./x.db", "\"sqlite:./x.db\""),
+        ("data/shop.sqlite3", "\"sqlite:data/shop.sqlite3\""),
+        ("sqlite3:x.db", "`sqlite:`"),
+        ("postgres:/127.0.0.1/shop", "two slashes"),
+        ("\"mysql://127.0.0.1/shop\"", "quotes"),
+        ("host=127.0.0.1 dbname=shop", "`key=value`"),
+        (" \n", "empty"),
+    ] {
+        let error = Locks::builder(url).connect_lazy().unwrap_err();
+        assert!(matches!(&error, Error::Config { reason } if reason.contains(advice)), "{url}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn a_password_is_never_shown() {
+    collect_log();
+    let host = format!("127.0.0.1:{}", Postgres::shared().await.unwrap().port().unwrap());
+    for url in [
+        format!("{host},password=hunter2,ssl=True"),
+        "host=127.0.0.1 password=hunter2".to_owned(),
+        format!("Server={host};Pwd=hunter2;"),
+        format!("jdbc:postgresql://{host}/nowhere?user=me&password=hunter2"),
+        format!("postgres://me:hunter2@{host}/nowhere"),
+        format!("postgres://{host}/nowhere?password=x@hunter2"),
+        format!("postgres://{host}/nowhere?Password=hunter2&sslpassword=hunter2"),
+        format!("postgres://{host}/nowhere;password=hunter2"),
+        format!("postgres://{host}/nowhere?sslmode=disable;password=hunter2"),
+        format!("postgres://postgres:x@{host}/hunter2@{host}/nowhere"),
+        format!("zk://{host}/shop?password=x@hunter2"),
+    ] {
+        let mut text = format!("{:?}", Locks::builder(&url));
+        let error = Locks::connect(&url).await.unwrap_err();
+        write!(text, " {error} {error:?}").unwrap();
+        assert!(!text.contains("hunter2"), "{text}");
+    }
+    assert_eq!(logged(&["hunter2"]), 0);
+}

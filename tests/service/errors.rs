@@ -1,0 +1,112 @@
+//! Errors say what is true, and their HTTP responses reveal nothing internal.
+
+use std::time::Duration;
+
+use axum::response::IntoResponse;
+use zklock::{
+    Cause, Error, LockPath, Locks, LostReason,
+    sqlx::{PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_testkit::{Postgres, Proxy};
+
+use crate::support::soon;
+
+#[zk_lock(path = "/orders/1", timeout = "1m", locks = locks, transactional)]
+async fn write(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_closed_pool_is_not_retryable() {
+    let url = Postgres::shared().await.unwrap().create_database("closed_pool").await.unwrap();
+    let pool = PgPool::connect(&url).await.unwrap();
+    let locks = Locks::database(pool.clone()).await.unwrap();
+    write(&locks).await.unwrap();
+    pool.close().await;
+    let error = write(&locks).await.unwrap_err();
+    assert!(matches!(error, Error::Database { .. }) && !error.is_retryable(), "{error:?}");
+}
+
+#[test]
+fn a_pool_that_is_only_exhausted_is_retryable() {
+    let source = Cause::new(zklock::sqlx::Error::PoolTimedOut);
+    assert!(Error::Database { path: LockPath::new("/a").unwrap(), source }.is_retryable());
+}
+
+#[tokio::test]
+async fn a_server_that_responded_is_not_called_silent() {
+    let url = Postgres::shared().await.unwrap().create_database("responded").await.unwrap();
+    let pool = PgPool::connect(&url).await.unwrap();
+    let read_only =
+        zklock::sqlx::raw_sql("BEGIN READ ONLY; CREATE TABLE t ()").execute(&pool).await.unwrap_err();
+    let refused = Error::Refused { path: None, reason: "wrong password".to_owned() };
+    let silent = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+    for (source, expected) in [
+        (Cause::new(read_only), "connect to the primary"),
+        (Cause::new(refused), "responded"),
+        (Cause::new(silent), "no answer"),
+    ] {
+        let error =
+            Error::Unavailable { servers: "db".to_owned(), waited: Duration::ZERO, source: Some(source) };
+        let text = error.to_string();
+        assert!(text.contains(expected), "{text}");
+        assert_eq!(text.contains("server runs there"), expected == "no answer", "{text}");
+    }
+}
+
+#[zk_lock(path = "/seats/1", once = "{key}", timeout = "1m", locks = locks, transactional)]
+async fn book(
+    locks: &Locks,
+    key: &str,
+    outage: Option<&Proxy>,
+    #[tx] _tx: &mut PgConnection,
+) -> Result<u8, Error> {
+    if let Some(proxy) = outage {
+        proxy.refuse();
+        proxy.cut();
+        std::future::pending::<()>().await;
+    }
+    Ok(7)
+}
+
+#[tokio::test]
+async fn g14_a_once_call_that_is_lost_in_an_outage_can_be_repeated() {
+    let url = Postgres::shared().await.unwrap().create_database("once_lost").await.unwrap();
+    let proxy = Proxy::start(&url).await.unwrap();
+    let pool = PgPool::connect(&proxy.url(&url)).await.unwrap();
+    let locks = Locks::database(pool).session_timeout(Duration::from_secs(4)).await.unwrap();
+    let error = soon(book(&locks, "k", Some(&proxy))).await.unwrap_err();
+    assert!(error.is_retryable() && error.http_status() == 503, "{error:?}");
+    assert!(!error.to_string().contains("reply to COMMIT"), "{error}");
+    let other = Locks::database(PgPool::connect(&url).await.unwrap()).await.unwrap();
+    assert_eq!(soon(book(&other, "k", None)).await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn a_response_is_a_problem_without_internals() {
+    let path = || LockPath::new("/internal").unwrap();
+    let holder = Some("internal:1".to_owned());
+    for (error, status, may_retry) in [
+        (Error::Busy { path: path(), waited: Duration::ZERO, holder }, 423, true),
+        (Error::Lost { path: path(), reason: LostReason::NodeGone, rolled_back: true }, 503, true),
+        (Error::Lost { path: path(), reason: LostReason::NodeGone, rolled_back: false }, 503, false),
+        (Error::Overrun { path: path(), held: Duration::ZERO, rolled_back: true }, 504, false),
+        (Error::CommitUnknown { path: path(), source: Cause::new("internal") }, 500, false),
+        (Error::KeyReused { path: path(), key: "internal".into(), reason: "internal".into() }, 422, false),
+        (Error::Closed, 503, true),
+    ] {
+        let kind = error.kind();
+        let (head, body) = error.into_response().into_parts();
+        assert_eq!(
+            (head.status.as_u16(), head.headers.contains_key("retry-after")),
+            (status, may_retry),
+            "{kind}"
+        );
+        assert_eq!(head.headers["content-type"], "application/problem+json");
+        let body: serde_json::Value =
+            serde_json::from_slice(&axum::body::to_bytes(body, 1024).await.unwrap()).unwrap();
+        assert!(body["status"] == status && body["kind"] == kind && body["retryable"] == may_retry, "{body}");
+        assert!(!body.to_string().contains("internal"), "{body}");
+    }
+}

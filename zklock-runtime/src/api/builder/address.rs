@@ -1,0 +1,245 @@
+//! Handles lock store addresses as people type them, and keeps their passwords out of messages.
+
+/// The schemes whose spelling `normalize` corrects. ZooKeeper's is not among them, because its own
+/// parser explains mistakes, and earlier releases took trailing blanks as part of the chroot.
+const SCHEMES: [&str; 10] = [
+    "memory",
+    "postgres",
+    "postgresql",
+    "mysql",
+    "mariadb",
+    "sqlite",
+    "redis",
+    "rediss",
+    "valkey",
+    "valkeys",
+];
+
+/// Removes the blanks around `url` and converts its scheme to lower case.
+pub(super) fn normalize(url: &str) -> String {
+    let trimmed = url.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}').trim_ascii_end();
+    let Some((scheme, rest)) = trimmed.split_once(':') else { return url.to_owned() };
+    let scheme = scheme.to_ascii_lowercase();
+    if !SCHEMES.contains(&&*scheme) {
+        return url.to_owned();
+    }
+    #[cfg(feature = "sqlite")]
+    if trimmed != url && is_existing_sqlite_file(url) {
+        crate::observe::tell(|| {
+            tracing::warn!(
+                target: "zklock",
+                "the file name in {url:?} ends with a blank or a line break, so this process does not share its locks \
+                 with processes that use {trimmed:?}; stop all processes, and then correct the address"
+            );
+        });
+        return url.to_owned();
+    }
+    if scheme.starts_with("postgres") {
+        return format!("{scheme}:{}", without_ignored_passwords(rest));
+    }
+    format!("{scheme}:{rest}")
+}
+
+/// Returns `true` if `url`, with its trailing blanks, names a database or a lock file that exists.
+/// Earlier releases used such a name literally, and may still hold locks in that file.
+#[cfg(feature = "sqlite")]
+fn is_existing_sqlite_file(url: &str) -> bool {
+    let Ok(options) = url.parse::<sqlx::sqlite::SqliteConnectOptions>() else { return false };
+    let mut locks = options.get_filename().as_os_str().to_owned();
+    locks.push("-locks");
+    url.starts_with("sqlite:")
+        && !url.contains('?')
+        && (options.get_filename().exists() || std::path::Path::new(&locks).exists())
+}
+
+/// Removes query options such as `sslpassword` and `Password`. The PostgreSQL driver ignores them,
+/// and logs their values in a warning.
+fn without_ignored_passwords(url: &str) -> String {
+    let Some((base, query)) = url.split_once('?') else { return url.to_owned() };
+    let is_ignored = |option: &str| {
+        option.split_once('=').is_some_and(|(key, _)| {
+            key != "password"
+                && key.chars().all(|c| c.is_ascii_alphabetic() || c == '_')
+                && is_password_key(key)
+        })
+    };
+    format!("{base}?{}", query.split('&').filter(|option| !is_ignored(option)).collect::<Vec<_>>().join("&"))
+}
+
+/// Returns `true` if `text` ends with the name of an option that holds a password.
+fn is_password_key(text: &str) -> bool {
+    let text = text.trim_end().to_ascii_lowercase();
+    ["password", "passwd", "pass", "pwd"].iter().any(|key| text.ends_with(key))
+}
+
+/// Returns `url` in a form that is safe to log.
+///
+/// The text may be in any format, so this keeps only what is known to be harmless: the scheme, the
+/// hosts with their ports, and the path. Everything else is replaced with `..`.
+pub(super) fn without_secrets(url: &str) -> String {
+    let (scheme, rest) = split_scheme(url);
+    if has_ambiguous_login(rest) {
+        return format!("{scheme}..");
+    }
+    let (login, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("..@", rest));
+    let mut is_ipv6 = false;
+    for (at, c) in rest.char_indices() {
+        let (shown, after) = rest.split_at(at + c.len_utf8());
+        is_ipv6 = c == '[' || is_ipv6 && (c.is_ascii_hexdigit() || matches!(c, ':' | '.'));
+        let may_precede_secret = match c {
+            '?' | '#' | '=' => true,
+            ':' => !is_ipv6 && !starts_with_port(after),
+            _ => c.is_whitespace() && !shown.trim().is_empty() && !after.trim().is_empty(),
+        };
+        if may_precede_secret {
+            return format!("{scheme}{login}{shown}..");
+        }
+    }
+    format!("{scheme}{login}{rest}")
+}
+
+/// Splits `url` after its scheme. The first part is empty if the text has no scheme.
+fn split_scheme(url: &str) -> (&str, &str) {
+    let name = url.trim_start().trim_start_matches(QUOTES);
+    let name = name.strip_prefix("jdbc:").unwrap_or(name);
+    let after = name.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
+    match after.strip_prefix("://").or_else(|| name.strip_prefix("sqlite:")) {
+        Some(rest) => url.split_at(url.len() - rest.len()),
+        None => ("", url),
+    }
+}
+
+const QUOTES: [char; 3] = ['"', '\'', '`'];
+
+fn starts_with_port(text: &str) -> bool {
+    let port = text.split([',', ';', '/', '?', '#']).next().unwrap_or_default().trim_end();
+    text.is_empty() || port.parse::<u16>().is_ok()
+}
+
+/// Returns `true` if the last `@` may be part of an option's value, as in `?password=a@b`. The text
+/// after the `@` is then not necessarily a host.
+pub(super) fn has_ambiguous_login(url: &str) -> bool {
+    url.rsplit_once('@').is_some_and(|(before, _)| before.contains('='))
+}
+
+/// Returns the reason why a database driver would take a part of the password in `url` for a host,
+/// a database or an option. The errors of the driver and the server repeat those names, so they
+/// must not be shown.
+#[cfg(feature = "sqlx")]
+pub(super) fn misplaced_password(url: &str) -> Option<&'static str> {
+    let (scheme, rest) = split_scheme(url);
+    if scheme.starts_with("sqlite") {
+        return None;
+    }
+    let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let (path, query) = tail.split_once('?').unwrap_or((tail, ""));
+    let options = || query.split('&').map(|option| option.split_once('=').unwrap_or((option, "")));
+    if path.contains('@') || options().any(|(key, _)| key.contains('@')) {
+        return Some(
+            "it has an `@` after its host; in a password, write `/` as %2F, `?` as %3F and `#` as %23",
+        );
+    }
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    let has_password = |text: &str| text.match_indices('=').any(|(at, _)| is_password_key(&text[..at]));
+    let mut values = options().filter(|(key, _)| *key != "password").map(|(_, value)| value);
+    (has_password(host) || has_password(path) || values.any(has_password))
+        .then_some("its password is in the wrong place; write \"scheme://user:password@host/database\"")
+}
+
+/// Returns advice for an address that no store accepts, if its mistake is a common one.
+pub(super) fn advice(url: &str) -> Option<String> {
+    let url = url.trim();
+    let lower = url.to_ascii_lowercase();
+    let (scheme, rest) = lower.split_once(':').unwrap_or(("", &lower));
+    let is_file = [".db", ".sqlite", ".sqlite3"].iter().any(|extension| lower.ends_with(extension))
+        || ["./", "../"].iter().any(|start| url.starts_with(start));
+    Some(if url.is_empty() {
+        "it is empty, so check the variable or the setting that supplies it".to_owned()
+    } else if url.starts_with(QUOTES) {
+        "remove the quotes around it".to_owned()
+    } else if scheme == "jdbc" {
+        "remove the prefix `jdbc:` and the JDBC options, as in \"postgres://user:password@host/database\""
+            .to_owned()
+    } else if let Some((base, driver)) = scheme.split_once('+')
+        && SCHEMES.contains(&base)
+    {
+        format!("remove `+{driver}` from its scheme, so that it starts with \"{base}://\"")
+    } else if scheme == "sqlite3" || scheme == "file" {
+        format!("write `sqlite:` instead of `{scheme}:`")
+    } else if SCHEMES.contains(&scheme) && !["memory", "sqlite"].contains(&scheme) && !rest.starts_with("//")
+    {
+        format!("write two slashes after the scheme, as in \"{scheme}://host\"")
+    } else if url.contains('=') && !url.contains("://") {
+        "write a URL instead of `key=value` pairs, such as \"postgres://user:password@host/database\" or \
+         \"redis://:password@host:6379\""
+            .to_owned()
+    } else if is_file && !url.contains(['@', ':']) {
+        format!("for an SQLite database, write {:?}", format!("sqlite:{}", without_secrets(url)))
+    } else {
+        return None;
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, sample::select, test_runner::RngSeed};
+
+    use super::*;
+
+    /// The ways in which people write a password into an address. `{}` stands for the password.
+    const FORMS: [&str; 10] = [
+        "postgres://me:{}@db:5432/shop",
+        "redis://:{}@cache",
+        "me:{}@db/shop",
+        "jdbc:mysql://db/shop?user=me&password={}",
+        "postgres://me@db/shop?password={}&sslmode=require",
+        "redis://cache:6380,password={},ssl=True",
+        "cache:6380,password={}",
+        "host=db password={} dbname=shop",
+        "Server=db;Pwd={};",
+        " \"postgresql+asyncpg://me:{}@[::1]/shop\"",
+    ];
+
+    #[test]
+    fn hosts_and_paths_are_shown() {
+        for url in ["zk://a:2181,[::1]:2182/shop ", "sqlite:./x.db", "memory:", " postgres://db:5432/shop\n"]
+        {
+            assert_eq!(without_secrets(url), url);
+        }
+        assert_eq!(without_secrets("redis://me:pw@cache:6379/0?db=1"), "redis://..@cache:6379/0?..");
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 2000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn no_part_of_a_password_is_shown(
+            form in select(&FORMS[..]),
+            password in "(Z|[@:/?#=&;, +.'\"\\[\\]%]|://){0,6}Z",
+        ) {
+            let url = form.replace("{}", &password);
+            let shown = format!("{} {:?}", without_secrets(&url), advice(&url));
+            prop_assert!(!shown.contains('Z'), "{} is shown as {}", url, shown);
+        }
+
+        #[test]
+        fn blanks_and_the_case_of_the_scheme_are_ignored(
+            scheme in select(&SCHEMES[..]),
+            upper in 0..=5_usize,
+            (before, after) in ("[ \t\n\u{feff}]{0,2}", "[ \t\r\n]{0,2}"),
+            rest in "//[a-zA-Z]{1,8}/[a-zA-Z]{1,8}",
+        ) {
+            let typed = format!("{before}{}{}:{rest}{after}", scheme[..upper].to_uppercase(), &scheme[upper..]);
+            prop_assert_eq!(normalize(&typed), format!("{scheme}:{rest}"));
+        }
+
+        #[test]
+        fn no_text_causes_a_panic(url in "(sqlite:|postgres://|jdbc:)?(\\PC|[@:/?=&\\[ ]){0,20}") {
+            drop((normalize(&url), without_secrets(&url), advice(&url)));
+            #[cfg(feature = "sqlx")]
+            let _ = misplaced_password(&url);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Notices a leader whose task is no longer polled.
+//!
+//! Heartbeats run on zklock's own thread and a term has no `timeout`, so a leader whose runtime
+//! hangs would keep its lock forever. A watchdog on the background thread therefore pings the task
+//! that runs the leader's work. If the task does not reply, the watchdog logs an error and, if the
+//! user has set a limit, ends the term.
+
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{sleep, timeout},
+};
+
+use crate::{
+    background::clock::Clock,
+    error::LostReason,
+    handle::locks::{LeaderStall, Locks},
+    hold::{Hold, Overseer, reaper::Reaper},
+    observe::tell,
+};
+
+/// Starts the watchdog, and replies to its pings. Poll this future in the same task as the leader's
+/// work and before the work, which may block in its first poll. Dropping it stops the watchdog.
+pub(super) async fn reply_to_watchdog(locks: &Locks, hold: &Arc<Hold>) -> Infallible {
+    // With a test clock there is no background thread that could outlive a hung runtime.
+    if let Clock::System = locks.clock() {
+        let (pings, mut received) = mpsc::channel(1);
+        let watchdog =
+            Watchdog { hold: hold.clone(), reaper: locks.reaper().clone(), stall: locks.leader_stall() };
+        locks.background().serve(async move {
+            tokio::select! {
+                () = pings.closed() => {}
+                () = watchdog.run(&pings) => {}
+            }
+        });
+        while let Some(reply) = received.recv().await {
+            let _ = reply.send(());
+        }
+    }
+    pending().await
+}
+
+struct Watchdog {
+    hold: Arc<Hold>,
+    reaper: Arc<Reaper>,
+    stall: LeaderStall,
+}
+
+impl Watchdog {
+    async fn run(&self, pings: &mpsc::Sender<oneshot::Sender<()>>) {
+        let limit = self.stall.limit.unwrap_or(Duration::MAX);
+        let log_after = self.stall.log_after.min(limit);
+        loop {
+            sleep(log_after / 4).await;
+            let (ping, mut reply) = oneshot::channel();
+            if self.hold.status().is_err() || pings.send(ping).await.is_err() {
+                return;
+            }
+            if timeout(log_after, &mut reply).await.is_ok() {
+                continue;
+            }
+            if log_after < limit {
+                self.log(
+                    log_after,
+                    "this process remains the leader for now; `leader_stall_limit` sets when such a term ends",
+                );
+                if timeout(limit.saturating_sub(log_after), reply).await.is_ok() {
+                    continue;
+                }
+            }
+            self.log(limit, "ending its term, so that another instance can lead");
+            // A hold cannot be ended while a nested call is committing, and a hung task never
+            // finishes that commit. Start the reaper's grace period anyway, as `close` does.
+            if !self.hold.end(LostReason::Overrun) {
+                self.reaper.ending(&self.hold);
+            }
+            return;
+        }
+    }
+
+    fn log(&self, stalled: Duration, consequence: &str) {
+        tell(|| {
+            tracing::error!(
+                target: "zklock", path = %self.hold.path(), token = %self.hold.token(), ?stalled,
+                "the leader's task is not being polled (its runtime hangs, or its work blocks the thread); {consequence}"
+            );
+        });
+    }
+}

@@ -1,0 +1,68 @@
+//! Graceful shutdown: refuse new calls, wait for the running ones, and then close.
+
+use std::time::Duration;
+
+use crate::{handle::locks::Locks, observe::tell};
+
+/// How often `shutdown` checks whether calls are still running. Polling spares every call the cost
+/// of a notification that is needed only once in the life of a process.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Locks {
+    /// Shuts down gracefully. This method refuses new calls, waits up to `limit` for the running
+    /// calls to finish, and then [closes](Self::close) the `Locks`.
+    ///
+    /// From the first poll of the future:
+    ///
+    /// - New calls fail with [`Error::Closed`](crate::Error::Closed), and [`health`](Self::health)
+    ///   returns [`ShuttingDown`](crate::Health::ShuttingDown).
+    /// - Calls that hold a lock or are already waiting for one continue. So do the calls that they
+    ///   make from an annotated function or inside [`Guard::run`](crate::Guard::run).
+    /// - Leaders are asked to stop; see [`Term::is_stopping`](crate::Term::is_stopping). Candidates
+    ///   that are not leading withdraw from their elections.
+    ///
+    /// Returns `true` if all calls finished in time. Otherwise `close` stops and rolls back the
+    /// remaining calls, which can take a few seconds more than `limit`.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// if !locks.shutdown(std::time::Duration::from_secs(20)).await {
+    ///     eprintln!("some calls were stopped and rolled back");
+    /// }
+    /// assert!(locks.is_closed());
+    /// # });
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, new calls are still refused, but the `Locks` may not be closed.
+    /// Call `shutdown` again, or call `close`.
+    pub async fn shutdown(&self, limit: Duration) -> bool {
+        let deadline = self.clock().now() + limit;
+        self.stop();
+        let mut remaining = self.running_calls();
+        while remaining > 0 && !self.is_closed() && self.clock().now() < deadline {
+            self.background().sleep_until(deadline.min(self.clock().now() + POLL_INTERVAL)).await;
+            remaining = self.running_calls();
+        }
+        if remaining > 0 && !self.is_closed() {
+            tell(|| {
+                tracing::warn!(
+                    target: "zklock", remaining, ?limit,
+                    "some calls did not finish within the limit for the shutdown, so they are stopped"
+                );
+            });
+        }
+        self.close().await;
+        remaining == 0
+    }
+
+    /// Counts the waiting calls before the holds. A call is added to the reaper before it leaves
+    /// the wait graph, so this order cannot miss a call that gets its lock in between.
+    fn running_calls(&self) -> usize {
+        let waiting = self.wait_graph().waiting_count();
+        waiting + self.reaper().holds().len()
+    }
+}

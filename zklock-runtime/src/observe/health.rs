@@ -1,0 +1,41 @@
+//! The state that a readiness probe reports.
+
+use std::fmt;
+
+/// Whether a [`Locks`](crate::Locks) can grant locks. Returned by
+/// [`Locks::health`](crate::Locks::health).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Health {
+    /// The `Locks` was created with [`connect_lazy`](crate::LocksBuilder::connect_lazy), and has not
+    /// reached its lock store yet.
+    Connecting,
+    /// The lock store is connected and acknowledges heartbeats.
+    Ready,
+    /// The connection to the lock store has failed, or heartbeats are no longer acknowledged. zklock
+    /// keeps trying to reconnect.
+    Disconnected,
+    /// [`shutdown`](crate::Locks::shutdown) has been called, and running calls are finishing.
+    ShuttingDown,
+    /// The `Locks` has been closed.
+    Closed,
+}
+
+impl Health {
+    /// Returns `true` if the state is [`Ready`](Self::Ready).
+    pub fn is_ready(self) -> bool {
+        self == Self::Ready
+    }
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Connecting => "connecting",
+            Self::Ready => "ready",
+            Self::Disconnected => "disconnected",
+            Self::ShuttingDown => "shutting down",
+            Self::Closed => "closed",
+        })
+    }
+}

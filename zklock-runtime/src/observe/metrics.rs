@@ -1,0 +1,104 @@
+//! An observer that records to the `metrics` crate.
+
+use ::metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
+
+use super::{CallInfo, Event, Observer};
+
+const CALLS: &str = "zklock_calls_total";
+const WAIT: &str = "zklock_wait_seconds";
+const HOLD: &str = "zklock_hold_seconds";
+const WAITING: &str = "zklock_waiting";
+const HELD: &str = "zklock_held";
+const SESSIONS_LOST: &str = "zklock_sessions_lost_total";
+const READY: &str = "zklock_ready";
+const LEADER: &str = "zklock_leader";
+
+/// An [`Observer`] that records to the `metrics` crate, version 0.25. It needs the cargo feature
+/// `metrics`.
+///
+/// | metric | type | labels |
+/// |---|---|---|
+/// | `zklock_calls_total` | counter | `function`, `template`, `outcome` |
+/// | `zklock_wait_seconds`, `zklock_hold_seconds` | histogram | `function`, `template` |
+/// | `zklock_waiting`, `zklock_held` | gauge | `function`, `template` |
+/// | `zklock_sessions_lost_total` | counter | |
+/// | `zklock_ready` | gauge | |
+/// | `zklock_leader` | gauge | `function` |
+///
+/// `docs/metrics.md` in the repository explains the metrics, and has alert rules for them.
+///
+/// ```
+/// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+/// # use zklock_runtime as zklock;
+/// use zklock::{Locks, MetricsObserver};
+///
+/// // Install your exporter's recorder before this line.
+/// let locks = Locks::builder("memory:").observer(MetricsObserver::new()).await?;
+/// # Ok::<_, zklock::Error>(()) }).unwrap();
+/// ```
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MetricsObserver;
+
+impl MetricsObserver {
+    /// Creates the observer, and describes its metrics to the installed recorder. Install the
+    /// recorder first, or the metrics have no help texts.
+    pub fn new() -> Self {
+        describe_counter!(CALLS, "Locked calls that have ended, by outcome.");
+        describe_histogram!(
+            WAIT,
+            Unit::Seconds,
+            "How long calls waited for a lock, including those that gave up."
+        );
+        describe_histogram!(HOLD, Unit::Seconds, "How long calls held their lock.");
+        describe_gauge!(WAITING, "Calls that are waiting for a lock.");
+        describe_gauge!(HELD, "Calls that hold a lock.");
+        describe_counter!(SESSIONS_LOST, "Sessions with the lock store that ended unexpectedly.");
+        describe_gauge!(READY, "1 if this process can acquire locks, and 0 otherwise.");
+        describe_gauge!(LEADER, "The number of elections that this process leads.");
+        // Prometheus cannot see the first increase of a counter unless it has seen the zero.
+        counter!(SESSIONS_LOST).increment(0);
+        Self
+    }
+}
+
+impl Default for MetricsObserver {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Observer for MetricsObserver {
+    fn on_event(&self, event: &Event<'_>) {
+        match *event {
+            Event::Requested { call } => gauge!(WAITING, &labels(call)).increment(1),
+            Event::Granted { call, waited } => {
+                let labels = labels(call);
+                gauge!(WAITING, &labels).decrement(1);
+                gauge!(HELD, &labels).increment(1);
+                histogram!(WAIT, &labels).record(waited);
+            }
+            Event::Finished { call, waited, held, outcome } => {
+                let labels = labels(call);
+                if let Some(held) = held {
+                    gauge!(HELD, &labels).decrement(1);
+                    histogram!(HOLD, &labels).record(held);
+                } else {
+                    gauge!(WAITING, &labels).decrement(1);
+                    histogram!(WAIT, &labels).record(waited);
+                }
+                let [function, template] = labels;
+                counter!(CALLS, &[function, template, ("outcome", outcome)]).increment(1);
+            }
+            Event::SessionLost => counter!(SESSIONS_LOST).increment(1),
+            Event::HealthChanged { health } => gauge!(READY).set(u8::from(health.is_ready())),
+            Event::LeadershipChanged { function, is_leader, .. } => {
+                gauge!(LEADER, "function" => function).increment(if is_leader { 1 } else { -1 });
+            }
+        }
+    }
+}
+
+fn labels(call: &CallInfo) -> [(&'static str, &'static str); 2] {
+    [("function", call.function), ("template", call.template.unwrap_or_default())]
+}

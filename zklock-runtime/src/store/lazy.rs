@@ -1,0 +1,218 @@
+//! Stands in for a store that is still connecting, so that a service can start before its server.
+//!
+//! A background task connects until it succeeds. Until then, requests wait as they do during an
+//! outage. Afterwards [`Lazy::store`] returns the real store, and calls no longer pass through this
+//! type.
+
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use tokio::sync::watch;
+
+use super::{BoxFuture, Deletes, QueueEntry, Request, Store};
+use crate::{
+    background::{clock::Tick, thread::Background, timers::Timers},
+    error::{Cause, Error},
+    hold::Hold,
+    kind::Kind,
+    observe::{Health, tell},
+    path::LockPath,
+};
+
+/// How long a call with a `wait` of zero waits for the connection.
+const SINGLE_ATTEMPT: Duration = Duration::from_secs(1);
+/// How long a request without a deadline of its own, such as `inspect`, waits for the connection.
+const ADMIN_WAIT: Duration = Duration::from_secs(10);
+/// The first and the longest pause between two attempts to connect.
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+/// A store whose first connection is made in the background.
+#[derive(Clone)]
+pub(crate) struct Lazy(Arc<Shared>);
+
+struct Shared {
+    store: OnceLock<Arc<dyn Store>>,
+    /// Also notifies its receivers when `store` is set.
+    progress: watch::Sender<Progress>,
+    timers: Arc<Timers>,
+    settings: LazySettings,
+    /// The time from which a missing connection counts as an outage.
+    outage_from: Tick,
+}
+
+#[derive(Default)]
+struct Progress {
+    last_error: Option<Error>,
+    is_closed: bool,
+}
+
+/// What the builder knows about the store before it has connected.
+pub(crate) struct LazySettings {
+    /// The address for error messages. It contains no password.
+    pub(crate) address: String,
+    pub(crate) supports_ttl: bool,
+    pub(crate) session_timeout: Duration,
+    pub(crate) outage_wait: Option<Duration>,
+}
+
+impl Lazy {
+    /// Starts to call `connect` on the background thread until it returns a store.
+    ///
+    /// Every error is retried. Even an unknown database or role is temporary if the service starts
+    /// while its database is being provisioned.
+    pub(crate) fn start(
+        background: &Background,
+        settings: LazySettings,
+        mut connect: impl FnMut() -> BoxFuture<Result<Arc<dyn Store>, Error>> + Send + 'static,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            store: OnceLock::new(),
+            progress: watch::Sender::default(),
+            timers: background.timers().clone(),
+            outage_from: Tick::now() + settings.session_timeout,
+            settings,
+        });
+        let lazy = Self(shared.clone());
+        background.serve(async move {
+            let mut backoff = MIN_BACKOFF;
+            let store = loop {
+                match connect().await {
+                    Ok(store) => break store,
+                    Err(error) => shared.record_failure(error),
+                }
+                tokio::time::sleep(backoff).await;
+                backoff = (backoff * 2).min(MAX_BACKOFF);
+            };
+            // `close` runs on this thread too, so it cannot happen between the check and the update.
+            if shared.progress.borrow().is_closed {
+                return store.close().await;
+            }
+            shared.store.get_or_init(|| store);
+            shared.progress.send_modify(|progress| progress.last_error = None);
+            tell(|| tracing::info!(target: "zklock", "connected to the lock store"));
+        });
+        lazy
+    }
+
+    /// Returns the real store once it has connected, and this stand-in until then.
+    pub(crate) fn store(&self) -> &dyn Store {
+        self.0.store.get().map_or(self, |store| &**store)
+    }
+
+    /// Waits for the connection until `deadline`, and then passes a request on to the real store.
+    fn forward<T: 'static>(
+        &self,
+        deadline: Tick,
+        request: impl FnOnce(&dyn Store) -> BoxFuture<Result<T, Error>> + Send + 'static,
+    ) -> BoxFuture<Result<T, Error>> {
+        let shared = self.0.clone();
+        Box::pin(async move {
+            let reply = request(shared.connected(deadline).await?);
+            reply.await
+        })
+    }
+
+    fn deadline(&self, request: &Request) -> Tick {
+        let now = Tick::now();
+        let outage =
+            self.0.settings.outage_wait.map_or(Tick::NEVER, |wait| (now + wait).max(self.0.outage_from));
+        outage.min(if request.wait_until <= now { now + SINGLE_ATTEMPT } else { request.wait_until })
+    }
+}
+
+impl Shared {
+    /// Stores the error for waiting calls. It is logged unless the last error was of the same kind.
+    fn record_failure(&self, error: Error) {
+        if self.progress.borrow().last_error.as_ref().map(Error::kind) != Some(error.kind()) {
+            tell(
+                || tracing::warn!(target: "zklock", %error, "cannot connect to the lock store yet; retrying"),
+            );
+        }
+        self.progress.send_modify(|progress| progress.last_error = Some(error));
+    }
+
+    async fn connected(&self, deadline: Tick) -> Result<&dyn Store, Error> {
+        let (started, mut changes) = (Tick::now(), self.progress.subscribe());
+        tokio::select! {
+            _ = changes.wait_for(|progress| progress.is_closed || self.store.get().is_some()) => {}
+            () = self.timers.sleep_until(deadline) => {}
+        }
+        let (progress, waited) = (changes.borrow(), started.elapsed());
+        match (self.store.get(), progress.last_error.clone()) {
+            _ if progress.is_closed => Err(Error::Closed),
+            (Some(store), _) => Ok(&**store),
+            (None, Some(Error::Unavailable { servers, source, .. })) => {
+                Err(Error::Unavailable { servers, waited, source })
+            }
+            (None, error) => Err(Error::Unavailable {
+                servers: self.settings.address.clone(),
+                waited,
+                source: error.map(Cause::new),
+            }),
+        }
+    }
+}
+
+impl Store for Lazy {
+    fn supports(&self, kind: Kind) -> bool {
+        self.0.settings.supports_ttl || !matches!(kind, Kind::Ttl(_))
+    }
+
+    fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
+        let path = path.clone();
+        self.forward(Tick::now() + ADMIN_WAIT, move |store| store.set_permits(&path, permits))
+    }
+
+    fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>> {
+        self.forward(self.deadline(&request), |store| store.acquire(request))
+    }
+
+    fn resume(&self, request: Request, id: uuid::Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
+        self.forward(self.deadline(&request), move |store| store.resume(request, id))
+    }
+
+    fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+        let path = path.clone();
+        self.forward(Tick::now() + ADMIN_WAIT, move |store| store.inspect(&path))
+    }
+
+    #[cfg(feature = "sqlx")]
+    fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<crate::token::Ensemble, Error>> {
+        self.forward(wait_until, move |store| store.ensemble(wait_until))
+    }
+
+    /// Callers await `ensemble` first, so the real store exists by the time they need a key.
+    #[cfg(feature = "sqlx")]
+    fn fence_key(&self, path: &LockPath) -> String {
+        self.0.store.get().map_or_else(|| path.to_string(), |store| store.fence_key(path))
+    }
+
+    fn deletes(&self) -> Deletes {
+        self.0.store.get().map(|store| store.deletes()).unwrap_or_default()
+    }
+
+    fn health(&self) -> Health {
+        self.0.store.get().map_or(Health::Connecting, |store| store.health())
+    }
+
+    fn close(&self) -> BoxFuture<()> {
+        self.0.progress.send_modify(|progress| progress.is_closed = true);
+        match self.0.store.get() {
+            Some(store) => store.close(),
+            None => Box::pin(async {}),
+        }
+    }
+}
+
+impl fmt::Debug for Lazy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lazy")
+            .field("address", &self.0.settings.address)
+            .field("store", &self.0.store)
+            .finish()
+    }
+}
