@@ -192,6 +192,10 @@ mod kinds {}
 #[doc = include_str!("../docs/leading.md")]
 mod leading {}
 
+#[cfg(all(doctest, feature = "metrics"))]
+#[doc = include_str!("../docs/metrics.md")]
+mod metrics {}
+
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/moving.md")]
 mod moving {}
