@@ -37,6 +37,7 @@ impl Service {
             &[&key],
             &[&amount, &from],
         );
+        let answers = ::zklock::__private::answers();
         let spec = const {
             &::zklock::__private::Templated {
                 spec: ::zklock::__private::Spec {
@@ -81,62 +82,59 @@ impl Service {
                     .await
                 {
                     ::zklock::__private::core::result::Result::Ok(mut tx) => {
-                        let out = {
-                            let answers = ::zklock::__private::answers();
-                            match ::zklock::__private::earlier(
-                                &call,
-                                &mut tx,
-                                &answers,
-                            ) {
-                                ::zklock::__private::core::option::Option::Some(out) => out,
-                                ::zklock::__private::core::option::Option::None => {
-                                    let out = match ::zklock::__private::open::<
-                                        PgConnection,
-                                    >(&mut tx)
-                                        .await
-                                    {
-                                        ::zklock::__private::core::result::Result::Ok(mut slot) => {
-                                            let lent = &mut slot;
-                                            let out = ::zklock::__private::run(
-                                                    &call,
-                                                    async move {
-                                                        #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                                                        if let ::zklock::__private::core::option::Option::Some(
-                                                            ret,
-                                                        ) = ::zklock::__private::core::option::Option::None::<
-                                                            Result<Receipt, AppError>,
-                                                        > {
-                                                            return ret;
-                                                        }
-                                                        let tx: &mut PgConnection = ::zklock::__private::param::<
-                                                            PgConnection,
-                                                        >(lent);
-                                                        #[allow(unused_braces)]
-                                                        {
-                                                            tx.execute("..").await?;
-                                                            Ok(Receipt)
-                                                        }
-                                                    },
-                                                )
-                                                .await;
-                                            ::zklock::__private::close::<
-                                                PgConnection,
-                                                _,
-                                            >(
-                                                    &call,
-                                                    slot,
-                                                    out,
-                                                    |out| ::zklock::__private::Commits::commits(out),
-                                                )
-                                                .await
-                                        }
-                                        ::zklock::__private::core::result::Result::Err(error) => {
-                                            ::zklock::__private::core::result::Result::Err(error)
-                                        }
-                                    };
-                                    ::zklock::__private::note(&call, &mut tx, &answers, out)
-                                        .await
-                                }
+                        let out = match ::zklock::__private::earlier(
+                            &call,
+                            &mut tx,
+                            &answers,
+                        ) {
+                            ::zklock::__private::core::option::Option::Some(out) => out,
+                            ::zklock::__private::core::option::Option::None => {
+                                let out = match ::zklock::__private::open::<
+                                    PgConnection,
+                                >(&mut tx)
+                                    .await
+                                {
+                                    ::zklock::__private::core::result::Result::Ok(mut slot) => {
+                                        let lent = &mut slot;
+                                        let out = ::zklock::__private::run(
+                                                &call,
+                                                async move {
+                                                    #[allow(unreachable_code, clippy::diverging_sub_expression)]
+                                                    if let ::zklock::__private::core::option::Option::Some(
+                                                        ret,
+                                                    ) = ::zklock::__private::core::option::Option::None::<
+                                                        Result<Receipt, AppError>,
+                                                    > {
+                                                        return ret;
+                                                    }
+                                                    let tx: &mut PgConnection = ::zklock::__private::param::<
+                                                        PgConnection,
+                                                    >(lent);
+                                                    #[allow(unused_braces)]
+                                                    {
+                                                        tx.execute("..").await?;
+                                                        Ok(Receipt)
+                                                    }
+                                                },
+                                            )
+                                            .await;
+                                        ::zklock::__private::close::<
+                                            PgConnection,
+                                            _,
+                                        >(
+                                                &call,
+                                                slot,
+                                                out,
+                                                |out| ::zklock::__private::Commits::commits(out),
+                                            )
+                                            .await
+                                    }
+                                    ::zklock::__private::core::result::Result::Err(error) => {
+                                        ::zklock::__private::core::result::Result::Err(error)
+                                    }
+                                };
+                                ::zklock::__private::note(&call, &mut tx, &answers, out)
+                                    .await
                             }
                         };
                         ::zklock::__private::finish(call, tx, out).await
@@ -145,6 +143,22 @@ impl Service {
                         ::zklock::__private::abandon(call, error).await
                     }
                 }
+            }
+            ::zklock::__private::core::result::Result::Err(
+                error,
+            ) if ::zklock::__private::is_busy(&error) => {
+                ::zklock::__private::without_lock::<
+                    PgConnection,
+                    _,
+                    _,
+                >(
+                        ::zklock::__private::core::option::Option::None,
+                        ::zklock::__private::Installed,
+                        once,
+                        &answers,
+                        error,
+                    )
+                    .await
             }
             ::zklock::__private::core::result::Result::Err(error) => {
                 ::zklock::__private::core::result::Result::Err(error)

@@ -31,6 +31,7 @@ impl Service {
             &[&key],
             &[],
         );
+        let answers = ::zklock::__private::answers();
         let spec = const {
             &::zklock::__private::Spec {
                 function: ::zklock::__private::core::concat!(
@@ -67,58 +68,55 @@ impl Service {
                     .await
                 {
                     ::zklock::__private::core::result::Result::Ok(mut tx) => {
-                        let out = {
-                            let answers = ::zklock::__private::answers();
-                            match ::zklock::__private::earlier(
-                                &call,
-                                &mut tx,
-                                &answers,
-                            ) {
-                                ::zklock::__private::core::option::Option::Some(out) => out,
-                                ::zklock::__private::core::option::Option::None => {
-                                    let out = match ::zklock::__private::open::<
-                                        PgConnection,
-                                    >(&mut tx)
-                                        .await
-                                    {
-                                        ::zklock::__private::core::result::Result::Ok(mut slot) => {
-                                            let lent = &mut slot;
-                                            let out = ::zklock::__private::run(
-                                                    &call,
-                                                    async move {
-                                                        #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                                                        if let ::zklock::__private::core::option::Option::Some(
-                                                            ret,
-                                                        ) = ::zklock::__private::core::option::Option::None::<
-                                                            Result<(), AppError>,
-                                                        > {
-                                                            return ret;
-                                                        }
-                                                        let tx: &mut PgConnection = ::zklock::__private::param::<
-                                                            PgConnection,
-                                                        >(lent);
-                                                        #[allow(unused_braces)] { charge(to, tx).await }
-                                                    },
-                                                )
-                                                .await;
-                                            ::zklock::__private::close::<
-                                                PgConnection,
-                                                _,
-                                            >(
-                                                    &call,
-                                                    slot,
-                                                    out,
-                                                    |out| ::zklock::__private::Commits::commits(out),
-                                                )
-                                                .await
-                                        }
-                                        ::zklock::__private::core::result::Result::Err(error) => {
-                                            ::zklock::__private::core::result::Result::Err(error)
-                                        }
-                                    };
-                                    ::zklock::__private::note(&call, &mut tx, &answers, out)
-                                        .await
-                                }
+                        let out = match ::zklock::__private::earlier(
+                            &call,
+                            &mut tx,
+                            &answers,
+                        ) {
+                            ::zklock::__private::core::option::Option::Some(out) => out,
+                            ::zklock::__private::core::option::Option::None => {
+                                let out = match ::zklock::__private::open::<
+                                    PgConnection,
+                                >(&mut tx)
+                                    .await
+                                {
+                                    ::zklock::__private::core::result::Result::Ok(mut slot) => {
+                                        let lent = &mut slot;
+                                        let out = ::zklock::__private::run(
+                                                &call,
+                                                async move {
+                                                    #[allow(unreachable_code, clippy::diverging_sub_expression)]
+                                                    if let ::zklock::__private::core::option::Option::Some(
+                                                        ret,
+                                                    ) = ::zklock::__private::core::option::Option::None::<
+                                                        Result<(), AppError>,
+                                                    > {
+                                                        return ret;
+                                                    }
+                                                    let tx: &mut PgConnection = ::zklock::__private::param::<
+                                                        PgConnection,
+                                                    >(lent);
+                                                    #[allow(unused_braces)] { charge(to, tx).await }
+                                                },
+                                            )
+                                            .await;
+                                        ::zklock::__private::close::<
+                                            PgConnection,
+                                            _,
+                                        >(
+                                                &call,
+                                                slot,
+                                                out,
+                                                |out| ::zklock::__private::Commits::commits(out),
+                                            )
+                                            .await
+                                    }
+                                    ::zklock::__private::core::result::Result::Err(error) => {
+                                        ::zklock::__private::core::result::Result::Err(error)
+                                    }
+                                };
+                                ::zklock::__private::note(&call, &mut tx, &answers, out)
+                                    .await
                             }
                         };
                         ::zklock::__private::finish(call, tx, out).await
@@ -127,6 +125,22 @@ impl Service {
                         ::zklock::__private::abandon(call, error).await
                     }
                 }
+            }
+            ::zklock::__private::core::result::Result::Err(
+                error,
+            ) if ::zklock::__private::is_busy(&error) => {
+                ::zklock::__private::without_lock::<
+                    PgConnection,
+                    _,
+                    _,
+                >(
+                        ::zklock::__private::core::option::Option::None,
+                        ::zklock::__private::Installed,
+                        once,
+                        &answers,
+                        error,
+                    )
+                    .await
             }
             ::zklock::__private::core::result::Result::Err(error) => {
                 ::zklock::__private::core::result::Result::Err(error)
