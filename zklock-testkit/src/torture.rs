@@ -12,7 +12,8 @@
 //! its operators (`faults`, `operator` and `table_faults`). The other targets the holders, the
 //! database and the network between them (`process_faults`). Each injector draws from a shuffled
 //! deck, so a run of a few minutes includes every kind of fault. The faults are counted in the
-//! printed summary.
+//! printed summary. With `--operations`, a third injector restores, empties and write-protects the
+//! lock store, or fails it over (`operations`).
 //!
 //! Each fault declares which promise it suspends ([`Excuse`], usually none) and which processes it
 //! may cause errors in ([`Reach`]). An error that no concurrent fault can explain is a violation.
@@ -26,6 +27,7 @@ mod faults;
 mod history;
 mod holder;
 mod log;
+mod operations;
 mod operator;
 mod process_faults;
 mod processes;

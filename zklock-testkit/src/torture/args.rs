@@ -5,6 +5,7 @@ use super::store::Kind;
 
 pub(super) const USAGE: &str = "\
 usage: torture [--minutes N] [--seed S] [--processes P] [--tasks T] [--store STORE] [--logs FOLDER]
+               [--operations]
 
 Runs processes that take zklock's locks and write to PostgreSQL, injects random faults, and checks
 the processes' logs for broken promises.
@@ -16,7 +17,9 @@ the processes' logs for broken promises.
   --store STORE   the lock store: zookeeper (three servers, the default), postgres (the database that
                   the processes write to), mariadb, mysql (MariaDB if MySQL is not installed), sqlite
                   or redis
-  --logs FOLDER   where to keep the logs (default: a temporary folder that is removed on success)";
+  --logs FOLDER   where to keep the logs (default: a temporary folder that is removed on success)
+  --operations    also restore a dump, truncate the lock tables, make the server read-only, and fail
+                  Redis over and back (ZooKeeper has its own operator faults, which are always on)";
 
 /// The parsed command line, which selects the role of this process.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,6 +38,7 @@ pub(super) struct SupervisorArgs {
     pub(super) tasks: usize,
     pub(super) store: Kind,
     pub(super) logs: Option<PathBuf>,
+    pub(super) operations: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,10 +71,15 @@ impl Args {
             tasks: 6,
             store: Kind::ZooKeeper,
             logs: None,
+            operations: false,
         };
         while let Some(name) = args.next() {
             if matches!(name.as_str(), "--help" | "-h") {
                 return Ok(Self::Help);
+            }
+            if name == "--operations" {
+                supervision.operations = true;
+                continue;
             }
             let value = args.next().ok_or_else(|| format!("{name} needs a value"))?;
             match name.as_str() {
@@ -144,6 +153,8 @@ mod tests {
         assert_eq!(given.store, Kind::Sqlite);
         let Ok(Args::Supervisor(default)) = parse("") else { panic!() };
         assert_eq!((default.time, default.seed), (Duration::from_mins(2), 7));
+        let Ok(Args::Supervisor(flagged)) = parse("--operations --seed 3") else { panic!() };
+        assert!(flagged.operations && flagged.seed == 3 && !default.operations);
         for wrong in ["--minutes", "--minutes x", "--minutes -1", "--fast 1", "--store x", "holder"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

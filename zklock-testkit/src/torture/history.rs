@@ -76,6 +76,10 @@ pub enum Excuse {
     /// The session of the named process was expired from outside. The process cannot know this
     /// until the server notifies it.
     Expired(String),
+    /// An operator deleted or restored the store's queue entries. A process cannot know this until
+    /// its next heartbeat, so a lock may have two holders, granted in any order, until the window
+    /// ends. Tokens must still not repeat, and the fence must still prevent stale commits.
+    Forgotten,
 }
 
 /// Returns all violations in `history`. An empty list means that the run passed.

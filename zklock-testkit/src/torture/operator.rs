@@ -96,32 +96,36 @@ pub(super) async fn delete_waiter(
 /// before new locks are granted. The fence rows of the old ensemble must then be adopted before
 /// transactions can write again.
 pub(super) async fn wipe(ensemble: &Ensemble, database: &str, record: &Record) -> Result<(), Error> {
-    /// The time limit for adopting the fence rows. It is generous, because database faults
-    /// continue.
-    const TIME_LIMIT: Duration = Duration::from_mins(1);
-
     let window = record.begin("Wipe", Excuse::None, Reach::ENSEMBLE);
     for member in 0..ensemble.len() {
         ensemble.member(member).kill()?;
     }
     tokio::time::sleep(SESSION).await;
     ensemble.wipe().await?;
-    match tokio::time::timeout(TIME_LIMIT, adopt(ensemble, database)).await {
+    adopt_fence(&ensemble.url(), database, record).await;
+    record.end(window, SESSION);
+    Ok(())
+}
+
+/// Makes the lock store at the URL `store` adopt the fence rows in `database`.
+pub(super) async fn adopt_fence(store: &str, database: &str, record: &Record) {
+    /// The time limit is generous, because database faults may continue.
+    const TIME_LIMIT: Duration = Duration::from_mins(1);
+
+    match tokio::time::timeout(TIME_LIMIT, adopt(store, database)).await {
         Ok(Ok(adopted)) => record.note("rows adopted after a wipe", adopted),
         Ok(Err(error)) => record.violation(Violation::Unexpected { op: "adopting".into(), error }),
         Err(_) => record.violation(Violation::NoProgress {
             what: format!("fence rows could not be adopted within {TIME_LIMIT:?}"),
         }),
     }
-    record.end(window, SESSION);
-    Ok(())
 }
 
-async fn adopt(ensemble: &Ensemble, database: &str) -> Result<usize, String> {
+async fn adopt(store: &str, database: &str) -> Result<usize, String> {
     let pool = PgPool::connect_lazy(database).map_err(|error| error.to_string())?;
     loop {
         let adopted = async {
-            let locks = Locks::builder(&ensemble.url()).identity("operator").connect().await?;
+            let locks = Locks::builder(store).identity("operator").connect().await?;
             let adopted = locks.adopt_fence(&pool, None).await;
             locks.close().await;
             adopted

@@ -55,6 +55,8 @@ pub(super) enum Store {
 pub(super) struct Tables {
     /// The URL that the holders connect to.
     pub(super) url: String,
+    /// The URL for administrators, which bypasses the proxy.
+    pub(super) direct: String,
     /// The proxy between the holders and the store. SQLite has none, because it uses no network.
     pub(super) proxy: Option<Proxy>,
     /// A client that bypasses the proxy to inspect the lock queues.
@@ -69,14 +71,12 @@ pub(super) enum Host {
     /// The locks are stored on the PostgreSQL server that also stores the counters.
     Postgres,
     MariaDb(Box<MariaDb>),
-    MySql {
-        _server: Box<MySql>,
-    },
+    MySql(Box<MySql>),
     Redis(Box<Redis>),
-    Sqlite {
-        _folder: Folder,
-    },
+    Sqlite(Folder),
 }
+
+const CREATE_USER: &str = "CREATE USER holder; GRANT ALL ON * TO holder";
 
 impl Store {
     /// Starts the store. `counters` is the server and the URL of the database that the holders
@@ -91,7 +91,7 @@ impl Store {
                     && let Some(server) = MySql::start().await?
                 {
                     println!("locks in MySQL");
-                    (server.create_database("locks").await?, Host::MySql { _server: Box::new(server) })
+                    (server.create_database("locks").await?, Host::MySql(Box::new(server)))
                 } else {
                     println!("locks in MariaDB");
                     let server = MariaDb::start().await?;
@@ -105,20 +105,26 @@ impl Store {
             Kind::Sqlite => {
                 let folder = Folder::create("torture-locks")?;
                 let file = folder.path().join("locks.db");
-                (format!("sqlite:{}?mode=rwc", file.display()), Host::Sqlite { _folder: folder })
+                (format!("sqlite:{}?mode=rwc", file.display()), Host::Sqlite(folder))
             }
         };
         let observer = Locks::builder(&direct).identity("observer").session_timeout(SESSION).connect().await;
         let observer = observer
             .map_err(|error| Error::io("connecting to the lock store")(std::io::Error::other(error)))?;
-        let (url, proxy) = if let Host::Sqlite { .. } = host {
-            (direct, None)
+        // The holders do not log in as root, because a read-only server still lets root write.
+        match &host {
+            Host::MariaDb(server) => drop(server.sql(&direct, CREATE_USER).await?),
+            Host::MySql(server) => drop(server.sql(&direct, CREATE_USER).await?),
+            Host::Postgres | Host::Redis(_) | Host::Sqlite(_) => {}
+        }
+        let (url, proxy) = if let Host::Sqlite(_) = host {
+            (direct.clone(), None)
         } else {
             let proxy = Proxy::start(&direct).await?;
-            (proxy.url(&direct), Some(proxy))
+            (proxy.url(&direct).replace("//root@", "//holder@"), Some(proxy))
         };
         let has_counters = kind == Kind::Postgres;
-        Ok(Self::Tables(Box::new(Tables { url, proxy, observer, has_counters, host })))
+        Ok(Self::Tables(Box::new(Tables { url, direct, proxy, observer, has_counters, host })))
     }
 
     /// Returns the URL that the holders connect to.

@@ -11,6 +11,7 @@ use super::faults;
 use super::history::{self, History, Increment, Violation};
 use super::holder;
 use super::log::Follower;
+use super::operations;
 use super::operator::Contender;
 use super::process_faults::{self, Targets};
 use super::processes::Holders;
@@ -70,6 +71,7 @@ async fn torture(
             Random::new(seed, &[u64::MAX, 1]),
             record
         ),
+        servers.operate(supervision.operations, Random::new(seed, &[u64::MAX, 2]), record),
         report_each_minute(record, logs),
     )?;
     servers.store.heal()?;
@@ -150,6 +152,16 @@ impl Servers {
         match &self.store {
             Store::ZooKeeper(ensemble) => faults::inject_faults(ensemble, &self.url, random, record).await,
             Store::Tables(tables) => table_faults::inject_faults(tables, random, record).await,
+        }
+    }
+
+    /// Imitates routine work on the lock store until the run's time is up, if `is_wanted` is set.
+    async fn operate(&self, is_wanted: bool, random: Random, record: &Record) -> Result<(), Error> {
+        match &self.store {
+            Store::Tables(tables) if is_wanted => {
+                Box::pin(operations::inject_faults(tables, (&self.postgres, &self.url), random, record)).await
+            }
+            _ => Ok(()),
         }
     }
 

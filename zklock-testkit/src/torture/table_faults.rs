@@ -78,7 +78,7 @@ pub(super) async fn inject_faults(tables: &Tables, mut random: Random, record: &
             }
             // Only MariaDB and Redis are paused and restarted here. `process_faults` restarts
             // PostgreSQL.
-            (_, Host::Postgres | Host::MySql { .. } | Host::Sqlite { .. }) => {}
+            (_, Host::Postgres | Host::MySql(_) | Host::Sqlite(_)) => {}
         }
         tokio::time::sleep(lasts).await;
         proxy.heal()?;

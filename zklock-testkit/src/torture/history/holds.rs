@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Excuse, History, LockKind, Violation, Work, ensemble_of, process_of, same_ensemble};
+use super::{Excuse, History, LockKind, Violation, Work, ensemble_of, is_below, process_of, same_ensemble};
 
 /// Checks that no lock had more holders than its kind allows, that grants followed token order, and
 /// that no waiter was overtaken.
@@ -24,9 +24,9 @@ pub(super) fn check(history: &History, works: &BTreeMap<&str, Work<'_>>, violati
         overlaps(path, holds.iter().filter(certain), history, violations);
         // Holders of a shared lock have no order among themselves, so only check exclusive holders.
         holds.retain(|hold| hold.kind.max_holders() == 1);
-        order(path, &holds, violations);
+        order(path, &holds, history, violations);
     }
-    overtaken(works, violations);
+    overtaken(history, works, violations);
 }
 
 /// A period during which an operation certainly held its lock.
@@ -48,8 +48,11 @@ fn overlaps<'a, 'h: 'a>(
     let mut holding: Vec<&Hold<'h>> = Vec::new();
     for hold in holds.filter(|hold| !expired(hold, history)) {
         holding.retain(|earlier| hold.begin < earlier.end);
-        let is_full = holding.len() >= hold.kind.max_holders();
-        if let Some(earlier) = holding.iter().find(|earlier| is_full || earlier.kind != hold.kind) {
+        let is_counted = |earlier: &&&Hold<'h>| !forgotten(history, hold.begin, earlier.end.min(hold.end));
+        let is_full = holding.iter().filter(is_counted).count() >= hold.kind.max_holders();
+        if let Some(earlier) =
+            holding.iter().filter(is_counted).find(|earlier| is_full || earlier.kind != hold.kind)
+        {
             violations.push(Violation::Overlap {
                 path: path.to_owned(),
                 first: earlier.op.to_owned(),
@@ -70,10 +73,34 @@ fn expired(hold: &Hold<'_>, history: &History) -> bool {
     })
 }
 
-fn order(path: &str, holds: &[Hold<'_>], violations: &mut Vec<Violation>) {
+/// Returns `true` if the whole period from `begin` to `end` lies within the window of one fault that
+/// made the store forget its holders.
+fn forgotten(history: &History, begin: u64, end: u64) -> bool {
+    history
+        .faults
+        .iter()
+        .any(|fault| fault.excuse == Excuse::Forgotten && fault.begin <= begin && end <= fault.end)
+}
+
+fn order(path: &str, holds: &[Hold<'_>], history: &History, violations: &mut Vec<Violation>) {
     let mut highest: Option<&Hold<'_>> = None;
     let mut gone = BTreeSet::new();
+    let mut issued = BTreeMap::new();
     for hold in holds {
+        let repeated = issued.insert(hold.token, hold.op);
+        if forgotten(history, hold.begin, hold.begin) {
+            // The grant may come from a session that does not know yet that it has ended. Its token
+            // may then be lower than an earlier one, or belong to the replaced ensemble.
+            if let Some(earlier) = repeated {
+                let (path, earlier, later) = (path.to_owned(), earlier.to_owned(), hold.op.to_owned());
+                violations.push(Violation::TokenRegression { path, earlier, later });
+                continue;
+            }
+            let is_lower = highest.is_some_and(|earlier| is_below(hold.token, earlier.token));
+            if is_lower || gone.contains(ensemble_of(hold.token)) {
+                continue;
+            }
+        }
         if let Some(earlier) = highest.filter(|earlier| !same_ensemble(earlier.token, hold.token)) {
             gone.insert(ensemble_of(earlier.token));
             if gone.contains(ensemble_of(hold.token)) {
@@ -99,10 +126,11 @@ fn order(path: &str, holds: &[Hold<'_>], violations: &mut Vec<Violation>) {
 
 /// Reports every fair lock that was granted while an operation ahead in the queue was still
 /// waiting.
-fn overtaken(works: &BTreeMap<&str, Work<'_>>, violations: &mut Vec<Violation>) {
+fn overtaken(history: &History, works: &BTreeMap<&str, Work<'_>>, violations: &mut Vec<Violation>) {
     for (op, work) in works {
         let (Some((asked, ahead)), Some((_, held))) = (work.queue, work.hold()) else { continue };
-        if held < asked {
+        // A restored queue lists entries that the holder never had to wait for.
+        if held < asked || forgotten(history, asked, asked) {
             continue;
         }
         for waiter in ahead {

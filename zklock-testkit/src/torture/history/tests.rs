@@ -104,6 +104,19 @@ fn two_hold_at_one_time() {
 }
 
 #[test]
+fn a_store_that_forgot_its_holders_is_excused_only_within_the_window() {
+    let scenario = |token| {
+        let scenario = Scenario::default().asks("p0-0-1", false).asks("p1-0-1", false);
+        scenario.holds("p0-0-1", "02", 10, 20).holds("p1-0-1", token, 15, 30)
+    };
+    scenario("03").with(12, 20, Excuse::Forgotten).is(&[]);
+    scenario("01").with(12, 20, Excuse::Forgotten).is(&[]);
+    scenario("02").with(12, 20, Excuse::Forgotten).is(&["token regression"]);
+    scenario("03").with(12, 19, Excuse::Forgotten).is(&["overlap"]);
+    scenario("01").with(16, 99, Excuse::Forgotten).is(&["overlap", "out of order"]);
+}
+
+#[test]
 fn a_long_hold_overlaps_more_than_its_neighbour() {
     let scenario =
         ["p0-0-1", "p1-0-1", "p2-0-1"].into_iter().fold(Scenario::default(), |s, op| s.asks(op, false));
