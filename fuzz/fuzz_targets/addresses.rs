@@ -1,0 +1,33 @@
+//! Fuzzes the parsers of lock store addresses.
+
+#![no_main]
+
+#[path = "../../zklock-runtime/src/api/builder/address.rs"]
+mod address;
+#[path = "../../zklock-runtime/src/store/redis/address.rs"]
+mod redis_address;
+#[path = "../../zklock-runtime/src/store/zookeeper/address/mod.rs"]
+mod zookeeper_address;
+
+use zookeeper_address::Address;
+
+libfuzzer_sys::fuzz_target!(|text: &str| {
+    if let Ok(address) = Address::parse(text) {
+        let written = format!("zk://{}{}", address.servers(), address.chroot());
+        assert_eq!(Address::parse(&written), Ok(address), "{written:?} is another address");
+    }
+    if let Some(suggestion) = Address::meant_by(text) {
+        assert!(Address::parse(&suggestion).is_ok(), "the suggestion {suggestion:?} is invalid");
+    }
+    let normalized = address::normalize(text);
+    if redis_address::is_address(&normalized) {
+        let _ = redis_address::parse(&normalized);
+    }
+    let _ = (address::without_secrets(text), address::advice(text), address::misplaced_password(text));
+
+    // Whatever follows the first character of a password, that character must not be shown.
+    if !text.contains('\u{2603}') {
+        let url = format!("postgres://user:\u{2603}{text}@host/database");
+        assert!(!address::without_secrets(&url).contains('\u{2603}'), "the password of {url:?} is shown");
+    }
+});

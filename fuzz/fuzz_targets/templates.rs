@@ -1,0 +1,31 @@
+//! Fuzzes the parsers of the templates in `path`, `once` and `same`.
+
+#![no_main]
+
+#[path = "../../zklock-macros/src/errors.rs"]
+mod errors;
+#[path = "../../zklock-macros/src/injected.rs"]
+mod injected;
+#[path = "../../zklock-macros/src/template/mod.rs"]
+mod template;
+
+use proc_macro2::Span;
+use syn::{LitStr, Signature, parse_quote};
+use zklock_runtime::LockPath;
+
+use self::{errors::Errors, injected::Injected, template::Template};
+
+libfuzzer_sys::fuzz_target!(|text: &str| {
+    let signature: Signature = parse_quote!(async fn pay(&self, id: u64, order: &Order));
+    let (source, injected) = (LitStr::new(text, Span::call_site()), Injected::default());
+    template::parse_key(&source, &signature, &injected, &mut Errors::default());
+
+    let mut errors = Errors::default();
+    let path = Template::parse(&source, &signature, &injected, &mut errors);
+    // At run time, only the length of a filled template is checked. The macro must therefore refuse
+    // all other text that `LockPath` would refuse.
+    let filled = path.without_values().replace("{}", "7");
+    if errors.is_empty() && filled.len() <= 480 {
+        assert!(LockPath::new(&filled).is_ok(), "{filled:?} is invalid");
+    }
+});
