@@ -1,10 +1,18 @@
 //! Tests of locks in PostgreSQL during routine operations: restores, moves, schemas and settings.
 
 mod holders;
+mod location;
+mod paused;
+mod restore;
+mod settings;
 
 use std::time::Duration;
 
-use zklock::sqlx::{PgPool, postgres::PgConnectOptions};
+use zklock::{
+    Locks,
+    sqlx::{self, PgConnection, PgPool, postgres::PgConnectOptions},
+    zk_lock,
+};
 use zklock_testkit::{PgBouncer, Postgres};
 
 type Outcome<T = ()> = anyhow::Result<T>;
@@ -22,4 +30,16 @@ async fn database() -> Outcome<(&'static Postgres, String)> {
 async fn pooled(url: &str) -> Outcome<PgPool> {
     let options = url.parse::<PgConnectOptions>()?.port(PgBouncer::shared().await?.port());
     Ok(PgPool::connect_with(options.statement_cache_capacity(0)).await?)
+}
+
+/// Returns the name of the database in `url`, which is also free for use in role names.
+fn name_of(url: &str) -> &str {
+    url.rsplit('/').next().unwrap_or_default()
+}
+
+/// Runs an empty fenced transaction on the path of the account `id`.
+#[zk_lock(path = "/accounts/{id}", locks = locks, transactional, timeout = "1m", wait = "1m")]
+async fn touch(locks: &Locks, id: u32, #[tx] tx: &mut PgConnection) -> Outcome {
+    sqlx::raw_sql("SELECT 1").execute(tx).await?;
+    Ok(())
 }

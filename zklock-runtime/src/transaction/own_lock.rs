@@ -183,6 +183,16 @@ impl<DB: OwnLock> Try<DB> {
         let names = fence.tables.locate(&mut *begun.connection, &pool, needs).await.ok()?;
         let row = Row::named(reservation.path.as_str(), reservation.expected.ensemble, names.fence);
         let row = Row { attempt: attempt.into_bytes(), writer: writer.into_bytes(), ..row };
+        // Do not create a fence row before this database has been seen to store the locks. Its
+        // tables may have been emptied, and a row of the previous ensemble would block the path.
+        match fence.confirm_local(&mut *begun.connection, &pool, &row).await {
+            Ok(true) => {}
+            Err(error) if !DB::is_permanent(&error) => return None,
+            Ok(false) | Err(_) => {
+                reservation.mark_unfit();
+                return None;
+            }
+        }
         fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
         let (once, records) = (once.as_deref(), &*names.once);
         let wanted = Attempt {

@@ -11,11 +11,11 @@ impl Home for Db {
     const LOCK_TABLES: &'static str = TABLES;
 
     fn connect(pool: PgPool) -> Connect {
-        Connect::to(|migrate| Postgres { options: Options::OfPool(pool), migrate })
+        Connect::to(|migrate| Postgres::new(Options::OfPool(pool), migrate))
     }
 }
 
 /// Returns the store for a database that was given by URL instead of by pool.
 pub(in crate::store) fn connect(options: PgConnectOptions) -> Connect {
-    Connect::to(|migrate| Postgres { options: Options::Own(Arc::new(options)), migrate })
+    Connect::to(|migrate| Postgres::new(Options::Own(Arc::new(options)), migrate))
 }

@@ -10,9 +10,10 @@ use uuid::Uuid;
 
 use super::{
     Keys,
+    connection::Connection,
     holder::HOLDERS,
     prepared::Statement,
-    statements::{ALIVE, ENTRY, HEARTBEAT, NOTHING, Quoted, REMOVED, STATUS, run, wake_next},
+    statements::{ALIVE, ENTRY, HEARTBEAT, NOTHING, Quoted, REMOVED, STATUS, current_run, wake_next},
 };
 use crate::{
     path::LockPath,
@@ -27,7 +28,7 @@ use crate::{
 const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line WHERE session = $1 AND place = v.place \
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
-pub(super) fn statements(session: Uuid, batch: &Batch, sees_holders: bool) -> Vec<Statement> {
+pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) -> Vec<Statement> {
     let Batch { heartbeat, leaves, joins, checks, reconcile, acknowledged, watch } = batch;
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
@@ -53,7 +54,7 @@ pub(super) fn statements(session: Uuid, batch: &Batch, sees_holders: bool) -> Ve
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
     let rule = Rule::of(batch);
     if !checked.is_empty() {
-        all.push(without_tries(check(&session, &checked, &rule, sees_holders), kinds::tries(joins)));
+        all.push(without_tries(check(&session, &checked, &rule, connection), kinds::tries(joins)));
     }
     let permits = kinds::permits(joins);
     if !permits.is_empty() {
@@ -120,9 +121,9 @@ fn join(session: &str, heartbeat: i64, joins: &[Join]) -> Statement {
 /// While a transaction lock holds the path, the first entry in the queue is only a waiter, so the
 /// statement reports the transaction as the holder. Reading `pg_locks` is expensive, and happens
 /// only after the attempt at the advisory lock has failed.
-fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, sees_holders: bool) -> Statement {
+fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, connection: &Connection) -> Statement {
     let Rule { waits_for, disagrees } = rule;
-    let transaction = if sees_holders {
+    let transaction = if connection.sees_holders {
         format!(
             "(SELECT concat_ws(' in ', h.identity, h.function) FROM ({HOLDERS}) h WHERE h.key = v.key LIMIT 1)"
         )
@@ -136,14 +137,19 @@ fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, sees_holders:
          || ' in ' || f.function FROM zklock_line f WHERE f.path = l.path ORDER BY f.ticket LIMIT 1) END), \
          CASE WHEN l.ahead IS NULL THEN CASE WHEN pg_try_advisory_xact_lock_shared(v.key) \
          THEN nextval('zklock_ticket') END END AS number, \
-         {run}, ({disagrees})::int8, l.row \
+         CASE WHEN (SELECT ensemble FROM zklock_server WHERE only_row) = $4 THEN {run} END, \
+         ({disagrees})::int8, l.row \
          FROM unnest($2::int8[], $3::int8[]) v(place, key), LATERAL (SELECT ctid AS row, path, ticket, place, kind, {waits_for} AS ahead \
          FROM zklock_line l WHERE session = $1 AND place = v.place OFFSET 0) l",
-        run = run()
+        run = current_run()
     );
     let entries = array(checked.iter().map(|(entry, _)| *entry));
     let keys = array(checked.iter().map(|(_, path)| Keys::of(path).held));
-    Statement { label: "look", text, values: vec![session.to_owned(), entries, keys] }
+    Statement {
+        label: "look",
+        text,
+        values: vec![session.to_owned(), entries, keys, format!("'{}'", connection.ensemble)],
+    }
 }
 
 /// Extends `check` so that it deletes the try-once entries that it does not grant, before other
@@ -153,7 +159,7 @@ fn without_tries(mut check: Statement, tries: Vec<i64>) -> Statement {
     if !tries.is_empty() {
         check.text = format!(
             "WITH standing AS ({}), gone AS (DELETE FROM zklock_line WHERE ctid = ANY (ARRAY(\
-             SELECT s.row FROM standing s WHERE number IS NULL AND place = ANY ($4::int8[])))) SELECT * FROM standing",
+             SELECT s.row FROM standing s WHERE number IS NULL AND place = ANY ($5::int8[])))) SELECT * FROM standing",
             check.text
         );
         check.values.push(array(tries));

@@ -12,14 +12,12 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::{
-    Postgres, TABLES,
+    Postgres,
+    location::Inventory,
     prepared::{Prepared, Statement},
     statements, uuid,
 };
-use crate::{
-    error::{Cause, Error},
-    token::Ensemble,
-};
+use crate::background::clock::Tick;
 
 /// The dedicated connection, which also receives the notifications for this session.
 pub(super) struct Connection {
@@ -29,10 +27,24 @@ pub(super) struct Connection {
     /// Whether this role may read the activity of other backends, which names the holders of
     /// transaction locks.
     pub(super) sees_holders: bool,
+    /// The earliest time at which the transactions of expired sessions are looked for again.
+    pub(super) next_termination: Tick,
+    /// The commands that set the pool's role and search path, or an empty string if the defaults of
+    /// the login apply. Every transaction repeats them, because a pooler may switch backends.
+    pub(super) place: String,
+    pub(super) inventory: Inventory,
+    /// The id of the ensemble that the database had when this connection was opened.
+    pub(super) ensemble: Uuid,
+    /// Whether `begin_run` generates a new ensemble if the database has none.
+    pub(super) may_create_ensemble: bool,
+    /// The time limit for each statement of a batch. A batch locks the row of its session, so a
+    /// slow one that the driver has abandoned would block all heartbeats.
+    pub(super) statement_timeout: Duration,
     prepared: Prepared,
 }
 
 impl Postgres {
+    /// Connects and locates the lock tables, without changing anything.
     pub(super) async fn open_connection(&self) -> sqlx::Result<Connection> {
         // sqlx delivers notifications only to a `PgListener`, which can get its connection only
         // from a pool. Create a private pool with one connection.
@@ -60,32 +72,32 @@ impl Postgres {
         };
         listener.ignore_pool_close_event(true);
         listener.eager_reconnect(false);
-        Ok(Connection { listener, listens_for: None, sees_holders: false, prepared: Prepared::default() })
-    }
-
-    pub(super) async fn create_tables(&self, connection: &mut Connection) -> Result<(), Error> {
-        let missing = |why: &str| Error::Config {
-            reason: format!("the lock tables are missing{why}; create them once with:\n{TABLES}"),
+        let mut connection = Connection {
+            listener,
+            listens_for: None,
+            sees_holders: false,
+            next_termination: Tick::now(),
+            place: String::new(),
+            inventory: Inventory::default(),
+            ensemble: Uuid::nil(),
+            may_create_ensemble: false,
+            statement_timeout: Duration::ZERO,
+            prepared: Prepared::default(),
         };
-        if !self.migrate {
-            return Err(missing(""));
-        }
-        let mut text = statements::begin();
-        statements::create(&mut text, TABLES);
-        match connection.run(text).await {
-            Ok(_) => Ok(()),
-            Err(error) if code(&error).is_some_and(|code| code == "42501" || code == "3F000") => {
-                Err(missing(&format!(" and this role may not create them ({error})")))
-            }
-            Err(error) => Err(Error::Backend { path: None, source: Cause::new(error) }),
-        }
+        self.locate(&mut connection).await?;
+        Ok(connection)
     }
 }
 
 impl Connection {
     /// Appends COMMIT to `text` and sends the whole transaction as one message.
     pub(super) async fn run(&mut self, text: String) -> sqlx::Result<Vec<PgRow>> {
-        let ran = raw_sql(AssertSqlSafe(text + "COMMIT")).fetch_all(&mut self.listener).await;
+        // The server adds the commands before BEGIN to the transaction that BEGIN starts. A
+        // `transaction_timeout` is turned off because it would close the connection.
+        let unlimited =
+            if self.inventory.has_transaction_timeout { "SET LOCAL transaction_timeout = 0; " } else { "" };
+        let text = format!("{unlimited}{}{text}COMMIT", self.place);
+        let ran = raw_sql(AssertSqlSafe(text)).fetch_all(&mut self.listener).await;
         if let Err(sqlx::Error::Database(_)) = &ran {
             // After an error the server skips the rest of the message, including the COMMIT, so the
             // transaction is still open.
@@ -119,13 +131,15 @@ impl Connection {
         }
     }
 
-    /// Returns the ensemble that issues the tokens. Starts a new run if the server has restarted or
-    /// failed over since the last run began.
-    pub(super) async fn begin_run(&mut self) -> sqlx::Result<Ensemble> {
+    /// Returns the id of the ensemble that issues the tokens, if the database has one. Starts a new
+    /// run if the server has restarted, failed over or been restored since the last run began.
+    pub(super) async fn begin_run(&mut self) -> sqlx::Result<Option<Uuid>> {
         let mut text = statements::begin();
-        statements::begin_run(&mut text, Uuid::new_v4());
-        let rows = self.run(text).await?;
-        rows.last().ok_or(sqlx::Error::RowNotFound).and_then(uuid).map(Ensemble::new)
+        if self.may_create_ensemble {
+            statements::create_ensemble(&mut text, Uuid::new_v4());
+        }
+        statements::begin_run(&mut text);
+        self.run(text).await?.last().map(uuid).transpose()
     }
 
     /// Returns whether advisory locks work. Some PostgreSQL-compatible servers accept the functions

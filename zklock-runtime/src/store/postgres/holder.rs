@@ -1,10 +1,17 @@
-//! Names the holder of a transaction lock.
+//! Names the holder of a transaction lock, and ends its transaction if its process has stopped.
 //!
 //! A transaction lock has no row that other connections could read. The holder therefore sets its
 //! `application_name` to a label for the duration of the transaction, and other processes find that
 //! label through `pg_locks`.
 
+use std::time::Duration;
+
+use sqlx::Row as _;
+use tracing::{debug, warn};
 use uuid::Uuid;
+
+use super::{connection::Connection, statements};
+use crate::{background::clock::Tick, observe::tell};
 
 /// A query for the exclusive advisory locks that other connections hold in this database, with the
 /// columns `key`, `pid`, `virtualtransaction`, `identity`, `function` and `since`.
@@ -13,6 +20,20 @@ use uuid::Uuid;
 /// expired, the identity comes from the label. An older zklock version sets no label, so its
 /// identity is its own `application_name` or the backend's pid, and `function` is NULL.
 pub(super) const HOLDERS: &str = include_str!("holders.sql").trim_ascii_end();
+
+/// Terminates the backends that hold a transaction lock for a session that no longer exists. The
+/// process of such a session has already given up its locks, or will as soon as it runs again.
+///
+/// The statement spares three kinds of backend:
+///
+/// - A backend without a lock on our `zklock_session` has its session in another schema.
+/// - A transaction that began after ours may have a session that our snapshot does not include.
+/// - A backend that is not waiting for its client is subject to the server's time limits, and may
+///   be in the middle of a COMMIT.
+const TERMINATE: &str = include_str!("terminate.sql").trim_ascii_end();
+
+/// How often a process that waits for a transaction lock runs [`TERMINATE`].
+const TERMINATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of bytes that the identity and the function share. PostgreSQL truncates
 /// `application_name` to 63 bytes, of which the prefix and the separators take 13.
@@ -45,6 +66,37 @@ fn shorten(text: &str, length: usize) -> String {
     }
     let start = length / 4;
     format!("{}..{}", &text[..start], &text[text.len() - (length - start - 2)..])
+}
+
+impl Connection {
+    /// Frees the transaction locks of expired sessions (G8). PostgreSQL applies none of its time
+    /// limits while it waits for a paused client to read a result or to continue a COPY.
+    pub(super) async fn terminate_expired_holders(&mut self) -> sqlx::Result<()> {
+        if !self.sees_holders || Tick::now() < self.next_termination {
+            return Ok(());
+        }
+        self.next_termination = Tick::now() + TERMINATE_INTERVAL;
+        let rows = match self.run(format!("{}{TERMINATE}; ", statements::begin())).await {
+            // This role may not be allowed to signal the holder. That must not fail the batch,
+            // which has already been committed.
+            Err(error @ sqlx::Error::Database(_)) => {
+                tell(
+                    || debug!(target: "zklock", %error, "could not end the transaction of an expired session"),
+                );
+                return Ok(());
+            }
+            rows => rows?,
+        };
+        for row in rows {
+            if row.try_get(0)? {
+                let holder: &str = row.try_get(1)?;
+                tell(
+                    || warn!(target: "zklock", holder, "ended a transaction that held a lock after its session had expired"),
+                );
+            }
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Stores locks in PostgreSQL tables, as a server for the [queue engine](super::queue).
 //!
-//! `address` creates the store, `connection` talks to the server, and `statements`, `batch` and
-//! `prepared` build the SQL. Advisory locks serialize the transactions that join a path (G1, G9),
-//! and `NOTIFY` wakes the next waiter. `holder` names the holders of transaction locks.
+//! `address` creates the store, `location` finds or creates the tables, `connection` talks to the
+//! server, and `statements`, `batch` and `prepared` build the SQL. Advisory locks serialize the
+//! transactions that join a path (G1, G9), and `NOTIFY` wakes the next waiter. `holder` names the
+//! holders of transaction locks, and frees the locks of holders whose session has expired (G8).
 //!
 //! `tables.sql` defines these objects:
 //!
@@ -19,12 +20,17 @@ mod address;
 mod batch;
 mod connection;
 mod holder;
+mod location;
 mod prepared;
 mod statements;
 
 use std::{
     any::TypeId,
     io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -34,7 +40,7 @@ use uuid::Uuid;
 
 pub(super) use self::address::connect;
 use self::connection::{Connection, code};
-pub(crate) use self::{holder::label, statements::STARTED};
+pub(crate) use self::{holder::label, statements::current_run};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
@@ -63,6 +69,23 @@ const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 struct Postgres {
     options: Options<Db>,
     migrate: bool,
+    /// Whether the last connection found transactions to be read-only by default.
+    may_be_retired: Arc<AtomicBool>,
+}
+
+/// The lifetime of a connection to a server whose transactions are read-only by default. Operators
+/// set that default on the old server before they move a database, and the lock connection overrides
+/// it, so only a new connection shows that the address now leads elsewhere.
+const RETIRED_LIFETIME: Duration = Duration::from_secs(2);
+
+impl Postgres {
+    fn new(options: Options<Db>, migrate: bool) -> Self {
+        Self { options, migrate, may_be_retired: Arc::default() }
+    }
+
+    fn unavailable(&self, waited: Duration, source: Cause) -> Error {
+        Error::Unavailable { servers: self.address(), waited, source: Some(source) }
+    }
 }
 
 impl Server for Postgres {
@@ -86,11 +109,7 @@ impl Server for Postgres {
 
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
-        let unavailable = |error: sqlx::Error| Error::Unavailable {
-            servers: self.address(),
-            waited: asked.elapsed(),
-            source: Some(Cause::new(error)),
-        };
+        let unavailable = |error: sqlx::Error| self.unavailable(asked.elapsed(), Cause::new(error));
         let mut connection = self.open_connection().await.map_err(|error| match &error {
             // The login was rejected (class 28), or the database does not exist (3D000).
             sqlx::Error::Database(refused)
@@ -100,21 +119,27 @@ impl Server for Postgres {
             }
             _ => unavailable(error),
         })?;
-        let ensemble = match connection.begin_run().await {
-            Err(error)
-                if code(&error).as_deref() == Some("42P01") && connecting.purpose != Purpose::Background =>
-            {
-                self.create_tables(&mut connection).await?;
-                connection.begin_run().await
-            }
-            outcome => outcome,
-        };
-        let ensemble = ensemble.map_err(|error| match error {
+        if connection.inventory.is_standby {
+            return Err(self.unavailable(asked.elapsed(), Cause::read_only("the server is a standby")));
+        }
+        self.may_be_retired.store(connection.inventory.is_read_only_by_default, Ordering::Relaxed);
+        // A batch has two statements that can be slow, and both must end within the driver's limit.
+        connection.statement_timeout = connecting.request_timeout * 2 / 5;
+        self.prepare_tables(&mut connection, connecting.purpose).await?;
+        // A dump that is being loaded brings its own ensemble, which a new one would displace.
+        connection.may_create_ensemble =
+            connecting.purpose == Purpose::Start || connection.inventory.has_index;
+        let ensemble = connection.begin_run().await.map_err(|error| match error {
             sqlx::Error::Database(_) if Self::is_refusal(&error) => {
                 Error::Refused { path: None, reason: format!("cannot access the lock tables: {error}") }
             }
             error => unavailable(error),
         })?;
+        let Some(ensemble) = ensemble else {
+            let why = "`zklock_server` is empty and has no primary key, so a dump is probably being loaded";
+            return Err(self.unavailable(asked.elapsed(), Cause::answered(why)));
+        };
+        connection.ensemble = ensemble;
         connection.check_locks().await.map_err(unavailable)?.then_some(()).ok_or_else(|| Error::Config {
             reason: format!(
                 "{} accepts advisory locks but does not enforce them, so two processes could hold the same \
@@ -122,7 +147,10 @@ impl Server for Postgres {
                 self.address()
             ),
         })?;
-        Ok((connection, ensemble))
+        if connecting.purpose == Purpose::Start {
+            self.warn_about_setup(&connection).await;
+        }
+        Ok((connection, Ensemble::new(ensemble)))
     }
 
     async fn open(&self, connection: &mut Connection, session: &Session) -> sqlx::Result<()> {
@@ -138,11 +166,12 @@ impl Server for Postgres {
         batch: &Batch,
     ) -> sqlx::Result<Reply> {
         let mut text = statements::begin();
+        statements::limit(&mut text, connection.statement_timeout);
         let listens = connection.listens_for == Some(session);
         if !listens {
             statements::listen(&mut text, session);
         }
-        let statements = batch::statements(session, batch, connection.sees_holders);
+        let statements = batch::statements(session, batch, connection);
         let rows = connection.execute(text, &statements).await?;
         connection.listens_for = Some(session);
         let mut reply = Reply { is_expired: batch.heartbeat.is_some(), ..Reply::default() };
@@ -165,16 +194,24 @@ impl Server for Postgres {
                 _ => {}
             }
         }
-        if !has_run {
-            // The run is no longer valid, so start a new one. Behind a pooler, the server can
-            // restart or change while this connection stays open.
-            connection.begin_run().await?;
+        // Start a new run if the current one is no longer valid. Behind a pooler, the server can
+        // restart or change while this connection stays open. If the database now has another
+        // ensemble, this session's tokens are worthless, so the driver must open a new session.
+        if !has_run && connection.begin_run().await? != Some(connection.ensemble) {
+            return Ok(Reply { is_expired: true, ..Reply::default() });
+        }
+        if reply.statuses.iter().any(|status| matches!(status.turn, Turn::BlockedBy(_))) {
+            connection.terminate_expired_holders().await?;
         }
         Ok(reply)
     }
 
     fn connection_lifetime(&self) -> Option<Duration> {
-        self.options.max_lifetime()
+        let lifetime = self.options.max_lifetime();
+        if self.may_be_retired.load(Ordering::Relaxed) {
+            return Some(lifetime.map_or(RETIRED_LIFETIME, |lifetime| lifetime.min(RETIRED_LIFETIME)));
+        }
+        lifetime
     }
 
     async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {
@@ -273,8 +310,14 @@ impl Server for Postgres {
     }
 
     fn is_outage(error: &sqlx::Error) -> bool {
-        // The codes mean: read-only transaction, shutdown, crash shutdown, and still starting.
-        code(error).is_some_and(|code| ["25006", "57P01", "57P02", "57P03"].contains(&&*code))
+        // The codes mean: read-only transaction, READ WRITE on a standby, shutdown, crash shutdown,
+        // and still starting.
+        let codes = ["25006", "0A000", "57P01", "57P02", "57P03"];
+        // A new connection creates a missing table or waits for a restore. It does not insist on
+        // `zklock_permits`, so only the call that needs that table fails.
+        code(error).is_some_and(|code| {
+            codes.contains(&&*code) || code == "42P01" && !error.to_string().contains("zklock_permits")
+        })
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {

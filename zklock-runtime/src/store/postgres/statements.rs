@@ -4,7 +4,7 @@
 //! The rows of all statements in a message arrive in one list, so the first column of each row is a
 //! tag that identifies its statement.
 
-use std::fmt::Write;
+use std::{fmt::Write, time::Duration};
 
 use uuid::Uuid;
 
@@ -29,17 +29,24 @@ pub(super) const UNFINISHED: i32 = 21;
 
 /// The server's start time in microseconds. It changes with every restart, and differs between the
 /// servers that can be behind one address.
-pub(crate) const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
+const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
+
+/// A number that changes when the database is copied or the sequence is recreated or restarted.
+const STORAGE: &str = "(((SELECT oid FROM pg_database WHERE datname = current_database())::int8 << 32) \
+     | pg_relation_filenode('zklock_ticket')::int8)";
 
 /// Returns a subquery for the current run of the tokens, which is NULL if that run is no longer
 /// valid.
 ///
 /// A crash can lose the latest token numbers without changing the server's start time, but it
-/// empties `zklock_run`. A restored copy may still have the row in `zklock_run`, but it has another
-/// start time.
-pub(super) fn run() -> String {
+/// empties `zklock_run`. A copy on another server has another start time. A dump that is restored on
+/// the same server is recognized by a second row, under the negated run. That row records the id of
+/// the transaction that inserted it, which no longer matches its `xmin` after a restore.
+pub(crate) fn current_run() -> String {
     format!(
-        "(SELECT run FROM zklock_run WHERE run = (SELECT run FROM zklock_server WHERE only_row) AND started = {STARTED})"
+        "(SELECT r.run FROM zklock_run r WHERE r.run = (SELECT run FROM zklock_server WHERE only_row) \
+         AND r.started = {STARTED} \
+         AND (SELECT m.started # m.xmin::text::int8 FROM zklock_run m WHERE m.run = -r.run) = {STORAGE})"
     )
 }
 
@@ -52,15 +59,36 @@ pub(super) fn run() -> String {
 /// scans are disabled because they would read dead rows again and again.
 pub(super) fn begin() -> String {
     "BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL synchronous_commit = on; \
+     SET LOCAL statement_timeout = 10000; SET LOCAL enable_indexscan = on; SET LOCAL enable_tidscan = on; \
      SET LOCAL lock_timeout = 2000; SET LOCAL enable_seqscan = off; \
      SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_generic_plan; "
         .to_owned()
 }
 
+/// Limits the time of each further statement in the transaction.
+pub(super) fn limit(text: &mut String, limit: Duration) {
+    let _ = write!(text, "SET LOCAL statement_timeout = {}; ", limit.as_millis());
+}
+
 /// Creates the tables under an advisory lock, because concurrent `CREATE TABLE` statements conflict
 /// in the system catalog.
-pub(super) fn create(text: &mut String, tables: &str) {
+///
+/// If some tables exist, `schema` must be their quoted schema. `IF NOT EXISTS` looks only at the
+/// first schema of the search path, so it could otherwise create a second set that hides them.
+pub(super) fn create(text: &mut String, schema: Option<&str>, tables: &str) {
+    if let Some(schema) = schema {
+        let _ = write!(text, "SET LOCAL search_path = {schema}; ");
+    }
     let _ = write!(text, "SELECT {NOTHING}, pg_advisory_xact_lock(7811041735130238); {tables} ");
+}
+
+/// Stores the ensemble id `new`, unless the database already has one.
+pub(super) fn create_ensemble(text: &mut String, new: Uuid) {
+    let _ = write!(
+        text,
+        "INSERT INTO zklock_server (ensemble, run) SELECT '{new}', 0 \
+         WHERE NOT EXISTS (SELECT FROM zklock_server) ON CONFLICT DO NOTHING; "
+    );
 }
 
 /// Starts a new run if there is no valid one, and selects the ensemble's id. A row lock lets only
@@ -68,18 +96,18 @@ pub(super) fn create(text: &mut String, tables: &str) {
 ///
 /// The new run is higher than the stored one and at least the current Unix time. If the clocks are
 /// right, it is therefore also higher than any run that the server has lost.
-pub(super) fn begin_run(text: &mut String, new: Uuid) {
+pub(super) fn begin_run(text: &mut String) {
     let _ = write!(
         text,
-        "INSERT INTO zklock_server (ensemble, run) SELECT '{new}', 0 \
-         WHERE NOT EXISTS (SELECT FROM zklock_server) ON CONFLICT DO NOTHING; \
-         SELECT {NOTHING} FROM zklock_server FOR UPDATE; \
+        "SELECT {NOTHING}, ensemble::text FROM zklock_server FOR UPDATE; \
          UPDATE zklock_server SET run = greatest(run + 1, date_part('epoch', clock_timestamp())::int8) \
          WHERE {run} IS NULL; \
          DELETE FROM zklock_run WHERE {run} IS NULL; \
-         INSERT INTO zklock_run SELECT run, {STARTED} FROM zklock_server WHERE {run} IS NULL; \
+         INSERT INTO zklock_run SELECT new.* FROM zklock_server s, \
+         LATERAL (VALUES (s.run, {STARTED}), (-s.run, (txid_current() & 4294967295) # {STORAGE})) new \
+         WHERE {run} IS NULL; \
          SELECT {NOTHING}, ensemble::text FROM zklock_server; ",
-        run = run()
+        run = current_run()
     );
 }
 
@@ -111,10 +139,14 @@ pub(super) fn listen(text: &mut String, session: Uuid) {
 /// Completes the CTE `gone`, which deletes entries, with a query that notifies the session of the
 /// next entry on each path. For a semaphore it notifies as many entries as there are permits. The
 /// session `own` is skipped, because it checks its entries anyway.
+///
+/// Nothing is sent while the server's notification queue is filling up, because a full queue would
+/// fail the whole transaction. Waiters then find their turn by polling.
 pub(super) fn wake_next(gone: &str, own: Option<&str>) -> String {
     let own = own.map(|own| format!("WHERE next.session <> {own}")).unwrap_or_default();
     format!(
-        "{gone} SELECT {NOTHING}, pg_notify('zklock_' || replace(next.session::text, '-', ''), '') FROM (\
+        "{gone} SELECT {NOTHING}, CASE WHEN pg_notification_queue_usage() < 0.5 \
+         THEN pg_notify('zklock_' || replace(next.session::text, '-', ''), '') END FROM (\
          SELECT DISTINCT next.session FROM gone CROSS JOIN LATERAL (\
          SELECT l.session FROM zklock_line l WHERE l.path = gone.path AND l.ticket > gone.ticket \
          ORDER BY l.ticket LIMIT CASE WHEN gone.kind > 0 THEN gone.kind ELSE 1 END) next {own}) next"

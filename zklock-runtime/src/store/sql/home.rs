@@ -1,7 +1,7 @@
 //! Connects sqlx's database types to the stores that keep locks in them.
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use sqlx::Pool;
 
@@ -13,7 +13,7 @@ pub trait Home: sqlx::Database {
     const LOCK_TABLES: &'static str;
 
     /// Returns the store that keeps locks in the pool's database. The store uses only the pool's
-    /// connection options, not its connections.
+    /// options, not its connections.
     fn connect(pool: Pool<Self>) -> Connect;
 }
 
@@ -37,11 +37,25 @@ impl<DB: sqlx::Database> Options<DB> {
 
     /// Returns the age at which the pool replaces its connections. Without a pool, this is sqlx's
     /// default.
-    pub(in crate::store) fn max_lifetime(&self) -> Option<std::time::Duration> {
+    pub(in crate::store) fn max_lifetime(&self) -> Option<Duration> {
         match self {
             Self::Own(_) => sqlx::pool::PoolOptions::<DB>::new().get_max_lifetime(),
             Self::OfPool(pool) => pool.options().get_max_lifetime(),
         }
+    }
+
+    /// Opens a connection on which the pool's `after_connect` hook has run, or returns `None` if
+    /// there is no pool. The connection shows where the pool's own connections look for tables.
+    ///
+    /// It comes from a temporary pool with the same hooks, because the application's pool may be
+    /// exhausted, and an earlier borrower may have changed the settings of its connections.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL follows the hook"))]
+    pub(in crate::store) async fn connect_like_pool(&self) -> sqlx::Result<Option<DB::Connection>> {
+        let Self::OfPool(pool) = self else { return Ok(None) };
+        let options = pool.options().clone().min_connections(0).max_connections(1);
+        let options = options.max_lifetime(None).idle_timeout(None).acquire_timeout(Duration::from_secs(10));
+        let temporary = options.connect_lazy_with(Arc::unwrap_or_clone(pool.connect_options()));
+        Ok(Some(temporary.acquire().await?.detach()))
     }
 }
 

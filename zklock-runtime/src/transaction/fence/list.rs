@@ -52,7 +52,10 @@ impl Fence {
         mut rows: Vec<&Row>,
     ) -> Result<(), NotReady> {
         rows.retain(|row| !self.known().contains(self.name(pool, row)));
-        create_all::<DB>(connection, &rows, CreateIn::NoTransaction { migrate: self.migrate }).await?;
+        let new: Vec<_> =
+            rows.iter().map(|&row| Row { is_local: self.is_local(pool, row), ..row.clone() }).collect();
+        let within = CreateIn::NoTransaction { migrate: self.migrate };
+        create_all::<DB>(connection, &Vec::from_iter(&new), within).await?;
         for row in rows {
             self.known().insert(self.name(pool, row));
         }

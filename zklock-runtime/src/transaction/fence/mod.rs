@@ -49,6 +49,8 @@ use crate::{
 pub(crate) struct Fence {
     migrate: bool,
     known: Mutex<Known>,
+    /// For each pool id, the last ensemble whose locks were found in that pool's own database.
+    local: Mutex<HashMap<usize, [u8; 16]>>,
     pub(crate) tables: Tables,
     /// The time of the next sweep for each pool id.
     pub(super) sweeps: Mutex<HashMap<usize, Tick>>,
@@ -76,6 +78,10 @@ pub struct Row {
     pub(crate) attempt: [u8; 16],
     /// The id of the transaction, which shows after a lost COMMIT reply whether it committed.
     pub(crate) writer: [u8; 16],
+    /// Whether the database of the fence table is known to have stored this ensemble's locks. If so,
+    /// the row is created only while that is still true. After a TRUNCATE or a restore the database
+    /// has another ensemble, and a row of the old one would reject every later holder.
+    pub(crate) is_local: bool,
 }
 
 /// The contents of a fence row, as read from the database.
@@ -102,6 +108,7 @@ impl Fence {
         Self {
             migrate,
             known: Mutex::default(),
+            local: Mutex::default(),
             tables: Tables::default(),
             sweeps: Mutex::default(),
             writers: WriterQueues::default(),
@@ -126,9 +133,30 @@ impl Fence {
         if self.known().contains(name) {
             return Ok(());
         }
-        create::<DB>(connection, row, CreateIn::NoTransaction { migrate: self.migrate }).await?;
+        let row = Row { is_local: self.is_local(pool, row), ..row.clone() };
+        create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: self.migrate }).await?;
         self.known().insert(name);
         Ok(())
+    }
+
+    /// Returns whether the pool's database stores, or has stored, the locks of the row's ensemble.
+    /// A positive result is remembered, so it costs one query for each ensemble.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) async fn confirm_local<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        pool: &Pool<DB>,
+        row: &Row,
+    ) -> sqlx::Result<bool> {
+        if !self.is_local(pool, row) && DB::has_ensemble(connection, &row.ensemble).await? {
+            self.local.lock().unwrap_or_else(PoisonError::into_inner).insert(pool_id(pool), row.ensemble);
+            return Ok(true);
+        }
+        Ok(self.is_local(pool, row))
+    }
+
+    fn is_local<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> bool {
+        self.local.lock().unwrap_or_else(PoisonError::into_inner).get(&pool_id(pool)) == Some(&row.ensemble)
     }
 
     /// Creates the fence table if it is missing, once per pool. This opens its own connection,
@@ -225,6 +253,10 @@ async fn attempt<DB: Database>(connection: &mut DB::Connection, row: &Row) -> sq
     {
         return Ok(true);
     }
+    if row.is_local && !DB::has_ensemble(connection, &row.ensemble).await? {
+        let why = "the lock tables were emptied or replaced after the lock was granted";
+        return Err(sqlx::Error::Io(std::io::Error::other(why)));
+    }
     // The floor is created in a separate statement, and the row in the next attempt. A sweep that
     // runs in between must find a floor to lift.
     let is_new = DB::create_floor(connection, &row.table, &row.floor, &row.ensemble).await?;
@@ -278,6 +310,7 @@ impl Row {
             token: token.to_bytes(),
             attempt: hold.attempt().into_bytes(),
             writer: writer.into_bytes(),
+            is_local: false,
         }
     }
 
@@ -291,6 +324,7 @@ impl Row {
             token: [0; FencingToken::LENGTH],
             attempt: [0; 16],
             writer: [0; 16],
+            is_local: false,
         }
     }
 

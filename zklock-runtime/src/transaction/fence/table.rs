@@ -23,11 +23,21 @@ pub trait FenceTable: Driver {
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
     /// Creates the fence row with the token of its ensemble's floor. Returns `false` if the row
-    /// already exists or the floor is missing.
+    /// already exists or the floor is missing, or if `row.is_local` is set and the database no longer
+    /// has the row's ensemble.
     fn create_row(
         connection: &mut Self::Connection,
         row: &Row,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
+
+    /// Returns whether this database stores the locks of `ensemble`. Fails if it has no lock tables.
+    fn has_ensemble(
+        connection: &mut Self::Connection,
+        ensemble: &[u8],
+    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
+        let _ = (connection, ensemble);
+        async { Ok(true) }
+    }
 
     /// Reads the fence row with this `key`.
     fn read_row(

@@ -35,16 +35,28 @@ impl FenceTable for MySql {
     async fn create_row(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<bool> {
         // Lock the floor row while copying its token, so that a sweep cannot lift the floor between
         // the read and the insert.
-        query(
+        let guard = if row.is_local {
+            "JOIN zklock_server s ON s.only_row = 1 AND s.ensemble = floor.ensemble"
+        } else {
+            ""
+        };
+        query(AssertSqlSafe(format!(
             "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT ?, ?, floor.token, '', '' FROM zklock_fence floor WHERE floor.path = ? LOCK IN SHARE MODE",
-        )
+             SELECT ?, ?, floor.token, '', '' FROM zklock_fence floor {guard} WHERE floor.path = ? LOCK IN SHARE MODE",
+        )))
         .bind(row.key.as_bytes())
         .bind(&row.ensemble[..])
         .bind(row.floor.as_bytes())
         .execute(connection)
         .await
         .map(|done| done.rows_affected() == 1)
+    }
+
+    async fn has_ensemble(connection: &mut MySqlConnection, ensemble: &[u8]) -> sqlx::Result<bool> {
+        // The LIMIT overrides `sql_select_limit`.
+        let text =
+            format!("SELECT /* zklock */ 1 FROM zklock_server WHERE ensemble = {} LIMIT 1", Hex(ensemble));
+        Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())
     }
 
     async fn read_row(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {

@@ -87,11 +87,14 @@ async fn started(connection: &mut PgConnection) -> sqlx::Result<i64> {
 /// the role and database. The settings are local to the transaction, because a pooler may give the
 /// backend to another client afterwards.
 async fn connect(options: &PgConnectOptions) -> sqlx::Result<PgConnection> {
-    const LIMITS: &str = "; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 5000";
+    const LIMITS: &str = "; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 5000; \
+                          SET LOCAL idle_in_transaction_session_timeout = 60000";
     // Disable named prepared statements, because a pooler may use a different backend for each
     // transaction.
     let mut connection = options.clone().statement_cache_capacity(0).connect().await?;
-    let begin = |access| AssertSqlSafe(format!("BEGIN ISOLATION LEVEL READ COMMITTED{access}{LIMITS}"));
+    let has_transaction_timeout = connection.server_version_num() >= Some(17_00_00);
+    let more = if has_transaction_timeout { "; SET LOCAL transaction_timeout = 0" } else { "" };
+    let begin = |access| AssertSqlSafe(format!("BEGIN ISOLATION LEVEL READ COMMITTED{access}{LIMITS}{more}"));
     match raw_sql(begin(" READ WRITE")).execute(&mut connection).await {
         // A standby refuses READ WRITE, so begin again without it.
         Err(sqlx::Error::Database(_)) => {

@@ -18,6 +18,21 @@ pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
 /// microseconds.
 const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
 
+/// The condition under which processes may have separate lock tables by accident: the database has
+/// a second set of them, and the name of the role selects the schema.
+///
+/// Such processes do not see each other's queues or fence rows, although they may write the same
+/// data. Their fenced transactions therefore also wait for [`lock_across_schemas`]. Tenants that
+/// choose their schema with an explicit `search_path` do not meet this condition.
+pub(super) const IS_SPLIT: &str = "EXISTS (SELECT FROM pg_class WHERE relname = 'zklock_server' OFFSET 1) \
+     AND (strpos(current_setting('search_path'), '$user') > 0 OR current_schema() = current_user)";
+
+/// Returns a call that waits for an advisory lock on the fence key in the SQL expression `key`.
+/// This lock does the job of the fence row's lock for all schemas of the database.
+pub(super) fn lock_across_schemas(key: &str) -> String {
+    format!("pg_advisory_xact_lock(hashtextextended({key}, 7811041735130238))")
+}
+
 pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
     let mut text = to(identity, row, "$3", "");
     if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {
@@ -38,9 +53,11 @@ pub(super) fn to(identity: Option<&Identity>, row: &Row, token: &str, from: &str
     format!(
         "UPDATE {} SET token = {token}, attempt = $4, writer = $5, updated_at = now() {from} \
          WHERE path = $1 AND ensemble = $2 AND (token < {token} OR (token = {token} AND attempt = $4)) \
-         AND pg_try_advisory_xact_lock($6) IS NOT FALSE \
+         AND CASE WHEN pg_try_advisory_xact_lock($6) IS FALSE THEN false \
+         WHEN {IS_SPLIT} THEN {} IS NOT NULL ELSE true END \
          RETURNING {IDENTITY}, txid_current(), tableoid, current_setting('transaction_isolation'), current_setting('role'){}",
         row.table,
+        lock_across_schemas("$1"),
         identity.map(|identity| identity.limits().columns(["$7", "$8"])).unwrap_or_default()
     )
 }

@@ -37,16 +37,22 @@ impl FenceTable for Postgres {
     async fn create_row(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
         // Lock the floor row while copying its token, so that a sweep cannot lift the floor between
         // the read and the insert.
+        let guard = if row.is_local { format!("WHERE {}", stores(&row.ensemble)) } else { String::new() };
         let text = format!(
             "WITH floor AS (SELECT token FROM {table} WHERE path = {} FOR SHARE) \
              INSERT INTO {table} (path, ensemble, token, attempt, writer) \
-             SELECT {}, {}, token, '', '' FROM floor ON CONFLICT (path) DO NOTHING",
+             SELECT {}, {}, token, '', '' FROM floor {guard} ON CONFLICT (path) DO NOTHING",
             Text(&row.floor),
             Text(&row.key),
             Bytes(&row.ensemble),
             table = row.table,
         );
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
+    }
+
+    async fn has_ensemble(connection: &mut PgConnection, ensemble: &[u8]) -> sqlx::Result<bool> {
+        let rows = raw_sql(AssertSqlSafe(format!("SELECT WHERE {}", stores(ensemble)))).fetch_all(connection);
+        Ok(!rows.await?.is_empty())
     }
 
     async fn read_row(connection: &mut PgConnection, table: &str, key: &str) -> sqlx::Result<Option<Stored>> {
@@ -138,6 +144,11 @@ impl FenceTable for Postgres {
         raw_sql("COMMIT").execute(connection).await?;
         Ok(adopted.rows_affected())
     }
+}
+
+/// Returns the SQL condition that the lock tables of this database belong to `ensemble`.
+fn stores(ensemble: &[u8]) -> String {
+    format!("EXISTS (SELECT FROM zklock_server WHERE uuid_send(ensemble) = {})", Bytes(ensemble))
 }
 
 fn is_old(old: &Old<'_>) -> String {

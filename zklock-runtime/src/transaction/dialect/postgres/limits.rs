@@ -68,6 +68,16 @@ impl PendingLimits {
         let blind = self.blind();
         let compared = NAMES[self.names.start..blind.start].iter();
         let mut text: String = compared.map(|&(name, value)| lower(name, values[value])).collect();
+        if !self.names.is_empty() {
+            // The server applies none of the other limits while it is blocked sending a result to a
+            // paused client. Other systems than Linux would log that they lack this socket option.
+            let _ = write!(
+                text,
+                ", CASE WHEN strpos(version(), 'linux') > 0 AND current_setting('tcp_user_timeout', true) = '0' \
+                 THEN set_config('tcp_user_timeout', {}, true) END",
+                values[1]
+            );
+        }
         if blind.is_empty() {
             return text;
         }
@@ -112,9 +122,13 @@ impl PendingLimits {
 /// Returns a column that sets `name` to `limit`, unless the setting already has a lower non-zero
 /// value.
 fn lower(name: &str, limit: &str) -> String {
+    // PostgreSQL does not move the timer of a running `transaction_timeout`. Setting it to zero
+    // stops the timer, so that the new value starts it again.
+    let stop =
+        if name == "transaction_timeout" { "set_config('transaction_timeout', '0', true) || " } else { "" };
     format!(
         ", CASE WHEN (nullif(current_setting('{name}'), '0')::interval <= {limit}::interval) IS NOT TRUE \
-         THEN set_config('{name}', {limit}, true) END"
+         THEN {stop}set_config('{name}', {limit}, true) END"
     )
 }
 

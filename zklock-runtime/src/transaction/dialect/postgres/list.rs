@@ -6,6 +6,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, raw_sql};
 
 use super::{
     Identity,
+    advance::{IS_SPLIT, lock_across_schemas},
     fence::{Bytes, Text},
 };
 use crate::transaction::fence::{FenceLists, Row};
@@ -34,7 +35,12 @@ impl FenceLists for Postgres {
         identity: Option<&Identity>,
         rows: &[&Row],
     ) -> sqlx::Result<Vec<bool>> {
-        let mut text = String::new();
+        let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
+        let mut text = format!(
+            "SELECT -1, {} FROM unnest(ARRAY[{}]) wanted WHERE {IS_SPLIT};",
+            lock_across_schemas("wanted"),
+            keys.join(", ")
+        );
         // Each row has its own statement. A single UPDATE would lock the rows in the order of its
         // plan, and could deadlock with a transaction that locks them in the order of the paths.
         for (index, row) in rows.iter().enumerate() {

@@ -12,6 +12,7 @@ mod list;
 mod look_up;
 mod once;
 mod own_lock;
+mod sync;
 
 use std::{
     fmt::Write,
@@ -32,7 +33,12 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-use self::{advance::default_may_be_serializable, fence::Text, limits::PendingLimits};
+use self::{
+    advance::default_may_be_serializable,
+    fence::Text,
+    limits::PendingLimits,
+    sync::{out_of_sync, run_checked},
+};
 use crate::transaction::{
     Isolation,
     begin::Begun,
@@ -195,7 +201,7 @@ impl Driver for Postgres {
         _: &Identity,
         _: Option<Duration>,
     ) -> sqlx::Result<()> {
-        // The SHOW detects an out-of-sync connection as `run_checked` does, at half the cost. No
+        // The SHOW detects an out-of-sync connection as `run_checked` does, at a lower cost. No
         // earlier statement of the transaction returns this column.
         let answer =
             raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW max_index_keys").fetch_all(connection).await?;
@@ -328,31 +334,6 @@ impl Driver for Postgres {
         // table in.
         code(error).is_some_and(|code| code == "42501" || code == "3F000")
     }
-}
-
-/// Runs `statements`, and then has the server echo a random word to verify that the connection is
-/// in sync.
-///
-/// sqlx assumes that the next reply belongs to its latest request. If the body neither finished nor
-/// aborted a COPY, or did not await its end, one extra reply is left unread. Every later request
-/// then gets the previous request's reply, and a failed COMMIT would look successful.
-async fn run_checked(connection: &mut PgConnection, statements: &str) -> sqlx::Result<()> {
-    let word = Uuid::new_v4().simple().to_string();
-    // SET and SHOW need no planning, so together they cost half as much as a SELECT.
-    let text = AssertSqlSafe(format!("{statements} SET LOCAL zklock.word = '{word}'; SHOW zklock.word"));
-    let answer = raw_sql(text).fetch_all(connection).await?;
-    match answer.last().map(|row| row.try_get::<&str, _>(0)) {
-        Some(Ok(answer)) if answer == word => Ok(()),
-        _ => Err(out_of_sync()),
-    }
-}
-
-fn out_of_sync() -> sqlx::Error {
-    sqlx::Error::Protocol(
-        "the connection is out of sync because a COPY was neither finished nor aborted; await `finish` or \
-         `abort` on every COPY"
-            .into(),
-    )
 }
 
 /// Set once a server has refused `client_connection_check_interval`, which some operating systems

@@ -1,5 +1,7 @@
 //! The PostgreSQL statements for `once` records.
 
+use std::fmt::Write;
+
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
 
 use super::{
@@ -85,15 +87,23 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         once: &Once,
         answer: &str,
     ) -> sqlx::Result<()> {
+        // The database's encoding may lack a character of the result. Send such a result as bytes in
+        // two forms, so that the server converts only the form that it can store.
+        let value = if answer.is_ascii() {
+            "$3"
+        } else {
+            "convert_from(CASE WHEN getdatabaseencoding() IN ('UTF8', 'SQL_ASCII') THEN $3 ELSE $4 END, 'UTF8')"
+        };
         let text = format!(
-            "UPDATE {table} SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer IS NULL"
+            "UPDATE {table} SET answer = {value} WHERE template = $1 AND once_key = $2 AND answer IS NULL"
         );
-        let noted = query(AssertSqlSafe(text))
-            .bind(&once.template)
-            .bind(&once.key)
-            .bind(answer)
-            .execute(connection)
-            .await;
+        let update = query(AssertSqlSafe(text)).bind(&once.template).bind(&once.key);
+        let update = if answer.is_ascii() {
+            update.bind(answer)
+        } else {
+            update.bind(answer.as_bytes()).bind(escaped(answer).into_bytes())
+        };
+        let noted = update.execute(connection).await;
         match noted {
             Err(error) if code(&error).is_some_and(|code| code == "25P02") => Ok(()),
             noted => noted.map(drop),
@@ -130,6 +140,20 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         Self::is_missing_table(error)
             && error.as_database_error().is_some_and(|error| error.message().contains("zklock_once"))
     }
+}
+
+/// Returns equivalent JSON that has only ASCII characters. Other characters can occur only inside
+/// JSON strings, where an escape sequence may replace them.
+fn escaped(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte) if byte.is_ascii() => text.push(byte.into()),
+            // Writing to a `String` cannot fail.
+            _ => _ = write!(text, "\\u{unit:04x}"),
+        }
+    }
+    text
 }
 
 /// Extends the statement `first` to claim the key if `first` returns a row, and adds the column

@@ -12,7 +12,7 @@ use sqlx_core::transaction::TransactionManager;
 
 use super::{advance, limits::PendingLimits, once};
 use crate::{
-    store::postgres::{Keys, STARTED, label, token},
+    store::postgres::{Keys, current_run, label, token},
     transaction::{
         database::{GUARD, code},
         own_lock::{Attempt, OwnLock, Parked, TakeOutcome},
@@ -57,9 +57,10 @@ impl OwnLock for Postgres {
     }
 
     fn is_permanent(error: &sqlx::Error) -> bool {
-        // Class 0A is an unsupported feature, 22 is an invalid value, and 42 covers missing tables
-        // and privileges.
-        code(error).is_some_and(|code| ["0A", "22", "42"].iter().any(|class| code.starts_with(class)))
+        // Class 0A is an unsupported feature, 22023 is a setting that the server rejects, and class
+        // 42 covers missing tables and privileges. The other codes of class 22 are about the data
+        // of one call, such as a `once` key that the database's encoding cannot represent.
+        code(error).is_some_and(|code| ["0A", "22023", "42"].iter().any(|class| code.starts_with(class)))
     }
 }
 
@@ -92,11 +93,12 @@ fn begin(attempt: &Attempt<'_, Postgres>) -> String {
 fn drawn() -> String {
     format!(
         "FROM (SELECT run, number, substr(int8send(run), 5) || substr(int8send(number), 3) || int4send(0) AS next \
-         FROM (SELECT run, nextval('zklock_ticket') AS number FROM zklock_run WHERE started = {STARTED} \
-         AND run = (SELECT run FROM zklock_server WHERE only_row AND uuid_send(ensemble) = $2) \
+         FROM (SELECT run, nextval('zklock_ticket') AS number FROM zklock_server \
+         WHERE only_row AND uuid_send(ensemble) = $2 AND {} IS NOT NULL \
          AND current_setting('zklock.taken', true) = 'yes' AND {} \
          AND NOT EXISTS (SELECT FROM zklock_line WHERE path = $10 AND (session <> $9::uuid OR place <> ALL ($11)))\
          ) numbered OFFSET 0) drawn",
+        current_run(),
         fits("$9")
     )
 }

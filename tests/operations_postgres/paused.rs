@@ -1,0 +1,63 @@
+//! A paused holder is freed, even in the middle of a statement.
+
+use std::{
+    env,
+    io::{BufRead, BufReader},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use zklock::{
+    Locks,
+    sqlx::{self, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_testkit::{Signal, send_signal};
+
+use crate::{Outcome, database, touch};
+
+const URL: &str = "ZKLOCK_TEST_PAUSED_URL";
+
+/// Stops this process during a COPY if the call has a transaction lock, and otherwise returns.
+#[zk_lock(path = "/accounts/1", locks = locks, transactional, timeout = "10m")]
+async fn import(locks: &Locks, #[tx] tx: &mut PgConnection) -> Outcome {
+    let name: String = sqlx::query_scalar("SHOW application_name").fetch_one(&mut *tx).await?;
+    if name.starts_with("zk:") {
+        let copy = tx.copy_in_raw("COPY imported FROM STDIN").await?;
+        println!("\nstopping");
+        send_signal(std::process::id(), Signal::Stop)?;
+        copy.finish().await?;
+    }
+    Ok(())
+}
+
+struct KilledOnDrop(Child);
+
+impl Drop for KilledOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The test starts itself again as the holder, with the database in the variable `URL`.
+#[tokio::test]
+async fn g08_a_holder_that_is_paused_during_a_copy_is_freed() -> Outcome {
+    if let Ok(url) = env::var(URL) {
+        let locks =
+            Locks::database(PgPool::connect(&url).await?).session_timeout(Duration::from_secs(4)).await?;
+        for _ in 0..1000 {
+            let _ = import(&locks).await;
+        }
+        return Ok(());
+    }
+    let (server, url) = database().await?;
+    server.sql(&url, "CREATE TABLE imported (line text)").await?;
+    let locks = Locks::database(PgPool::connect(&url).await?).await?;
+    let mut command = Command::new(env::current_exe()?);
+    command.args(["--nocapture", "paused_during_a_copy"]).env(URL, &url).stdout(Stdio::piped());
+    let mut holder = KilledOnDrop(command.spawn()?);
+    let mut output = BufReader::new(holder.0.stdout.as_mut().unwrap()).lines();
+    assert!(output.any(|line| line.unwrap() == "stopping"));
+    touch(&locks, 1).await
+}

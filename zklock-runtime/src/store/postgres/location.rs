@@ -1,0 +1,211 @@
+//! Finds the lock tables, checks the privileges on them, and creates those that are missing.
+//!
+//! The locks belong where the pool's connections look for tables, which an `after_connect` hook can
+//! change by setting a role or a `search_path`. Version 5800c38 ignores that hook. Tables that it
+//! would use therefore take precedence, so that old and new processes share their locks.
+
+use std::time::Duration;
+
+use sqlx::{AssertSqlSafe, Connection as _, Row, postgres::PgRow, raw_sql};
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::{
+    Postgres, TABLES,
+    connection::{Connection, code},
+    statements,
+};
+use crate::{
+    error::{Cause, Error},
+    observe::tell,
+    store::queue::server::{Purpose, Server},
+};
+
+/// Starts a transaction that also works on a standby and for a role that may only read.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY; SET LOCAL statement_timeout = 10000; SET LOCAL jit = off; ";
+
+const INVENTORY: &str = include_str!("inventory.sql").trim_ascii_end();
+
+/// Selects the two fields of [`Place`].
+const PLACE: &str = "SELECT format('SET LOCAL ROLE %I; SET LOCAL search_path = %s; ', current_user, coalesce(\
+     (SELECT string_agg(quote_ident(name), ', ' ORDER BY nth) FROM unnest(current_schemas(false)) \
+     WITH ORDINALITY path(name, nth)), quote_literal(''))), \
+     (SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('zklock_server')); ";
+
+/// The time limit for a connection that is opened only to decide whether to log a warning.
+const WARNING_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Where a connection looks for tables.
+struct Place {
+    /// The commands that give a transaction on any other connection the same role and search path.
+    settings: String,
+    /// The schema in which the connection finds `zklock_server`.
+    schema: Option<String>,
+}
+
+impl Place {
+    fn read(rows: &[PgRow]) -> sqlx::Result<Self> {
+        let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
+        Ok(Self { settings: row.try_get(0)?, schema: row.try_get(1)? })
+    }
+}
+
+/// What a connection has found out about the lock tables and the server.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields are independent columns of one query")]
+pub(super) struct Inventory {
+    /// The quoted schema of the lock tables, or `None` if none of them exists.
+    schema: Option<String>,
+    missing: Vec<String>,
+    /// The missing privileges without which no lock can be both acquired and released.
+    denied: Option<String>,
+    may_create: bool,
+    /// Whether this role may delete sessions.
+    may_expire: bool,
+    /// Whether `zklock_server` has its primary key. A restore adds keys after it has loaded all rows.
+    pub(super) has_index: bool,
+    /// The other schemas that have lock tables.
+    other_schemas: Option<String>,
+    pub(super) is_standby: bool,
+    pub(super) is_read_only_by_default: bool,
+    pub(super) has_transaction_timeout: bool,
+}
+
+impl Connection {
+    async fn take_inventory(&mut self) -> sqlx::Result<()> {
+        let rows = self.run(format!("{BEGIN}{INVENTORY}; ")).await?;
+        let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
+        self.inventory = Inventory {
+            schema: row.try_get("schema")?,
+            missing: row.try_get("missing")?,
+            denied: row.try_get("denied")?,
+            may_create: row.try_get("may_create")?,
+            may_expire: row.try_get("may_expire")?,
+            has_index: row.try_get("has_index")?,
+            other_schemas: row.try_get("other_schemas")?,
+            is_standby: row.try_get("is_standby")?,
+            is_read_only_by_default: row.try_get("is_read_only_by_default")?,
+            has_transaction_timeout: row.try_get("has_transaction_timeout")?,
+        };
+        Ok(())
+    }
+}
+
+impl Postgres {
+    /// Points a new connection at the lock tables, or at the place where they should be created.
+    pub(super) async fn locate(&self, connection: &mut Connection) -> sqlx::Result<()> {
+        connection.take_inventory().await?;
+        if connection.inventory.schema.is_some() && connection.inventory.denied.is_none() {
+            return Ok(());
+        }
+        let Some(of_pool) = self.place_of_pool().await? else { return Ok(()) };
+        if of_pool.settings == Place::read(&connection.run(format!("{BEGIN}{PLACE}")).await?)?.settings {
+            return Ok(());
+        }
+        let of_login = std::mem::take(&mut connection.inventory);
+        connection.place = of_pool.settings;
+        connection.take_inventory().await?;
+        // A hook may switch to a role that cannot create tables, although the login role can.
+        if connection.inventory.schema.is_none() && !connection.inventory.may_create && of_login.may_create {
+            connection.place.clear();
+            connection.inventory = of_login;
+        }
+        Ok(())
+    }
+
+    async fn place_of_pool(&self) -> sqlx::Result<Option<Place>> {
+        let Some(mut connection) = self.options.connect_like_pool().await? else { return Ok(None) };
+        let rows = raw_sql(AssertSqlSafe(format!("{BEGIN}{PLACE}COMMIT"))).fetch_all(&mut connection).await;
+        let _ = connection.close().await;
+        Place::read(&rows?).map(Some)
+    }
+
+    /// Creates the missing lock tables if that is allowed, and fails if this role cannot use them.
+    pub(super) async fn prepare_tables(
+        &self,
+        connection: &mut Connection,
+        purpose: Purpose,
+    ) -> Result<(), Error> {
+        let missing = &connection.inventory.missing;
+        if !missing.is_empty() {
+            // Only semaphores and read-write locks need `zklock_permits`.
+            let is_required = missing.iter().any(|name| name != "zklock_permits");
+            match self.create_tables(connection, purpose).await {
+                Err(error) if is_required => return Err(error),
+                _ => {}
+            }
+        }
+        match &connection.inventory.denied {
+            Some(denied) => Err(Error::Refused {
+                path: None,
+                reason: format!("cannot access the lock tables: permission denied; grant this role {denied}"),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    async fn create_tables(&self, connection: &mut Connection, purpose: Purpose) -> Result<(), Error> {
+        let Inventory { schema, missing, .. } = &connection.inventory;
+        let which =
+            if schema.is_some() { format!(" in part ({})", missing.join(", ")) } else { String::new() };
+        let missing = |why: &str| Error::Config {
+            reason: format!("the lock tables are missing{which}{why}; create them once with:\n{TABLES}"),
+        };
+        if !self.migrate {
+            return Err(missing(""));
+        }
+        if purpose == Purpose::Background {
+            let why = "the lock tables are missing; the next call creates them";
+            return Err(self.unavailable(Duration::ZERO, Cause::answered(why)));
+        }
+        let mut text = statements::begin();
+        statements::create(&mut text, schema.as_deref(), TABLES);
+        let created = async {
+            connection.run(text).await?;
+            connection.take_inventory().await
+        };
+        created.await.map_err(|error| match code(&error).as_deref() {
+            Some("42501" | "3F000") => missing(&format!(" and this role may not create them ({error})")),
+            Some(_) if !Self::is_transient(&error) && !Self::is_outage(&error) => {
+                Error::Backend { path: None, source: Cause::new(error) }
+            }
+            _ => self.unavailable(Duration::ZERO, Cause::new(error)),
+        })
+    }
+
+    /// Logs the problems of a setup that works, but probably not as its operator expects.
+    pub(super) async fn warn_about_setup(&self, connection: &Connection) {
+        let Inventory { schema, other_schemas, may_expire, .. } = &connection.inventory;
+        if let Some(other_schemas) = other_schemas {
+            tell(|| {
+                warn!(
+                    target: "zklock", schema, other_schemas,
+                    "other schemas of this database have their own lock tables, and processes that use them do \
+                     not share locks with this one; if they write the same data, stop them and give all roles \
+                     the same `search_path`"
+                );
+            });
+        }
+        if !may_expire {
+            tell(|| {
+                warn!(
+                    target: "zklock", schema,
+                    "this role cannot free the locks of dead processes; grant it DELETE on `zklock_session`"
+                );
+            });
+        }
+        if connection.place.is_empty()
+            && let Ok(Ok(Some(of_pool))) = timeout(WARNING_TIMEOUT, self.place_of_pool()).await
+            && of_pool.schema != *schema
+        {
+            tell(|| {
+                warn!(
+                    target: "zklock", schema,
+                    "the pool's `after_connect` hook hides the lock tables in this schema, but they stay in use \
+                     because older versions use them; add the schema to the hook's `search_path`, or stop all \
+                     services and move the tables with `ALTER .. SET SCHEMA`"
+                );
+            });
+        }
+    }
+}
