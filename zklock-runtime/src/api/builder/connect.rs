@@ -65,7 +65,7 @@ impl LocksBuilder {
     /// Returns the `Locks` immediately, and connects to the lock store in the background. Use this
     /// method if the service must be able to start before its database does.
     ///
-    /// zklock retries after every error, at least once per second, and logs the errors. Until it
+    /// zklock logs errors, and retries after each one with a pause of at most one second. Until it
     /// has connected, [`Locks::health`] returns [`Connecting`](crate::Health::Connecting), and calls
     /// behave as during an outage: they wait for their `wait` or `outage_wait`, and then fail with
     /// [`Error::Unavailable`], whose source is the last error. A wrong password is therefore not
