@@ -2,8 +2,12 @@
 //! database: changing its defaults, restoring it, and restricting its users.
 
 mod holders;
+mod location;
+mod outage;
+mod restore;
 mod results;
 mod settings;
+mod sqlite;
 #[cfg(unix)]
 mod stuck;
 
@@ -37,8 +41,10 @@ async fn user(url: &str, privileges: &str) -> Result<(String, String)> {
 }
 
 /// Returns a pool with a single connection, which runs `setup` when it is opened.
-async fn pool_with(url: &str, setup: &'static str) -> Result<MySqlPool> {
+async fn pool_with(url: &str, setup: &str) -> Result<MySqlPool> {
+    let setup = setup.to_owned();
     let options = MySqlPoolOptions::new().max_connections(1).after_connect(move |connection, _| {
+        let setup = setup.clone();
         Box::pin(async move { raw_sql(AssertSqlSafe(setup)).execute(connection).await.map(drop) })
     });
     Ok(options.connect(url).await?)

@@ -11,11 +11,19 @@ impl Home for Db {
     const LOCK_TABLES: &'static str = TABLES;
 
     fn connect(pool: MySqlPool) -> Connect {
-        Connect::to(|migrate| MySql { options: Options::OfPool(pool), migrate })
+        Connect::to(|migrate| MySql {
+            options: Options::OfPool(pool),
+            migrate,
+            has_login_tables: Arc::default(),
+        })
     }
 }
 
 /// Returns the store for a database that was given by URL instead of by pool.
 pub(in crate::store) fn connect(options: MySqlConnectOptions) -> Connect {
-    Connect::to(|migrate| MySql { options: Options::Own(Arc::new(options)), migrate })
+    Connect::to(|migrate| MySql {
+        options: Options::Own(Arc::new(options)),
+        migrate,
+        has_login_tables: Arc::default(),
+    })
 }

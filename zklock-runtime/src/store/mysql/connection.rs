@@ -1,7 +1,12 @@
 //! Runs transactions on the dedicated connection to MySQL or MariaDB.
 
+use std::{
+    ops::{Deref, DerefMut},
+    time::Duration,
+};
+
 use sqlx::{
-    AssertSqlSafe, MySqlConnection, Row,
+    AssertSqlSafe, ConnectOptions, MySqlConnection, Row,
     mysql::{MySqlDatabaseError, MySqlRow},
     raw_sql,
 };
@@ -9,10 +14,34 @@ use uuid::Uuid;
 
 use super::{MySql, TABLES, statements, uuid};
 use crate::{
+    background::clock::Tick,
     error::{Cause, Error},
-    store::queue::server::Server,
+    store::queue::server::{Connecting, Purpose, Server},
     token::Ensemble,
 };
+
+/// How long a table or the row of `zklock_server` must stay missing before a reconnect creates it.
+const RESTORE_PAUSE: Duration = Duration::from_millis(250);
+
+/// The dedicated connection, and the ensemble that the database had when it was opened.
+pub(super) struct Connection {
+    pub(super) inner: MySqlConnection,
+    pub(super) ensemble: Ensemble,
+}
+
+impl Deref for Connection {
+    type Target = MySqlConnection;
+
+    fn deref(&self) -> &MySqlConnection {
+        &self.inner
+    }
+}
+
+impl DerefMut for Connection {
+    fn deref_mut(&mut self) -> &mut MySqlConnection {
+        &mut self.inner
+    }
+}
 
 /// Appends COMMIT to `text` and sends the whole transaction as one message. Named locks belong to
 /// the connection, so the message releases them after the transaction has ended.
@@ -29,11 +58,14 @@ pub(super) async fn run(connection: &mut MySqlConnection, text: String) -> sqlx:
 
 /// Returns the ensemble that issues the tokens. Starts a new run if the server has restarted or
 /// failed over since the last run began.
-pub(super) async fn begin_run(connection: &mut MySqlConnection) -> sqlx::Result<Ensemble> {
+///
+/// Fails if a table or a privilege is missing. If the database has no ensemble, this generates one
+/// if `may_create` is set, and otherwise fails with `RowNotFound`.
+pub(super) async fn begin_run(connection: &mut MySqlConnection, may_create: bool) -> sqlx::Result<Ensemble> {
     let mut tries = 0;
     let rows = loop {
-        let mut text = statements::begin();
-        statements::begin_run(&mut text, Uuid::new_v4());
+        let mut text = statements::begin() + statements::CHECK_TABLES;
+        statements::begin_run(&mut text, may_create.then(Uuid::new_v4));
         match run(connection, text).await {
             // Processes that start the very first run at the same time can deadlock, so retry.
             Err(error) if error_number(&error) == Some(1213) && tries < 20 => tries += 1,
@@ -56,13 +88,103 @@ pub(super) async fn unlocked(
 }
 
 impl MySql {
-    pub(super) async fn create_tables(&self, connection: &mut MySqlConnection) -> Result<(), Error> {
+    /// Opens a connection with the connection options alone. `asked` is when the attempt began.
+    pub(super) async fn log_in(&self, asked: Tick) -> Result<MySqlConnection, Error> {
+        self.options.now().connect().await.map_err(|error| match error_number(&error) {
+            // The codes mean: no access to the database, wrong password, unknown database, host not
+            // allowed, access denied, and account locked.
+            Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118) => {
+                Error::Refused { path: None, reason: error.to_string() }
+            }
+            // sqlx was built without a feature that this login requires.
+            _ if matches!(error, sqlx::Error::Configuration(_)) => {
+                Error::Config { reason: format!("cannot connect to {}: {error}", self.address()) }
+            }
+            _ => self.unavailable(asked, error),
+        })
+    }
+
+    /// Makes a new connection ready for a session, and returns the ensemble that issues the tokens.
+    pub(super) async fn start(
+        &self,
+        connection: &mut MySqlConnection,
+        connecting: Connecting,
+        asked: Tick,
+    ) -> Result<Ensemble, Error> {
+        let ensemble = self.prepare(connection, connecting).await?;
+        ensemble.map_err(|error| match error_number(&error) {
+            _ if Self::is_refusal(&error) => {
+                Error::Refused { path: None, reason: format!("cannot access the lock tables: {error}") }
+            }
+            // A syntax error or an unknown function means that the server is too old.
+            Some(1064 | 1305) => Error::Config {
+                reason: format!(
+                    "{} cannot store locks; use at least MariaDB 10.6 or MySQL 8.0: {error}",
+                    self.address()
+                ),
+            },
+            // The server cannot write READ COMMITTED transactions to a statement-based binary log.
+            Some(1665) => Error::Config {
+                reason: format!(
+                    "{} cannot store locks with binlog_format = STATEMENT; set it to MIXED or ROW: {error}",
+                    self.address()
+                ),
+            },
+            _ => self.unavailable(asked, error),
+        })
+    }
+
+    pub(super) fn unavailable(&self, asked: Tick, error: sqlx::Error) -> Error {
+        Error::Unavailable {
+            servers: self.address(),
+            waited: asked.elapsed(),
+            source: Some(Cause::new(error)),
+        }
+    }
+
+    /// Runs [`begin_run`] on a new connection, and creates what is missing if that is allowed. The
+    /// outer error says that the tables could not be created.
+    ///
+    /// A dump drops, creates and fills one table after the other, and aborts if a table or a row is
+    /// already there. A reconnect therefore creates only what is still missing after a pause.
+    async fn prepare(
+        &self,
+        connection: &mut MySqlConnection,
+        connecting: Connecting,
+    ) -> Result<sqlx::Result<Ensemble>, Error> {
+        let mut may_create = connecting.purpose == Purpose::Start;
+        let mut last_missing = None;
+        loop {
+            let error = match begin_run(connection, may_create).await {
+                Ok(ensemble) => return Ok(Ok(ensemble)),
+                Err(error) => error,
+            };
+            let lacks_table = error_number(&error) == Some(1146);
+            if !may_create && (lacks_table || matches!(error, sqlx::Error::RowNotFound)) {
+                // The message names the missing table.
+                let missing = error.to_string();
+                may_create = last_missing.as_ref() == Some(&missing);
+                if !may_create {
+                    last_missing = Some(missing);
+                    tokio::time::sleep(RESTORE_PAUSE.min(connecting.request_timeout / 4)).await;
+                }
+            } else if lacks_table && connecting.purpose != Purpose::Background {
+                self.create_tables(connection).await?;
+                return Ok(begin_run(connection, true).await);
+            } else {
+                return Ok(Err(error));
+            }
+        }
+    }
+
+    async fn create_tables(&self, connection: &mut MySqlConnection) -> Result<(), Error> {
         let missing = |why: &str| Error::Config {
             reason: format!("the lock tables are missing{why}; create them once with:\n{TABLES}"),
         };
         if !self.migrate {
             return Err(missing(""));
         }
+        let asked = Tick::now();
         // Override the access mode, because the server's default may be read-only.
         let text = format!("{}; SET SESSION TRANSACTION READ WRITE; {TABLES}", statements::SETTINGS);
         match raw_sql(AssertSqlSafe(text)).execute(connection).await {
@@ -70,6 +192,7 @@ impl MySql {
             Err(error) if Self::is_refusal(&error) => {
                 Err(missing(&format!(" and this user may not create them ({error})")))
             }
+            Err(error) if Self::is_outage(&error) => Err(self.unavailable(asked, error)),
             Err(error) => Err(Error::Backend { path: None, source: Cause::new(error) }),
         }
     }

@@ -1,6 +1,8 @@
 //! Stores locks in MySQL or MariaDB tables, as a server for the [queue engine](super::queue).
 //!
-//! `address` creates the store, `connection` talks to the server, and `statements` builds the SQL.
+//! `address` creates the store, `location` picks its database, `connection` talks to the server, and
+//! `statements` builds the SQL.
+//!
 //! Row locks serialize the transactions that join a path (G1, G9). The server cannot send wakeups,
 //! so waiters poll.
 //!
@@ -20,26 +22,31 @@
 mod address;
 mod connection;
 mod label;
+mod location;
 mod statements;
 
 use std::{
     any::TypeId,
     collections::{HashMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
-use sqlx::{ConnectOptions, MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
+use sqlx::{Connection as _, MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
 use uuid::Uuid;
 
 pub(super) use self::address::connect;
-use self::connection::{begin_run, error_number, is_locked, run, unlocked};
+use self::connection::{Connection, begin_run, error_number, is_locked, run, unlocked};
 pub(crate) use self::{
     label::Label,
     statements::{SERVER, SETTINGS, deciding},
 };
 use crate::{
     background::clock::Tick,
-    error::{Cause, Error},
+    error::Error,
     kind::Kind,
     path::LockPath,
     store::{
@@ -64,10 +71,13 @@ const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 struct MySql {
     options: Options<Db>,
     migrate: bool,
+    /// Whether this process has used lock tables in the [login database](location). It then stays
+    /// with them, even while a restore has dropped them.
+    has_login_tables: Arc<AtomicBool>,
 }
 
 impl Server for MySql {
-    type Connection = MySqlConnection;
+    type Connection = Connection;
     type Error = sqlx::Error;
 
     fn takes() -> Option<TypeId> {
@@ -82,57 +92,28 @@ impl Server for MySql {
         }
     }
 
-    async fn connect(&self, connecting: Connecting) -> Result<(MySqlConnection, Ensemble), Error> {
+    async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
-        let unavailable = |error: sqlx::Error| Error::Unavailable {
-            servers: self.address(),
-            waited: asked.elapsed(),
-            source: Some(Cause::new(error)),
-        };
-        let mut connection =
-            self.options.now().connect().await.map_err(|error| match error_number(&error) {
-                // The codes mean: no access to the database, wrong password, unknown database, host not
-                // allowed, access denied, and account locked.
-                Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118) => {
-                    Error::Refused { path: None, reason: error.to_string() }
+        let mut login = self.log_in(asked).await?;
+        let hooked = self.follow_pool(&mut login).await.map_err(|error| self.unavailable(asked, error))?;
+        if let Some(mut inner) = hooked {
+            match self.start(&mut inner, connecting, asked).await {
+                // The user may be allowed to create tables only in the login database.
+                Err(Error::Config { .. }) if self.migrate && connecting.purpose == Purpose::Start => {}
+                started => {
+                    let _ = login.close().await;
+                    return started.map(|ensemble| (Connection { inner, ensemble }, ensemble));
                 }
-                // sqlx was built without a feature that this login requires.
-                _ if matches!(error, sqlx::Error::Configuration(_)) => {
-                    Error::Config { reason: format!("cannot connect to {}: {error}", self.address()) }
-                }
-                _ => unavailable(error),
-            })?;
-        let ensemble = match begin_run(&mut connection).await {
-            Err(error) if error_number(&error) == Some(1146) && connecting.purpose != Purpose::Background => {
-                self.create_tables(&mut connection).await?;
-                begin_run(&mut connection).await
             }
-            outcome => outcome,
-        };
-        let ensemble = ensemble.map_err(|error| match error_number(&error) {
-            _ if Self::is_refusal(&error) => {
-                Error::Refused { path: None, reason: format!("cannot access the lock tables: {error}") }
-            }
-            // A syntax error or an unknown function means that the server is too old.
-            Some(1064 | 1305) => Error::Config {
-                reason: format!(
-                    "{} cannot store locks; use at least MariaDB 10.6 or MySQL 8.0: {error}",
-                    self.address()
-                ),
-            },
-            // The server cannot write READ COMMITTED transactions to a statement-based binary log.
-            Some(1665) => Error::Config {
-                reason: format!(
-                    "{} cannot store locks with binlog_format = STATEMENT; set it to MIXED or ROW: {error}",
-                    self.address()
-                ),
-            },
-            _ => unavailable(error),
-        })?;
-        Ok((connection, ensemble))
+        }
+        let ensemble = self.start(&mut login, connecting, asked).await?;
+        if !self.has_login_tables.swap(true, Ordering::Relaxed) {
+            self.warn_if_pool_differs(&mut login).await.map_err(|error| self.unavailable(asked, error))?;
+        }
+        Ok((Connection { inner: login, ensemble }, ensemble))
     }
 
-    async fn open(&self, connection: &mut MySqlConnection, session: &Session) -> sqlx::Result<()> {
+    async fn open(&self, connection: &mut Connection, session: &Session) -> sqlx::Result<()> {
         let mut text = statements::begin();
         statements::open(&mut text, session);
         run(connection, text).await.map(drop)
@@ -140,13 +121,14 @@ impl Server for MySql {
 
     async fn send_batch(
         &self,
-        connection: &mut MySqlConnection,
+        connection: &mut Connection,
         session: Uuid,
         batch: &Batch,
     ) -> sqlx::Result<Reply> {
+        let ensemble = connection.ensemble;
         let ask = |leaves: &[i64]| {
             let mut text = statements::begin();
-            statements::batch(&mut text, session, batch, leaves);
+            statements::batch(&mut text, session, ensemble, batch, leaves);
             text
         };
         let rows = match run(connection, ask(&batch.leaves)).await {
@@ -187,10 +169,10 @@ impl Server for MySql {
                 _ => {}
             }
         }
-        if tokens.are_missing {
+        if tokens.are_missing && !reply.is_expired {
             // The run is no longer valid, because the server restarted or another server took over
             // the address. Start a new run.
-            begin_run(connection).await?;
+            reply.is_expired |= begin_run(connection, false).await? != ensemble;
         }
         let tries = kinds::tries(&batch.joins);
         let is_refused = |status: &&Status| match status.turn {
@@ -215,7 +197,7 @@ impl Server for MySql {
         self.options.max_lifetime()
     }
 
-    async fn survey(&self, connection: &mut MySqlConnection) -> sqlx::Result<Survey> {
+    async fn survey(&self, connection: &mut Connection) -> sqlx::Result<Survey> {
         let mut text = statements::begin();
         statements::survey(&mut text);
         let mut survey = Survey::default();
@@ -235,7 +217,7 @@ impl Server for MySql {
 
     async fn end_session(
         &self,
-        connection: &mut MySqlConnection,
+        connection: &mut Connection,
         session: Uuid,
         heartbeat: Option<i64>,
     ) -> sqlx::Result<bool> {
@@ -245,7 +227,7 @@ impl Server for MySql {
         Ok(!rows.iter().any(|row| matches!(row.try_get::<i64, _>(0), Ok(statements::UNFINISHED))))
     }
 
-    async fn remove_orphans(&self, connection: &mut MySqlConnection, path: &LockPath) -> sqlx::Result<()> {
+    async fn remove_orphans(&self, connection: &mut Connection, path: &LockPath) -> sqlx::Result<()> {
         let mut text = statements::begin();
         statements::remove_orphans(&mut text, path);
         run(connection, text).await.map(drop)
@@ -253,7 +235,7 @@ impl Server for MySql {
 
     async fn amend(
         &self,
-        connection: &mut MySqlConnection,
+        connection: &mut Connection,
         session: Uuid,
         amendment: &Amendment,
     ) -> sqlx::Result<()> {
@@ -262,7 +244,7 @@ impl Server for MySql {
         run(connection, text).await.map(drop)
     }
 
-    async fn paths(&self, connection: &mut MySqlConnection) -> Option<Vec<String>> {
+    async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
         let rows =
             run(connection, statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
         rows.iter().map(|row| String::from_utf8(row.try_get(0).ok()?).ok()).collect()
@@ -270,7 +252,7 @@ impl Server for MySql {
 
     async fn inspect(
         &self,
-        connection: &mut MySqlConnection,
+        connection: &mut Connection,
         path: &LockPath,
     ) -> sqlx::Result<Vec<(Kind, QueueEntry)>> {
         let mut text = statements::begin();
@@ -310,13 +292,15 @@ impl Server for MySql {
 
     fn is_transient(error: &sqlx::Error) -> bool {
         // The codes mean: row deadlock, named-lock deadlock, row changed since it was read, query
-        // interrupted, and statement timeout on MariaDB and on MySQL.
-        is_locked(error) || matches!(error_number(error), Some(1213 | 3058 | 1020 | 1317 | 1969 | 3024))
+        // interrupted, statement timeout on MariaDB and on MySQL, and table rebuilt meanwhile.
+        is_locked(error)
+            || matches!(error_number(error), Some(1213 | 3058 | 1020 | 1317 | 1969 | 3024 | 1412))
     }
 
     fn is_outage(error: &sqlx::Error) -> bool {
-        // The codes mean: cluster node not ready, shutdown, and three forms of a read-only server.
-        matches!(error_number(error), Some(1047 | 1053 | 1290 | 1792 | 1836))
+        // The codes mean: cluster node not ready, shutdown, a missing table as during a restore, and
+        // three forms of a read-only server.
+        matches!(error_number(error), Some(1047 | 1053 | 1146 | 1290 | 1792 | 1836))
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {

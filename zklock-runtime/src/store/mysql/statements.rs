@@ -17,6 +17,7 @@ use crate::{
         server::{Amendment, Batch, ENDED, Join, MAX_WATCHED, Reconcile, Session},
         text::{list, numbers},
     },
+    token::Ensemble,
 };
 
 pub(super) const NOTHING: i64 = 0;
@@ -57,7 +58,18 @@ pub(super) fn begin() -> String {
     )
 }
 
-/// Starts a new run if there is no valid one, and selects the ensemble's id. A row lock lets only
+/// Statements that change nothing, but fail if a table or a privilege that every lock needs is
+/// missing. A user who may add entries but not delete them would otherwise block paths for everyone.
+pub(super) const CHECK_TABLES: &str = "\
+    INSERT INTO zklock_session (id, beat, lease, identity) SELECT id, beat, lease, identity FROM zklock_session LIMIT 0; \
+    UPDATE zklock_session SET beat = beat LIMIT 0; DELETE FROM zklock_session LIMIT 0; \
+    INSERT INTO zklock_line (path, ticket, session, place, caller) \
+    SELECT path, ticket, session, place, caller FROM zklock_line LIMIT 0; DELETE FROM zklock_line LIMIT 0; \
+    INSERT INTO zklock_ticket (bucket, last) SELECT bucket, last FROM zklock_ticket LIMIT 0; \
+    UPDATE zklock_ticket SET last = last LIMIT 0; ";
+
+/// Starts a new run if there is no valid one, and selects the ensemble's id. If the database has no
+/// id, it gets the id `new`, or no row is selected if that is `None`. A row lock lets only
 /// one process do this at a time. The new run is higher than the stored one and at least the
 /// current Unix time. If the clocks are right, it is therefore also higher than any run that the
 /// server has lost.
@@ -65,17 +77,21 @@ pub(super) fn begin() -> String {
 /// The message first waits until the second in which the server started is over, because a restart
 /// within that second would repeat the `UUID_SHORT()` values. The `SKIP LOCKED` query is there only
 /// to fail on servers that are too old to support it.
-pub(super) fn begin_run(text: &mut String, new: Uuid) {
+pub(super) fn begin_run(text: &mut String, new: Option<Uuid>) {
+    let insert = new.map_or_else(String::new, |new| {
+        format!(
+            "INSERT INTO zklock_server (only_row, ensemble, run, server, started) VALUES (1, {}, 0, '', 0) \
+             ON DUPLICATE KEY UPDATE run = run; ",
+            Hex(new.as_bytes())
+        )
+    });
     let _ = write!(
         text,
         "DO SLEEP(IF(UNIX_TIMESTAMP() = UUID_SHORT() >> 24 & 0xffffffff, 1 - MICROSECOND(NOW(6)) / 1e6, 0)); \
-         INSERT INTO zklock_server (only_row, ensemble, run, server, started) VALUES (1, {}, 0, '', 0) \
-         ON DUPLICATE KEY UPDATE run = run; \
-         SELECT {NOTHING} FROM zklock_path WHERE path = '' FOR UPDATE SKIP LOCKED; \
+         {insert}SELECT {NOTHING} FROM zklock_path WHERE path = '' FOR UPDATE SKIP LOCKED; \
          UPDATE zklock_server SET run = GREATEST(run + 1, UNIX_TIMESTAMP()), server = {SERVER}, \
          started = UUID_SHORT() >> 24 WHERE server <> {SERVER} OR started <> UUID_SHORT() >> 24; \
-         SELECT {NOTHING}, ensemble FROM zklock_server; ",
-        Hex(new.as_bytes())
+         SELECT {NOTHING}, ensemble FROM zklock_server; "
     );
 }
 
@@ -92,14 +108,18 @@ pub(super) fn open(text: &mut String, session: &Session) {
 
 /// Writes the statements of a batch. It removes `leaves` instead of the batch's own list, so that a
 /// retry can omit entries whose rows are locked.
-pub(super) fn batch(text: &mut String, session: Uuid, batch: &Batch, leaves: &[i64]) {
+///
+/// The session counts as expired if the database no longer has the id `ensemble`, because its tokens
+/// and fence rows would carry an id that other processes do not know.
+pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch: &Batch, leaves: &[i64]) {
     let Batch { heartbeat, joins, checks, reconcile, acknowledged, watch, .. } = batch;
     let id = Hex(session.as_bytes());
+    let server = format!("zklock_server WHERE only_row = 1 AND ensemble = {}", Hex(&ensemble.to_bytes()));
     if let Some(heartbeat) = heartbeat {
         let _ = write!(
             text,
             "UPDATE zklock_session SET beat = {heartbeat} WHERE id = {id} AND beat < {heartbeat} AND beat >= {acknowledged}; \
-             SELECT {ALIVE} FROM zklock_session WHERE id = {id} AND beat = {heartbeat}; "
+             SELECT {ALIVE} FROM zklock_session WHERE id = {id} AND beat = {heartbeat} AND EXISTS (SELECT 1 FROM {server}); "
         );
     }
     if !leaves.is_empty() {
@@ -119,9 +139,9 @@ pub(super) fn batch(text: &mut String, session: Uuid, batch: &Batch, leaves: &[i
     }
     let checked = joins.iter().map(|join| (join.entry, &join.path));
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
-    let rule = Rule::of(batch);
     if !checked.is_empty() {
-        check(text, session, &checked, &rule);
+        let _ = write!(text, "SELECT {RUN}, run, started FROM {server} AND server = {SERVER}; ");
+        check(text, session, &checked, &Rule::with_predecessor(batch, PREDECESSOR));
     }
     if let Some(Reconcile { from, until, .. }) = reconcile {
         let _ = write!(
@@ -144,6 +164,17 @@ pub(super) fn batch(text: &mut String, session: Uuid, batch: &Batch, leaves: &[i
 /// concurrent status queries do not mistake each other for transaction locks. MariaDB and MySQL
 /// each execute only the versioned comment with their own syntax.
 const PROBE: &str = "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */ SKIP LOCKED";
+
+/// An expression for the ticket directly before the entry `l`, or NULL if `l` is the first.
+///
+/// In a subquery, the servers use only `path` to position an index scan, so the last alternative
+/// reads every entry behind `l`. The first two cover the usual cases with one lookup each. Without
+/// `path` in ORDER BY, MySQL would read and sort the whole queue.
+const PREDECESSOR: &str = "CASE WHEN l.ticket > \
+    (SELECT a.ticket FROM zklock_line a FORCE INDEX (PRIMARY) WHERE a.path = l.path ORDER BY a.path, a.ticket LIMIT 1) \
+    THEN COALESCE((SELECT a.ticket FROM zklock_line a WHERE a.path = l.path AND a.ticket = l.ticket - 1), \
+    (SELECT a.ticket FROM zklock_line a FORCE INDEX (PRIMARY) WHERE a.path = l.path AND a.ticket < l.ticket \
+    ORDER BY a.path DESC, a.ticket DESC LIMIT 1)) END";
 
 /// Forces a lookup by entry id. The optimizer would otherwise scan a small table in full and wait
 /// for rows that other sessions have locked.
@@ -169,16 +200,34 @@ pub(super) fn unlocked(text: &mut String, session: Uuid, entries: &[i64]) {
 ///
 /// Many paths share one row, so no row has to be created and deleted per path. Every process
 /// updates the rows in sorted order, which prevents deadlocks.
+///
+/// A restore can leave the counters below the tickets in the queues, so that a new entry would be
+/// placed ahead of the holder. Once the rows are locked, they are therefore raised above those tickets.
 fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
     let mut buckets: Vec<u16> = joins.iter().map(|join| bucket(&join.path)).collect();
     buckets.sort_unstable();
     buckets.dedup();
+    let mut paths: Vec<&str> = joins.iter().map(|join| join.path.as_str()).collect();
+    paths.sort_unstable();
+    paths.dedup();
     let count = joins.len();
+    let counters = format!(
+        "INSERT INTO zklock_ticket (bucket, last) VALUES {} ON DUPLICATE KEY UPDATE last =",
+        list(&buckets, |text, bucket| write!(text, "({bucket}, {count})"))
+    );
+    // The tickets are read by a SELECT of their own, because a subquery in a write would lock them.
     let _ = write!(
         text,
-        "INSERT INTO zklock_ticket (bucket, last) VALUES {} ON DUPLICATE KEY UPDATE last = last + {count}; \
+        "{counters} last + {count}; SELECT GREATEST(0, {}) INTO @zklock_highest; \
+         {counters} GREATEST(last, @zklock_highest + {count}); \
          INSERT INTO zklock_line (path, ticket, session, place, kind, caller) ",
-        list(&buckets, |text, bucket| write!(text, "({bucket}, {count})")),
+        list(&paths, |text, path| {
+            write!(
+                text,
+                "COALESCE((SELECT MAX(ticket) FROM zklock_line WHERE path = {}), 0)",
+                Hex(path.as_bytes())
+            )
+        }),
     );
     for (index, join) in joins.iter().enumerate() {
         let _ = write!(
@@ -209,12 +258,11 @@ fn check(text: &mut String, session: Uuid, checked: &[(i64, &LockPath)], rule: &
     let Rule { waits_for, disagrees } = rule;
     let _ = write!(
         text,
-        "SELECT {RUN}, run, started FROM zklock_server WHERE server = {SERVER}; \
-         SELECT {STATUS}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
+        "SELECT {STATUS}, place, ticket, ahead, holder, CASE WHEN ahead IS NULL AND GET_LOCK({deciding}, 1) = 1 THEN UUID_SHORT() END, \
          theirs FROM (\
          SELECT l.place, l.ticket, l.path, {waits_for} ahead, {disagrees} theirs, \
-         (SELECT CONCAT((SELECT identity FROM zklock_session WHERE id = f.session), ' in ', f.caller) FROM zklock_line f \
-         WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1) holder \
+         (SELECT CONCAT((SELECT identity FROM zklock_session WHERE id = f.session), ' in ', f.caller) \
+         FROM zklock_line f FORCE INDEX (PRIMARY) WHERE f.path = l.path ORDER BY f.path, f.ticket LIMIT 1) holder \
          FROM {ENTRIES} WHERE l.session = {} AND l.place IN ({entries})) standing; \
          SELECT {PATH}, path FROM zklock_path WHERE path IN ({paths}); \
          SELECT {FREE_PATH}, path FROM zklock_path FORCE INDEX (PRIMARY) WHERE path IN ({paths}) {PROBE}; ",

@@ -49,7 +49,6 @@ impl<DB: sqlx::Database> Options<DB> {
     ///
     /// It comes from a temporary pool with the same hooks, because the application's pool may be
     /// exhausted, and an earlier borrower may have changed the settings of its connections.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL follows the hook"))]
     pub(in crate::store) async fn connect_like_pool(&self) -> sqlx::Result<Option<DB::Connection>> {
         let Self::OfPool(pool) = self else { return Ok(None) };
         let options = pool.options().clone().min_connections(0).max_connections(1);

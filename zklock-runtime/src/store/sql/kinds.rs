@@ -22,12 +22,17 @@ pub(in crate::store) struct Rule {
 }
 
 impl Rule {
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
     pub(in crate::store) fn of(batch: &Batch) -> Self {
-        let before = format!("(SELECT a.ticket {AHEAD} ORDER BY a.ticket DESC LIMIT 1)");
+        Self::with_predecessor(batch, &format!("(SELECT a.ticket {AHEAD} ORDER BY a.ticket DESC LIMIT 1)"))
+    }
+
+    /// Builds the rule from `before`, an expression for the ticket directly before `l`.
+    pub(in crate::store) fn with_predecessor(batch: &Batch, before: &str) -> Self {
         let kinds =
             batch.joins.iter().map(|join| join.kind).chain(batch.checks.iter().map(|check| check.kind));
         let Some(permits) = kinds.filter(|kind| kind.is_shared()).map(Kind::code).max() else {
-            return Self { waits_for: before, disagrees: "NULL".to_owned() };
+            return Self { waits_for: before.to_owned(), disagrees: "NULL".to_owned() };
         };
         // An entry behind position `far` cannot hold a permit, so the query skips counting the
         // entries ahead of it. Rounding to a power of two keeps the number of distinct prepared

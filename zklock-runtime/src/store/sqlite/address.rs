@@ -4,6 +4,7 @@ use std::{
     ffi::OsString,
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use sqlx::{ConnectOptions, Sqlite as Db, SqlitePool, sqlite::SqliteConnectOptions};
@@ -17,7 +18,7 @@ impl Home for Db {
     fn connect(pool: SqlitePool) -> Connect {
         let data = SqliteConnectOptions::clone(&pool.connect_options());
         let location = Location::beside(&data);
-        Connect::to(|migrate| Sqlite { data, location, migrate })
+        Connect::to(|migrate| Sqlite { data, location, migrate, highest_run: Arc::default() })
     }
 }
 
@@ -29,7 +30,7 @@ pub(in crate::store) fn connect(data: SqliteConnectOptions) -> Connect {
         }
         location => location,
     };
-    Connect::to(|migrate| Sqlite { data, location, migrate })
+    Connect::to(|migrate| Sqlite { data, location, migrate, highest_run: Arc::default() })
 }
 
 /// The location of the lock database.
@@ -43,7 +44,7 @@ pub(super) enum Location {
 }
 
 /// The suffix that turns the name of the data file into the name of the lock file.
-const SUFFIX: &str = "-locks";
+pub(super) const SUFFIX: &str = "-locks";
 
 impl Location {
     /// Returns the location of the locks for a database. Symbolic links are resolved, because all

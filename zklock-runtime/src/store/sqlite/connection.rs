@@ -1,6 +1,11 @@
 //! The connection to the SQLite file that stores the locks.
 
-use std::{fs, io, time::Duration};
+use std::{
+    fs, io,
+    path::Path,
+    sync::atomic::{AtomicI64, Ordering},
+    time::Duration,
+};
 
 use sqlx::{
     AssertSqlSafe, ConnectOptions, Connection as _, Row, SqliteConnection, query, raw_sql,
@@ -26,6 +31,8 @@ pub(super) struct Connection {
     location: Location,
     /// The device and inode of the file when it was opened.
     identity: Option<(u64, u64)>,
+    /// The ensemble that the file had when this connection began its run.
+    pub(super) ensemble: Uuid,
     /// The file's `data_version` at the last status query.
     pub(super) version: i64,
     /// The time when this process last added or removed a queue entry.
@@ -64,15 +71,14 @@ impl Connection {
             && let Ok(data) = fs::metadata(data.get_filename())
             && !data.permissions().readonly()
         {
-            // Copy the permissions, so that every user who can write the data can also take locks.
-            // SQLite gives its WAL and shared-memory files the same permissions.
-            fs::set_permissions(file, data.permissions())?;
+            copy_access(&data, file)?;
         }
         let identity = file.and_then(|file| identity(file));
         Ok(Self {
             connection: Some(connection),
             location: location.clone(),
             identity,
+            ensemble: Uuid::nil(),
             version: 0,
             changed: Tick::now(),
         })
@@ -160,7 +166,12 @@ impl Connection {
         self.run(|| query(AssertSqlSafe(format!("BEGIN IMMEDIATE; {tables} COMMIT")))).await.map(drop)
     }
 
-    pub(super) async fn begin_run(&mut self, data: &SqliteConnectOptions) -> sqlx::Result<Ensemble> {
+    /// Starts a run above `highest_run`, and records it there. Returns the file's ensemble.
+    pub(super) async fn begin_run(
+        &mut self,
+        data: &SqliteConnectOptions,
+        highest_run: &AtomicI64,
+    ) -> sqlx::Result<Ensemble> {
         let is_new = self.count("SELECT count(*) FROM zklock_server").await? == 0;
         let mut last = None;
         if let Location::File(_) = self.location
@@ -173,10 +184,27 @@ impl Connection {
         }
         let own = || uuid::Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid();
         let (ensemble, run) = last.unwrap_or_else(|| (own(), 0));
+        let run = run.max(highest_run.load(Ordering::Relaxed));
         let rows = self.run(|| statements::begin_run(ensemble, run)).await?;
-        let ensemble = rows.last().ok_or(sqlx::Error::RowNotFound)?;
-        uuid(ensemble.try_get(0)?).map(Ensemble::new)
+        let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
+        highest_run.fetch_max(row.try_get(1)?, Ordering::Relaxed);
+        self.ensemble = uuid(row.try_get(0)?)?;
+        Ok(Ensemble::new(self.ensemble))
     }
+}
+
+/// Gives a new lock file the permissions, owner and group of the data file, so that every user who can
+/// write the data can also take locks. SQLite does the same for its WAL and shared-memory files.
+fn copy_access(data: &fs::Metadata, file: &Path) -> io::Result<()> {
+    fs::set_permissions(file, data.permissions())?;
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{MetadataExt, lchown};
+        // Only root may change the owner, and other users may choose only among their own groups.
+        let _ = lchown(file, Some(data.uid()), Some(data.gid()))
+            .or_else(|_| lchown(file, None, Some(data.gid())));
+    }
+    Ok(())
 }
 
 /// Returns the ensemble of the most recently used row in the data's fence table, and the run of that

@@ -1,3 +1,7 @@
+UPDATE zklock_server SET ticket = max(ticket, (
+    SELECT coalesce(max((SELECT max(l.ticket) FROM zklock_line l WHERE l.path = json_extract(new.value, '$[0]'))), 0)
+    FROM json_each($4) new
+));
 INSERT INTO zklock_line (path, ticket, session, place, function, kind)
 SELECT
     json_extract(new.value, '$[0]'),

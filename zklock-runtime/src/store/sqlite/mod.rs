@@ -3,7 +3,7 @@
 //! `address` creates the store and locates the file, `connection` opens it, and `statements` builds
 //! the SQL. SQLite allows one writer at a time, which keeps tickets in order (G1, G9). `process`
 //! detects processes that have exited, so that their locks are freed without waiting for the
-//! session timeout (G8).
+//! session timeout (G8). `sharing` detects a second lock file for the same data.
 //!
 //! `tables.sql` defines these tables:
 //!
@@ -18,9 +18,16 @@
 mod address;
 mod connection;
 mod process;
+mod sharing;
 mod statements;
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::{Duration, SystemTime},
+};
 
 use sqlx::{
     Row,
@@ -43,8 +50,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, Heartbeat, Reply, Server, Session, Status, Survey, Surveyed, Token,
-            Turn,
+            Amendment, Batch, Connecting, Heartbeat, Purpose, Reply, Server, Session, Status, Survey,
+            Surveyed, Token, Turn,
         },
         sql::kinds,
     },
@@ -69,6 +76,9 @@ struct Sqlite {
     /// The location of the lock database, or the reason why it cannot be determined.
     location: Result<Location, String>,
     migrate: bool,
+    /// The highest run that this process has started or has received a token from. It keeps tokens
+    /// from repeating after an older copy of the lock file has been restored.
+    highest_run: Arc<AtomicI64>,
 }
 
 impl Server for Sqlite {
@@ -86,9 +96,12 @@ impl Server for Sqlite {
 
     /// A background reconnect creates a missing lock file too, because no dump of the data contains
     /// the lock tables.
-    async fn connect(&self, _: Connecting) -> Result<(Connection, Ensemble), Error> {
+    async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
         let location = self.location.clone().map_err(|reason| Error::Config { reason })?;
+        if let (Location::File(file), Purpose::Start) = (&location, connecting.purpose) {
+            sharing::check(file)?;
+        }
         let failed = |error: sqlx::Error| match primary_code(&error) {
             // The codes mean: `SQLITE_PERM`, `SQLITE_READONLY`, `SQLITE_CANTOPEN`, `SQLITE_AUTH`
             // and `SQLITE_NOTADB`.
@@ -117,14 +130,16 @@ impl Server for Sqlite {
                 ),
             });
         }
-        let tables = "SELECT count(*) FROM sqlite_master WHERE name = 'zklock_session_ends'";
-        if connection.count(tables).await.map_err(failed)? == 0 {
-            if !self.migrate {
-                return Err(missing(&location));
-            }
+        let trigger = "SELECT count(*) FROM sqlite_master WHERE name = 'zklock_session_ends'";
+        if !self.migrate && connection.count(trigger).await.map_err(failed)? == 0 {
+            return Err(missing(&location));
+        }
+        let objects = "SELECT count(*) FROM sqlite_master WHERE name IN \
+                       ('zklock_server', 'zklock_session', 'zklock_line', 'zklock_permits', 'zklock_session_ends')";
+        if self.migrate && connection.count(objects).await.map_err(failed)? < 5 {
             connection.create(TABLES).await.map_err(failed)?;
         }
-        let ensemble = connection.begin_run(&self.data).await.map_err(failed)?;
+        let ensemble = connection.begin_run(&self.data, &self.highest_run).await.map_err(failed)?;
         Ok((connection, ensemble))
     }
 
@@ -138,7 +153,8 @@ impl Server for Sqlite {
         session: Uuid,
         batch: &Batch,
     ) -> sqlx::Result<Reply> {
-        let rows = connection.run(|| statements::batch(session, batch)).await?;
+        let ensemble = connection.ensemble;
+        let rows = connection.run(|| statements::batch(session, ensemble, batch)).await?;
         if !(batch.joins.is_empty() && batch.leaves.is_empty()) {
             connection.changed = Tick::now();
         }
@@ -147,7 +163,14 @@ impl Server for Sqlite {
             match row.try_get::<i64, _>(0)? {
                 statements::VERSION => connection.version = row.try_get(1)?,
                 statements::ALIVE => reply.is_expired = false,
-                statements::STATUS => reply.statuses.push(status(&row, batch)?),
+                statements::STATUS => {
+                    // The run is NULL if the file no longer has the session's ensemble.
+                    let Some(run) = row.try_get(5)? else {
+                        return Ok(Reply { is_expired: true, ..Reply::default() });
+                    };
+                    self.highest_run.fetch_max(run, Ordering::Relaxed);
+                    reply.statuses.push(status(&row, batch)?);
+                }
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
                 statements::HEARTBEAT => reply.heartbeats.push(heartbeat(&row)?),
                 _ => {}
@@ -231,6 +254,11 @@ impl Server for Sqlite {
 
     fn is_transient(error: &sqlx::Error) -> bool {
         is_busy(error)
+    }
+
+    fn is_outage(error: &sqlx::Error) -> bool {
+        // A reconnect creates the table again.
+        error.as_database_error().is_some_and(|error| error.message().contains("no such table"))
     }
 
     fn is_refusal(error: &sqlx::Error) -> bool {

@@ -31,13 +31,16 @@ pub(super) type Text = Query<'static, Sqlite, SqliteArguments>;
 /// Takes the write lock at the start, because upgrading a read transaction to a writer can fail.
 const BEGIN: &str = "BEGIN IMMEDIATE; ";
 
-/// Advances the heartbeat counter. In every statement of a batch, `$1` is the session id.
-const SET_HEARTBEAT: &str =
-    "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 AND beat >= $9 RETURNING 1; ";
+/// Advances the heartbeat counter. In every statement of a batch, `$1` is the session id. The
+/// session counts as expired if the file no longer has its ensemble, `$12`.
+const SET_HEARTBEAT: &str = "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 AND beat >= $9 \
+     AND EXISTS (SELECT 1 FROM zklock_server WHERE ensemble = $12) RETURNING 1; ";
 
 const LEAVE: &str =
     "DELETE FROM zklock_line WHERE session = $1 AND place IN (SELECT value FROM json_each($3)); ";
 
+/// Inserts the new entries. The counter is first raised above the tickets in their queues, because a
+/// counter that was reset would place a new entry ahead of the holder.
 const JOIN: &str = include_str!("join.sql");
 
 /// Queries the status of entries. A single statement reads all statuses, so it sees a consistent
@@ -49,7 +52,7 @@ fn check(Rule { waits_for, disagrees }: &Rule) -> String {
          {waits_for}, \
          (SELECT (SELECT identity FROM zklock_session WHERE id = f.session) || ' in ' || f.function FROM zklock_line f \
          WHERE f.path = l.path AND f.ticket < l.ticket ORDER BY f.ticket LIMIT 1), \
-         (SELECT run FROM zklock_server), {disagrees} \
+         (SELECT run FROM zklock_server WHERE ensemble = $12), {disagrees} \
          FROM json_each($5) looked CROSS JOIN zklock_line l ON l.session = $1 AND l.place = looked.value; "
     )
 }
@@ -74,7 +77,7 @@ const WATCH: &str = "SELECT 4, id, beat, lease, process FROM (\
 
 const COMMIT: &str = "COMMIT";
 
-pub(super) fn batch(session: Uuid, batch: &Batch) -> Text {
+pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
     let Batch { heartbeat, leaves, joins, checks, reconcile, acknowledged, watch } = batch;
     let checked: Vec<i64> =
         joins.iter().map(|join| join.entry).chain(checks.iter().map(|check| check.entry)).collect();
@@ -106,6 +109,7 @@ pub(super) fn batch(session: Uuid, batch: &Batch) -> Text {
         .bind(*acknowledged)
         .bind(reconcile.as_ref().map(|page| page.until))
         .bind(i64::try_from(*watch).unwrap_or(i64::MAX))
+        .bind(ensemble.to_string())
 }
 
 fn json(items: &[impl Serialize]) -> Cow<'static, str> {
@@ -116,12 +120,12 @@ fn json(items: &[impl Serialize]) -> Cow<'static, str> {
     serde_json::to_string(items).unwrap_or_default().into()
 }
 
-/// Starts a new run and selects the ensemble's id, which is set to `new` if the file has none yet.
+/// Starts a new run, and selects the ensemble's id and the run. The id is set to `new` if the file
+/// has none yet.
 ///
 /// This is the only write that is synced to disk, so the new tokens are higher than all earlier
 /// ones even if a machine crash lost other writes. In a file that replaces a lost one, the run is
-/// higher than `last`, the highest run known from the fence table, and at least the current Unix
-/// time.
+/// higher than `last`, the highest run known from elsewhere, and at least the current Unix time.
 pub(super) fn begin_run(new: Uuid, last: i64) -> Text {
     query(include_str!("begin_run.sql").trim_ascii_end()).bind(new.to_string()).bind(last)
 }

@@ -53,9 +53,11 @@ impl FenceTable for MySql {
     }
 
     async fn has_ensemble(connection: &mut MySqlConnection, ensemble: &[u8]) -> sqlx::Result<bool> {
-        // The LIMIT overrides `sql_select_limit`.
-        let text =
-            format!("SELECT /* zklock */ 1 FROM zklock_server WHERE ensemble = {} LIMIT 1", Hex(ensemble));
+        // The LIMIT overrides `sql_select_limit`, and the lookup by key satisfies any `max_join_size`.
+        let text = format!(
+            "SELECT /* zklock */ 1 FROM zklock_server WHERE only_row = 1 AND ensemble = {} LIMIT 1",
+            Hex(ensemble)
+        );
         Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())
     }
 
