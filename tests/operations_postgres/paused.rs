@@ -23,12 +23,23 @@ const URL: &str = "ZKLOCK_TEST_PAUSED_URL";
 async fn import(locks: &Locks, #[tx] tx: &mut PgConnection) -> Outcome {
     let name: String = sqlx::query_scalar("SHOW application_name").fetch_one(&mut *tx).await?;
     if name.starts_with("zk:") {
-        let copy = tx.copy_in_raw("COPY imported FROM STDIN").await?;
-        println!("\nstopping");
-        send_signal(std::process::id(), Signal::Stop)?;
-        copy.finish().await?;
+        stop_during_copy(tx).await?;
     }
     Ok(())
+}
+
+/// Stops this process during a COPY. The `isolation` option makes the call use the queue.
+#[zk_lock(path = "/accounts/1", locks = locks, transactional(isolation = "read committed"), timeout = "10m")]
+async fn import_queued(locks: &Locks, #[tx] tx: &mut PgConnection) -> Outcome {
+    stop_during_copy(tx).await
+}
+
+async fn stop_during_copy(tx: &mut PgConnection) -> Outcome {
+    let _copy = tx.copy_in_raw("COPY imported FROM STDIN").await?;
+    println!("\nstopping");
+    send_signal(std::process::id(), Signal::Stop)?;
+    // This thread can run on for a moment before the signal stops it, so never finish the COPY.
+    std::future::pending().await
 }
 
 struct KilledOnDrop(Child);
@@ -40,9 +51,18 @@ impl Drop for KilledOnDrop {
     }
 }
 
-/// The test starts itself again as the holder, with the database in the variable `URL`.
 #[tokio::test]
-async fn g08_a_holder_that_is_paused_during_a_copy_is_freed() -> Outcome {
+async fn g08_a_transaction_lock_that_is_paused_during_a_copy_is_freed() -> Outcome {
+    is_freed("a_transaction_lock_that_is_paused", import).await
+}
+
+#[tokio::test]
+async fn g08_a_queued_transaction_that_is_paused_during_a_copy_is_ended() -> Outcome {
+    is_freed("a_queued_transaction_that_is_paused", import_queued).await
+}
+
+/// Starts `test` again as the holder, with the database in the variable `URL`.
+async fn is_freed(test: &str, import: impl AsyncFn(&Locks) -> Outcome) -> Outcome {
     if let Ok(url) = env::var(URL) {
         let locks =
             Locks::database(PgPool::connect(&url).await?).session_timeout(Duration::from_secs(4)).await?;
@@ -55,7 +75,7 @@ async fn g08_a_holder_that_is_paused_during_a_copy_is_freed() -> Outcome {
     server.sql(&url, "CREATE TABLE imported (line text)").await?;
     let locks = Locks::database(PgPool::connect(&url).await?).await?;
     let mut command = Command::new(env::current_exe()?);
-    command.args(["--nocapture", "paused_during_a_copy"]).env(URL, &url).stdout(Stdio::piped());
+    command.args(["--nocapture", test]).env(URL, &url).stdout(Stdio::piped());
     let mut holder = KilledOnDrop(command.spawn()?);
     let mut output = BufReader::new(holder.0.stdout.as_mut().unwrap()).lines();
     assert!(output.any(|line| line.unwrap() == "stopping"));

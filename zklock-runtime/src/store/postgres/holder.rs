@@ -32,6 +32,16 @@ pub(super) const HOLDERS: &str = include_str!("holders.sql").trim_ascii_end();
 ///   be in the middle of a COMMIT.
 const TERMINATE: &str = include_str!("terminate.sql").trim_ascii_end();
 
+/// Selects the backends that have written something and wait for their client in mid-statement.
+const STALLED: &str = "SELECT pid, application_name FROM pg_stat_get_activity(NULL) \
+     WHERE state = 'active' AND wait_event_type = 'Client' AND backend_xid IS NOT NULL \
+     AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+
+/// Terminates the `stalled` backends that have locked the fence row of a path on which the `dead`
+/// session has the first entry. A backend that holds the path's transaction lock is spared, because
+/// the dead session was then only waiting for it.
+const TERMINATE_QUEUED: &str = include_str!("terminate_queued.sql").trim_ascii_end();
+
 /// How often a process that waits for a transaction lock runs [`TERMINATE`].
 const TERMINATE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -76,18 +86,41 @@ impl Connection {
             return Ok(());
         }
         self.next_termination = Tick::now() + TERMINATE_INTERVAL;
-        let rows = match self.run(format!("{}{TERMINATE}; ", statements::begin())).await {
-            // This role may not be allowed to signal the holder. That must not fail the batch,
-            // which has already been committed.
+        self.terminate(TERMINATE).await.map(drop)
+    }
+
+    /// Ends the stalled transactions that got their locks from the queue entries of a session whose
+    /// counter has stopped at `heartbeat`. They would keep their fence rows locked, and so block the
+    /// next holder's transaction. This must run before the entries are removed.
+    pub(super) async fn terminate_queued_holders(
+        &mut self,
+        session: Uuid,
+        heartbeat: i64,
+    ) -> sqlx::Result<()> {
+        // Look for a stalled backend first, because the database may have no fence table.
+        if self.sees_holders && self.terminate(&format!("SELECT false FROM ({STALLED}) stalled")).await? {
+            let dead = format!("SELECT id FROM zklock_session WHERE id = '{session}' AND beat = {heartbeat}");
+            self.terminate(&format!("WITH stalled AS ({STALLED}), dead AS ({dead}) {TERMINATE_QUEUED}"))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a query whose rows say whether a backend was terminated, and logs those that were.
+    /// Returns whether the query returned any row.
+    async fn terminate(&mut self, query: &str) -> sqlx::Result<bool> {
+        let rows = match self.run(format!("{}{query}; ", statements::begin())).await {
+            // This role may not be allowed to signal the holder. That must not fail the request
+            // that the driver has made.
             Err(error @ sqlx::Error::Database(_)) => {
                 tell(
                     || debug!(target: "zklock", %error, "could not end the transaction of an expired session"),
                 );
-                return Ok(());
+                return Ok(false);
             }
             rows => rows?,
         };
-        for row in rows {
+        for row in &rows {
             if row.try_get(0)? {
                 let holder: &str = row.try_get(1)?;
                 tell(
@@ -95,7 +128,7 @@ impl Connection {
                 );
             }
         }
-        Ok(())
+        Ok(!rows.is_empty())
     }
 }
 

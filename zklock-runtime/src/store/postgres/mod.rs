@@ -238,6 +238,9 @@ impl Server for Postgres {
         session: Uuid,
         heartbeat: Option<i64>,
     ) -> sqlx::Result<bool> {
+        if let Some(heartbeat) = heartbeat {
+            connection.terminate_queued_holders(session, heartbeat).await?;
+        }
         let mut text = statements::begin();
         statements::end_session(&mut text, session, heartbeat);
         let rows = connection.run(text).await?;
