@@ -13,12 +13,14 @@ use crate::{
     transaction::{self, Database},
 };
 
-/// How long to wait for the lock store to report its ensemble id.
+/// How long to wait for the lock store to report its ensemble id, which identifies the store in the
+/// fence table.
 const WAIT: Duration = Duration::from_secs(10);
 
 impl Locks {
-    /// Deletes this ensemble's fence rows that no transaction has advanced for `older_than`, and
-    /// returns the number of deleted rows.
+    /// Deletes old rows from the fence table, which records the latest fencing token of each path,
+    /// and returns the number of deleted rows. A row is deleted if it belongs to this lock store
+    /// (ensemble) and no transaction has advanced it for `older_than`.
     ///
     /// A background sweep already does this if the locks are stored in a database or in Redis, and
     /// on ZooKeeper if the sweep can see all holders.

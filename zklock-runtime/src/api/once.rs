@@ -18,7 +18,8 @@ use crate::{
 pub struct OnceCall {
     lock: Lock,
     name: String,
-    /// The function name to store, if it differs from `name`.
+    /// The function name to store with the idempotency key. If this is `None`, the `name` field is
+    /// stored.
     function: Option<String>,
     key: String,
     same: Option<String>,
@@ -61,8 +62,11 @@ impl OnceCall {
     }
 
     /// Sets the function name that is stored with the key, as the attribute's `name` option does. A
-    /// call that finds its key stored under another name fails with [`Error::KeyReused`]. The
-    /// default is the name that was passed to [`Lock::once`], which still scopes the key.
+    /// call that finds its key stored with a different function name fails with
+    /// [`Error::KeyReused`].
+    ///
+    /// The default is the operation name that was passed to [`Lock::once`]. This method does not
+    /// change the operation name, which still keeps the keys of different operations apart.
     ///
     /// Use this to take over the records of an annotated function. For a function `shop::pay` on
     /// `/accounts/{id}`, write `.once("/accounts/{}", key).name("shop::pay")`.
@@ -195,7 +199,8 @@ tokio::task_local! {
     static IS_REPLAYED: Cell<bool>;
 }
 
-/// Reports to the enclosing [`track_replay`], if there is one.
+/// Tells the enclosing [`track_replay`], if there is one, whether the latest `once` call returned a
+/// stored result.
 pub(crate) fn set_replayed(is_replayed: bool) {
     let _ = IS_REPLAYED.try_with(|flag| flag.set(is_replayed));
 }

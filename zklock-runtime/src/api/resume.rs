@@ -97,9 +97,9 @@ impl Guard {
     ///
     /// Once the future has been polled, the lock is detached even if the future is dropped.
     pub async fn detach(self) -> Result<ResumeToken, Error> {
-        // Set the flag before `resume_token` checks that the lock is held. In the other order, the
-        // lock could be released between the check and the flag, and the caller would get a useless
-        // token.
+        // Mark the lock as detached before `resume_token` checks that the lock is held. In the
+        // other order, the lock could be released right after the check, and the caller would get a
+        // token for a lock that no longer exists.
         self.hold().detach_on_release(true);
         let token = self.resume_token().inspect_err(|_| self.hold().detach_on_release(false))?;
         let hold = self.hold().clone();

@@ -44,8 +44,8 @@ pub(crate) struct Frame {
 /// The link from a frame to its enclosing frame. The outermost frame links to `None`.
 enum Outer {
     Known(Option<Arc<Frame>>),
-    /// The enclosing frame is determined at the first poll, because a future may be created in one
-    /// task and run in another.
+    /// The enclosing frame is not known until the future is first polled, because a future may be
+    /// created in one task and run in another.
     AtFirstPoll(OnceLock<Option<Arc<Frame>>>),
 }
 
@@ -54,8 +54,8 @@ enum Step {
     Scope(Locks),
     /// The body of a locked call.
     Body(Body),
-    /// Refers to the original frame of a future that started in one call chain and is now polled in
-    /// another.
+    /// Stands for a future that was started inside one locked call or task and is now polled inside
+    /// another. The value is the frame that the future had originally.
     Moved(Arc<Frame>),
 }
 
@@ -63,8 +63,8 @@ struct Body {
     locks: u64,
     hold: Arc<Hold>,
     just_granted: AtomicBool,
-    /// Set if a nested call had its own transaction that may have been committed. Rolling back this
-    /// body's transaction then does not undo all of its writes.
+    /// Set if a nested call ran a separate transaction that may have been committed. A rollback of
+    /// the enclosing call then cannot undo everything that the user's function wrote.
     #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
     may_stand: AtomicBool,
     /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
@@ -88,22 +88,22 @@ pub(crate) struct OpenTransaction {
     pub(crate) inside: Inside,
 }
 
-/// Tells the enclosing calls that a nested call's transaction may have been committed.
+/// Tells the enclosing locked calls that a nested call's transaction may have been committed.
 ///
-/// Unless the transaction is marked as rolled back, dropping this value sets a flag on every
-/// enclosing body, so that those calls do not report `rolled_back: true` later. Doing this in
-/// `Drop` covers every way in which the nested call can end.
+/// Dropping this value sets the `may_stand` flag of every enclosing call, so that none of them
+/// reports `rolled_back: true` later. The flag is not set if `undone` has confirmed a rollback.
+/// Using `Drop` covers every way in which the nested call can end.
 #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
 pub(crate) struct Inside {
     outer: Option<Arc<Frame>>,
     is_undone: bool,
 }
 
-/// A call's reference to its own frame. Dropping it releases the locks of nested calls that joined
-/// the call's transaction.
+/// A locked call's own reference to its `Frame`. Dropping this value releases the locks of the
+/// nested calls that joined the call's transaction.
 ///
-/// Futures that were created in the body and moved elsewhere can keep the frame alive after the
-/// call ends. They must not keep those locks held as well.
+/// The `Frame` itself can outlive the call, because a future that the user's function created and
+/// moved elsewhere still refers to it. Such a future must not keep those locks held.
 #[derive(Debug)]
 pub(crate) struct OwnedFrame(pub(crate) Arc<Frame>);
 
@@ -127,25 +127,25 @@ impl Frame {
         Arc::new(Self { outer: Outer::AtFirstPoll(OnceLock::new()), step: Step::Scope(locks) })
     }
 
-    /// Creates the frame for a body that becomes part of the call chain in which it is first
-    /// polled.
+    /// Creates the frame for code that runs under the lock `hold`. The frame is linked to its
+    /// enclosing locked calls later, when that code is first polled.
     pub(crate) fn body(locks: u64, hold: Arc<Hold>) -> Arc<Self> {
         let body = Body::new(locks, hold, false);
         Arc::new(Self { outer: Outer::AtFirstPoll(OnceLock::new()), step: Step::Body(body) })
     }
 
-    /// Creates the frame for a body and links it to the current call chain immediately, before the
-    /// body is polled.
+    /// Creates the frame for code that runs under the lock `hold`, and links the frame to the
+    /// enclosing locked calls immediately.
     ///
-    /// `just_granted` says that the lock was granted during the poll that is still running.
+    /// `just_granted` is `true` if the lock was granted during the poll that is still running.
     pub(crate) fn call(locks: u64, hold: Arc<Hold>, just_granted: bool) -> Arc<Self> {
         let body = Body::new(locks, hold, just_granted);
         Arc::new(Self { outer: Outer::Known(current()), step: Step::Body(body) })
     }
 
-    /// Links the frame to the current call chain. If the future has moved to another chain since
-    /// its last poll, for example to another task, `self` is replaced with a new frame in that
-    /// chain.
+    /// Links this frame to the frame in which it is being polled. If the future has moved since its
+    /// last poll, for example to another task, the existing link is out of date. `self` is then
+    /// replaced with a `Step::Moved` frame that has the new link.
     fn follow(self: &mut Arc<Self>) {
         if let Outer::AtFirstPoll(outer) = &self.outer {
             outer.get_or_init(current);
@@ -175,8 +175,9 @@ impl Frame {
         self.as_body().is_some_and(|body| body.just_granted.load(Ordering::Relaxed))
     }
 
-    /// Returns the hold that this call chain already has on `path` through the `Locks` with the id
-    /// `locks`. This includes holds that an open transaction keeps for nested calls that joined it.
+    /// Returns the lock on `path` if this call or an enclosing call already holds it. Only locks
+    /// from the `Locks` whose id is `locks` count. The search includes locks that finished nested
+    /// calls have left with a transaction that is still open.
     pub(crate) fn hold_of(&self, locks: u64, path: &LockPath) -> Option<Arc<Hold>> {
         self.bodies().find_map(|body| {
             let on_path = |hold: &Arc<Hold>| hold.parts().iter().find(|part| part.path() == path).cloned();
@@ -189,16 +190,16 @@ impl Frame {
         })
     }
 
-    /// Returns the ids of the holds in this call chain. None of them is released before the
-    /// innermost call ends.
+    /// Returns the ids of the locks that this call and its enclosing calls hold. None of these
+    /// locks is released before the innermost call ends.
     pub(crate) fn enclosing_holds(&self) -> Vec<u64> {
         let mut enclosing = Vec::new();
         self.each_hold(|hold| enclosing.push(hold.root_id()));
         enclosing
     }
 
-    /// Calls `visit` for each hold in this call chain, including those of nested calls that joined
-    /// an open transaction.
+    /// Calls `visit` for each lock that this call or an enclosing call holds. This includes locks
+    /// that finished nested calls have left with a transaction that is still open.
     pub(crate) fn each_hold(&self, mut visit: impl FnMut(&Hold)) {
         let mut each = |hold: &Arc<Hold>| hold.parts().iter().for_each(|part| visit(part));
         for body in self.bodies() {
@@ -258,22 +259,25 @@ impl Frame {
         }
     }
 
-    /// Records that the call will await something, such as BEGIN, before its body starts. The
-    /// lock's deadline must then be checked before the body's first poll.
+    /// Records that the call will await something, such as BEGIN, before the user's function
+    /// starts. The lock may time out during that wait, so its deadline must be checked before the
+    /// function is first polled.
     pub(crate) fn takes_time(&self) {
         if let Some(body) = self.as_body() {
             body.just_granted.store(false, Ordering::Relaxed);
         }
     }
 
-    /// Removes and returns the transaction that `set_transaction` stored. The caller must keep the
-    /// joined guards until the transaction has definitely ended.
+    /// Removes and returns the transaction that `set_transaction` stored. The result owns the lock
+    /// guards of the nested calls that joined the transaction, so the caller must keep it until the
+    /// commit or rollback has finished.
     pub(crate) fn take_transaction(&self) -> Option<OpenTransaction> {
         self.as_body()?.transaction().take().map(|open| *open)
     }
 
-    /// Calls `visit` for each open transaction in this call chain, innermost first, and returns the
-    /// first `Some` result. `visit` also receives the hold of the call that began the transaction.
+    /// Calls `visit` for each transaction that this call or an enclosing call has open, innermost
+    /// first, and returns the first `Some` result. `visit` also receives the lock of the call that
+    /// began the transaction.
     pub(crate) fn find_transaction<R>(
         &self,
         mut visit: impl FnMut(&Arc<Hold>, &OpenTransaction) -> Option<R>,
@@ -296,8 +300,8 @@ impl Frame {
         None
     }
 
-    /// Returns the value that tells the enclosing calls whether this call's transaction may have
-    /// been committed.
+    /// Returns a drop guard for this call's transaction. Unless the guard is marked as rolled back,
+    /// dropping it tells the enclosing calls that the transaction may have been committed.
     pub(crate) fn inside(&self) -> Inside {
         Inside { outer: self.outer().cloned(), is_undone: false }
     }
@@ -324,8 +328,9 @@ impl Drop for Inside {
         if self.is_undone {
             return;
         }
-        // The call may have moved to another call chain since it began. In that case, flag the
-        // bodies of both chains.
+        // The nested call's future may have moved since its transaction began, for example to
+        // another task. In that case, flag both the calls that enclosed it originally and the calls
+        // that enclose it now.
         let here = current().filter(|_| !is_current(self.outer.as_ref()));
         for body in self.outer.iter().chain(&here).flat_map(|outer| outer.bodies()) {
             body.may_stand.store(true, Ordering::Release);
@@ -411,7 +416,8 @@ pub(crate) fn scoped_locks() -> Option<Locks> {
     CURRENT.try_with(|current| current.borrow().as_ref()?.default_locks()).ok().flatten()
 }
 
-/// A weak reference to the call chain in which a waiting call was last polled.
+/// Identifies the locked calls that enclosed a waiting call when it was last polled. This is a weak
+/// reference to the innermost of their frames.
 #[derive(Clone, Debug)]
 pub(crate) struct Chain(Weak<Frame>);
 
@@ -420,8 +426,9 @@ impl Chain {
         Self(frame.map_or_else(Weak::new, Arc::downgrade))
     }
 
-    /// Switches to the current call chain. If that differs from the previous chain, because the
-    /// waiting future moved to another task, this returns the ids of the new chain's holds.
+    /// Checks whether the waiting future has moved since its last poll, for example to another
+    /// task. If so, this returns the ids of the locks that its new enclosing calls hold. Otherwise
+    /// it returns `None`.
     pub(crate) fn follow(&mut self) -> Option<Vec<u64>> {
         let now = Self::of(current().as_ref());
         let is_same = self.0.ptr_eq(&now.0);
@@ -429,8 +436,8 @@ impl Chain {
         (!is_same).then(|| self.enclosing_holds())
     }
 
-    /// Returns the ids of the holds in the call chain. None of them is released while the call is
-    /// waiting.
+    /// Returns the ids of the locks that the enclosing calls hold. None of these locks is released
+    /// while the nested call is waiting.
     pub(crate) fn enclosing_holds(&self) -> Vec<u64> {
         self.0.upgrade().map_or_else(Vec::new, |frame| frame.enclosing_holds())
     }

@@ -15,19 +15,19 @@ pub(crate) struct Wait {
     pub(crate) is_default: bool,
 }
 
-/// Returns the time at which a call stops waiting for `path`. The call made its request at `asked`,
-/// in the call chain `frame`.
+/// Returns the time at which a call stops waiting for `path`. `asked` is the time of the request,
+/// and `frame` describes the enclosing calls, whose locks the caller holds.
 ///
 /// Processes that acquire locks in opposite orders deadlock, and no single process can see the
 /// cycle. Two rules break such a deadlock:
 ///
 /// - The wait ends while a quarter of the outer lock's remaining time is left. That is enough to
-///   roll back and release the outer lock, so another call in the cycle can proceed. A `wait` that
-///   the call specified is not shortened if it ends before the outer lock does.
-/// - A call gives up earlier if it holds a path that sorts after the requested one. Every cycle has
-///   such a call, and also a call that requests its paths in order and can then proceed. If calls
-///   hold several locks, all of them may be out of order, so a random factor keeps them from giving
-///   up at the same time.
+///   roll back and release the outer lock, so another call in the cycle can proceed. If the call
+///   specified its own `wait` and that ends before the outer lock does, the wait is not shortened.
+/// - A call gives up even earlier if it is out of order, which means that it holds a path that
+///   sorts after the requested one. Every cycle has such a call, and the others can proceed once it
+///   has given up. If calls hold several locks, every call in the cycle may be out of order. A
+///   random factor keeps them from all giving up at the same time.
 pub(crate) fn wait_until(wait: Wait, asked: Tick, path: &LockPath, frame: Option<&Frame>) -> Tick {
     let mut outer: Option<Outer> = None;
     if let Some(frame) = frame {
@@ -104,8 +104,8 @@ mod tests {
             (0..200).filter_map(|_| gives_up(Some(30_000), true, Some(4_000), true)).collect();
         assert!(drawn.iter().all(|after| (2_250..=2_700).contains(after)), "{drawn:?}");
         assert!(drawn.iter().any(|after| *after != drawn[0]), "all give up at the same moment");
-        // An out-of-order call also gives up early if its wait is shorter than the outer lock's
-        // remaining time.
+        // A call that requests its locks out of sorted order always gives up before its default
+        // wait ends, even if the outer lock has plenty of time left.
         assert!(gives_up(Some(2_000), true, Some(60_000), true) <= Some(1_800));
         assert!(gives_up(Some(2_000), true, None, true) <= Some(1_800));
         assert_eq!(gives_up(Some(2_000), true, None, false), Some(2_000));

@@ -56,7 +56,8 @@ impl axum_core::response::IntoResponse for Error {
         if status.is_server_error() {
             tracing::warn!(target: "zklock", error = %self, status = status.as_u16(), "a request failed");
         }
-        // After `Closed` the body has not run, so another instance can serve the same request.
+        // `Closed` is not retryable within this process. The HTTP client can still retry, because
+        // the user's function has not run and another instance can serve the request.
         let is_retryable = self.is_retryable() || matches!(self, Self::Closed);
         let detail = match self {
             Self::Busy { .. } => "Another request is using the resource. Try again later.",

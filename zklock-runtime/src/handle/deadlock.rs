@@ -1,8 +1,9 @@
 //! Detects deadlocks among the calls of one `Locks`.
 //!
-//! The wait graph records which path each call waits for, which holds that call is nested in, and
-//! which hold has each path. A new wait is refused if following those edges leads back to one of
-//! the caller's own holds. `Locks::snapshot` also lists the waiting calls from this graph.
+//! The wait graph records the holder of each path. For each waiting call, it records the requested
+//! path and the locks that the call already holds. A new wait is refused if following those edges
+//! leads back to one of the caller's own locks. `Locks::snapshot` also lists the waiting calls from
+//! this graph.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -22,10 +23,12 @@ pub(crate) struct WaitGraph {
 struct Graph {
     /// The waiting calls, keyed by the id of their `Registration`.
     waiting: HashMap<u64, Waiting>,
-    /// The id of the exclusive hold on each path, for stores that do not track their holders. The
-    /// weak reference shows whether the hold still exists.
+    /// The exclusive holder of each path, as the id of its `Hold`. The weak reference shows whether
+    /// that `Hold` has been dropped. This map is used only if the store does not track holders
+    /// itself.
     holders: HashMap<LockPath, (u64, Weak<Hold>)>,
-    /// When `holders` reaches this size, the entries of dropped holds are removed.
+    /// When the `holders` map reaches this size, the entries whose `Hold` has been dropped are
+    /// removed.
     prune_at: usize,
     last_id: u64,
 }
@@ -36,8 +39,9 @@ pub(crate) struct Waiting {
     pub(crate) path: LockPath,
     pub(crate) function: &'static str,
     pub(crate) since: Tick,
-    /// The ids of the holds that enclose this call. They cannot be released while it waits. Holds
-    /// of sibling futures can be released, so they are not included.
+    /// The ids of the locks that the enclosing calls hold. These locks cannot be released while
+    /// this call waits. Locks of sibling futures, for example in a `join!`, can still be released
+    /// and are not included.
     enclosing: Vec<u64>,
 }
 
@@ -47,11 +51,11 @@ impl WaitGraph {
     }
 
     /// Registers a call as waiting for `path` until the returned value is dropped. `enclosing` has
-    /// the ids of the holds that the call is nested in.
+    /// the ids of the locks that the call already holds.
     ///
     /// Returns `Error::Deadlock` if the holder of `path` waits, directly or indirectly, for one of
-    /// those holds. A cycle is always completed by a wait, so it is enough to check when a wait
-    /// starts or moves to another call chain.
+    /// those locks. Only a wait can complete a cycle, so it is enough to check when a wait starts
+    /// or when its future moves inside other locks.
     pub(crate) fn register(
         self: &Arc<Self>,
         enclosing: Vec<u64>,
@@ -69,9 +73,9 @@ impl WaitGraph {
 
     /// Records `hold` as the holder of its path, unless the store tracks holders itself.
     pub(crate) fn add_holder(&self, hold: &Arc<Hold>) {
-        // Skip a hold that has already left the queue, because it would overwrite the entry of its
-        // successor. Skip shared holds too, because a waiter may be admitted alongside them, so
-        // they do not prove a deadlock.
+        // Do not record a lock that has already been given up, because that would overwrite the
+        // path's next holder. Do not record read locks or semaphore permits either. A waiter may be
+        // admitted while they are held, so they do not prove a deadlock.
         if self.store.knows_holders() || hold.has_left_queue() || hold.kind().is_shared() {
             return;
         }
@@ -83,8 +87,8 @@ impl WaitGraph {
         graph.holders.insert(hold.path().clone(), (hold.id(), Arc::downgrade(hold)));
     }
 
-    /// Removes the entry that `add_holder` made for `hold`, unless the path stays locked after this
-    /// hold ends.
+    /// Removes `hold` as the recorded holder of its path. The record is kept if the path stays
+    /// locked after `hold` ends, for example because `hold` only re-entered an outer lock.
     pub(crate) fn remove_holder(&self, hold: &Hold) {
         if self.store.knows_holders() || hold.leaves_path_locked() {
             return;
@@ -122,8 +126,8 @@ impl Graph {
         Ok(())
     }
 
-    /// Returns the paths of the cycle that would form if a call nested in the holds `enclosing`
-    /// waited for `path`.
+    /// Checks whether a call would deadlock by waiting for `path`, and returns the paths of the
+    /// cycle if so. `enclosing` has the ids of the locks that the call already holds.
     fn cycle(&self, store: &dyn Store, enclosing: &[u64], path: &LockPath) -> Option<Vec<LockPath>> {
         if enclosing.is_empty() {
             return None;
@@ -136,8 +140,8 @@ impl Graph {
             if enclosing.contains(&holder) {
                 return Some(route);
             }
-            // A body that joins several futures can wait for several paths at once, so the search
-            // follows each of them.
+            // One holder can wait for several paths at once, for example with `join!`, so the
+            // search follows every path that the holder waits for.
             for next in self.waiting.values().filter(|waiting| waiting.enclosing.contains(&holder)) {
                 if !seen.contains(&next.path) {
                     seen.push(next.path.clone());
@@ -159,8 +163,8 @@ pub(crate) struct Registration {
 }
 
 impl Registration {
-    /// Replaces the enclosing holds of a wait whose future has moved to another call chain. Returns
-    /// `Error::Deadlock` if the wait now completes a cycle.
+    /// Updates which locks a waiting call holds, after its future has moved, for example to another
+    /// task. Returns `Error::Deadlock` if the wait now completes a cycle.
     pub(crate) fn set_enclosing(&self, enclosing: Vec<u64>) -> Result<(), Error> {
         let mut graph = self.wait_graph.graph();
         let Some(waiting) = graph.waiting.remove(&self.id) else { return Ok(()) };

@@ -39,8 +39,9 @@ use crate::{
 pub struct Guard {
     hold: Arc<Hold>,
     locks: Locks,
-    /// Dropping this field calls the observer. That happens after `Guard::drop` has released the
-    /// lock, so the observer cannot delay the next holder.
+    /// The call's tracing span. Dropping this field also tells the user's `Observer` that the call
+    /// has finished. Fields are dropped after `Guard::drop` has released the lock, so a slow
+    /// observer cannot delay the next holder.
     span: CallSpan,
 }
 
@@ -49,8 +50,9 @@ impl Guard {
         Self { hold, locks, span: span.into() }
     }
 
-    /// Creates the guard for a request that was made at `asked`, and reports the grant. The guard
-    /// exists before the report, so the lock is released if a tracing subscriber panics.
+    /// Creates the guard for a granted lock, and reports the grant to the tracing span. `asked` is
+    /// the time of the request. The guard is created first, so that the lock is released if a
+    /// tracing subscriber panics.
     pub(crate) fn granted(hold: Arc<Hold>, locks: Locks, span: CallSpan, asked: Tick) -> Self {
         let mut guard = Self::new(hold, locks, span);
         guard.span.granted(&guard.hold, asked);
@@ -185,8 +187,8 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         observe::tell(|| self.span.released(self.hold()));
-        // Update the wait graph before releasing, because the next holder can register under the
-        // same path as soon as the lock is free.
+        // Remove this holder from the deadlock detector before releasing the lock. As soon as the
+        // lock is free, the next holder can register itself there under the same path.
         self.hold().parts().iter().for_each(|part| self.locks().wait_graph().remove_holder(part));
         self.hold().release();
     }

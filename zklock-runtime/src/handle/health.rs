@@ -1,4 +1,5 @@
-//! Reports whether a `Locks` can grant locks, on request and to the observer.
+//! Reports whether a `Locks` can grant locks. Callers can ask with `Locks::health`, and the
+//! observer is notified of each change.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -11,8 +12,8 @@ use crate::{
     observe::{Event, Health, Observer, tell},
 };
 
-/// How often the session is checked for changes if there is an observer. Polling keeps the observer
-/// out of the stores' state machines.
+/// How often a background task checks the session with the lock store, in order to report changes
+/// to the user's `Observer`. With polling, the stores need no code that calls the observer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Locks {
@@ -68,8 +69,9 @@ impl Locks {
         });
     }
 
-    /// Reports the end of the session with the lease `last`, and replaces `last` with the lease of
-    /// the live session, if there is one.
+    /// Sends `Event::SessionLost` to the observer if the session seen at the previous check has
+    /// ended. The `last` argument holds the lease of that session, and is updated to the lease of
+    /// the current session, if there is one.
     fn report_lost_session(&self, last: &mut Option<Arc<Lease>>) {
         if last.take_if(|lease| lease.has_ended()).is_some() && !self.is_closed() {
             self.notify(&Event::SessionLost);
@@ -102,8 +104,9 @@ impl Reporter {
         Self { observer, reported: Mutex::new(None) }
     }
 
-    /// Reads the state and reports it under one mutex. Otherwise two threads could deliver their
-    /// states in the wrong order, and the observer would keep the older one.
+    /// Calls `health`, and notifies the observer if the state has changed. Both steps run under one
+    /// mutex. Otherwise two threads could deliver their states in the wrong order, and the observer
+    /// would keep the older state.
     pub(super) fn report(&self, health: impl FnOnce() -> Health) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         let health = health();

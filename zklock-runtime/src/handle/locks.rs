@@ -55,7 +55,8 @@ pub struct Locks(Arc<Inner>);
 pub(crate) struct Inner {
     id: u64,
     store: Arc<dyn Store>,
-    /// Set if `store` is a stand-in that connects in the background.
+    /// Set if this `Locks` was created with `connect_lazy`. The `store` field is then a placeholder
+    /// that connects to the real store in the background.
     lazy: Option<Lazy>,
     reaper: Arc<Reaper>,
     wait_graph: Arc<WaitGraph>,
@@ -99,7 +100,8 @@ pub(crate) struct Parts {
 }
 
 impl Locks {
-    /// Creates the `Locks` for a store. If the store is still connecting, `lazy` is that store.
+    /// Creates the `Locks` for a store. For `connect_lazy`, both `store` and `lazy` are the
+    /// placeholder that connects in the background. Otherwise `lazy` is `None`.
     pub(crate) fn assemble(
         store: Arc<dyn Store>,
         lazy: Option<Lazy>,
@@ -242,8 +244,8 @@ impl Locks {
 
     /// Waits until `shutdown` or `close` has been called. This future is cancel safe.
     pub(crate) async fn stopping(&self) {
-        // A `Notified` receives `notify_waiters` from the moment it is created, so a call between
-        // these two steps is not missed.
+        // Create the `Notified` before checking the flag. It receives `notify_waiters` from the
+        // moment it is created, so a shutdown that begins right after the check is not missed.
         let stopping = self.0.stopping.notified();
         if !self.is_stopping() {
             stopping.await;
@@ -286,8 +288,8 @@ impl Locks {
         &self.0.wait_graph
     }
 
-    /// Returns a future that completes at the next call of `close`. Earlier calls do not complete
-    /// it, so check `is_closed` afterwards.
+    /// Returns a future that completes the next time that `close` is called. The future misses a
+    /// `close` that has already happened, so check `is_closed` after creating it.
     pub(crate) fn closing(&self) -> Notified<'_> {
         self.0.closing.notified()
     }
@@ -309,9 +311,9 @@ impl Locks {
         &self.0.databases
     }
 
-    /// Waits until the store has released a hold that has ended, for at most twice the grace
-    /// period. The reaper has requested the release by then, and an unreachable store must not
-    /// delay the caller's result any further.
+    /// Waits until the store has released `hold`, a lock that the caller has finished with or lost.
+    /// The wait is limited to twice the grace period. The release has been requested by then, and
+    /// an unreachable store must not delay the caller's result any further.
     pub(crate) async fn let_go_of(&self, hold: &Hold) {
         tokio::select! {
             () = hold.released() => {}

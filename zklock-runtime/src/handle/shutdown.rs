@@ -59,8 +59,9 @@ impl Locks {
         remaining == 0
     }
 
-    /// Counts the waiting calls before the holds. A call is added to the reaper before it leaves
-    /// the wait graph, so this order cannot miss a call that gets its lock in between.
+    /// Returns the number of calls that wait for a lock or hold one. The waiting calls must be
+    /// counted first. A call that gets its lock is registered as a holder before it is removed from
+    /// the waiters, so this order cannot miss the call.
     fn running_calls(&self) -> usize {
         let waiting = self.wait_graph().waiting_count();
         waiting + self.reaper().holds().len()

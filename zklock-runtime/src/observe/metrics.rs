@@ -56,7 +56,8 @@ impl MetricsObserver {
         describe_counter!(SESSIONS_LOST, "Sessions with the lock store that ended unexpectedly.");
         describe_gauge!(READY, "1 if this process can acquire locks, and 0 otherwise.");
         describe_gauge!(LEADER, "The number of elections that this process leads.");
-        // Prometheus cannot see the first increase of a counter unless it has seen the zero.
+        // Publish the counter with a value of zero now. Prometheus detects an increase only between
+        // two samples, so it would otherwise miss the first lost session.
         counter!(SESSIONS_LOST).increment(0);
         Self
     }

@@ -124,8 +124,9 @@ impl fmt::Display for HoldPhase {
 
 /// Counters for the deletion of queue entries from the lock store.
 ///
-/// The entry of a released, lost or abandoned lock must be deleted. Until then it blocks other
-/// contenders, at most until the session of this process ends.
+/// Each lock request has an entry in the store, such as a row or a ZooKeeper node. The entry must
+/// be deleted when the lock is released or lost, or when the request is abandoned. Until then it
+/// blocks other callers, at most until the session of this process ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Deletes {
@@ -142,17 +143,17 @@ pub struct Deletes {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct QueueEntry {
-    /// `true` if this contender holds the lock, and `false` if it is waiting.
+    /// `true` if the caller that created this entry holds the lock, and `false` if it is waiting.
     pub is_holder: bool,
-    /// The [`identity`](crate::LocksBuilder::identity) of the contender's process, or `None` if the
-    /// entry was created by a client other than zklock.
+    /// The [`identity`](crate::LocksBuilder::identity) of the process that requested the lock, or
+    /// `None` if the entry was created by a client other than zklock.
     pub identity: Option<String>,
     /// The name of the function that requested the lock, if known.
     ///
     /// If an unfair lock was handed from task to task within a process, this field and `since`
     /// describe the first of those tasks.
     pub function: Option<String>,
-    /// The time at which the contender joined the queue, according to the store's clock.
+    /// The time at which the request joined the queue, according to the store's clock.
     pub since: Option<SystemTime>,
     /// The store's name for the entry, such as the name of a ZooKeeper node.
     pub name: String,

@@ -33,8 +33,8 @@ pub struct Kept {
 
 /// Implemented for an [`Argument`] that is a connection or a transaction.
 pub trait Connection {
-    /// Returns a guard that keeps the lock, if `#[zk_lock]` has a transaction open on this
-    /// connection.
+    /// Checks whether an enclosing `#[zk_lock]` call has a transaction open on this connection. If
+    /// so, returns a value that keeps the lock of `call` held until that transaction ends.
     fn keep(&self, call: &Call) -> Option<Kept>;
 }
 
@@ -79,8 +79,8 @@ fn keep<DB: Database>(call: &Call, connection: &DB::Connection) -> Option<Kept> 
     let connection = transaction::connection_id::<DB>(connection);
     call.frame.with_transaction_on(connection, |_, _| ())?;
     let hold = call.guard.hold();
-    // The call's own guard is dropped when the call returns, so create a second guard on the same
-    // grant.
+    // The call's own guard is dropped when the call returns. Re-enter the lock to get a second
+    // guard, which keeps the lock held until the outer transaction ends.
     let options = LockOptions { kind: hold.kind(), timeout: None, wait: None, function: hold.function() };
     let guard = Guard::new(Hold::nested(hold, options), call.guard.locks().clone(), Span::none());
     Some(Kept { frame: call.frame.clone(), connection, guard: Some(guard) })

@@ -177,7 +177,7 @@ pub fn missing<T>() -> T {
 /// A call of an annotated function that has acquired its lock.
 pub struct Call {
     guard: Guard,
-    /// The frame that represents this call's body in the call chain.
+    /// Records this call's lock and transaction, so that nested calls can find them.
     frame: OwnedFrame,
 }
 
@@ -231,8 +231,9 @@ pub async fn enter_as(
     Ok(Call::new(guard, just_granted))
 }
 
-/// Provides `within` and `within_once` as no-ops on every future, so that the generated code also
-/// compiles where [`Enter`] does not have these methods or where a test substitutes another future.
+/// Gives every future the methods `within` and `within_once`, which do nothing here. The generated
+/// code calls these methods on [`Enter`], which has its own versions only with PostgreSQL or MySQL.
+/// This trait lets that code compile in other builds, and in tests that substitute another future.
 #[cfg(feature = "sqlx")]
 pub trait Entrance: Future + Sized {
     /// Does nothing. `Enter::within` takes precedence where it exists.
@@ -253,8 +254,9 @@ impl<F: Future> Entrance for F {}
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 impl Enter<'_> {
-    /// Allows the call's transaction to take the lock as a transaction lock. The macro calls this
-    /// if the transaction uses the default pool and the default isolation level.
+    /// Allows the lock to be taken inside the call's own database transaction, instead of through
+    /// the store's queue. The macro calls this method if the transaction uses the default pool and
+    /// the default isolation level.
     pub fn within(mut self) -> Self {
         if let Entering::Unstarted { via, .. } = &mut self.0 {
             *via = Via::Transaction(None);
@@ -332,8 +334,9 @@ fn options(spec: &dyn Attribute, locks: Option<&Locks>) -> Result<(Locks, LockOp
 
 impl Call {
     pub(crate) fn new(guard: Guard, just_granted: bool) -> Self {
-        // Link the frame to the call chain now, because BEGIN inspects the enclosing calls before
-        // the body is first polled.
+        // Link this call to its enclosing locked calls now, not at the first poll of the user's
+        // function. The code that begins the transaction runs before that poll, and must see the
+        // transactions of the enclosing calls.
         let frame = Frame::call(guard.locks().id(), guard.hold().clone(), just_granted);
         Self { guard, frame: OwnedFrame(frame) }
     }

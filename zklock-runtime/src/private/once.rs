@@ -146,7 +146,8 @@ where
     replay_without_lock::<T::Database, R>(locks, source.origin(), once, answers, busy)
 }
 
-/// Does the work of [`without_lock`], for a database type instead of a connection type.
+/// Implements [`without_lock`]. This version is generic over the database type instead of the type
+/// of the `#[tx]` parameter, so that it can be used without the attribute.
 pub(crate) fn replay_without_lock<'f, DB: Database, R: 'f>(
     locks: Option<&Locks>,
     origin: Origin<'_, DB>,
@@ -158,11 +159,13 @@ pub(crate) fn replay_without_lock<'f, DB: Database, R: 'f>(
     let pool = match origin {
         Origin::Installed => locks.as_ref().and_then(|locks| locks.databases().pool()),
         Origin::Pool(pool) => Some(pool),
-        // Do not read in the caller's transaction. The read could fail that transaction, or take
-        // its snapshot before it has any lock.
+        // Skip the lookup if the call would have joined the caller's transaction. A failed query
+        // could abort that transaction. A successful query could fix the transaction's snapshot
+        // before the caller holds any lock.
         Origin::Outer(_) => None,
     };
-    // A nested call must leave its caller enough time to roll back.
+    // If this call is nested inside other locks, limit the lookup to a quarter of their remaining
+    // time, so that the enclosing calls still have time to roll back.
     let mut time_limit = LOOKUP_TIMEOUT;
     if let Some(frame) = chain::current() {
         frame.each_hold(|hold| time_limit = time_limit.min(hold.remaining().unwrap_or(Duration::MAX) / 4));
@@ -177,7 +180,8 @@ pub(crate) fn replay_without_lock<'f, DB: Database, R: 'f>(
     })
 }
 
-/// How long a call that did not get its lock waits for the database to return its record.
+/// The time limit for looking up the stored result of an idempotency key after the call has failed
+/// to get its lock.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks that `record` belongs to the same request as `once`, and deserializes its result.

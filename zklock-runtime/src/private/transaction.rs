@@ -17,8 +17,8 @@ use crate::{
     transaction::{self, Database, Once, Origin, Outer, OuterOwner, Running, WeakTestTransaction},
 };
 
-/// The source for `transactional` without `pool = ..`: the pool that the `Locks` has for the
-/// database type.
+/// Stands for the default connection pool when `transactional` has no `pool = ..`. The default is
+/// the pool that the `Locks` has for the database type.
 #[derive(Clone, Copy, Debug)]
 pub struct Installed;
 
@@ -53,8 +53,8 @@ where
     DB: Database,
     S: Connections<'a, DB>,
 {
-    // Tell the call chain that the body does not start immediately, because BEGIN waits for the
-    // database.
+    // BEGIN waits for the database, and the lock may time out during that wait. Record this, so
+    // that the lock is checked again before the user's function starts.
     call.frame.takes_time();
     let origin = origin(call, spec, source);
     Box::pin(async move {
@@ -100,8 +100,9 @@ where
     })
 }
 
-/// The options for calls in a `TestTransaction`. They are unfenced, because a fence row would stay
-/// locked until the test ends and block other tests.
+/// The transaction options for calls inside a `TestTransaction`. These calls do not write their
+/// fencing token to the fence table. The written row would stay locked until the test ends, and
+/// would block other tests.
 const UNFENCED: TxSpec = TxSpec { isolation: None, unfenced: true, requires_new: false };
 
 /// Begins a savepoint in a `TestTransaction`. Inner calls treat the savepoint as this call's own
@@ -144,8 +145,9 @@ fn is_test_transaction<DB: Database>(call: &Call, connection: &DB::Connection) -
         == Some(true)
 }
 
-/// Finds out who began the transaction on the connection `outer`. If necessary, also creates the
-/// fence table on a separate connection.
+/// Determines whether zklock or the user began the transaction that this call is about to join.
+/// `outer` is the id of that transaction's connection. If the user began it on MySQL, this function
+/// also creates the fence table, using a separate connection.
 async fn outer_owner<DB: Database>(call: &Call, outer: usize) -> OuterOwner<DB> {
     let databases = call.guard.locks().databases();
     let own = call.frame.with_transaction_on(outer, |_, open| {
@@ -162,8 +164,9 @@ async fn outer_owner<DB: Database>(call: &Call, outer: usize) -> OuterOwner<DB> 
     OuterOwner::Manual(installed)
 }
 
-/// Adjusts an error that occurred before the body started. An overrun becomes a database error,
-/// because the time was spent waiting for the database. Other errors are marked as rolled back.
+/// Adjusts an error that occurred before the user's function started. `Overrun` becomes
+/// `Error::Database`, because the lock's time was spent waiting for the database. Other errors are
+/// marked as rolled back, because the function has written nothing.
 pub(super) fn before_the_body(error: Error) -> Error {
     match error {
         Error::Overrun { path, held, .. } => Error::Database {
@@ -201,12 +204,14 @@ fn origin<'a, DB: Database>(
     Ok(origin)
 }
 
-/// Creates the slot from which the body's `#[tx]` parameter is borrowed.
+/// Creates the temporary value (the slot) from which the user's function borrows its `#[tx]`
+/// parameter.
 pub fn open<'t, T: TxParam>(tx: &'t mut Tx<'_, T::Database>) -> Boxed<'t, Result<T::Slot<'t>, Error>> {
     transaction::open::<T>(tx)
 }
 
-/// Borrows the body's `#[tx]` parameter from the slot.
+/// Borrows the `#[tx]` parameter for the user's function from `slot`, the temporary value that
+/// `open` created.
 pub fn param<'s, 't, T: TxParam>(slot: &'s mut T::Slot<'t>) -> &'s mut T::Param<'t>
 where
     't: 's,
@@ -233,7 +238,8 @@ pub(super) enum End {
     Repeat,
 }
 
-/// Decides whether to commit, and closes the slot of the `#[tx]` parameter.
+/// Decides from the `output` of the user's function whether to commit. Then disposes of `slot`, the
+/// temporary value from which the function borrowed its `#[tx]` parameter.
 pub async fn close<'t, T, R>(
     call: &Call,
     slot: T::Slot<'t>,
@@ -272,7 +278,8 @@ pub async fn finish<R, DB: Database>(
     verdict: Result<Verdict<R>, Error>,
 ) -> Result<R, Error> {
     if tx.claim().is_some() {
-        // This overwrites what `once` calls inside the body have reported.
+        // Tell `track_replay` whether this call returned a stored result. This overwrites the flag
+        // that nested `once` calls may have set, because the flag must describe the outer call.
         set_replayed(matches!(verdict, Ok(Verdict { end: End::Repeat, .. })));
     }
     // Repeating a `once` call is safe only if all of its writes belong to its own transaction.
@@ -284,14 +291,17 @@ pub async fn finish<R, DB: Database>(
             return commit(call, tx).await.map(|()| value).map_err(|error| retryable(error.of_once()));
         }
         Ok(Verdict { value, end: End::RollBack }) => match tx.stale_read_error().await {
-            // Report the stale read instead of the body's error, which the stale data may have
-            // caused.
+            // Check whether the user's function read from a snapshot that is older than one of its
+            // locks. If so, report that instead of the function's own error, which the outdated
+            // data may have caused.
             Some(error) => (Err(error), ""),
             None => (Ok(value), "rolled back"),
         },
         Ok(Verdict { value, end: End::Repeat }) => {
-            // A repeat reads only the current `once` record, so the result is ignored. The check
-            // still runs, because it turns MySQL's statement profiling off again.
+            // This call only read the stored result of an earlier call, and that read is always
+            // current. The check for outdated reads therefore cannot matter, and its result is
+            // ignored. It must still run, because it also turns MySQL's statement profiling off
+            // again.
             drop(tx.stale_read_error().await);
             (Ok(value), "repeated")
         }
@@ -336,8 +346,8 @@ pub async fn finish<R, DB: Database>(
     }
 }
 
-/// Ends a failed call. Adds a warning to `error` if inner calls may have committed transactions of
-/// their own.
+/// Releases the lock of a failed call, and returns its error. If nested calls may have committed
+/// transactions of their own, the error's `rolled_back` field is set to `false`.
 async fn failed(call: Call, error: Error) -> Error {
     let error = if call.frame.may_stand() { error.with_more_standing() } else { error };
     end(call, error).await
@@ -350,8 +360,9 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
             joining.outcome = "joined";
             return Ok(());
         };
-        // The savepoint may have been released anyway. Let `joining` pass the ended hold to the
-        // outer transaction, which then refuses to commit.
+        // The lock was lost or timed out, but this call's writes may already be part of the outer
+        // transaction. Dropping `joining` hands the lost lock to the outer transaction, which then
+        // refuses to commit.
         if matches!(error, Error::Overrun { rolled_back: false, .. } | Error::Lost { rolled_back: false, .. })
         {
             joining.outcome = error.kind();
@@ -374,8 +385,9 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     } else {
         None
     };
-    // This COMMIT also covers the work of the joined calls, so mark their holds as committing too.
-    // From then on the reaper cannot end them.
+    // This COMMIT also covers the writes of nested calls that joined the transaction, so mark their
+    // locks as committing too. From then on, a timeout can no longer end those locks. If one of
+    // them has already been lost, roll back instead.
     let lost = refused.or_else(|| {
         joined
             .map(|hold| hold.start_joined_commit().map_err(|reason| hold.error(reason)))
@@ -398,8 +410,8 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     Err(Box::pin(failed(call, error)).await)
 }
 
-/// Passes a joined call's lock to the outer transaction when dropped, including when the call is
-/// cancelled while releasing its savepoint.
+/// A drop guard for a nested call that has joined an outer transaction. Dropping it hands the
+/// call's lock to that transaction, even if the call is cancelled while it releases its savepoint.
 ///
 /// The call's writes are not committed until the outer transaction is, so the lock must be held
 /// until then.
@@ -422,8 +434,9 @@ impl Drop for Joining {
                 open.joined.push(guard);
             }
         });
-        // The guard is still here if zklock did not begin the outer transaction. Release the lock;
-        // the locked fence row makes the next holder's transaction wait.
+        // If zklock did not begin the outer transaction, the closure above has not run, and the
+        // lock is released here. That is safe because the open transaction has locked the path's
+        // row in the fence table, so the next holder's transaction waits for it.
         drop(guard);
     }
 }

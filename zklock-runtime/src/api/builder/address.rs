@@ -1,7 +1,8 @@
 //! Handles lock store addresses as people type them, and keeps their passwords out of messages.
 
-/// The schemes whose spelling `normalize` corrects. ZooKeeper's is not among them, because its own
-/// parser explains mistakes, and earlier releases took trailing blanks as part of the chroot.
+/// The URL schemes for which `normalize` removes surrounding blanks and corrects the case.
+/// ZooKeeper's `zk` is left out for two reasons. Its parser explains such mistakes itself, and
+/// earlier releases treated trailing blanks as part of the chroot.
 const SCHEMES: [&str; 10] = [
     "memory",
     "postgres",
@@ -40,8 +41,9 @@ pub(super) fn normalize(url: &str) -> String {
     format!("{scheme}:{rest}")
 }
 
-/// Returns `true` if `url`, with its trailing blanks, names a database or a lock file that exists.
-/// Earlier releases used such a name literally, and may still hold locks in that file.
+/// Returns `true` if `url` names an existing SQLite database or lock file when its trailing blanks
+/// are kept. Earlier releases kept the blanks in the file name, and processes that run those
+/// releases may still hold locks in that file.
 #[cfg(feature = "sqlite")]
 fn is_existing_sqlite_file(url: &str) -> bool {
     let Ok(options) = url.parse::<sqlx::sqlite::SqliteConnectOptions>() else { return false };
@@ -122,9 +124,9 @@ pub(super) fn has_ambiguous_login(url: &str) -> bool {
     url.rsplit_once('@').is_some_and(|(before, _)| before.contains('='))
 }
 
-/// Returns the reason why a database driver would take a part of the password in `url` for a host,
-/// a database or an option. The errors of the driver and the server repeat those names, so they
-/// must not be shown.
+/// Checks whether a database driver would mistake part of the password in `url` for a host, a
+/// database name or an option, and returns an explanation if so. The caller must then hide the
+/// errors of the driver and the server, because they could quote that part of the password.
 #[cfg(feature = "sqlx")]
 pub(super) fn misplaced_password(url: &str) -> Option<&'static str> {
     let (scheme, rest) = split_scheme(url);

@@ -210,8 +210,9 @@ impl Term {
     /// Dropping the returned future drops `future`. The term continues.
     pub fn run<F: Future>(&self, future: F) -> impl Future<Output = Result<F::Output, Error>> + use<F> {
         let Self { hold, locks } = self.clone();
-        // Attaching to the hold delays the release of the lock, as an open transaction does, until
-        // `future` has stopped or the grace period has passed.
+        // Register `future` as work that still depends on the leader's lock. When the term ends,
+        // the lock is not released until `kept` is dropped or the grace period has passed.
+        // Otherwise another process could lead while `future` is still running.
         let kept = hold.attach(&(Arc::new(Unstoppable) as Arc<dyn Stop>));
         async move {
             let guard = reenter(&hold, &locks)?;
@@ -277,8 +278,8 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
         let leadership = Leadership::report(&locks, &path, function);
         let done = run_term(guard, &mut work).await;
         drop(leadership);
-        // Earlier failures no longer count after a long time without one, whether this process
-        // spent that time leading or waiting in the queue.
+        // Reset the backoff if more than `MAX_BACKOFF` has passed since this process last joined
+        // the election. Time as the leader and time in the queue both count.
         if locks.clock().elapsed(asked) > MAX_BACKOFF {
             failures = 0;
         }
@@ -308,8 +309,8 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
     }
 }
 
-/// Waits until this process is elected. Errors of the store are retried, unless they are permanent
-/// and this process has never been the leader.
+/// Waits until this process is elected, and retries after errors. A configuration error is returned
+/// instead if this process has never been the leader. `Error::Closed` is always returned.
 async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<Guard, Error> {
     let mut logged = None;
     loop {
@@ -326,14 +327,15 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
                 || tracing::warn!(target: "zklock", %path, %error, "could not join the leader election; retrying"),
             );
         }
-        // The store limits its own attempts to reconnect, so asking again during an outage sends
-        // nothing to the server.
+        // A short pause is enough while the lock store is unreachable. The store's client limits
+        // its own attempts to reconnect, so these retries cause no extra traffic.
         let is_outage = matches!(error, Error::Unavailable { .. });
         pause(locks, if is_outage { PAUSE_BETWEEN_TERMS } else { PAUSE_AFTER_REFUSAL }).await;
     }
 }
 
-/// Reports a term to the observer. The end is reported on drop, which covers a cancelled `lead`.
+/// Tells the observer when this process becomes the leader, and when it stops being the leader. The
+/// second event is sent on drop, so it is also sent if the `lead` future is cancelled.
 struct Leadership<'a> {
     locks: &'a Locks,
     path: &'a LockPath,
@@ -354,8 +356,9 @@ impl Drop for Leadership<'_> {
     }
 }
 
-/// Runs the work for one term, and then waits until the lock is released. The outer error says why
-/// the work was stopped, and the inner result is the work's own.
+/// Runs the leader's work once, and then waits until the lock is released. Returns `Err` if the
+/// work was stopped, for example because the lock was lost. Otherwise returns `Ok` with the result
+/// of the work.
 async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
     let (hold, locks) = (guard.hold().clone(), guard.locks().clone());
     let term = Term { hold: hold.clone(), locks: locks.clone() };

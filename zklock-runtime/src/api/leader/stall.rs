@@ -20,10 +20,14 @@ use crate::{
     observe::tell,
 };
 
-/// Starts the watchdog, and replies to its pings. Poll this future in the same task as the leader's
-/// work and before the work, which may block in its first poll. Dropping it stops the watchdog.
+/// Starts a watchdog that detects a hung leader, and replies to the watchdog's pings. Dropping this
+/// future stops the watchdog.
+///
+/// Poll this future in the same task as the leader's work. Poll it first, because the work may
+/// already block the thread in its first poll.
 pub(super) async fn reply_to_watchdog(locks: &Locks, hold: &Arc<Hold>) -> Infallible {
-    // With a test clock there is no background thread that could outlive a hung runtime.
+    // Start the watchdog only with the real clock. With a test clock, zklock has no background
+    // thread, so the watchdog would hang together with the leader.
     if let Clock::System = locks.clock() {
         let (pings, mut received) = mpsc::channel(1);
         let watchdog =
@@ -70,8 +74,9 @@ impl Watchdog {
                 }
             }
             self.log(limit, "ending its term, so that another instance can lead");
-            // A hold cannot be ended while a nested call is committing, and a hung task never
-            // finishes that commit. Start the reaper's grace period anyway, as `close` does.
+            // `end` fails while a nested call is committing, and a hung task never finishes that
+            // commit. In that case, start the grace period directly, so that the lock is still
+            // released when the period is over.
             if !self.hold.end(LostReason::Overrun) {
                 self.reaper.ending(&self.hold);
             }

@@ -38,8 +38,8 @@ async fn acquire_all(
     asked: Tick,
 ) -> Result<Arc<Hold>, Error> {
     check_timeout(paths.first(), options)?;
-    // Compute the deadline from the lowest path. If any of the paths sorts before a lock that the
-    // caller already holds, the lowest one does.
+    // A call waits less long if it requests a path that sorts before a lock that it already holds.
+    // Checking the first path is enough, because the paths are sorted.
     let limit = Wait { limit: options.wait, is_default: wait_is_default };
     let until = nested_wait::wait_until(limit, asked, paths.first(), chain::current().as_deref());
     let busy = |path, holder| Error::Busy { path, waited: locks.clock().now().since(asked), holder };
@@ -51,11 +51,12 @@ async fn acquire_all(
             })?;
         match acquired {
             Ok(hold) => return Ok(hold),
-            // An earlier path was lost while the call waited for a later one. Start over, just as a
-            // waiter for a single path rejoins the queue after its session expires.
+            // A lock that this call had already acquired was lost while it waited for a later path.
+            // There is still time left, so start over with the first path.
             Err(lost) if lost.can_reacquire() && locks.clock().now() < until => {}
-            // An earlier path reached its timeout, but the body has not started. Report `Busy`,
-            // because it was the wait that took too long.
+            // A lock that this call had already acquired timed out while it waited for a later
+            // path. The user's function has not started, so report `Busy`: the wait took too long,
+            // not the work.
             Err(lost @ LostEarly { reason: LostReason::Overrun, .. }) if lost.can_reacquire() => {
                 return Err(busy(paths.first().clone(), None));
             }
@@ -64,7 +65,8 @@ async fn acquire_all(
     }
 }
 
-/// Reports that a path that was already acquired was lost while the call waited for the next path.
+/// Reports that a call for several paths lost a lock that it had already acquired, while it was
+/// waiting for the next path.
 struct LostEarly {
     hold: Arc<Hold>,
     reason: LostReason,
@@ -88,8 +90,9 @@ async fn acquire_in_order(
     let mut acquired = Acquired { locks, holds: Vec::new() };
     for path in paths.iter() {
         let next = LockOptions {
-            // Each path may be held for the rest of the wait plus the `timeout`. Without this
-            // limit, a future that is no longer polled would hold its first paths forever.
+            // The locks acquired first stay held while the call waits for the others. Give each
+            // lock a timeout of the remaining wait plus the caller's `timeout`. Without a timeout,
+            // a future that is no longer polled would keep those locks forever.
             timeout: options
                 .timeout
                 .filter(|_| until != Tick::NEVER)
@@ -102,8 +105,8 @@ async fn acquire_in_order(
             next.await?
         } else {
             let all = Hold::several(&acquired.holds);
-            // Wait in a frame that has the paths acquired so far, so that deadlock detection takes
-            // them into account.
+            // Run the next request as if it were nested inside the locks acquired so far. Deadlock
+            // detection then knows that this call holds those locks while it waits.
             let next = Frame::body(locks.id(), all.clone()).run(next);
             tokio::select! {
                 biased;
@@ -136,7 +139,8 @@ struct Acquired<'a> {
 }
 
 impl Acquired<'_> {
-    /// Combines the acquired paths into one hold, whose `timeout` starts now.
+    /// Combines the locks on the individual paths into one `Hold`, and restarts the `timeout` from
+    /// now.
     fn combine(mut self, options: LockOptions) -> Result<Arc<Hold>, LostEarly> {
         let hold = Hold::several(&self.holds);
         if let Err(reason) = hold.restart(options) {

@@ -1,13 +1,13 @@
 //! Acquires a lock for a call.
 //!
 //! `start` first tries everything that needs no waiting. It validates the request, re-enters the
-//! lock if the call chain already holds it (G10), and asks the store for an immediate grant.
+//! lock if an enclosing call already holds it (G10), and asks the store for an immediate grant.
 //! Otherwise it registers the call for deadlock detection (`waiter`) and returns a future that
 //! waits for the store until a deadline (G13). `many` repeats these steps for a call that locks
 //! several paths.
 //!
-//! Every granted hold is registered with the reaper, which enforces its `timeout` (G6), and is
-//! wrapped in a `Guard`, which releases it (G5).
+//! Every granted lock is registered with the reaper, the background task that enforces `timeout`
+//! (G6). The lock is then wrapped in a `Guard`, which releases it (G5).
 
 mod many;
 mod waiter;
@@ -49,13 +49,15 @@ pub(crate) enum Acquiring {
 pub(crate) enum Via {
     /// The call joins the store's queue for the path.
     Queue,
-    /// The call's transaction takes a transaction lock if possible, and the call joins the queue
-    /// otherwise. The value is the call's idempotency key, if it has one.
+    /// If possible, the lock is taken inside the call's own database transaction and is released
+    /// when that transaction ends. Otherwise the call joins the store's queue. The value is the
+    /// call's idempotency key, if it has one.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     Transaction(Option<Arc<crate::transaction::Once>>),
 }
 
-/// What the call site wrote, as far as the resolved `LockOptions` no longer show it.
+/// Details of how the caller wrote the lock request. `LockOptions` has the defaults already filled
+/// in, so it does not contain these details.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Written {
     /// `true` if the call specified no `wait`, so the default of the `Locks` applies.
@@ -64,8 +66,8 @@ pub(crate) struct Written {
     pub(crate) template: Option<&'static str>,
 }
 
-/// Starts to acquire the lock on `path`, or re-enters the lock if the current call chain already
-/// holds it.
+/// Starts to acquire the lock on `path`, or re-enters the lock if an enclosing call already holds
+/// it.
 pub(crate) fn start(
     locks: Locks,
     path: LockPath,
@@ -84,7 +86,7 @@ pub(crate) fn start(
     }
 }
 
-/// Takes over the lock with a TTL that the resume token with this `id` identifies.
+/// Takes over an existing lock that has a TTL. `id` comes from the lock's resume token.
 pub(crate) async fn resume(
     locks: Locks,
     path: LockPath,
@@ -154,8 +156,9 @@ fn first_attempt(
     // the caller's future small, because each nested `async fn` would store its own copy of the
     // request.
     let grant = locks.store().acquire(request);
-    // Only an outermost call may use a transaction lock. A nested call could wait for a pooled
-    // connection that one of the enclosing calls is using.
+    // Take the lock inside the call's own database transaction only if no enclosing call holds a
+    // lock. This way of locking needs a pooled connection, and a nested call could wait for the
+    // connection that an enclosing call is using.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     let grant = if let Via::Transaction(once) = via
         && Chain::of(frame.as_ref()).enclosing_holds().is_empty()
@@ -177,8 +180,9 @@ fn first_attempt(
     Ok(Attempt::Pending(grant, waiter))
 }
 
-/// Refuses a call after `close`, and a new call during `shutdown`. A call inside another lock is
-/// not new, because the enclosing call needs it in order to finish.
+/// Returns `Error::Closed` for every call after `close`. During `shutdown`, only calls outside any
+/// lock are refused. A call inside another lock is allowed, because the enclosing call needs it in
+/// order to finish.
 fn check_open(locks: &Locks) -> Result<(), Error> {
     let is_nested = || chain::current().is_some_and(|frame| !frame.enclosing_holds().is_empty());
     if locks.is_stopping() && (locks.is_closed() || !is_nested()) {
@@ -243,14 +247,16 @@ fn reenter(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc
     }
     outer.check().map_err(|reason| outer.error(reason))?;
     let hold = Hold::nested(outer, options);
-    // Use `watch` rather than the shortcut for new holds. The outer hold may have ended just now,
-    // in which case the reaper no longer watches it.
+    // Register the re-entered lock with `watch`, not with the faster `watch_new`. The outer lock
+    // may have ended just now, in which case the reaper (the task that enforces timeouts) has
+    // already stopped tracking it.
     locks.reaper().watch(&hold);
     Ok(hold)
 }
 
 impl Trace {
-    /// Starts the span for a request for `paths`, the lowest of which is `first`.
+    /// Starts the tracing span for a lock request, and notifies the observer. `paths` is the text
+    /// for the span, and `first` is the path that sorts first.
     fn start(
         locks: &Locks,
         paths: &impl fmt::Display,

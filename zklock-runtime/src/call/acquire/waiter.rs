@@ -11,16 +11,17 @@ use crate::{
     path::LockPath,
 };
 
-/// A waiting call's entry in the wait graph, together with the call chain that last polled the
-/// call.
+/// Registers a waiting call for deadlock detection. `chain` identifies the locked calls that
+/// enclosed the waiting call when it was last polled.
 pub(super) struct Waiter {
     registration: Registration,
     chain: Option<Chain>,
 }
 
 impl Waiter {
-    /// Registers a call as waiting for `path`, or returns `Error::Deadlock` if the wait would
-    /// complete a cycle. If `chain` is `None`, the call is never part of a cycle.
+    /// Registers a call as waiting for `path`, or returns `Error::Deadlock` if that wait would
+    /// cause a deadlock. `chain` identifies the enclosing calls, whose locks the caller holds. If
+    /// it is `None`, the wait is never treated as part of a deadlock.
     pub(super) fn new(
         locks: &Locks,
         chain: Option<Chain>,
@@ -32,9 +33,9 @@ impl Waiter {
         Ok(Self { registration: locks.wait_graph().register(enclosing, path, function, since)?, chain })
     }
 
-    /// Updates the wait graph if the waiting future has moved to another call chain. Call this each
-    /// time the future is polled. It returns `Ready` with `Error::Deadlock` if the wait completes a
-    /// cycle in the new chain.
+    /// Repeats the deadlock check if the waiting future has moved, for example to another task, and
+    /// so is now nested in different locks. Call this method each time the future is polled. It
+    /// returns `Ready` with `Error::Deadlock` if it finds a deadlock, and `Pending` otherwise.
     pub(super) fn follow(&mut self) -> Poll<Error> {
         let Some(enclosing) = self.chain.as_mut().and_then(Chain::follow) else { return Poll::Pending };
         match self.registration.set_enclosing(enclosing) {

@@ -1,7 +1,8 @@
-//! Runs a body under a guard, and stops the body when the lock is no longer held.
+//! Runs the user's future (the body) under a lock, and stops it when the lock is no longer held.
 //!
-//! `Run` checks the hold before it polls the body, so the body never resumes without its lock (G3).
-//! It also wakes up when the hold ends, and drops the body at its current await point (G6, G7).
+//! `Run` checks the lock before each poll of the body, so the body never resumes without its lock
+//! (G3). `Run` also wakes up when the lock is lost or times out, and drops the body at its current
+//! await point (G6, G7).
 
 #[cfg(test)]
 mod tests;
@@ -61,8 +62,8 @@ impl Guard {
 }
 
 pin_project! {
-    /// A future that polls a body while its lock is held, and drops the body as soon as the hold
-    /// ends.
+    /// A future that polls the user's future (the body) while its lock is held, and drops the body
+    /// as soon as the lock is lost or times out.
     ///
     /// This future is written by hand because an `async fn` would store the body twice, once as its
     /// argument and once as the awaited future.
@@ -70,8 +71,9 @@ pin_project! {
     pub struct Run<'a, F> {
         #[pin]
         body: Option<InFrame<F>>,
-        // Wakes the task when the hold changes state. It is created only once the body returns
-        // `Pending`, and is boxed because `Run` is part of every call's future.
+        // Wakes the task when the state of the lock changes, for example when the lock is lost.
+        // This future is created only after the body has returned `Pending`. It is boxed to keep
+        // `Run` small, because every locked call contains a `Run`.
         changed: Option<Pin<Box<Change>>>,
         guard: BodyMarker<'a>,
         // If the lock was granted during the current poll, the body's first poll skips the deadline
@@ -80,9 +82,9 @@ pin_project! {
     }
 }
 
-/// Marks the hold as having a running body for as long as this value exists. If the lock is not
-/// released in time, the reaper uses the mark to warn about either a body that does not yield or a
-/// guard that was kept too long.
+/// Records that user code is running under a lock, for as long as this value exists. If the lock is
+/// not released in time, the record decides which warning is logged: that the code does not yield,
+/// or that a guard was kept for too long.
 struct BodyMarker<'a>(&'a Guard);
 
 impl<'a> BodyMarker<'a> {
@@ -107,8 +109,9 @@ pub struct Interrupted {
 }
 
 impl Interrupted {
-    /// Converts the interruption into the caller's error. Without a transaction, `rolled_back` is
-    /// `true` only if the body never started.
+    /// Converts the interruption into the error that the caller receives. The error has
+    /// `rolled_back: true` only if the user's function never started, because nothing has been
+    /// rolled back at this point.
     pub(crate) fn error(self, hold: &Hold) -> Error {
         hold.error(self.reason).with_rolled_back(!self.has_run)
     }
@@ -122,8 +125,8 @@ impl<F: Future> Future for Run<'_, F> {
         let _entered = this.guard.0.span().enter();
         let hold = this.guard.0.hold();
         let is_fresh = mem::take(this.just_granted) && hold.state() == State::Held;
-        // `changed` is created only after the body returns `Pending`, so it shows whether the body
-        // has been polled.
+        // The `changed` field is set the first time that the body returns `Pending`. If the field
+        // is still `None`, the body has never been polled.
         let has_run = this.changed.is_some();
         if !is_fresh && let Some(reason) = stop_reason(hold) {
             this.body.set(None);
@@ -147,9 +150,11 @@ impl<F: Future> Future for Run<'_, F> {
     }
 }
 
-/// Returns the reason to stop the body, if there is one. This reads the clock instead of relying on
-/// the reaper, because the whole process may have been paused. While a nested call is committing,
-/// the body keeps running so that it receives the outcome.
+/// Returns the reason to stop the user's function, or `None` if it may continue.
+///
+/// This checks the lock's deadline against the clock. The whole process may have been paused, so
+/// the background task that enforces timeouts may not have run yet. While a nested call is
+/// committing, the function is never stopped, so that it receives the outcome of the commit.
 fn stop_reason(hold: &Arc<Hold>) -> Option<LostReason> {
     if hold.is_committing() {
         return None;
