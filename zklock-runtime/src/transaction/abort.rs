@@ -27,8 +27,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for cancelling a statement from another connection.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The state of a transaction that is shared with code that does not own its connection, such as
-/// the reaper and nested calls.
+/// The part of a transaction's state that can be used without its connection. Nested calls read it,
+/// and the background thread uses it to abort the transaction when the lock is lost or times out.
 pub(crate) struct Running<DB: Database> {
     path: LockPath,
     background: Arc<Background>,
@@ -38,9 +38,10 @@ pub(crate) struct Running<DB: Database> {
     pub(crate) row: Option<Row>,
     /// The fence rows of the remaining paths, if the call locks several.
     others: Vec<Row>,
-    /// Set when an inner call that was given this connection acquired a lock newer than the
-    /// transaction's snapshot. The transaction must not read from the snapshot after that, which
-    /// these counters detect.
+    /// Set if a nested call on this connection acquired a lock whose previous holder committed
+    /// after this transaction took its snapshot. Later reads from the snapshot could return
+    /// outdated data. The value is the connection's read counters, which are compared later to
+    /// detect such reads.
     pub(crate) stale_since: OnceLock<ReadCounters>,
     end: Mutex<End>,
     ended: Notify,
@@ -59,7 +60,8 @@ struct End {
 
 impl<DB: Database> Running<DB> {
     /// Creates the shared state. `fence` is the name of the fence table, or `None` for an unfenced
-    /// transaction. `identified` has the id and identity of a transaction that has already begun.
+    /// transaction. If the transaction has already begun, pass its id and its `DB::Identity` as
+    /// `identified`. Otherwise new ones are created.
     pub(crate) fn new(
         pool: &Pool<DB>,
         hold: &Arc<Hold>,
@@ -96,9 +98,9 @@ impl<DB: Database> Running<DB> {
         &self.pool
     }
 
-    /// Returns the options for connecting outside the pool, which may be exhausted by the very
-    /// transactions that need aborting. They are read each time, because the password may have
-    /// changed since BEGIN.
+    /// Returns the options for opening a connection outside the pool. The pool itself cannot be
+    /// used for an abort, because stuck transactions may occupy all of its connections. The options
+    /// are read each time, because the password may have changed since BEGIN.
     pub(crate) fn options(&self) -> Arc<Options<DB>> {
         self.pool.connect_options()
     }
@@ -208,7 +210,8 @@ impl<DB: Database> Running<DB> {
     }
 }
 
-/// The handle through which a hold aborts its transaction.
+/// Lets zklock abort a transaction when its lock is lost or times out, without knowing the type of
+/// the database.
 pub(crate) struct Stopper<DB: Database>(pub(crate) Arc<Running<DB>>);
 
 impl<DB: Database> Stop for Stopper<DB> {

@@ -62,7 +62,8 @@ struct Begin<DB: Database> {
     once: Option<Arc<Once>>,
 }
 
-/// An open transaction that has already acquired a transaction lock and advanced its fence row.
+/// An open transaction in which the call has already acquired its lock and written its fencing
+/// token. The lock is released when the transaction ends.
 #[derive(Debug)]
 pub struct Begun<DB: Driver> {
     pub(super) connection: PoolConnection<DB>,
@@ -110,7 +111,8 @@ impl<DB: Database> Begin<DB> {
                 return;
             }
         };
-        // A transaction that acquired its own lock has already located the tables.
+        // `is_claimed` is `Some` if the lock was acquired inside this transaction. That step has
+        // already looked up the names of zklock's tables, so use the cached names.
         let names = if is_claimed.is_some() {
             Ok(self.fence.tables.of(&self.pool))
         } else {
@@ -142,8 +144,9 @@ impl<DB: Database> Begin<DB> {
             biased;
             begun = start => begun,
             reason = over => {
-                // Reply first, so that the caller does not wait for the rollback. The lock is still
-                // held until the rollback has finished.
+                // The lock was lost or timed out. Send the error first, so that the caller does not
+                // have to wait for the rollback. The lock is not released until the rollback has
+                // finished.
                 let _ = reply.send(Err(self.hold.error(reason)));
                 return rollback::clean_up(session).await;
             }
@@ -182,8 +185,8 @@ impl<DB: Database> Begin<DB> {
         }
     }
 
-    /// Continues a transaction that acquired its own lock. Unlike `start`, this never rolls back
-    /// and retries, because a rollback would release the lock.
+    /// Finishes setting up a transaction in which the lock was acquired. Unlike `start`, this never
+    /// rolls back to retry, because ending the transaction would release the lock.
     async fn continue_begun(
         &self,
         session: &mut Session<DB>,
@@ -228,17 +231,19 @@ impl<DB: Database> Begin<DB> {
             match self.first_statements(session, &running, records).await {
                 Ok(None) => return Ok(()),
                 Ok(Some((hold, row))) => {
-                    // The fence row was not advanced, so read it to learn why. If the row is
-                    // missing or would accept our token now, it changed in between: retry, at most
-                    // 3 times.
+                    // The update of the fence row had no effect, so roll back and read the row to
+                    // learn why. If the row is missing, or has changed and would now accept this
+                    // holder's token, retry up to 3 times.
                     changed += 1;
                     self.undo(session).await?;
                     let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
                     let stored = stored.map_err(|error| failed(&self.hold, error))?;
                     refused(hold, row, stored.as_ref(), changed > 3)?;
                     if stored.is_none() {
-                        // A sweep that deleted this row has probably deleted others of the list.
-                        // Create this row on its own, which also replaces a missing floor.
+                        // A cleanup of old fence rows has deleted this row, and probably the rows
+                        // of this call's other paths too, so remove all of them from the cache.
+                        // Then recreate this row with `prepare`, which can also recreate a missing
+                        // floor row.
                         running.rows().for_each(|row| self.fence.forget(&self.pool, row));
                         let ready = self.fence.prepare(session.connection()?, &self.pool, row).await;
                         ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
@@ -274,8 +279,9 @@ impl<DB: Database> Begin<DB> {
         }
     }
 
-    /// Advances the fence rows, if the transaction is fenced, and claims the `once` key, if there
-    /// is one. If a fence row rejects our token, returns that row and the hold on its path.
+    /// Advances the fence rows, if the transaction is fenced, and claims the idempotency key, if
+    /// there is one. Returns `None` on success. If a fence row is missing or rejects its token,
+    /// this returns that row together with the lock on its path.
     async fn first_statements<'r>(
         &'r self,
         session: &mut Session<DB>,
@@ -324,8 +330,9 @@ impl<DB: Database> Begin<DB> {
 
     /// Rolls back, and keeps the connection for the next attempt.
     async fn undo(&self, session: &mut Session<DB>) -> Result<(), Error> {
-        // Drop the claim. Otherwise the next attempt would find the key still in flight on this
-        // connection, and mistake a repeat for a nested call.
+        // The rollback removes the record of the idempotency key, so also stop marking the key as
+        // running on this connection. Otherwise, if the next attempt found another call's record,
+        // it would wrongly conclude that it is nested inside that call.
         session.claim = None;
         let running = session.running().clone();
         let connection = session.connection()?;

@@ -20,11 +20,10 @@ use crate::{
     hold::Hold,
 };
 
-/// Waits until every lock that the COMMIT depends on is connected to its store again. COMMIT must
-/// not start before that.
+/// Waits until the lock store is reachable again for every lock that the COMMIT depends on. COMMIT
+/// must not be sent before that.
 ///
-/// Like a running body, this wait survives a short disconnect, and fails when one of the locks is
-/// lost. It is cancel-safe.
+/// The wait fails if one of the locks is lost or times out first. It is cancel safe.
 pub(crate) async fn reconnected(hold: &Arc<Hold>, background: &Background) -> Result<(), Error> {
     let needed = hold.under_commit();
     if let Some(error) = loss(&needed) {
@@ -35,14 +34,14 @@ pub(crate) async fn reconnected(hold: &Arc<Hold>, background: &Background) -> Re
         "disconnected from the lock store; COMMIT waits until the connection is back or the lock is lost"
     );
     while needed.iter().any(|hold| hold.is_disconnected()) {
-        // Wake up no later than the earliest deadline, because the database ends the transaction by
-        // itself soon after that.
+        // Wake up no later than the earliest timeout of these locks. The database ends the
+        // transaction by itself soon after that time.
         let limit = earliest(&needed);
         background.sleep_until(limit.min(background.clock().now() + RECONNECT_POLL_INTERVAL)).await;
         let loss = needed.iter().find_map(|hold| Some((hold, hold.loss()?)));
         if let Some((hold, reason)) = loss {
-            // The body finished in time, so a missed deadline is the disconnect's fault and is not
-            // reported as an overrun.
+            // The user's function finished in time. If the lock timed out during this wait, the
+            // outage is the cause, so report `Disconnected` instead of `Overrun`.
             let is_overrun = reason == LostReason::Overrun;
             return Err(hold.error(if is_overrun { LostReason::Disconnected } else { reason }));
         }
@@ -69,7 +68,8 @@ pub(crate) async fn commit<DB: Database>(session: Box<Session<DB>>) -> Result<()
 async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender<Result<(), Error>>) {
     let hold = session.hold().clone();
     let needed = hold.under_commit();
-    // The check before COMMIT and the COMMIT itself share this timer.
+    // This future completes when one of the locks is lost or times out. It limits both the check
+    // before COMMIT and the COMMIT itself.
     let mut lapse = pin!(lapse(&needed));
     match check(&mut session, &needed, lapse.as_mut()).await {
         Ok(()) => {}
@@ -79,9 +79,9 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             return;
         }
         Err(Failed::Cut(source)) => {
-            // A depth of zero means that sqlx has rolled back the whole transaction, which it does
-            // when a nested BEGIN is cancelled. Anything that the body wrote afterwards was
-            // autocommitted.
+            // Check whether sqlx still considers the transaction open. When a nested BEGIN is
+            // cancelled, sqlx can roll back the whole transaction. Anything that the user's
+            // function wrote after that was committed immediately.
             let is_counted = session
                 .connection()
                 .is_ok_and(|connection| DB::TransactionManager::get_transaction_depth(connection) > 0);
@@ -97,8 +97,9 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             if verdict.is_some() {
                 session.conclude();
             }
-            // Drop the session before replying. That marks this COMMIT as finished; while it counts
-            // as running, the reaper could not stop the caller's next work.
+            // Drop the session before replying, which removes the lock's mark that a COMMIT is in
+            // progress. While that mark is set, a timeout cannot stop the code that the caller runs
+            // next under the same lock.
             drop(session);
             let _ = reply.send(Err(error));
             return;
@@ -184,13 +185,14 @@ async fn check<DB: Database>(
     };
     match checked {
         Ok(_) => session.enter(Phase::Certain),
-        // Some writes may have been committed. The caller must learn that, even if the lock was
-        // lost too.
+        // The transaction ended early, so some writes may have been committed. Return this error
+        // before checking the locks, because an error about a lost lock would hide it.
         Err(Failed::Known(error @ Error::TransactionEnded { .. })) => return Err(Failed::Known(error)),
         Err(_) => {}
     }
-    // Check the leases against the clock as the last step before COMMIT. The process may have been
-    // paused for any length of time, and must not commit with an expired lock.
+    // As the last step before COMMIT, check against the clock that all locks are still valid. The
+    // process may have been paused for any length of time, and must not commit with an expired
+    // lock.
     if let Some(error) = loss(needs) {
         return Err(Failed::Known(error));
     }
@@ -208,8 +210,10 @@ pub(crate) fn not_stored(hold: &Hold, error: sqlx::Error) -> Error {
     }
 }
 
-/// Releases the guard savepoint, and stores the pending `once` result if there is one. The inner
-/// result is the outcome of storing that result.
+/// Releases the savepoint that was set after BEGIN, which proves that zklock's transaction is still
+/// open. Also stores `pending_result`, the return value of a `once` call, if there is one. Returns
+/// `Err` if the transaction must not commit, and otherwise `Ok` with the outcome of storing that
+/// value.
 async fn release<DB: Database>(
     connection: &mut DB::Connection,
     identity: &DB::Identity,
@@ -218,8 +222,9 @@ async fn release<DB: Database>(
     pending_result: Option<&PendingResult>,
 ) -> Result<sqlx::Result<()>, Failed> {
     if !DB::UNDOES_ALL && DB::TransactionManager::get_transaction_depth(connection) > 1 {
-        // The body left a nested transaction open. Fail before releasing the guard savepoint,
-        // because the rollback needs it to detect writes to non-transactional tables.
+        // The user's function left a nested transaction open, so the call must fail. Keep the
+        // savepoint that was set after BEGIN. Rolling back to it later reveals whether the function
+        // wrote to non-transactional tables.
         return Err(Failed::Known(not_committed(hold, IgnoredFailure::Depth)));
     }
     let stored = loop {
@@ -242,8 +247,9 @@ async fn release<DB: Database>(
             SavepointState::Unknown => Failed::Cut(error.into()),
         });
     };
-    // sqlx has now run all queued rollbacks, so its depth is accurate. At any depth but 1, its
-    // `commit` would only release a savepoint or do nothing, and still report success.
+    // sqlx has now run all queued rollbacks, so its count of nested transactions is accurate.
+    // Exactly one transaction must be open. With more, sqlx's `commit` would only release a
+    // savepoint, and with none it would do nothing. Both cases would look like success.
     match DB::TransactionManager::get_transaction_depth(connection) {
         1 => Ok(stored),
         _ => Err(Failed::Known(not_committed(hold, IgnoredFailure::Depth))),
@@ -264,8 +270,8 @@ fn loss(holds: &[Arc<Hold>]) -> Option<Error> {
     holds.iter().find_map(|hold| hold.loss().map(|reason| hold.error(reason)))
 }
 
-/// Resolves when one of `holds` is lost or passes its deadline. This has to poll, because the
-/// reaper does not end a committing hold and so sends no notification.
+/// Completes when one of the locks in `holds` is lost or times out. This function has to poll,
+/// because a lock sends no such notification while its transaction is committing.
 async fn lapse(holds: &[Arc<Hold>]) {
     const POLL_INTERVAL: Duration = Duration::from_millis(500);
     while loss(holds).is_none() {
@@ -281,15 +287,16 @@ pub(crate) fn not_committed(
     Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::new(source) }
 }
 
-/// Records in `error` whether the rollback undid everything. On a database with non-transactional
-/// tables (MySQL), writes may persist without a commit, so an unconfirmed rollback adds a warning
-/// about that.
+/// Updates the `rolled_back` field of `error` after a rollback. `is_undone` says whether all writes
+/// are known to be undone. On MySQL, writes to non-transactional tables persist without a commit,
+/// so there an unconfirmed rollback also clears the field of a `NotCommitted` error.
 pub(crate) fn after_rollback<DB: Database>(error: Error, is_undone: bool) -> Error {
     if is_undone || DB::UNDOES_ALL { error.with_rolled_back(is_undone) } else { error.with_more_standing() }
 }
 
-/// Builds the [`not_committed`] error right after a rollback to the savepoint before the body. The
-/// error includes a warning if the server reports that some writes could not be undone.
+/// Builds the [`not_committed`] error after the writes of the user's function have been rolled back
+/// to a savepoint. The error has `rolled_back: false` unless the server confirms that all writes
+/// were undone. Call this directly after the rollback.
 pub(crate) async fn undone<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Hold,

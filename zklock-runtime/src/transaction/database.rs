@@ -41,13 +41,17 @@ pub trait Driver: sqlx::Database {
     /// The SQL that creates the fence table.
     const FENCE_TABLE: &'static str;
 
-    /// Whether sqlx's transaction depth is always accurate. If not, it is accurate only after
-    /// [`settle`](Self::settle).
+    /// Whether sqlx's count of nested transactions is always up to date. If this is `false`, call
+    /// [`settle`](Self::settle) before reading the count.
     const DEPTH_IS_CURRENT: bool = true;
 
-    /// Whether the database runs in this process, as SQLite does. In that case sqlx itself rolls
-    /// back a cancelled BEGIN, an abort can only signal the connection's owner, and closing the
-    /// last connection can destroy an in-memory database.
+    /// Whether the database runs in this process, as SQLite does. Such a database differs in three
+    /// ways:
+    ///
+    /// - sqlx itself rolls back a cancelled BEGIN.
+    /// - Another connection cannot abort a transaction. It can only ask the transaction's owner to
+    ///   stop.
+    /// - Closing the last connection can destroy an in-memory database.
     const IN_PROCESS: bool = false;
 
     /// Whether a failed statement or DDL can end the transaction, so that later statements are
@@ -87,24 +91,28 @@ pub trait Driver: sqlx::Database {
     /// Creates the identity of a transaction that is about to begin.
     fn identity(writer: Uuid, may_run: MayRun) -> Self::Identity;
 
-    /// Takes the open transaction that acquired the grant `attempt` as a transaction lock. Returns
-    /// `None` if the grant came from the queue, or if the transaction has already been taken.
+    /// Returns the open transaction in which the lock was acquired, so that the call can continue
+    /// it. `attempt` is the id of that acquisition. Returns `None` if the lock came from the
+    /// store's queue instead, or if the transaction has already been returned.
     fn take_parked(attempt: Uuid) -> Option<Begun<Self>> {
         let _ = attempt;
         None
     }
 
-    /// Runs BEGIN, applies the time limits and isolation level, and sets the guard savepoint. If
-    /// this fails or is cancelled, the connection must be closed.
+    /// Runs BEGIN, and applies the time limits and isolation level. It also sets the `GUARD`
+    /// savepoint, which later shows whether the transaction is still open. If this fails or is
+    /// cancelled, the connection must be closed.
     fn begin(
         connection: &mut Self::Connection,
         identity: &Self::Identity,
         limits: Limits,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Advances the fence row as the transaction's first statement. Returns `false` if the row is
-    /// missing or rejects our token. `identity` is `None` in a joined transaction, which zklock
-    /// never aborts from another connection.
+    /// Writes the holder's fencing token to the path's fence row, as the transaction's first
+    /// statement. Returns `false` if the row is missing or rejects the token.
+    ///
+    /// `identity` is `None` if the call has joined its caller's transaction, because zklock never
+    /// aborts such a transaction from another connection.
     fn advance(
         connection: &mut Self::Connection,
         identity: Option<&Self::Identity>,
@@ -121,9 +129,9 @@ pub trait Driver: sqlx::Database {
         Self::advance(connection, Some(identity), row)
     }
 
-    /// Advances the fence row in a joined transaction, and returns whether that transaction's
-    /// snapshot includes the previous holder's commit. Returns `None` if the row is missing or
-    /// rejects our token.
+    /// Writes the holder's fencing token to the fence row, for a call that has joined its caller's
+    /// transaction. Returns `None` if the row is missing or rejects the token. Otherwise returns
+    /// whether the transaction's snapshot includes what the previous holder committed.
     fn advance_joined(
         connection: &mut Self::Connection,
         row: &Row,
@@ -131,8 +139,8 @@ pub trait Driver: sqlx::Database {
         async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
     }
 
-    /// Returns whether the transaction may have read from its stale snapshot after the counters
-    /// `since` were taken.
+    /// Returns whether the transaction may have read from its snapshot since the read counters in
+    /// `since` were recorded. This is called when the snapshot is known to be older than a lock.
     fn has_read(
         connection: &mut Self::Connection,
         since: ReadCounters,
@@ -141,17 +149,20 @@ pub trait Driver: sqlx::Database {
         async { Ok(false) }
     }
 
-    /// Runs the first statement of an unfenced transaction, which only fills in `identity`.
+    /// Looks up the data that another connection needs in order to abort this transaction, and
+    /// stores it in `identity`. This is the first statement of a transaction that has no fence row
+    /// to advance.
     fn identify(
         connection: &mut Self::Connection,
         identity: &Self::Identity,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Releases the guard savepoint, as the last step before COMMIT. Fails if the open transaction
-    /// is not the one that zklock began.
+    /// Releases the savepoint that was set right after BEGIN, as the last step before COMMIT. This
+    /// fails if the open transaction is not the one that zklock began.
     ///
-    /// This is a separate round trip. If COMMIT were in the same message and the reply were lost, a
-    /// COMMIT issued by the body would be indistinguishable from ours.
+    /// COMMIT must be sent in a separate round trip. If both were in one message and the reply were
+    /// lost, zklock could not tell its own COMMIT from one that the user's function had issued
+    /// earlier.
     fn release_guard(
         connection: &mut Self::Connection,
         identity: &Self::Identity,
@@ -236,16 +247,16 @@ pub trait Driver: sqlx::Database {
     ///
     /// If the caller is dropped during the release, sqlx queues a rollback to that savepoint. With
     /// the savepoint gone, the rollback would fail the next statement, or hit an older savepoint of
-    /// the same name. So this method also sets a placeholder with the same name, which
-    /// [`pop_savepoint`](Self::pop_savepoint) removes. SQLite needs no placeholder, because its
+    /// the same name. So this method also sets a new, empty savepoint with the same name, which
+    /// [`pop_savepoint`](Self::pop_savepoint) removes. SQLite does not need that, because its
     /// driver handles this case.
     fn release(
         connection: &mut Self::Connection,
         savepoint: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Decrements sqlx's transaction depth and discards the innermost savepoint, after which
-    /// nothing was written.
+    /// Discards the innermost savepoint, and lowers sqlx's transaction depth by one. Call this only
+    /// if nothing has been written since that savepoint was set or rolled back to.
     fn pop_savepoint(
         connection: &mut Self::Connection,
         savepoint: &str,
@@ -268,9 +279,9 @@ pub trait Driver: sqlx::Database {
         row: Option<&Row>,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// Returns whether [`stop`](Self::stop) found the original transaction still open and rolled it
-    /// back. In that case none of its writes were committed, even though its own connection could
-    /// not confirm that.
+    /// Returns whether an abort by [`stop`](Self::stop) found zklock's transaction still open and
+    /// rolled it back. If so, none of the transaction's writes were committed, even if its own
+    /// connection could not confirm the rollback.
     fn is_undone(identity: &Self::Identity) -> bool {
         let _ = identity;
         false
@@ -289,7 +300,7 @@ pub trait Driver: sqlx::Database {
     fn is_same_address(one: &Options<Self>, other: &Options<Self>) -> bool;
 
     /// Returns whether two transactions run in the same database, according to what their servers
-    /// reported. Returns `false` if either has no report yet.
+    /// reported. Returns `false` if one of the servers has not reported that yet.
     fn is_same_database(one: &Self::Identity, other: &Self::Identity) -> bool {
         let _ = (one, other);
         false
@@ -313,9 +324,9 @@ pub trait Driver: sqlx::Database {
 /// The settings that BEGIN applies to a transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The time until the hold's deadline, or `None` if it has no deadline.
+    /// The time until the lock times out, or `None` if it has no timeout.
     pub(crate) remaining: Option<Duration>,
-    /// The extra time after the deadline that the reaper has for rolling back.
+    /// The extra time after the lock's timeout in which zklock rolls the transaction back.
     #[cfg_attr(
         not(any(feature = "postgres", feature = "mysql")),
         expect(dead_code, reason = "SQLite has no limit of its own")
@@ -335,15 +346,16 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Returns the remaining time in milliseconds. It is rounded up so that the reaper, which
-    /// reports a clearer error, acts before the database's own timeout.
+    /// Returns the time until the lock times out, in milliseconds, for use as a timeout in the
+    /// database. The value is rounded up so that zklock's own timeout, which gives a clearer error,
+    /// fires first.
     pub(crate) fn millis(&self) -> Option<u64> {
         self.remaining.map(rounded_up)
     }
 
-    /// Returns the remaining time plus the grace period in milliseconds, for timeouts that close
-    /// the connection. Our own rollback must finish before such a timeout fires, because the
-    /// outcome cannot be confirmed on a closed connection.
+    /// Returns the time until the lock times out plus the grace period, in milliseconds. This is
+    /// the value for database timeouts that close the connection. They must fire after zklock's own
+    /// rollback, because a rollback cannot be confirmed on a closed connection.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn last_millis(&self) -> Option<u64> {
         self.remaining.map(|remaining| rounded_up(remaining.saturating_add(self.grace)))
@@ -354,8 +366,8 @@ fn rounded_up(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
-/// How recent the snapshot of a joined transaction is, compared with the lock that the joining call
-/// acquired.
+/// Whether an outer transaction's snapshot is recent enough for a lock that a nested call has
+/// acquired inside that transaction.
 #[derive(Clone, Copy, Debug)]
 pub enum Visibility {
     /// The snapshot includes everything committed under the lock, or the database itself rejects
@@ -404,8 +416,8 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
     // rollback's reply. Allow extra attempts for that.
     let mut tries = depth + 2;
     loop {
-        // At depth zero sqlx's `rollback` sends nothing, although a transaction that sqlx lost
-        // count of may still be open.
+        // If sqlx believes that no transaction is open, its `rollback` sends nothing. Its count can
+        // be wrong, so send a plain ROLLBACK in that case.
         let rolled_back = match DB::TransactionManager::get_transaction_depth(connection) {
             0 => DB::plain_rollback(connection).await,
             _ => DB::TransactionManager::rollback(connection).await,
@@ -419,9 +431,11 @@ pub(crate) async fn roll_back_all<DB: Driver>(connection: &mut DB::Connection) -
     }
 }
 
-/// Queues a rollback of every nested transaction deeper than `depth`, which the body leaked or
-/// cancelled. Returns whether sqlx's depth is now at most `depth`. If it is not, a rollback to an
-/// outer savepoint would leave sqlx's count wrong.
+/// Queues a rollback of every nested transaction deeper than `depth`. The user's function may have
+/// leaked or cancelled such transactions.
+///
+/// Returns whether sqlx's transaction depth is now at most `depth`. If it is not, the caller must
+/// not roll back to an outer savepoint, because sqlx would keep counting the nested transactions.
 pub(crate) fn unwind<DB: Database>(connection: &mut DB::Connection, depth: usize) -> bool {
     if DB::DEPTH_IS_CURRENT {
         for _ in depth..DB::TransactionManager::get_transaction_depth(connection) {

@@ -32,10 +32,12 @@ pub(crate) struct Joined<'a, DB: Database> {
     hold: Arc<Hold>,
     /// sqlx's transaction depth before this savepoint was set.
     outer_depth: usize,
-    /// Whether sqlx still counts this savepoint, so that `Drop` must roll it back.
+    /// `true` while this savepoint is included in sqlx's transaction depth. `Drop` rolls the
+    /// savepoint back only in that case.
     open: bool,
-    /// Set if the outer transaction's snapshot is older than the previous holder's commit. The body
-    /// must then not read from the snapshot, which these counters detect.
+    /// Set if the outer transaction took its snapshot before the previous holder of this lock
+    /// committed. A read from that snapshot could return outdated data. The value is the
+    /// connection's read counters, which are compared later to detect such a read.
     stale_since: Option<ReadCounters>,
     /// The claim on the `once` key, if the call has one. Its record commits with the outer
     /// transaction.
@@ -64,8 +66,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
         once: Option<Arc<Once>>,
     ) -> Result<Self, Error> {
         if !DB::DEPTH_IS_CURRENT {
-            // sqlx still counts a just-dropped nested transaction until its queued rollback has
-            // run.
+            // On SQLite, sqlx rolls back a dropped nested transaction asynchronously, and its
+            // transaction depth is too high until then. Wait for that before reading the depth.
             DB::settle(&mut connection).await.map_err(|error| failed(hold, error))?;
         }
         let outer_depth = DB::TransactionManager::get_transaction_depth(&connection);
@@ -127,8 +129,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
         }
     }
 
-    /// Claims the `once` key. Returns `false` if the table had to be created first. That rolls back
-    /// to the savepoint, so the caller must advance the fence rows and claim again.
+    /// Claims the idempotency key by inserting its record. Returns `false` if the `zklock_once`
+    /// table was missing. Creating the table involves a rollback to the savepoint, which also
+    /// undoes the updates of the fence rows, so the caller must repeat both steps.
     async fn claim(
         &mut self,
         once: &Arc<Once>,
@@ -146,9 +149,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
                     return Err(once::no_table::<DB>(&self.hold, None));
                 }
                 self.return_to_savepoint().await?;
-                // The rollback also undid the fence table if this call had just created it.
-                // Recreate it now, because creating it later would roll back the `once` table in
-                // turn.
+                // If this call had just created the fence table, the rollback above has removed it.
+                // Create it again before the `zklock_once` table. Finding it missing later would
+                // need another rollback, which would remove `zklock_once`.
                 if let Some(table) = fence_table
                     && let Err(sqlx::Error::Database(_)) = DB::create_table(&mut self.connection, table).await
                 {
@@ -180,7 +183,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
     async fn advance(&mut self, fence: &Fence, table: Arc<str>) -> Result<(), Error> {
         let hold = self.hold.clone();
         let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
-        // Advancing the first row also creates the table and the floor, if they are missing.
+        // Handle the first path on its own. That also creates the fence table and its floor row
+        // (the initial token of new rows) if they are missing, which the bulk statements do not do.
         let mut stale_since = self.advance_one(fence, first, table.clone()).await?.then_some(first);
         let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
         let rows: Vec<_> = rows.iter().collect();
@@ -192,8 +196,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
             }
         }
         if let Some(part) = stale_since.filter(|_| hold.parts().len() > 1) {
-            // Advance a stale row once more to take fresh read counters. Otherwise our own
-            // statements for the later paths would count as reads by the body.
+            // The snapshot is outdated for this path, so later reads by the user's function must be
+            // detected through the connection's read counters. Advancing the row again records the
+            // current counters. Otherwise zklock's own statements for the other paths would count
+            // as such reads.
             self.advance_one(fence, part, table).await?;
         }
         Ok(())
@@ -203,8 +209,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// the commit of that path's previous holder.
     async fn advance_one(&mut self, fence: &Fence, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
         let row = Row::new(hold, Uuid::new_v4(), table);
-        // Do not read anything before advancing the row. A read would take the snapshot now, and
-        // hide from the body any commit made while we wait for the row lock.
+        // Update the fence row before running any SELECT. A SELECT could make the transaction take
+        // its snapshot now. The user's function would then not see what the previous holder commits
+        // while this update waits for the row lock.
         for tries in 0.. {
             match DB::advance_joined(&mut self.connection, &row).await {
                 Ok(Some(Visibility::Current)) => return Ok(false),
@@ -263,8 +270,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
 
     fn to_error(&self, error: sqlx::Error) -> Error {
         if DB::ENDS_SILENTLY && DB::is_conflict(&error) {
-            // MySQL rolls back the whole outer transaction after a conflict, so what its owner
-            // writes next is autocommitted.
+            // After a deadlock or a similar conflict, MySQL rolls back the whole outer transaction.
+            // The caller's later writes would be committed one by one, so report that its
+            // transaction has ended.
             return ended(&self.hold, error);
         }
         let error =
@@ -281,9 +289,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
         if !DB::IN_PROCESS {
             return DB::nested(&mut self.connection).await;
         }
-        // If a nested BEGIN fails or is cancelled, sqlx's SQLite driver rolls back one level too
-        // many, which is our savepoint. Clear `open` meanwhile, so that `Drop` does not roll back
-        // the outer transaction as well.
+        // If the nested BEGIN fails or is cancelled, sqlx's SQLite driver also rolls back the
+        // enclosing level, which is this call's savepoint. Clear the `open` flag until BEGIN has
+        // succeeded. Otherwise `Drop` would roll back again, and undo the outer transaction.
         self.open = false;
         let nested = DB::nested(&mut self.connection).await?;
         self.open = true;
@@ -306,8 +314,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// Releases the savepoint. The work takes effect only if the outer transaction commits.
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
         let hold = self.hold.clone();
-        // Only check the hold, without marking it as committing. The lock is kept, and can still be
-        // lost, until the outer transaction commits.
+        // Check that the lock is held, but do not mark it as committing. Releasing a savepoint
+        // commits nothing, so the lock must still be able to time out or be lost until the outer
+        // transaction commits.
         if let Err(reason) = hold.check() {
             return Err(hold.error(reason).with_rolled_back(self.undo().await));
         }
@@ -318,7 +327,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let released = tokio::select! {
             biased;
             released = self.release() => released,
-            // `Drop` queues the rollback to the savepoint.
+            // The lock was lost or timed out. No rollback is needed here, because dropping `self`
+            // queues one.
             reason = session::over(&hold) => return Err(hold.error(reason)),
         };
         let error = match released {
@@ -349,8 +359,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let since = self.stale_since.take()?;
         let error = stale_read_error::<DB>(&mut self.connection, &self.hold, since).await;
         if let Some(Error::NotCommitted { .. }) = error {
-            // The connection has just replied, so no statement of the body is blocking it. The
-            // rollback can afford to wait longer for a busy server.
+            // The check for stale reads has just received a reply, so no statement of the user's
+            // function is blocking the connection. A slow rollback can then only mean a busy
+            // server, so allow it more time.
             self.time_limit = session::RESTORE_TIMEOUT;
         }
         error
@@ -364,7 +375,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
         let mut is_undone = false;
         let undo = async {
             let levels = self.levels().await?.min(1);
-            // If deeper levels remain open, `Drop` rolls them back.
+            // `unwind` rolls back nested transactions that the user's function left open. If it
+            // cannot, the result is `false`, and `Drop` rolls them back later.
             is_undone = unwind::<DB>(&mut self.connection, self.outer_depth + 1)
                 && probe_savepoint_with_retries::<DB>(&mut self.connection, &savepoint).await
                     == SavepointState::Intact
@@ -379,37 +391,42 @@ impl<'a, DB: Database> Joined<'a, DB> {
         is_undone
     }
 
-    /// Releases the savepoint. An outer `Ok` means that the work is now part of the outer
-    /// transaction, and the inner result is that of the cleanup afterwards.
+    /// Releases the savepoint, which makes this call's writes part of the outer transaction.
+    /// Returns `Err` if the release failed. Otherwise returns `Ok` with the result of the cleanup
+    /// that follows the release.
     async fn release(&mut self) -> Result<sqlx::Result<()>, IgnoredFailure> {
         if self.levels().await.map_err(IgnoredFailure::Error)? != 1 {
             return Err(IgnoredFailure::Depth);
         }
         let savepoint = self.savepoint();
         DB::release(&mut self.connection, &savepoint).await.map_err(IgnoredFailure::Error)?;
-        // On SQLite, the release has already decremented sqlx's depth. Elsewhere a placeholder
-        // savepoint remains counted until `pop_savepoint`.
+        // On SQLite, the release has already lowered sqlx's transaction depth, so `Drop` has
+        // nothing to roll back. On other databases, `DB::release` has set an empty savepoint of the
+        // same name, which stays open until `pop_savepoint` removes it.
         self.open = DB::DEPTH_IS_CURRENT;
         Ok(DB::pop_savepoint(&mut self.connection, &savepoint).await)
     }
 
-    /// Returns the number of open nesting levels, counting from this savepoint inwards.
+    /// Returns the number of open savepoints, counting this call's savepoint and all that are
+    /// nested inside it.
     async fn levels(&mut self) -> sqlx::Result<usize> {
         DB::settle(&mut self.connection).await?;
         let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
         let levels = depth.saturating_sub(self.outer_depth);
-        // Zero levels means that a nested BEGIN was cancelled and sqlx rolled back our savepoint
-        // too.
+        // If `levels` is zero, sqlx has already rolled back this call's savepoint, because a nested
+        // BEGIN was cancelled. `Drop` must not roll back again.
         self.open &= levels > 0;
         Ok(levels)
     }
 }
 
-/// Detects stale reads by a non-transactional call that receives the connection of `outer` as an
-/// argument.
+/// Prepares to detect outdated reads by a locked call that is not `transactional` but receives the
+/// connection of the transaction `outer` as an argument.
 ///
-/// This advances the call's fence rows inside `outer`. The call's body then owns the connection, so
-/// the read counters are left in `outer`, which checks them before it ends.
+/// Advancing the call's fence rows shows whether the snapshot of `outer` is older than the call's
+/// lock. If it is, the connection's read counters are stored in `outer`, which checks for later
+/// reads before it ends. The call cannot check that itself, because it passes the connection on to
+/// the user's function.
 #[cfg(feature = "mysql")]
 pub(crate) async fn watch_snapshot<DB: Database>(
     connection: &mut DB::Connection,
@@ -445,8 +462,9 @@ impl<DB: Database> Drop for Joined<'_, DB> {
         if !self.open {
             return;
         }
-        // Also roll back nested transactions that the body leaked. On SQLite the depth may be out
-        // of date, so only one level is rolled back.
+        // Roll back this call's savepoint, and any nested transactions that the user's function
+        // left open. On SQLite, sqlx's transaction depth may be out of date, so roll back exactly
+        // one level there.
         let depth = DB::TransactionManager::get_transaction_depth(&self.connection);
         let levels = if DB::DEPTH_IS_CURRENT { depth.saturating_sub(self.outer_depth) } else { 1 };
         for _ in 0..levels {

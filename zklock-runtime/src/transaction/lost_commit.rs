@@ -56,8 +56,8 @@ impl Row {
             // transaction was rolled back.
             Verdict::NotCommitted
         } else {
-            // The evidence is gone: a newer grant or another transaction of this grant overwrote
-            // the row, or another ensemble adopted it.
+            // The row no longer shows the outcome. It was overwritten by a later transaction, of
+            // either this holder or a newer one, or it was transferred to another lock store.
             Verdict::Unknown
         }
     }

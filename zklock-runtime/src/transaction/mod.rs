@@ -131,8 +131,8 @@ enum Inner<'a, DB: Database> {
 
 impl<'a, DB: Database> Tx<'a, DB> {
     /// Takes a connection, begins a transaction, advances the fence rows and claims the `once` key,
-    /// if there is one. `grace` is how long after the hold's deadline a reply to COMMIT is still
-    /// awaited.
+    /// if there is one. `grace` is how long zklock still waits for the reply to COMMIT after the
+    /// lock has timed out.
     ///
     /// If the future is dropped, the transaction is rolled back in the background, and the lock is
     /// held until the rollback has finished.
@@ -260,8 +260,9 @@ impl<'a, DB: Database> Tx<'a, DB> {
         Ok(DB::store_result(self.connection()?, table, once, answer).await)
     }
 
-    /// Returns whether this is a savepoint in the caller's transaction, which decides whether the
-    /// work commits. A savepoint in a `TestTransaction` counts as the call's own transaction.
+    /// Returns `true` if the call runs in a savepoint of its caller's transaction, so that the
+    /// caller decides whether the work commits. Returns `false` inside a `TestTransaction`, where a
+    /// savepoint stands in for a real transaction.
     pub(crate) fn is_joined(&self) -> bool {
         matches!(&self.0, Inner::Joined(joined) if !joined.is_test_transaction())
     }

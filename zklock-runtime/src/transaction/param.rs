@@ -34,22 +34,25 @@ pub trait TxParam {
     /// The type that the body sees: `Self`, with the lifetime of the call.
     type Param<'t>: Send;
 
-    /// Creates the slot inside the open transaction `tx`.
+    /// Creates the value (the slot) from which the user's function borrows its parameter. `tx` is
+    /// the call's open transaction.
     #[doc(hidden)]
     fn open<'t>(tx: &'t mut Tx<'_, Self::Database>) -> BoxFuture<'t, Result<Self::Slot<'t>, Error>>;
 
-    /// Borrows the body's parameter from the slot.
+    /// Borrows the parameter for the user's function from `slot`, the value that `open` created.
     #[doc(hidden)]
     fn param<'s, 't>(slot: &'s mut Self::Slot<'t>) -> &'s mut Self::Param<'t>
     where
         't: 's;
 
-    /// Consumes the slot. `keep` says whether the body's work is going to be committed.
+    /// Disposes of `slot`, the value that `open` created, after the user's function has returned.
+    /// `keep` says whether the function's writes are going to be committed.
     #[doc(hidden)]
     fn close(slot: Self::Slot<'_>, keep: bool) -> BoxFuture<'_, Result<(), Error>>;
 }
 
-/// Creates the slot from which the body's `#[tx]` parameter is borrowed.
+/// Creates the temporary value (the slot) from which the user's function borrows its `#[tx]`
+/// parameter.
 pub(crate) fn open<'t, T: TxParam>(
     tx: &'t mut Tx<'_, T::Database>,
 ) -> BoxFuture<'t, Result<T::Slot<'t>, Error>> {
@@ -63,8 +66,8 @@ where
     T::param(slot)
 }
 
-/// Consumes the slot. Pass `keep = true` before [`Tx::commit`], and `false` before
-/// [`Tx::rollback`].
+/// Disposes of `slot`, the value from which the user's function borrowed its `#[tx]` parameter.
+/// Pass `keep = true` before [`Tx::commit`], and `false` before [`Tx::rollback`].
 pub(crate) fn close<'t, T>(slot: T::Slot<'t>, keep: bool) -> BoxFuture<'t, Result<(), Error>>
 where
     T: TxParam + 't,
@@ -72,15 +75,15 @@ where
     T::close(slot, keep)
 }
 
-/// The slot of a `&mut Transaction` parameter: a `sqlx::Transaction` nested in zklock's
-/// transaction.
+/// The value from which a `#[tx]` parameter of type `&mut Transaction` is borrowed. It owns a
+/// `sqlx::Transaction` that is nested in zklock's own transaction.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Nested<'t, DB: Database> {
     transaction: Transaction<'t, DB>,
     hold: Arc<Hold>,
-    /// The savepoint that was set before the body. After an error, a rollback to it shows whether
-    /// the transaction is still the original one.
+    /// The name of the savepoint that zklock set before the user's function started. If a rollback
+    /// to this savepoint succeeds after an error, zklock's transaction is still open.
     savepoint: Cow<'static, str>,
     /// Whether the connection belongs to an outer transaction, which keeps using it if this call is
     /// dropped.
@@ -99,8 +102,9 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
         Box::pin(async move {
             let (savepoint, is_joined) = (tx.savepoint(), tx.is_joined());
             let transaction = if DB::IN_PROCESS {
-                // Do not race this against the hold. On SQLite it never waits for another
-                // transaction, and sqlx rolls back one level too many if it is cancelled.
+                // On SQLite, do not cancel the nested BEGIN when the lock is lost. The statement
+                // never waits for another transaction, and cancelling it would make sqlx roll back
+                // the enclosing transaction too.
                 tx.nested().await?
             } else {
                 tokio::select! {
@@ -128,8 +132,9 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
     fn close(slot: Self::Slot<'_>, keep: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             if !keep {
-                // Dropping the slot queues its rollback, which the rollback of the whole
-                // transaction then covers.
+                // Dropping `slot` makes sqlx queue a rollback of the nested transaction. There is
+                // no need to wait for it, because the caller rolls back the enclosing transaction
+                // next.
                 return Ok(());
             }
             let Nested { mut transaction, hold, savepoint, is_joined } = slot;
@@ -140,9 +145,10 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
             };
             let error = match committed {
                 Ok(()) => {
-                    // The nested level is committed, so its `Drop` must not roll back.
-                    // `Transaction::commit` is not used because it consumes the connection, which
-                    // the error path below needs.
+                    // The nested transaction is committed, so skip its `Drop`, which would roll
+                    // back. The code above avoids `Transaction::commit` because that method
+                    // consumes the transaction, and the error path below still needs its
+                    // connection.
                     std::mem::forget(transaction);
                     return Ok(());
                 }
@@ -153,9 +159,10 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                     Err(undone::<DB>(&mut transaction, &hold, IgnoredFailure::Error(error)).await)
                 }
                 SavepointState::Gone => Err(ended(&hold, error)),
-                // The connection is probably broken, and the commit that follows finds out what
-                // happened. If the connection does work, the leaked nesting level makes that commit
-                // fail.
+                // The connection is probably broken. Return `Ok`, and let the commit of the
+                // enclosing transaction find out what happened. If the connection does work, that
+                // commit is refused, because the nested transaction is leaked here and still counts
+                // as open.
                 SavepointState::Unknown => {
                     std::mem::forget(transaction);
                     Ok(())

@@ -36,7 +36,8 @@ pub(crate) async fn clean_up<DB: Database>(session: Box<Session<DB>>) {
 /// Starts a rollback without waiting for it.
 pub(crate) fn roll_back_in_background<DB: Database>(session: Box<Session<DB>>) {
     let handle = session.handle.clone();
-    // The task can be detached, because the session keeps the lock until the rollback has finished.
+    // Nothing needs to wait for the task, because `session` keeps the lock from being released
+    // until the rollback has finished.
     drop(handle.spawn(session.roll_back(false)));
 }
 
@@ -63,9 +64,10 @@ impl<DB: Database> Session<DB> {
         let time_limit = if DB::IN_PROCESS { TIMEOUT_IN_PROCESS } else { TIMEOUT };
         let mut undone = self.undo(time_limit, verify).await;
         if matches!(undone, Undone::Late) && verify && !DB::IN_PROCESS {
-            // A statement is still running. Cancel only that statement first: after aborting the
-            // whole connection, we could no longer verify that the original transaction was still
-            // open.
+            // The rollback timed out because a statement is still running. Cancel only that
+            // statement, and try again. Aborting the whole connection is the last resort, because
+            // zklock could then no longer verify that the user's function had not committed
+            // earlier.
             self.running.cancel().await;
             undone = self.undo(TIMEOUT_AFTER_CANCEL, verify).await;
         }
@@ -81,7 +83,7 @@ impl<DB: Database> Session<DB> {
         let stopped = self.running.stop();
         self.cut();
         if stopped.await.is_err() {
-            // The session's `Drop` keeps retrying the abort.
+            // The abort failed. Dropping `self` starts a background task that keeps retrying it.
             return false;
         }
         self.conclude();
@@ -93,8 +95,9 @@ impl<DB: Database> Session<DB> {
     async fn undo(&mut self, time_limit: Duration, verify: bool) -> Undone {
         let Some(connection) = self.connection.as_deref_mut() else { return Undone::Failed };
         let phase = &mut self.phase;
-        // The check before COMMIT set `Certain` without looking for writes to non-transactional
-        // tables. On MySQL, look for them after the rollback.
+        // `Phase::Certain` normally means that the rollback undoes everything. But the check before
+        // COMMIT sets that phase without looking for writes to MySQL's non-transactional tables, so
+        // look for such writes after the rollback.
         let needs_warning_check = verify && *phase == Phase::Certain && !DB::UNDOES_ALL;
         let undo = async {
             DB::clear_interrupt(connection).await?;

@@ -28,9 +28,12 @@ pub(crate) struct RunToCompletion<T> {
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl<T> RunToCompletion<T> {
-    /// Creates the future. `work` sends its reply through the sender, which closes when the caller
-    /// is gone. It must not pass the sender to another task, because a reply from there would not
-    /// wake the caller while `work` is pending.
+    /// Creates the future. The `work` closure receives a sender for its result, and the channel
+    /// closes if the caller drops this future.
+    ///
+    /// The work must send the result itself instead of passing the sender to another task. While
+    /// the work is pending, the channel has no waker, so a result from another task would not wake
+    /// the caller.
     pub(crate) fn new<F>(runtime: Handle, work: impl FnOnce(Sender<T>) -> F) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -46,8 +49,9 @@ impl<T> Future for RunToCompletion<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
-        // Take the work out, so that it is not polled again after a panic. As with a spawned task,
-        // the panic does not propagate to the caller.
+        // Move the work out of `self` while polling it, so that it is never polled again after a
+        // panic. The panic is caught and does not reach the caller, just as if the work ran in a
+        // spawned task.
         if let Some(mut work) = this.work.take() {
             let _runtime = this.runtime.enter();
             if let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context))) {
@@ -55,9 +59,10 @@ impl<T> Future for RunToCompletion<T> {
             }
         }
         if this.work.is_some() {
-            // The work has registered our waker, so only `try_recv` is needed. If the channel had
-            // the waker too, the reply would wake this task during its own poll and schedule it
-            // again, usually on another thread.
+            // The work is pending and has registered this task's waker, so check for the reply
+            // without registering the waker again. Otherwise the work would wake this task from
+            // inside its own poll by sending the reply, and Tokio would schedule the task again for
+            // nothing.
             match this.reply.try_recv() {
                 Ok(reply) => return Poll::Ready(Some(reply)),
                 Err(TryRecvError::Empty) => return Poll::Pending,

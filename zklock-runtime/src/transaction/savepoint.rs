@@ -2,9 +2,9 @@
 
 use super::database::Database;
 
-/// Returns whether `error` is about another savepoint than `savepoint`. Such an error comes from a
-/// rollback that sqlx queued when a nested transaction was dropped during its release. Our own
-/// statement has not been sent yet, so the caller should retry it.
+/// Returns whether `error` reports a missing savepoint other than `savepoint`. Such an error is
+/// left over from a rollback that sqlx queued for a dropped nested transaction. sqlx returns that
+/// error before it sends the caller's statement, so the caller should send the statement again.
 pub(super) fn is_stale_reply<DB: Database>(error: &sqlx::Error, savepoint: &str) -> bool {
     DB::is_no_savepoint(error, "") && !DB::is_no_savepoint(error, savepoint)
 }

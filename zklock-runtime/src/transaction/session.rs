@@ -18,8 +18,9 @@ use crate::{
 
 /// The time limit for restoring a connection's settings before it returns to the pool.
 pub(crate) const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a dropped session keeps trying to abort its transaction. The lock is not held that
-/// long: it is released after the grace period, and the fence row then protects the next holder.
+/// How long a background task keeps trying to abort a transaction whose `Session` was dropped. The
+/// lock does not stay held for that long, and is released after the grace period. The next holder's
+/// transaction then waits for the fence row, which the old transaction still has locked.
 const ABORT_RETRY_PERIOD: Duration = Duration::from_mins(1);
 
 /// Owns a transaction's connection from before BEGIN until the transaction has certainly ended.
@@ -29,14 +30,16 @@ pub(crate) struct Session<DB: Database> {
     pub(super) phase: Phase,
     pub(super) running: Arc<Running<DB>>,
     hold: Arc<Hold>,
-    /// Prevents the lock from being released. `None` once the transaction has certainly ended.
+    /// Keeps the distributed lock from being released while the transaction may be open. This is
+    /// `None` once the transaction has certainly ended.
     attached: Option<Attached>,
     /// The runtime that drives the pool's connections.
     pub(super) handle: Handle,
     grace: Duration,
     /// The claim on the idempotency key, if the call has `once`.
     pub(crate) claim: Option<Claim>,
-    /// This transaction's turn in the pool's writer queue. Only SQLite uses it.
+    /// Lets this transaction write while the pool's other transactions wait. Only SQLite uses it,
+    /// because SQLite allows one writer at a time.
     pub(super) turn: Option<Turn>,
 }
 
@@ -49,8 +52,8 @@ pub(crate) enum Phase {
     Busy,
     /// The transaction has begun. The body or the database may have ended it since.
     Open,
-    /// The original transaction was verified to be open, and only COMMIT or ROLLBACK has been sent
-    /// since.
+    /// zklock has verified that the transaction that it began is still open, and has sent nothing
+    /// but COMMIT or ROLLBACK since.
     Certain,
 }
 
@@ -105,8 +108,9 @@ impl<DB: Database> Session<DB> {
     pub(crate) fn conclude(&mut self) -> bool {
         let reusable = self.running.end();
         self.attached = None;
-        // Drop the claim before another call gets this connection. That call would otherwise look
-        // like a nested call with the same key.
+        // Stop marking the idempotency key as running on this connection before another call gets
+        // the connection. A later call with the same key would otherwise be mistaken for a call
+        // nested inside this one.
         self.claim = None;
         self.turn = None;
         reusable
@@ -137,8 +141,8 @@ impl<DB: Database> Session<DB> {
     }
 }
 
-/// Closes the connection. If the transaction has not been concluded, typically because the runtime
-/// is shutting down, also aborts it from the background thread.
+/// Closes the connection. If the transaction may still be open, typically because the runtime is
+/// shutting down, this also aborts it from zklock's background thread.
 impl<DB: Database> Drop for Session<DB> {
     fn drop(&mut self) {
         self.cut();
@@ -172,8 +176,9 @@ impl<DB: Database> Drop for Session<DB> {
     }
 }
 
-/// Resolves with the reason when `hold` ends. This also checks the deadline itself, without waiting
-/// for the reaper.
+/// Waits until the lock `hold` is lost, released or timed out, and returns the reason. This
+/// function uses its own timer for the timeout, so it does not depend on zklock's background
+/// thread.
 pub(crate) async fn over(hold: &Arc<Hold>) -> LostReason {
     loop {
         let deadline = tokio::time::sleep(hold.remaining().unwrap_or(Duration::MAX));

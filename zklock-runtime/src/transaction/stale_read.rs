@@ -10,8 +10,9 @@ use super::{
 };
 use crate::{error::Error, hold::Hold};
 
-/// Returns an error if the transaction has read from its stale snapshot after the counters `since`
-/// were taken.
+/// Returns an error if the transaction has read from a snapshot that is older than the lock `hold`.
+/// `since` has the connection's read counters from the moment when the snapshot was found to be
+/// outdated.
 pub(super) async fn stale_read_error<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Arc<Hold>,

@@ -77,11 +77,13 @@ impl Tables {
         self.with(pool, |_| ()).is_some()
     }
 
-    /// Returns the table names of `pool`. Queries the server unless every needed table has been
-    /// found before, because a migration may have created a table since.
+    /// Returns the schema-qualified names of zklock's tables for `pool`. The cache is used only if
+    /// it has all the tables in `needs`. Otherwise this asks the server again, because a migration
+    /// may have created the missing tables since.
     ///
-    /// The first call for a pool records the connection's search path, so no body may have used
-    /// that connection yet.
+    /// The first call for a pool records the connection's search path. That call must get a
+    /// connection that no user function has used yet, because the function could have changed the
+    /// search path.
     pub(super) async fn locate<DB: Driver>(
         &self,
         connection: &mut DB::Connection,
@@ -104,9 +106,10 @@ impl Tables {
         Ok(self.of(pool))
     }
 
-    /// Returns the table names for a transaction that the application began, using its connection's
-    /// search path. If that path was changed and lacks a needed table, falls back to the tables of
-    /// the `installed` pool, provided that the pool uses the same database.
+    /// Returns the names of zklock's tables for a transaction that the application began, as found
+    /// on its connection's search path. The application may have changed that path so that a needed
+    /// table is missing. In that case the tables of the `installed` pool are used, provided that
+    /// the pool connects to the same database.
     pub(super) async fn locate_manual<DB: Driver>(
         &self,
         connection: &mut DB::Connection,
@@ -156,8 +159,9 @@ impl Tables {
     fn with<DB: Driver, T>(&self, pool: &Pool<DB>, work: impl FnOnce(&mut Known) -> T) -> Option<T> {
         let mut all = self.lock();
         let known = all.get_mut(&pool_id(pool))?;
-        // If this pool itself is closed, its entry is still valid: transactions keep running while
-        // their pool closes.
+        // If the entry's pool has been closed or dropped, a new pool may have the same id, so
+        // ignore the entry. The exception is when `pool` itself is the closed pool, because its
+        // transactions keep running while it closes.
         (pool.is_closed() || !known.poll_closed()).then(|| work(known))
     }
 

@@ -87,7 +87,8 @@ impl<DB: Database> WeakTestTransaction<DB> {
         Arc::ptr_eq(&own, &other) || DB::is_same_address(&own, &other)
     }
 
-    /// Waits for exclusive use of the test's connection. Fails if `hold` ends first.
+    /// Waits for exclusive use of the test's connection. Fails if the lock `hold` is lost or times
+    /// out first.
     pub(crate) async fn borrow<'a>(&self, hold: &Arc<Hold>) -> Result<Outer<'a, DB>, Error> {
         let transaction = self.transaction.upgrade().ok_or_else(|| Error::Config {
             reason: "the `TestTransaction` of this `Locks` was dropped; keep it until the test ends"
@@ -117,7 +118,8 @@ pub(crate) enum Outer<'a, DB: Database> {
     /// The connection of a `TestTransaction`, used instead of beginning a new transaction.
     Test {
         transaction: OwnedMutexGuard<Transaction<'static, DB>>,
-        /// Keeps the locks of inner calls that join this one, as a real transaction would.
+        /// Marks the call's lock as having an open transaction. The locks of nested calls that join
+        /// this call then stay held until it ends, as they would in production.
         _attached: Attached,
     },
 }

@@ -12,8 +12,8 @@ use std::{
 
 use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
 
-/// After this time a transaction skips the queue and waits in SQLite, which applies its own
-/// timeout.
+/// The longest time that a transaction waits in this in-process queue. After that, it goes ahead
+/// and waits for SQLite's write lock, where SQLite's own timeout applies.
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
 /// The writer queue of each pool, keyed by pool id.

@@ -1,8 +1,11 @@
 //! Deletes fence rows that have not been advanced for a long time.
 //!
-//! The sweep lifts the floor to the highest deleted token, and new rows start at the floor, so
-//! stale holders are still rejected. But a live holder with an older token would be rejected too if
-//! it had no row. The sweep therefore first asks the lock store which paths and tokens are in use.
+//! A fence row stores the highest fencing token that has committed on a path. New rows start with
+//! the token of a special floor row. The sweep raises that floor to the highest token that it
+//! deletes, so a stale holder is still rejected after its path's row is gone.
+//!
+//! The raised floor would also reject a current holder that has an older token and no row yet. The
+//! sweep therefore first asks the lock store which paths and tokens are in use.
 
 use std::{
     collections::HashSet,
@@ -31,13 +34,13 @@ const FIRST: Duration = Duration::from_mins(5);
 const EVERY: Duration = Duration::from_hours(1);
 /// The pause between two batches of a sweep.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The upper limit for `older_than`. No row is this old, and every database can subtract this
-/// duration from the current time.
+/// The upper limit for the `older_than` argument of `clean_up`. No row is this old, and a much
+/// larger duration could overflow when the database subtracts it from the current time.
 const OLDEST: Duration = Duration::from_hours(50 * 365 * 24);
 
 impl Fence {
-    /// Starts a background sweep of the pool's fence table if one is due. The sweep stops when the
-    /// next one is due or the pool is closed.
+    /// Starts a background task that deletes old rows from the pool's fence table, if such a sweep
+    /// is due. The task gives up after one hour, or when the pool is closed.
     pub(crate) fn sweep_if_due<DB: Database>(
         &self,
         pool: &Pool<DB>,
@@ -65,8 +68,8 @@ impl Fence {
     fn claim_sweep(&self, pool: usize, now: Tick) -> bool {
         let mut sweeps = self.sweeps.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(due) = sweeps.get_mut(&pool) else {
-            // This pool is new. Take the opportunity to forget pools that have not been used for
-            // `AGE`.
+            // This pool is new, so schedule its first sweep. Also forget the pools that have been
+            // unused for a day (`AGE`), so that the map does not grow forever.
             sweeps.retain(|_, due| now.since(*due) < AGE);
             sweeps.insert(pool, now + FIRST);
             return false;
@@ -93,11 +96,12 @@ async fn sweep<DB: Database>(pool: &Pool<DB>, table: &Arc<str>, in_use: &InUse) 
     }
 }
 
-/// Deletes the fence rows of `ensemble` that have not been advanced for `older_than`, even if their
-/// locks are held. Returns the number of deleted rows.
+/// Deletes the fence rows that belong to the lock store `ensemble` and have not been advanced for
+/// `older_than`, even if their locks are held. Returns the number of deleted rows.
 ///
-/// A hold that is older than that, and whose path has no row afterwards, fails with
-/// [`Error::Fenced`](crate::Error::Fenced), because it is indistinguishable from a superseded hold.
+/// If a caller has held its lock for longer than that and its path has no row afterwards, its next
+/// transaction fails with [`Error::Fenced`](crate::Error::Fenced). Without the row, that caller
+/// cannot be told apart from one that has lost its lock.
 pub(crate) async fn clean_up<DB: Database>(
     pool: &Pool<DB>,
     ensemble: Ensemble,
@@ -119,8 +123,9 @@ async fn delete_old<DB: Database>(
     let mut needed: Vec<_> = paths.iter().map(|path| Row::named(path, ensemble, table.clone())).collect();
     let kept: HashSet<_> = needed.iter().map(|row| row.key.clone()).collect();
     let may_go = |(key, token): &(String, Vec<u8>)| {
-        // Never delete a row with the `CLOSED` token. Lifting the floor to that token would close a
-        // floor that has just been reopened.
+        // Never delete a row that has the `CLOSED` token, which is higher than all real tokens.
+        // Deleting a row raises the minimum token for new rows to that row's token, so every new
+        // row would then reject all holders.
         !kept.contains(key)
             && *token != CLOSED
             && tokens_from.is_none_or(|lowest| token[..] < lowest.to_bytes()[..])
@@ -134,8 +139,9 @@ async fn delete_old<DB: Database>(
         let (keys, tokens): (Vec<_>, Vec<_>) = rows.into_iter().filter(may_go).unzip();
         if let Some(highest) = tokens.iter().max() {
             DB::create_floor(connection, old.table, &old.floor, &old.ensemble).await?;
-            // Create the rows of all held paths before lifting the floor. A holder that has not
-            // begun a transaction yet would otherwise get a row above its own token.
+            // The deletion below raises the minimum token with which new rows start. Create the
+            // rows of all currently locked paths first. Otherwise a holder that has not begun a
+            // transaction yet could get a row with a higher token than its own, and be rejected.
             for row in std::mem::take(&mut needed) {
                 match create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: false }).await {
                     Ok(()) => {}

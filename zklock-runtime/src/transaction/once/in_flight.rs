@@ -4,12 +4,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::Once;
 
-/// The keys of this process whose bodies are running, each with the id of its transaction's
-/// connection.
+/// The idempotency keys of the `once` calls that are running in this process. Each key is paired
+/// with the id of the connection that its transaction uses.
 static IN_FLIGHT: Mutex<Vec<(usize, Arc<Once>)>> = Mutex::new(Vec::new());
 
-/// Registers a key whose call has no result yet, until this value is dropped. Within one
-/// transaction, the record alone does not show whether its call is still running or has finished.
+/// Marks an idempotency key as belonging to a running call, until this value is dropped. A later
+/// call in the same transaction sees the key's uncommitted record, and needs this mark to tell
+/// whether the first call is still running or has finished.
 #[derive(Debug)]
 pub(crate) struct InFlight(u64);
 

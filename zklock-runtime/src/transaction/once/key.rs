@@ -26,7 +26,8 @@ pub struct Once {
     pub(crate) key: String,
     /// The `name` option, or else the function's full name, including its module and type.
     pub(crate) function: String,
-    /// The rendered `same` option, which a repeat must match.
+    /// The text of the `same` option with the call's values filled in. A later call with the same
+    /// key must have the same text.
     pub(crate) parameters: Option<String>,
     /// The value for the record's `path` column: the locked path, or the name of the whole list.
     pub(crate) path: String,
@@ -60,8 +61,8 @@ impl Once {
         key: &[&dyn Display],
         same: &[&dyn Display],
     ) -> Result<Self, Error> {
-        // A bare `once` runs once per path, so the full path identifies the call, however that path
-        // was built.
+        // With `once` and no key, the function runs once per path. Use the complete path instead of
+        // the path template in that case, so that different paths get different records.
         let template =
             spec.template.filter(|_| !spec.key.is_empty()).map_or_else(|| paths.name(), str::to_owned);
         let key = fill(spec.key, key);
@@ -107,13 +108,15 @@ impl Once {
         self.function = stored(name);
     }
 
-    /// Returns the key as messages show it. A bare `once` has an empty key, and uses its path instead.
+    /// Returns the key as error messages show it. A call with `once` and no key runs once per path,
+    /// so its path is shown instead.
     pub(crate) fn shown_key(&self) -> &str {
         if self.key.is_empty() { &self.template } else { &self.key }
     }
 
-    /// Returns whether `path`, the column of an existing record, names the paths of this call. Older
-    /// releases store only the first path of a list.
+    /// Returns whether `path`, which was read from an existing record, names the same paths as this
+    /// call. For a call with several paths, older releases stored only the first path, so that
+    /// matches too.
     pub(crate) fn has_path(&self, path: &str) -> bool {
         path == self.path || path == self.first_path.as_str()
     }
@@ -170,8 +173,9 @@ struct Filled {
     blank: Option<(&'static str, String)>,
 }
 
-/// Renders a template. If it has several values, any character that also occurs in the text between
-/// them is escaped, so that different values always give different keys.
+/// Fills `values` into a key template. If the template has several values, each character of a
+/// value that also occurs in a separator is escaped. Otherwise `{a}-{b}` would give the same key
+/// for `("x-y", "z")` and `("x", "y-z")`.
 fn fill(parts: &[Part], values: &[&dyn Display]) -> Filled {
     let is_value = |part: &Part| matches!(part, Part::Value(_));
     let first = parts.iter().position(is_value).unwrap_or(0);

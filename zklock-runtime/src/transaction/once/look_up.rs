@@ -1,7 +1,9 @@
-//! Reads the record of a `once` call that did not get its lock.
+//! Looks up the stored result for a call with an idempotency key (`once`) that did not get its
+//! lock.
 //!
-//! Repeats of a finished call can keep each other from getting the lock. They need no lock, because
-//! a committed record never changes.
+//! Many retries of a request that has already succeeded can compete for the lock until some of them
+//! time out. These retries can read the stored result without the lock, because a committed record
+//! never changes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -49,14 +51,17 @@ pub(crate) async fn finished_record<DB: Database>(
         if let Ok(Ok(record)) = timeout(STEP_TIMEOUT, read).await {
             return record;
         }
-        // SQLite opens no transaction here, and closing could destroy an in-memory database.
+        // The query failed or timed out, so close the connection in case a transaction is still
+        // open on it. SQLite is exempt: it opens no transaction here, and closing could destroy an
+        // in-memory database.
         if !DB::IN_PROCESS {
             connection.close_on_drop();
         }
         None
     });
     let record = timeout(time_limit, task).await.ok()?.ok()??;
-    // Where DDL commits, a record without a result may belong to a call that is still running.
+    // On MySQL, DDL in the user's function commits the record early. A record without a result may
+    // then belong to a call that is still running.
     let is_finished = record.answer.is_some() || !DB::COMMITS_BY_DDL;
     (is_finished && !record.is_expired).then_some(record)
 }

@@ -21,8 +21,9 @@ pub trait Records: Driver {
     /// The SQL that creates the `zklock_once` table.
     const ONCE_TABLE: &'static str;
 
-    /// Whether DDL in a body implicitly commits the transaction. A record can then be committed
-    /// although its call never finished, so every finished call stores a result, even an empty one.
+    /// Whether DDL in the user's function implicitly commits the transaction. The record of an
+    /// idempotency key can then be committed although its call never finished. To tell the two
+    /// cases apart, every finished call stores a result, even an empty one.
     const COMMITS_BY_DDL: bool = false;
 
     /// Advances the fence row, if there is one, and inserts the record, as the transaction's first
@@ -42,9 +43,9 @@ pub trait Records: Driver {
         once: &Once,
     ) -> impl Future<Output = sqlx::Result<Option<Record>>> + Send;
 
-    /// Writes the serialized result `answer` to the record. If the transaction has already ended or
-    /// failed, this returns `Ok` and never overwrites another call's result; the check before
-    /// COMMIT reports the problem.
+    /// Writes the serialized result `answer` to the record of the idempotency key. If the
+    /// transaction has already ended or failed, this must not overwrite another call's result. It
+    /// still returns `Ok` in that case, because the check before COMMIT reports the problem.
     fn store_result(
         connection: &mut Self::Connection,
         table: &str,
@@ -52,9 +53,12 @@ pub trait Records: Driver {
         answer: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Runs [`release_guard`](Driver::release_guard), and stores the result only if that succeeds.
-    /// The inner result is the outcome of storing. This is used for zklock's own transactions on
-    /// databases where DDL commits.
+    /// Checks with [`release_guard`](Driver::release_guard) that zklock's transaction is still
+    /// open, and only then stores the result of the `once` call. This order matters on databases
+    /// where DDL in the user's function can commit the transaction early.
+    ///
+    /// Returns `Err` if the check fails. Otherwise returns `Ok` with the outcome of storing the
+    /// result.
     fn release_guard_and_store(
         connection: &mut Self::Connection,
         identity: &Self::Identity,
@@ -100,7 +104,7 @@ pub trait Records: Driver {
 /// The outcome of trying to claim an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claimed {
-    /// The fence row could not be advanced, so the key was not claimed.
+    /// The path's fence row is missing or rejected this holder's token, so the key was not claimed.
     Refused,
     /// The key is new, so the body should run.
     First,
@@ -149,8 +153,9 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    /// Creates the claim of the call that inserted the record, and registers the key as in flight
-    /// on `connection`.
+    /// Creates the state for the first call with an idempotency key, which has just inserted the
+    /// key's record. The key is registered as running on `connection`, so that a nested call with
+    /// the same key can be detected.
     pub(crate) fn first<DB: Database>(
         connection: &DB::Connection,
         table: &Arc<str>,
@@ -187,8 +192,8 @@ pub(crate) enum State {
     Repeats(Record),
     /// This call runs inside the call that claimed the same key.
     Nested,
-    /// The first call produced this serialized result, which is stored when the guard savepoint is
-    /// released.
+    /// The first call with the key has finished with this serialized result. The result is written
+    /// to the record later, together with the last check before COMMIT.
     Ends(String),
     /// The result has been stored, or replayed to the caller.
     Over,
@@ -207,8 +212,9 @@ pub(crate) async fn claim<DB: Database>(
     for _ in 0..TRIES {
         let claimed = DB::claim(connection, identity, row, table, once).await?;
         let state = match claimed {
-            // A newer holder has fenced us out. If a call with this key has already committed, its
-            // stored result is still valid, so return it.
+            // The fence row did not accept this call's token, for example because a newer holder
+            // has written it. If a call with this key has already committed, its stored result is
+            // still valid, so return that result.
             Claimed::Refused => match DB::read_record(connection, table, once).await? {
                 Some(record) if !record.is_expired => State::Repeats(record),
                 _ => return Ok(None),
@@ -223,8 +229,8 @@ pub(crate) async fn claim<DB: Database>(
                     if record.is_some() {
                         DB::expire(connection, table, once).await?;
                     }
-                    // The first iteration has already identified the transaction and advanced the
-                    // fence row.
+                    // Skip two steps when retrying. The first iteration has already recorded the
+                    // transaction's identity and advanced the fence row.
                     (identity, row) = (None, None);
                     continue;
                 }
@@ -235,8 +241,8 @@ pub(crate) async fn claim<DB: Database>(
     Err(sqlx::Error::RowNotFound)
 }
 
-/// The maximum number of claims, in case the record keeps being deleted between the insert and the
-/// read.
+/// How often a call tries to claim its idempotency key. A retry is needed if the insert finds an
+/// existing record, but that record is deleted before it can be read.
 const TRIES: u32 = 8;
 
 pub(crate) fn no_table<DB: Database>(hold: &Hold, why: Option<&sqlx::Error>) -> Error {
