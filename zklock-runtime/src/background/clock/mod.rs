@@ -1,5 +1,7 @@
 //! The monotonic clock that measures lock timeouts and leases, and its replacement for tests.
 
+#[cfg(test)]
+mod simulated;
 mod test_clock;
 
 use std::{
@@ -7,6 +9,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+#[cfg(all(test, any(feature = "sqlx", feature = "redis")))]
+pub(crate) use self::simulated::SimulatedTime;
 pub use self::test_clock::TestClock;
 
 /// The clock of one `Locks`. It is the system clock, unless a test gave a [`TestClock`] to the
@@ -62,6 +66,10 @@ impl Tick {
     pub(crate) const NEVER: Self = Self(u64::MAX);
 
     pub(crate) fn now() -> Self {
+        #[cfg(test)]
+        if let Some(now) = simulated::now() {
+            return now;
+        }
         Self(nanoseconds())
     }
 

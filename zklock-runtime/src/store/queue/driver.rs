@@ -162,8 +162,9 @@ impl<S: Server> Driver<S> {
             let _ = timeout(CLOSE_TIMEOUT, close).await;
         };
         tokio::select! {
-            () = drive => {}
+            biased;
             () = watch_lease(&shared, session_timeout) => {}
+            () = drive => {}
         }
         shared.end();
     }

@@ -23,6 +23,8 @@ pub(super) mod reservation;
 pub(super) mod server;
 mod session;
 mod shared;
+#[cfg(test)]
+mod simulation;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod standby;
 mod state;

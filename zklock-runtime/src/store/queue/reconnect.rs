@@ -42,6 +42,7 @@ impl<S: Server> Driver<S> {
             let pause = self.backoff.next_pause();
             if !pause.is_zero() {
                 tokio::select! {
+                    biased;
                     () = sleep(pause) => {}
                     () = async { while !is_needed() { shared.work.notified().await } } => {}
                 }

@@ -253,7 +253,7 @@ pub(crate) fn valid_for(lease: Duration) -> Duration {
 }
 
 /// The work that a process sends to the server in one transaction. Most fields are usually empty.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Batch {
     /// The new value of the session's heartbeat counter. The server must ignore the rest of the
     /// batch if the session is missing, or if its counter is not lower than this value. In the
@@ -281,7 +281,7 @@ pub(crate) struct Batch {
 }
 
 /// A request for the entries of this session whose ids are between `from` and `until`, inclusive.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis cannot select a range of ids"))]
 pub(crate) struct Reconcile {
     pub(crate) from: i64,

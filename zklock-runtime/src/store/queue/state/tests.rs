@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::{
     super::server::{Batch, Heartbeat, Join, Reply, Status, Turn},
-    batch::MAX_CHECKS,
+    batch::{MAX_CHECKS, MAX_RECONCILED},
     handover::{BACKLOG, TIME_SLICE},
     *,
 };
@@ -370,4 +370,28 @@ fn g09_no_update_is_delayed_when_another_process_is_among_the_next() {
     process.batch(&mut server);
     process.wait(100, true);
     assert!(!process.queues.may_gather());
+}
+
+#[test]
+fn g07_a_reconciliation_is_split_into_pages_and_misses_no_entry() {
+    const PATHS: u32 = 2500;
+    let (mut server, mut one) = (FakeServer::default(), Process::new(1));
+    for number in 0..PATHS {
+        one.queues.wait(&LockPath::new(&format!("/{number}")).unwrap(), Kind::Fair, false, "test", number);
+    }
+    while one.queues.has_pending_work() || one.queues.is_reconciling() {
+        one.batch(&mut server);
+    }
+    // Delete the entries at both ends of each page. The entry of waiter `n` has the id `n + 1`.
+    let deleted = [0, 999, 1000, 1999, 2000, PATHS - 1];
+    server.rows.retain(|row| !deleted.iter().any(|waiter| i64::from(waiter + 1) == row.3));
+    let mut lost = Vec::new();
+    for _ in 0..3 {
+        let batch = one.queues.next_batch(100, false, true);
+        assert!(batch.reconcile.as_ref().unwrap().expected.len() <= MAX_RECONCILED);
+        let reply = server.reply(1, &batch);
+        lost.extend(one.on_reply(&batch, reply).lost);
+    }
+    assert_eq!(lost, deleted);
+    assert!(!one.queues.is_reconciling());
 }

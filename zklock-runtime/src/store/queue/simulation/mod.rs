@@ -1,0 +1,244 @@
+//! A seeded simulation of the whole engine: real drivers, waiters and holds run on a paused clock
+//! against the in-memory server in `server`.
+//!
+//! Each seed starts a few processes whose tasks take locks of all kinds, give up, and are cancelled.
+//! Meanwhile requests are lost, delayed and rejected, processes are cut off and killed, and the
+//! server restarts or goes back to an earlier state. `checks` watches G1, G5, G8 and G9.
+//!
+//! `ZKLOCK_SIMULATION_SEEDS` sets the number of seeds.
+
+mod checks;
+mod server;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use self::{
+    checks::Checks,
+    server::{Defect, Link, Rows},
+};
+use super::{driver::Driver, session::Session, shared::Shared};
+use crate::{
+    background::clock::{SimulatedTime, Tick},
+    kind::Kind,
+    options::LockOptions,
+    path::LockPath,
+    store::Request,
+};
+
+const SESSION_TIMEOUT: Duration = Duration::from_millis(240);
+const PROCESSES: usize = 3;
+const TASKS: usize = 3;
+
+/// How long faults are injected in each seed.
+const STORM: Duration = Duration::from_millis(700);
+
+/// The state that the server, the processes and the checks of one seed share.
+#[derive(Debug, Default)]
+struct World {
+    random: u64,
+    defect: Option<Defect>,
+    /// How many of 100 requests meet a fault.
+    fault_rate: u64,
+    rows: Rows,
+    /// The number of server restarts. A connection from before a restart is broken.
+    restarts: u32,
+    /// The time until which each process cannot reach the server.
+    cut_off: [Option<Tick>; PROCESSES],
+    /// The last ticket or token number. A rollback does not reset it.
+    last_number: i64,
+    checks: Checks,
+}
+
+#[derive(Clone, Debug)]
+struct Simulation(Arc<Mutex<World>>);
+
+impl World {
+    /// Returns a pseudo-random number below `bound`.
+    fn below(&mut self, bound: u64) -> u64 {
+        self.random =
+            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.random >> 33) % bound
+    }
+
+    fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        let index = self.below(items.len().try_into().unwrap());
+        items[usize::try_from(index).unwrap()]
+    }
+
+    fn millis(&mut self, bound: u64) -> Duration {
+        Duration::from_millis(self.below(bound))
+    }
+}
+
+impl Simulation {
+    fn world(&self) -> MutexGuard<'_, World> {
+        self.0.lock().unwrap()
+    }
+
+    async fn run(self) {
+        let mut processes: Vec<_> =
+            (0..PROCESSES).map(|index| tokio::spawn(self.clone().process(index))).collect();
+        let (mut backup, end) = (Rows::default(), Tick::now() + STORM);
+        let may_lose_rows = self.world().below(3) == 0;
+        while Tick::now() < end {
+            let pause = self.world().millis(120);
+            sleep(pause).await;
+            let mut world = self.world();
+            let index = world.pick(&[0, 1, 2]);
+            match world.below(12) {
+                0 => world.restarts += 1,
+                1 => world.cut_off[index] = Some(Tick::now() + world.millis(400)),
+                2 => {
+                    let killed =
+                        std::mem::replace(&mut processes[index], tokio::spawn(self.clone().process(index)));
+                    killed.abort();
+                }
+                3 | 4 => backup = world.rows.clone(),
+                5 | 6 if may_lose_rows => {
+                    world.rows = backup.clone();
+                    world.checks.on_rows_lost();
+                }
+                7 if may_lose_rows => {
+                    world.rows.delete_first_entry();
+                    world.checks.on_rows_lost();
+                }
+                _ => {}
+            }
+            world.checks.check_holders();
+        }
+        self.world().checks.is_calm = true;
+        // Every process must come to rest: its calls return and its entries disappear.
+        for _ in 0..100 {
+            sleep(SESSION_TIMEOUT / 4).await;
+            let mut world = self.world();
+            world.checks.check_holders();
+            if world.checks.resting == PROCESSES && world.rows.is_clean(PROCESSES) {
+                return;
+            }
+        }
+        let World { rows, checks, .. } = &mut *self.world();
+        checks.fail_at_the_end(rows);
+    }
+
+    /// Runs one process until its task is aborted, which stands for a kill.
+    async fn process(self, index: usize) {
+        let server = Arc::new(Link { simulation: self.clone(), process: index });
+        let session = loop {
+            match Session::start(&*server, "process", SESSION_TIMEOUT, SESSION_TIMEOUT).await {
+                Ok(session) => break session,
+                Err(_) => sleep(SESSION_TIMEOUT / 10).await,
+            }
+        };
+        let shared =
+            Shared::new("process".into(), String::new(), session.id, session.lease.clone(), session.ensemble);
+        let calls = async {
+            let mut tasks = JoinSet::new();
+            for _ in 0..TASKS {
+                tasks.spawn(self.clone().task(shared.clone()));
+            }
+            tasks.join_all().await;
+            // A process can be killed only before the calm, when its tasks are still running.
+            self.world().checks.resting += 1;
+        };
+        let driver = Driver::new(server, shared.clone(), SESSION_TIMEOUT, SESSION_TIMEOUT);
+        tokio::join!(driver.run(session), calls);
+    }
+
+    async fn task(self, shared: Arc<Shared>) {
+        while !self.world().checks.is_calm {
+            self.call(&shared).await;
+            // A transaction that cannot find its session makes the driver renew its connection.
+            shared.lock().is_unfit |= self.world().below(20) == 0;
+            let pause = self.world().millis(60);
+            sleep(pause + Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Makes one call, which may try once, wait without a limit, time out or be cancelled.
+    async fn call(&self, shared: &Arc<Shared>) {
+        let (path, kind, wait, hold_for) = {
+            let mut world = self.world();
+            let (path, kind) = world.pick(&[
+                ("/mutex", Kind::Fair),
+                ("/mutex", Kind::Fair),
+                ("/mutex", Kind::Unfair),
+                ("/shared", Kind::Read),
+                ("/shared", Kind::Write),
+                ("/permits", Kind::Permit(2)),
+            ]);
+            let wait = world.pick(&[0, 5, 40, 200, 60_000]);
+            let longest = world.pick(&[2, 10, 10, 30, 30, 30, 30, 500]);
+            (path, kind, Duration::from_millis(wait), world.millis(longest))
+        };
+        let call = checks::Call::start(self, shared, path, kind);
+        let options = LockOptions { kind, timeout: None, wait: None, function: call.name() };
+        let request =
+            Request { path: LockPath::new(path).unwrap(), options, wait_until: Tick::NEVER, overseer: None };
+        let Ok(mut waiting) = shared.wait(request, wait.is_zero()) else { return };
+        let limit = if wait.is_zero() { SESSION_TIMEOUT } else { wait };
+        let outcome = match timeout(limit, waiting.turn()).await {
+            Ok(outcome) => outcome,
+            // Dropping the wait is a cancellation.
+            Err(_) if self.world().below(2) == 0 => return,
+            Err(_) => waiting.on_timeout(),
+        };
+        if let Ok(hold) = outcome {
+            call.granted(&hold);
+            sleep(hold_for).await;
+            drop(call);
+        }
+    }
+}
+
+/// Runs one seed, and returns the first broken promise and the number of grants.
+fn simulate(seed: u64, defect: Option<Defect>) -> (Option<String>, u64) {
+    let mut world = World { random: seed, defect, ..World::default() };
+    world.fault_rate = world.pick(&[0, 2, 5, 15]);
+    let simulation = Simulation(Arc::new(Mutex::new(world)));
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(async {
+        let _time = SimulatedTime::start();
+        simulation.clone().run().await;
+    });
+    let checks = &simulation.world().checks;
+    (checks.violation.as_ref().map(|violation| format!("{violation} (seed {seed})")), checks.grants)
+}
+
+#[test]
+fn g01_g05_g08_g09_hold_through_faults() {
+    let seeds = std::env::var("ZKLOCK_SIMULATION_SEEDS").map_or(2000, |seeds| seeds.parse().unwrap());
+    let half = |first: u64| {
+        let run = |seed| {
+            let (violation, grants) = simulate(seed, None);
+            assert_eq!(violation, None);
+            grants
+        };
+        (first..seeds).step_by(2).map(run).sum::<u64>()
+    };
+    let grants = std::thread::scope(|scope| {
+        let other = scope.spawn(|| half(1));
+        half(0) + other.join().unwrap()
+    });
+    assert!(grants > 10 * seeds, "only {grants} grants, so the simulation proves little");
+}
+
+#[test]
+fn the_simulation_catches_deliberate_defects() {
+    for (defect, promise) in
+        [(Defect::ExpiresEarly, "G1"), (Defect::AppliesLateBatches, "G8"), (Defect::HidesRollback, "G8")]
+    {
+        let mut violations = (0..2000).filter_map(|seed| simulate(seed, Some(defect)).0);
+        let found = violations.find(|violation| violation.starts_with(promise));
+        println!("{defect:?}: {found:?}");
+        assert!(found.is_some(), "{defect:?} goes unnoticed");
+    }
+}

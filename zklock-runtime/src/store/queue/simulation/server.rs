@@ -1,0 +1,286 @@
+//! An in-memory [`Server`] behind an unreliable network.
+
+use std::{fmt, time::Duration};
+
+use tokio::{sync::oneshot, time::sleep};
+use uuid::Uuid;
+
+use super::{SESSION_TIMEOUT, Simulation, World};
+use crate::{
+    background::clock::Tick,
+    error::Error,
+    kind::Kind,
+    path::LockPath,
+    store::{
+        QueueEntry,
+        queue::{
+            server::{
+                Amendment, Batch, Connecting, ENDED, Failure, Heartbeat, Reconcile, Reply, Server, Session,
+                Status, Survey, Surveyed, Token, Turn,
+            },
+            session::convert_error,
+        },
+    },
+    token::Ensemble,
+};
+
+/// A deliberate violation of the [`Server`] contract, which the checks must notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Defect {
+    /// The server reports half of each session timeout, so holders are expired within their lease.
+    ExpiresEarly,
+    /// The server executes a batch that a later one has overtaken.
+    AppliesLateBatches,
+    /// The server accepts a heartbeat although it has lost an acknowledged one.
+    HidesRollback,
+}
+
+/// Everything that a backup of the server contains.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rows {
+    sessions: Vec<(Uuid, i64)>,
+    /// The entries of all paths, in the order of their tickets.
+    pub(super) entries: Vec<Entry>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    path: LockPath,
+    pub(super) ticket: i64,
+    session: Uuid,
+    id: i64,
+    kind: Kind,
+    pub(super) function: &'static str,
+}
+
+impl Rows {
+    /// Returns whether there are no entries, and only the sessions of the live processes.
+    pub(super) fn is_clean(&self, processes: usize) -> bool {
+        self.entries.is_empty() && self.sessions.len() == processes
+    }
+
+    /// Does what an operator does to break a lock.
+    pub(super) fn delete_first_entry(&mut self) {
+        self.entries.drain(..self.entries.len().min(1));
+    }
+}
+
+impl World {
+    fn execute(&mut self, session: Uuid, batch: &Batch) -> Reply {
+        if let Some(heartbeat) = batch.heartbeat {
+            let accepts = |stored: i64| {
+                (stored < heartbeat || self.defect == Some(Defect::AppliesLateBatches) && stored != ENDED)
+                    && (stored >= batch.acknowledged || self.defect == Some(Defect::HidesRollback))
+            };
+            match self.rows.sessions.iter_mut().find(|(id, stored)| *id == session && accepts(*stored)) {
+                Some((_, stored)) => *stored = heartbeat.max(*stored),
+                None => return Reply { is_expired: true, ..Reply::default() },
+            }
+        }
+        self.rows.entries.retain(|entry| entry.session != session || !batch.leaves.contains(&entry.id));
+        let mut reply = Reply::default();
+        for join in &batch.joins {
+            self.last_number += 1;
+            let (path, ticket) = (join.path.clone(), self.last_number);
+            self.rows.entries.push(Entry {
+                path,
+                ticket,
+                session,
+                id: join.entry,
+                kind: join.kind,
+                function: join.function,
+            });
+            let status = self.status(session, join.entry).unwrap();
+            if join.once && !matches!(status.turn, Turn::Granted(_)) {
+                self.rows.entries.pop();
+            }
+            reply.statuses.push(status);
+        }
+        reply.statuses.extend(batch.checks.iter().filter_map(|check| self.status(session, check.entry)));
+        if let Some(Reconcile { from, until, .. }) = batch.reconcile {
+            let own = self.rows.entries.iter().filter(|entry| entry.session == session);
+            reply.entries = own.map(|entry| entry.id).filter(|id| (from..=until).contains(id)).collect();
+        }
+        reply.heartbeats =
+            self.heartbeats().filter(|other| other.session != session).take(batch.watch).collect();
+        reply
+    }
+
+    fn status(&mut self, session: Uuid, id: i64) -> Option<Status> {
+        let own = self.rows.entries.iter().find(|entry| (entry.session, entry.id) == (session, id))?;
+        let entries = self.rows.entries.iter();
+        let ahead: Vec<_> =
+            entries.filter(|entry| entry.path == own.path && entry.ticket < own.ticket).collect();
+        let turn =
+            if own.kind.may_hold(ahead.len(), ahead.iter().all(|entry| entry.kind.shares_with(own.kind))) {
+                self.last_number += 1;
+                Turn::Granted(Token { run: 1, number: self.last_number.unsigned_abs() })
+            } else {
+                Turn::Behind { ahead: ahead.last()?.ticket, holder: "a process".to_owned() }
+            };
+        Some(Status { entry: id, ticket: own.ticket, turn })
+    }
+
+    fn heartbeats(&self) -> impl Iterator<Item = Heartbeat> {
+        let lease =
+            if self.defect == Some(Defect::ExpiresEarly) { SESSION_TIMEOUT / 2 } else { SESSION_TIMEOUT };
+        self.rows.sessions.iter().map(move |&(session, number)| Heartbeat { session, number, lease })
+    }
+
+    /// Removes at most two entries, so that ending a session often takes several requests.
+    fn end_session(&mut self, session: Uuid, heartbeat: Option<i64>) -> bool {
+        let is_unchanged = |stored| heartbeat.is_none_or(|seen| seen == stored || stored == ENDED);
+        let Some(row) =
+            self.rows.sessions.iter_mut().find(|(id, stored)| *id == session && is_unchanged(*stored))
+        else {
+            return true;
+        };
+        row.1 = ENDED;
+        self.checks.on_session_ended();
+        let mut found = 0;
+        self.rows.entries.retain(|entry| {
+            found += usize::from(entry.session == session);
+            entry.session != session || found > 2
+        });
+        self.rows.sessions.retain(|(id, _)| *id != session || found > 2);
+        found <= 2
+    }
+}
+
+/// The server as one process reaches it. A connection is the number of restarts before it was
+/// opened.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) simulation: Simulation,
+    pub(super) process: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The connection breaks before the request arrives.
+    RequestLost,
+    /// The connection breaks after the server has executed the request.
+    ReplyLost,
+    /// The connection breaks, and the request arrives after requests on later connections.
+    Overtaken,
+    /// The request is so slow that the driver may give up on it.
+    Slow,
+    /// The server rolls the request back, as after a deadlock.
+    Transient,
+}
+
+impl Link {
+    /// Sends a request. It travels in its own task, so it arrives even if the driver stops waiting.
+    async fn request<T: Send + 'static>(
+        &self,
+        connection: u32,
+        execute: impl FnOnce(&mut World) -> T + Send + 'static,
+    ) -> Result<T, Fault> {
+        let (fault, there, back) = {
+            let mut world = self.simulation.world();
+            let faults =
+                [Fault::RequestLost, Fault::ReplyLost, Fault::Overtaken, Fault::Slow, Fault::Transient];
+            let is_faulty = !world.checks.is_calm && world.below(100) < world.fault_rate;
+            let fault = is_faulty.then(|| world.pick(&faults));
+            let latency =
+                world.millis(if matches!(fault, Some(Fault::Overtaken | Fault::Slow)) { 150 } else { 3 });
+            let blocked = world.cut_off[self.process].map_or(Duration::ZERO, Tick::remaining);
+            (fault, latency + blocked, world.millis(if fault == Some(Fault::Slow) { 50 } else { 3 }))
+        };
+        let (simulation, (sender, receiver)) = (self.simulation.clone(), oneshot::channel());
+        tokio::spawn(async move {
+            sleep(there).await;
+            let mut world = simulation.world();
+            if world.restarts == connection && !matches!(fault, Some(Fault::RequestLost | Fault::Transient)) {
+                let _ = sender.send(execute(&mut world));
+            }
+        });
+        let reply = if fault == Some(Fault::Overtaken) { None } else { receiver.await.ok() };
+        sleep(back).await;
+        match fault {
+            None | Some(Fault::Slow) => reply.ok_or(Fault::RequestLost),
+            Some(fault) => Err(fault),
+        }
+    }
+}
+
+impl Server for Link {
+    type Connection = u32;
+    type Error = Fault;
+
+    fn address(&self) -> String {
+        "the simulation".to_owned()
+    }
+
+    async fn connect(&self, _: Connecting) -> Result<(u32, Ensemble), Error> {
+        let connection = self.simulation.world().restarts;
+        self.request(connection, |_| ()).await.map_err(|fault| convert_error(fault, self))?;
+        Ok((connection, Ensemble::MEMORY))
+    }
+
+    async fn survey(&self, connection: &mut u32) -> Result<Survey, Fault> {
+        self.request(*connection, |world| {
+            let sessions = world.heartbeats().map(|heartbeat| Surveyed {
+                has_entries: world.rows.entries.iter().any(|entry| entry.session == heartbeat.session),
+                last_heard: heartbeat.number,
+                heartbeat,
+            });
+            Survey { now: (Tick::now().as_nanos() / 1000).cast_signed(), sessions: sessions.collect() }
+        })
+        .await
+    }
+
+    async fn open(&self, connection: &mut u32, session: &Session) -> Result<(), Fault> {
+        let id = session.id;
+        self.request(*connection, move |world| world.rows.sessions.push((id, 0))).await
+    }
+
+    async fn send_batch(&self, connection: &mut u32, session: Uuid, batch: &Batch) -> Result<Reply, Fault> {
+        let batch = batch.clone();
+        self.request(*connection, move |world| world.execute(session, &batch)).await
+    }
+
+    async fn end_session(
+        &self,
+        connection: &mut u32,
+        session: Uuid,
+        heartbeat: Option<i64>,
+    ) -> Result<bool, Fault> {
+        self.request(*connection, move |world| world.end_session(session, heartbeat)).await
+    }
+
+    async fn amend(&self, _: &mut u32, _: Uuid, _: &Amendment) -> Result<(), Fault> {
+        unreachable!("no simulated call amends a queue")
+    }
+
+    #[cfg(feature = "sqlx")]
+    async fn paths(&self, _: &mut u32) -> Option<Vec<String>> {
+        None
+    }
+
+    async fn inspect(&self, _: &mut u32, _: &LockPath) -> Result<Vec<(Kind, QueueEntry)>, Fault> {
+        unreachable!("no simulated call inspects a queue")
+    }
+
+    fn is_transient(fault: &Fault) -> bool {
+        *fault == Fault::Transient
+    }
+
+    fn is_refusal(_: &Fault) -> bool {
+        false
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+impl std::error::Error for Fault {}
+
+impl Failure for Fault {
+    fn is_server_reply(&self) -> bool {
+        *self == Self::Transient
+    }
+}
