@@ -9,18 +9,13 @@ use uuid::Uuid;
 
 use super::{
     expiry::{Liveness, watch_lease},
+    limits::Limits,
     reconnect::{Backoff, Renewal},
-    server::{Batch, Failure, Heartbeat, Purpose, Reply, Server, Turn, valid_for},
+    server::{Batch, Failure, Heartbeat, Purpose, Reply, Server, valid_for},
     session::{Session, connecting, convert_error, request_timeout},
     shared::{AdminCommand, AdminRequest, Shared},
 };
-use crate::{
-    background::clock::Tick, error::Error, kind::Kind, observe::tell, path::LockPath, store::QueueEntry,
-};
-
-/// The maximum number of entries that one batch adds. The server keeps a lock on each of their
-/// paths until the transaction ends.
-const MAX_JOINS: usize = 200;
+use crate::{background::clock::Tick, error::Error, kind::Kind, observe::tell, store::QueueEntry};
 
 /// How often the driver checks waiting entries: the first value applies if the server sends
 /// wakeups, and the second if it does not. The second also applies to readers and permits, because
@@ -60,7 +55,7 @@ pub(super) struct Driver<S: Server> {
     pub(super) backoff: Backoff,
     pub(super) renewal: Renewal<S>,
     /// The dead sessions that this process has yet to remove.
-    dead: VecDeque<Heartbeat>,
+    pub(super) dead: VecDeque<Heartbeat>,
     /// Earlier sessions of this process that may still be stored, each with the time from which it
     /// may be removed.
     pub(super) abandoned: VecDeque<(Uuid, Tick)>,
@@ -75,10 +70,7 @@ pub(super) struct Driver<S: Server> {
     /// Whether wakeups from the server are actually arriving. A pooler can drop them even if the
     /// server sends them.
     gets_wakeups: bool,
-    /// The maximum number of new entries in the next batch. After the server rejects a batch, the
-    /// limit drops to zero so that heartbeats and removals get through. It then becomes one, to
-    /// find the entry that caused the rejection, and doubles after each quick success.
-    joins: usize,
+    limits: Limits,
     /// Whether the last batch failed with a transient error, such as a lock timeout.
     had_transient_error: bool,
     retry_delay: Duration,
@@ -117,7 +109,7 @@ impl<S: Server> Driver<S> {
             last_reply: now,
             blocked_since: None,
             gets_wakeups: false,
-            joins: MAX_JOINS,
+            limits: Limits::new(),
             had_transient_error: false,
             retry_delay: RETRY_DELAY[0],
         }
@@ -167,14 +159,6 @@ impl<S: Server> Driver<S> {
             () = drive => {}
         }
         shared.end();
-    }
-
-    async fn close(&mut self, connection: &mut S::Connection, session: Uuid) -> Result<(), S::Error> {
-        while !self.server.end_session(connection, session, None).await? {}
-        while let Some((id, _)) = self.abandoned.pop_front() {
-            while !self.server.end_session(connection, id, None).await? {}
-        }
-        Ok(())
     }
 
     /// Sends batches and applies their replies until the store is closed or the session or
@@ -238,8 +222,11 @@ impl<S: Server> Driver<S> {
                 || now >= next_work
                 || now >= self.shared.next_batch_due(self.last_reply + GATHER_DELAY)
             {
-                let mut batch = self.shared.next_batch(self.joins, checks, heartbeat_due || now >= next_page);
-                self.joins = self.joins.max(1);
+                let (joins, may_check) = self.limits.next_batch();
+                if !may_check {
+                    self.shared.lock().queues.postpone_checks();
+                }
+                let mut batch = self.shared.next_batch(joins, checks, heartbeat_due || now >= next_page);
                 if heartbeat_due {
                     batch.watch = self.liveness.window();
                 }
@@ -297,9 +284,8 @@ impl<S: Server> Driver<S> {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => return self.on_error(&batch, error).await,
             Err(_) => {
-                // The batch may have timed out because it was too large, so start again with small
-                // batches.
-                self.joins = 0;
+                // The batch may have timed out because it was too large.
+                self.limits.on_failure();
                 return Err(End::Broken(self.unavailable(sent)));
             }
         };
@@ -312,7 +298,7 @@ impl<S: Server> Driver<S> {
         if !batch.joins.is_empty() {
             self.retry_delay = RETRY_DELAY[0];
             if replied.since(sent) < limit / 2 {
-                self.joins = (self.joins * 2).min(MAX_JOINS);
+                self.limits.on_quick_joins();
             }
         }
         if batch.heartbeat.is_some() {
@@ -337,10 +323,7 @@ impl<S: Server> Driver<S> {
         }
         // Remove an orphan before the callers hear about it. A program that tries only once may exit
         // as soon as it has the reply, and its next run would find the same orphan.
-        if let Some(path) = orphaned_path(&batch, &reply) {
-            let removed = timeout(limit, self.server.remove_orphans(&mut session.connection, path)).await;
-            self.after_cleanup(removed.ok(), replied)?;
-        }
+        self.remove_orphans(session, &batch, &reply).await?;
         if self.shared.on_reply(&batch, reply) && !was_woken {
             self.gets_wakeups = false;
         }
@@ -360,7 +343,7 @@ impl<S: Server> Driver<S> {
             }
             self.shared.on_no_reply();
             self.had_transient_error = true;
-            self.joins = 0;
+            self.limits.on_failure();
             sleep(self.retry_delay.min(self.session_timeout / 12)).await;
             self.retry_delay = (self.retry_delay * 2).min(RETRY_DELAY[1]);
             return Ok(());
@@ -373,52 +356,7 @@ impl<S: Server> Driver<S> {
         } else {
             self.shared.on_no_reply();
         }
-        self.joins = 0;
-        Ok(())
-    }
-
-    /// Returns when a dead or abandoned session is next due for removal.
-    fn next_removal(&self) -> Tick {
-        if self.dead.is_empty() {
-            self.abandoned.front().map_or(Tick::NEVER, |(_, due)| *due)
-        } else {
-            Tick::from_nanos(0)
-        }
-    }
-
-    /// Sends one request that removes a dead or abandoned session, or a part of its entries.
-    /// Heartbeats are sent between these requests.
-    async fn remove_session(&mut self, session: &mut Session<S>) -> Result<(), End> {
-        let (id, heartbeat) = match (self.dead.pop_front(), self.abandoned.front()) {
-            (Some(dead), _) => (dead.session, Some(dead)),
-            (None, Some(&(id, _))) => (id, None),
-            (None, None) => return Ok(()),
-        };
-        let asked = Tick::now();
-        let number = heartbeat.as_ref().map(|dead| dead.number);
-        let end = self.server.end_session(&mut session.connection, id, number);
-        let ended = timeout(request_timeout(self.session_timeout), end).await.ok();
-        // A failed removal is not repeated here, because the session will be found dead again.
-        match (heartbeat, matches!(ended, Some(Ok(false)))) {
-            (Some(dead), true) => self.dead.push_front(dead),
-            (None, false) => drop(self.abandoned.pop_front()),
-            _ => {}
-        }
-        self.after_cleanup(ended, asked)
-    }
-
-    /// Handles the result of a request that removes rows of other sessions. `None` means that the
-    /// request timed out. A rejection leaves the connection and this process's locks intact.
-    fn after_cleanup<T>(&mut self, result: Option<Result<T, S::Error>>, asked: Tick) -> Result<(), End> {
-        match result {
-            Some(Ok(_)) => self.last_check = Tick::from_nanos(0),
-            Some(Err(error)) if S::is_transient(&error) => {}
-            Some(Err(error)) if error.is_server_reply() => {
-                tell(|| warn!(target: "zklock", %error, "cannot remove the queue entries of a dead process"));
-            }
-            Some(Err(error)) => return Err(End::Broken(convert_error(error, &*self.server))),
-            None => return Err(End::Broken(self.unavailable(asked))),
-        }
+        self.limits.on_failure();
         Ok(())
     }
 
@@ -464,16 +402,6 @@ impl<S: Server> Driver<S> {
     pub(super) fn unavailable(&self, asked: Tick) -> Error {
         Error::Unavailable { servers: self.server.address(), waited: asked.elapsed(), source: None }
     }
-}
-
-/// Returns a path whose first entry has no session, if the reply has found one.
-fn orphaned_path<'a>(batch: &'a Batch, reply: &Reply) -> Option<&'a LockPath> {
-    let mut statuses = reply.statuses.iter();
-    let status =
-        statuses.find(|status| matches!(&status.turn, Turn::Behind { holder, .. } if holder.is_empty()))?;
-    let joins = batch.joins.iter().map(|join| (join.entry, &join.path));
-    let mut entries = joins.chain(batch.checks.iter().map(|check| (check.entry, &check.path)));
-    entries.find(|(entry, _)| *entry == status.entry).map(|(_, path)| path)
 }
 
 fn mark_holders(queue: Vec<(Kind, QueueEntry)>) -> Vec<QueueEntry> {

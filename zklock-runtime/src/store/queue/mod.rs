@@ -10,13 +10,16 @@
 //!   cancelled waiter removes its entry (G8), and every wait has a deadline (G13).
 //! - `driver` is the background task that sends batches and heartbeats, and `reconnect` replaces its
 //!   connection. `session` opens the sessions that it uses.
-//! - `survey` frees the locks of dead processes while a program connects (G8).
+//!   `limits` splits the batches after a failure.
+//! - `cleanup` removes dead sessions, and `survey` finds them while a program connects (G8).
 //! - `expiry` ends this process's holds when its lease runs out (G1, G7) and detects dead processes
 //!   (G8).
 //! - `reservation` and `standby` coordinate the queue with transaction locks.
 
+mod cleanup;
 mod driver;
 mod expiry;
+mod limits;
 mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;

@@ -230,7 +230,7 @@ impl Redis {
         let (policy, version) = (field("maxmemory_policy"), field("redis_version"));
         let major: u32 = version.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0);
         let reason = if field("role") != "master" {
-            return Err(self.unavailable("the server is a read-only replica; connect to the primary"));
+            return Err(self.unavailable(Cause::read_only("the server is a read-only replica")));
         } else if major < 7 {
             format!("it runs version {version}; use Redis 7 or newer, or Valkey")
         } else if field("cluster_enabled") == "1" {
@@ -287,7 +287,7 @@ impl Redis {
                  locks for another {left:.1?}, until their leases have run out"
             );
             if !is_first || left >= self.connect_until.remaining() {
-                return Err(self.unavailable(reason));
+                return Err(self.unavailable(Cause::answered(reason)));
             }
             tracing::info!(target: "zklock", "waiting for {}: {reason}", self.address());
             let until = Tick::now() + left;
@@ -309,12 +309,12 @@ impl Redis {
             let reason = "it does not support the `HELLO` command; use Redis 7 or newer, or Valkey, without a proxy that rejects the command";
             Error::Config { reason: format!("{} cannot store locks: {reason}", self.address()) }
         } else {
-            self.unavailable(error)
+            self.unavailable(Cause::new(error))
         }
     }
 
-    fn unavailable(&self, why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-        Error::Unavailable { servers: self.address(), waited: Duration::ZERO, source: Some(Cause::new(why)) }
+    fn unavailable(&self, cause: Cause) -> Error {
+        Error::Unavailable { servers: self.address(), waited: Duration::ZERO, source: Some(cause) }
     }
 }
 

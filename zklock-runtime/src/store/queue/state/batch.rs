@@ -52,24 +52,21 @@ impl<W, H, D> QueueState<W, H, D> {
     /// Builds the next batch, with at most `joins` new entries. If `checks` is set, all waiting
     /// paths are checked, spread over several batches if necessary. If `reconcile` is set, the
     /// batch requests the next page of a reconciliation.
-    ///
-    /// If `joins` is zero, the batch does not read any queue, so that a slow path cannot delay its
-    /// heartbeat and its removals.
     pub(crate) fn next_batch(&mut self, joins: usize, checks: bool, reconcile: bool) -> Batch {
         let reconcile = (reconcile || self.needs_reconciliation).then(|| self.page());
         let (leaves, may_join) = self.leaves(joins);
         let mut batch = Batch { leaves, reconcile, ..Batch::default() };
-        if joins == 0 || !may_join {
-            self.to_check = self.behind.len();
-            return batch;
-        }
-        for _ in 0..joins {
+        for _ in 0..if may_join { joins } else { 0 } {
             let Some(entry) = self.new.pop_first() else { break };
             let Some(&Entry { ref path, kind, function, once, .. }) = self.entries.get(&entry) else {
                 continue;
             };
             batch.joins.push(Join { path: path.clone(), entry, kind, function, once });
             self.asked.insert(entry);
+        }
+        if mem::take(&mut self.postpones_checks) {
+            self.to_check = self.behind.len();
+            return batch;
         }
         for (path, count) in self.paths_to_check(checks, &batch.leaves) {
             let waiting = self.paths.get(&path).into_iter().flat_map(|local| &local.waiting);
@@ -80,6 +77,11 @@ impl<W, H, D> QueueState<W, H, D> {
             }
         }
         batch
+    }
+
+    /// Keeps all checks out of the next batch. The batches after it check every waiting path.
+    pub(crate) fn postpone_checks(&mut self) {
+        self.postpones_checks = true;
     }
 
     /// Selects the entries to remove in the next batch, and returns whether the batch may also add

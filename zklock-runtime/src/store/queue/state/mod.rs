@@ -39,6 +39,7 @@ pub(super) struct QueueState<W, H, D> {
     /// How many paths in `behind` still have to be checked, continuing after `last_checked`.
     to_check: usize,
     last_checked: Option<LockPath>,
+    postpones_checks: bool,
     /// The paths on which readers or permits were just admitted, each with the number of following
     /// entries to check next.
     admitting: BTreeMap<LockPath, usize>,
@@ -117,6 +118,7 @@ impl<W, H, D> QueueState<W, H, D> {
             behind: BTreeSet::new(),
             to_check: 0,
             last_checked: None,
+            postpones_checks: false,
             admitting: BTreeMap::new(),
             needs_reconciliation: false,
             oldest: 0,

@@ -1,0 +1,99 @@
+//! Removes the rows that no task needs any more: dead sessions, this process's own sessions, and
+//! entries without a session (G8).
+
+use tokio::time::timeout;
+use tracing::warn;
+use uuid::Uuid;
+
+use super::{
+    driver::{Driver, End},
+    server::{Batch, Failure, Reply, Server, Turn},
+    session::{Session, convert_error, request_timeout},
+};
+use crate::{background::clock::Tick, observe::tell, path::LockPath};
+
+impl<S: Server> Driver<S> {
+    /// Removes the session and all abandoned ones, because the store is being closed.
+    pub(super) async fn close(
+        &mut self,
+        connection: &mut S::Connection,
+        session: Uuid,
+    ) -> Result<(), S::Error> {
+        while !self.server.end_session(connection, session, None).await? {}
+        while let Some((id, _)) = self.abandoned.pop_front() {
+            while !self.server.end_session(connection, id, None).await? {}
+        }
+        Ok(())
+    }
+
+    /// Removes entries without a session from one path on which the reply has found such an entry.
+    pub(super) async fn remove_orphans(
+        &mut self,
+        session: &mut Session<S>,
+        batch: &Batch,
+        reply: &Reply,
+    ) -> Result<(), End> {
+        let Some(path) = orphaned_path(batch, reply) else { return Ok(()) };
+        let (asked, limit) = (Tick::now(), request_timeout(self.session_timeout));
+        let removed = timeout(limit, self.server.remove_orphans(&mut session.connection, path)).await;
+        // An orphan whose row is locked stays in place. Checking its path again at once would
+        // therefore be a busy loop, so the regular checks find out whether the path is free.
+        self.after_cleanup(removed.ok(), asked)
+    }
+
+    /// Returns when a dead or abandoned session is next due for removal.
+    pub(super) fn next_removal(&self) -> Tick {
+        if self.dead.is_empty() {
+            self.abandoned.front().map_or(Tick::NEVER, |(_, due)| *due)
+        } else {
+            Tick::from_nanos(0)
+        }
+    }
+
+    /// Sends one request that removes a dead or abandoned session, or a part of its entries.
+    /// Heartbeats are sent between these requests.
+    pub(super) async fn remove_session(&mut self, session: &mut Session<S>) -> Result<(), End> {
+        let (id, heartbeat) = match (self.dead.pop_front(), self.abandoned.front()) {
+            (Some(dead), _) => (dead.session, Some(dead)),
+            (None, Some(&(id, _))) => (id, None),
+            (None, None) => return Ok(()),
+        };
+        let asked = Tick::now();
+        let number = heartbeat.as_ref().map(|dead| dead.number);
+        let end = self.server.end_session(&mut session.connection, id, number);
+        let ended = timeout(request_timeout(self.session_timeout), end).await.ok();
+        // A failed removal is not repeated here, because the session will be found dead again.
+        match (heartbeat, matches!(ended, Some(Ok(false)))) {
+            (Some(dead), true) => self.dead.push_front(dead),
+            (None, false) => drop(self.abandoned.pop_front()),
+            _ => {}
+        }
+        self.last_check = Tick::from_nanos(0);
+        self.after_cleanup(ended, asked)
+    }
+
+    /// Handles the result of a request that removes rows of other sessions. `None` means that the
+    /// request timed out. A rejection leaves the connection and this process's locks intact.
+    fn after_cleanup<T>(&mut self, result: Option<Result<T, S::Error>>, asked: Tick) -> Result<(), End> {
+        match result {
+            Some(Ok(_)) => {}
+            Some(Err(error)) if S::is_transient(&error) => {}
+            Some(Err(error)) if error.is_server_reply() => {
+                tell(|| warn!(target: "zklock", %error, "cannot remove the queue entries of a dead process"));
+            }
+            Some(Err(error)) => return Err(End::Broken(convert_error(error, &*self.server))),
+            None => return Err(End::Broken(self.unavailable(asked))),
+        }
+        Ok(())
+    }
+}
+
+/// Returns a path whose first entry has no session, if the reply has found one.
+fn orphaned_path<'a>(batch: &'a Batch, reply: &Reply) -> Option<&'a LockPath> {
+    let mut statuses = reply.statuses.iter();
+    let status =
+        statuses.find(|status| matches!(&status.turn, Turn::Behind { holder, .. } if holder.is_empty()))?;
+    let joins = batch.joins.iter().map(|join| (join.entry, &join.path));
+    let mut entries = joins.chain(batch.checks.iter().map(|check| (check.entry, &check.path)));
+    entries.find(|(entry, _)| *entry == status.entry).map(|(_, path)| path)
+}
