@@ -215,7 +215,7 @@ impl<S: Server> Driver<S> {
                 heartbeat_due = true;
             }
             let now = Tick::now();
-            let checks = was_woken | self.shared.take_freed() | (now >= next_check);
+            let checks = self.shared.take_freed() || was_woken || now >= next_check;
             heartbeat_due |= now >= next_heartbeat;
             if checks
                 || heartbeat_due

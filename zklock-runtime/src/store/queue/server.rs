@@ -183,6 +183,7 @@ pub(crate) const MAX_WATCHED: usize = 1000;
 /// The circumstances of a call to [`Server::connect`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Connecting {
+    #[allow(dead_code, reason = "SQLite connects in the same way for every purpose")]
     pub(crate) purpose: Purpose,
     /// How long the driver waits for the reply to one request. A server should abort its own work
     /// sooner, because an abandoned transaction would block the heartbeats on the next connection.

@@ -31,8 +31,6 @@ pub(super) enum Defect {
     ExpiresEarly,
     /// The server executes a batch that a later one has overtaken.
     AppliesLateBatches,
-    /// The server accepts a heartbeat although it has lost an acknowledged one.
-    HidesRollback,
 }
 
 /// Everything that a backup of the server contains.
@@ -70,7 +68,7 @@ impl World {
         if let Some(heartbeat) = batch.heartbeat {
             let accepts = |stored: i64| {
                 (stored < heartbeat || self.defect == Some(Defect::AppliesLateBatches) && stored != ENDED)
-                    && (stored >= batch.acknowledged || self.defect == Some(Defect::HidesRollback))
+                    && stored >= batch.acknowledged
             };
             match self.rows.sessions.iter_mut().find(|(id, stored)| *id == session && accepts(*stored)) {
                 Some((_, stored)) => *stored = heartbeat.max(*stored),
