@@ -267,6 +267,9 @@ impl LocksBuilder {
     /// If some servers respond and others do not, at most half of this time is spent waiting for
     /// the unresponsive ones. If a database refuses the connection, `connect` fails immediately
     /// without retrying.
+    ///
+    /// On a database or Redis, `connect` also frees the locks of processes that have died. To be
+    /// sure of a death, it may watch a session for up to this long in addition.
     #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.server.connect_timeout = timeout;
