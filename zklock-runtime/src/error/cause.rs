@@ -11,7 +11,7 @@ pub struct Cause {
     /// `true` if the failed call has an idempotency key (`once`). The flag is stored here because
     /// the public variants of `Error` cannot gain fields.
     pub(super) is_idempotent: bool,
-    /// What the store said about the server when it created this cause.
+    /// Set by the lock store's code if it knows that the server responded and declined the request.
     reply: Option<Reply>,
 }
 
@@ -34,11 +34,11 @@ impl Cause {
         &*self.error
     }
 
-    /// Wraps an error with which a server responded, so that an `Error::Unavailable` with this
-    /// source does not call the server silent.
+    /// Wraps an error that a server sent as its response. An `Error::Unavailable` with this source
+    /// then says that the server responded, instead of "no answer".
     ///
     /// `Cause::new` is enough for a `sqlx::Error::Database`, for an error reply of Redis and for an
-    /// `Error` such as `Refused`, because `reply` recognizes those by their type.
+    /// `Error` such as `Refused`, because the `reply` method recognizes those by their type.
     #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
     pub(crate) fn answered(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { reply: Some(Reply::Other), ..Self::new(error) }
@@ -90,8 +90,9 @@ impl Cause {
     }
 }
 
-/// Lists permanent errors one by one rather than by SQLSTATE class. Class 42, for example, also
-/// contains a missing table, which the next call creates, and MySQL's limits on connections.
+/// Returns `true` if retrying after `error` cannot help. The codes are listed one by one, because a
+/// SQLSTATE class can also contain temporary errors. Class 42, for example, includes a missing
+/// table, which the next call creates, and MySQL's limits on connections.
 #[cfg(feature = "sqlx")]
 fn is_permanent(error: &sqlx::Error) -> bool {
     match error {

@@ -108,9 +108,12 @@ impl Error {
         self
     }
 
-    /// Converts the error of a `once` call that lost its lock in an outage and could not confirm its
-    /// rollback. Such a call is safe to repeat, but `Lost` has no field that could say so.
-    /// `CommitUnknown` makes the same claim about the writes, and is retryable with `once`.
+    /// Turns `Lost` into `CommitUnknown` for a call with an idempotency key (`once`) that lost its
+    /// lock in an outage and could not confirm its rollback.
+    ///
+    /// The key makes such a call safe to repeat, but `Lost` has no field that could say so.
+    /// `CommitUnknown` also says that the writes may have been committed, and it can be marked as
+    /// retryable.
     #[cfg(feature = "sqlx")]
     pub(crate) fn lost_under_once(self) -> Self {
         use super::LostReason::{Disconnected, SessionExpired, Unconfirmed};

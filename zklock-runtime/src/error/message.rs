@@ -7,7 +7,8 @@ use std::{fmt, time::Duration};
 use super::{Cause, Error, LostReason, cause::Reply};
 use crate::path::LockPath;
 
-/// The advice for a contender that declares a different number of permits than the others.
+/// The advice for a caller that declares a different number of permits than the other users of the
+/// semaphore.
 pub(crate) const PERMITS_ADVICE: &str =
     "declare the same number everywhere, or change it for all processes with `Locks::set_permits`";
 
@@ -186,8 +187,9 @@ fn invalid_key(f: &mut fmt::Formatter<'_>, key: &str, argument: Option<&str>, re
     write!(f, " is not a valid idempotency key: {reason}")
 }
 
-/// `WrongKind` has no field for its cause. Conflicts over permits or re-entry end `found` with
-/// their own advice, and every other conflict is between fair and unfair locks.
+/// Writes the message for `Error::WrongKind`. For a conflict over permits or re-entry, the `found`
+/// text already ends with advice. Every other conflict is between fair and unfair locks, so this
+/// function appends the advice for that case.
 fn wrong_kind(f: &mut fmt::Formatter<'_>, path: &LockPath, found: &str) -> fmt::Result {
     write!(f, "lock \"{path}\" conflicts with an existing lock: {found}")?;
     if [PERMITS_ADVICE, UPGRADE_ADVICE, REENTRY_ADVICE].iter().any(|advice| found.ends_with(advice)) {

@@ -1,12 +1,13 @@
 //! Transaction locks: if the locks are stored in the call's own database, the transaction acquires
 //! the lock itself, and COMMIT or ROLLBACK releases it.
 //!
-//! A single attempt does everything that precedes the body: it runs BEGIN, acquires the lock, sets
-//! the time limits and the guard savepoint, advances the fence row and claims the `once` key. The
-//! open transaction is then parked until `begin` continues it.
+//! A single attempt does everything that must happen before the user's function runs. It runs
+//! BEGIN, acquires the lock, sets the time limits and the guard savepoint, advances the fence row
+//! and claims the `once` key. The open transaction is then stored (parked) in a map until `begin`
+//! continues it.
 //!
-//! If any step fails, the attempt is rolled back and the call waits in the queue instead. A lock
-//! from the queue outlives a transaction, so `begin` can retry there.
+//! If any step fails, the attempt is rolled back and the call waits in the store's queue instead. A
+//! lock from the queue stays held after a rollback, so `begin` can then retry the failed step.
 
 use std::{
     any::TypeId,
@@ -38,15 +39,17 @@ use crate::{
     token::FencingToken,
 };
 
-/// How long an attempt waits for a pool connection: 10 ms if none is idle, otherwise 100 ms. The
-/// waits are short because other processes can enter the queue ahead of this call meanwhile.
+/// How long an attempt to lock inside a transaction waits for a pool connection: 10 ms if none is
+/// idle, and otherwise 100 ms. The call is not in the lock's queue yet, so a longer wait would let
+/// other processes get ahead of it.
 const CONNECTION_TIMEOUTS: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
 /// The time limit for one attempt, which can hang on an unresponsive connection or a locked row.
 const MAX_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 
-/// A short `wait` lowers the attempt's time limit, but not below this value, because a cancelled
-/// attempt has to close its connection.
+/// The lowest time limit for an attempt to lock inside a transaction, even if the call's `wait` is
+/// shorter. An attempt that times out has to close its connection, so a very short limit would
+/// waste connections.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(100);
 
 /// A grant is used only if its reply is read within this time after the request was sent.
@@ -141,8 +144,9 @@ fn take_on<DB: OwnLock>(
         reservation.keep_turn(&standby);
     }
     let fence = databases.fence().clone();
-    // The grace period must cover `MAX_GRANT_AGE`, so that the database's idle timeout fires after
-    // the `timeout` of every grant that is used.
+    // The database ends an idle transaction after `timeout` plus the grace period, counted from the
+    // grant. This process starts counting `timeout` up to `MAX_GRANT_AGE` later. The grace period
+    // must cover that difference, or the database could release the lock first.
     let grace = grace.max(MAX_GRANT_AGE);
     let limits = Limits { remaining: options.timeout, grace, isolation: None, fenced: true };
     let time_limit = options
@@ -183,8 +187,9 @@ impl<DB: OwnLock> Try<DB> {
         let names = fence.tables.locate(&mut *begun.connection, &pool, needs).await.ok()?;
         let row = Row::named(reservation.path.as_str(), reservation.expected.ensemble, names.fence);
         let row = Row { attempt: attempt.into_bytes(), writer: writer.into_bytes(), ..row };
-        // Do not create a fence row before this database has been seen to store the locks. Its
-        // tables may have been emptied, and a row of the previous ensemble would block the path.
+        // Before creating a fence row, confirm that this database still contains the lock store
+        // that this process knows. Emptying the tables gives the store a new id (ensemble), and a
+        // fence row with the old id would reject every later holder of the path.
         match fence.confirm_local(&mut *begun.connection, &pool, &row).await {
             Ok(true) => {}
             Err(error) if !DB::is_permanent(&error) => return None,
@@ -208,8 +213,9 @@ impl<DB: OwnLock> Try<DB> {
         match DB::take(&mut begun.connection, &wanted).await {
             Ok(TakeOutcome::Taken { token, is_claimed }) => {
                 begun.is_claimed = is_claimed;
-                // The lock lasts as long as the transaction, so it needs no lease, and COMMIT does
-                // not depend on the connection of the store's session.
+                // The database holds this lock for as long as the transaction is open. The lock
+                // therefore needs no heartbeats, and the call can commit even if zklock's
+                // connection to the lock store is down.
                 let grant = Grant {
                     path: reservation.path.clone(),
                     options,
@@ -220,8 +226,10 @@ impl<DB: OwnLock> Try<DB> {
                 let (runtime, shared) = (open.runtime.clone(), reservation.shared.clone());
                 let parked = open.park(attempt);
                 let hold = Hold::new(grant, Box::new(TransactionLock { parked, reservation }));
-                // Check the grant's age after `Hold::new` has read the clock, so that a pause of
-                // the process cannot fall between the check and the start of `timeout`.
+                // Use the lock only if it was granted recently. Check that after `Hold::new`, which
+                // starts the lock's `timeout`. In the other order, the process could be paused
+                // after the check, and start the `timeout` when the database has already released
+                // the lock.
                 if shared.watch(&hold) && sent.elapsed() < MAX_GRANT_AGE {
                     return Some(hold);
                 }
@@ -233,8 +241,10 @@ impl<DB: OwnLock> Try<DB> {
                 open.roll_back().await;
             }
             Err(error) => {
-                // Errors about these two tables do not disable transaction locks. After queueing,
-                // `begin` creates the tables or reports the problem.
+                // A permanent error, such as a missing privilege, disables locking inside
+                // transactions. Errors about the fence table or the `once` table do not. The call
+                // falls back to the queue, and `begin` then creates the table or reports the
+                // problem.
                 let is_recoverable =
                     |text: &str| text.contains("zklock_fence") || text.contains("zklock_once");
                 if error.as_database_error().is_some_and(|error| !is_recoverable(error.message()))
@@ -261,14 +271,16 @@ impl<DB: OwnLock> Try<DB> {
     }
 }
 
-/// An open transaction that `begin` has not taken over. Dropping it closes the connection.
+/// Owns the transaction of a lock attempt until the `begin` function continues it. Dropping this
+/// value closes the connection, which ends the transaction.
 struct Open<DB: OwnLock> {
     begun: Option<Begun<DB>>,
     runtime: Handle,
 }
 
 impl<DB: OwnLock> Open<DB> {
-    /// Parks the transaction until `begin` takes it for the grant `attempt`.
+    /// Stores the open transaction in a global map under the id `attempt`, where the `begin`
+    /// function finds it later.
     fn park(mut self, attempt: Uuid) -> ParkGuard<DB> {
         if let Some(begun) = self.begun.take() {
             DB::parked().insert(attempt, begun);
@@ -286,8 +298,9 @@ impl<DB: OwnLock> Open<DB> {
         }
     }
 
-    /// Rolls back and closes the connection. Without the explicit rollback, a call that does not
-    /// wait could find the lock still held by its own failed attempt.
+    /// Rolls back, and then closes the connection by dropping `self`. Closing alone would release
+    /// the lock only when the server notices. A call with a `wait` of zero could then find the lock
+    /// still held by its own failed attempt.
     async fn close(mut self) {
         if let Some(begun) = &mut self.begun {
             let _ = DB::roll_back(&mut begun.connection).await;
@@ -305,7 +318,8 @@ impl<DB: OwnLock> Drop for Open<DB> {
     }
 }
 
-/// The contender of a hold that is a transaction lock.
+/// Releases a lock that was acquired inside a database transaction. The lock's `Hold` owns this
+/// value.
 struct TransactionLock<DB: OwnLock> {
     parked: ParkGuard<DB>,
     reservation: Reservation,
@@ -315,8 +329,8 @@ impl<DB: OwnLock> Contender for TransactionLock<DB> {
     fn release(self: Box<Self>, done: Done) {
         let Self { parked, reservation } = *self;
         let open = parked.take();
-        // Roll back if the transaction is still parked. Otherwise `begin` took it over, and the
-        // lock was released when the transaction ended.
+        // If the call never continued the transaction that acquired the lock, roll it back now to
+        // release the lock. Otherwise the transaction has already ended, which released the lock.
         if open.begun.is_some() {
             open.runtime.clone().spawn(async move {
                 open.roll_back().await;
@@ -332,11 +346,11 @@ impl<DB: OwnLock> std::fmt::Debug for TransactionLock<DB> {
     }
 }
 
-/// Transactions that hold a transaction lock and wait for `begin` to continue them, by the attempt
-/// id of their grant.
+/// The open transactions that have acquired a lock and wait for the `begin` function to continue
+/// them. The key is the id of the lock acquisition.
 ///
-/// A `Hold` is not generic over the database, so it cannot carry a connection from the code that
-/// acquires the lock to `begin`. Each dialect has one of these maps instead.
+/// The value that represents a granted lock (`Hold`) is not generic over the database, so it cannot
+/// carry the connection to `begin`. Each type of database has one of these maps instead.
 pub(super) struct Parked<DB: Database>(Mutex<BTreeMap<Uuid, Begun<DB>>>);
 
 impl<DB: Database> Parked<DB> {
@@ -353,8 +367,9 @@ impl<DB: Database> Parked<DB> {
     }
 }
 
-/// Owns an entry of [`Parked`]. If the transaction is still parked when the guard is dropped, the
-/// guard closes its connection, so no entry outlives its hold.
+/// Owns an entry in the [`Parked`] map of open transactions. If the entry is still there when this
+/// guard is dropped, the guard removes it and closes its connection, so that the transaction does
+/// not stay open forever.
 struct ParkGuard<DB: OwnLock> {
     attempt: Uuid,
     runtime: Handle,
@@ -362,7 +377,8 @@ struct ParkGuard<DB: OwnLock> {
 }
 
 impl<DB: OwnLock> ParkGuard<DB> {
-    /// Removes the entry. The result is empty if `begin` has taken the transaction.
+    /// Removes the transaction from the `Parked` map and returns it. The result is empty if the
+    /// `begin` function has already taken the transaction.
     fn take(&self) -> Open<DB> {
         Open { begun: DB::parked().take(self.attempt), runtime: self.runtime.clone() }
     }

@@ -3,13 +3,16 @@
 
 local commands = {}
 
--- The heartbeat counter of a session that is being removed.
+-- The value to which a session's heartbeat counter is set while the session is being removed.
 local ENDED = '9007199254740991'
 
--- Returns how long this server has kept its data without interruption, and the longest session
--- timeout that it knows of, both in milliseconds. `age` is the value to assume if the server has no
--- data. `lease` is the caller's session timeout if the caller may still hold locks, and otherwise
--- 0. `promotion` identifies the server's last promotion, and is empty if there was none.
+-- Detects whether the server has restarted, been promoted or lost its data. Returns how long it has
+-- kept its data without interruption, and the longest session timeout that it knows of. Both are in
+-- milliseconds.
+--
+-- `run` is the server's run id, and `age` is the time to assume if the server has no zklock data.
+-- `lease` is the caller's session timeout if the caller may still hold locks, and otherwise 0.
+-- `promotion` identifies the server's last promotion, and is empty if there was none.
 function commands.settle(run, age, lease, promotion)
   local time, state = now(), call('HMGET', SERVER, 'run', 'since', 'longest', 'promotion')
   local since, longest = tonumber(state[2]), (state[3] or 0) * 1000
@@ -18,14 +21,16 @@ function commands.settle(run, age, lease, promotion)
     since, longest = state[1] and time or time - age * 1000, 0
     call('HSET', SERVER, 'run', run, 'since', digits(since), 'longest', '0', 'promotion', promotion)
   elseif not state[4] then
-    -- Only older versions have used this server. A full memory must not make this write fatal.
+    -- Older releases of zklock did not store this field, so add it. Use `pcall`, so that the script
+    -- continues if the write fails because memory is full.
     redis.pcall('HSET', SERVER, 'promotion', promotion)
   end
   for _, session in ipairs(call('HVALS', SESSIONS)) do
     longest = math.max(longest, string.match(session, '%d+') * 1000)
   end
-  -- Record the caller's timeout, because the server may have forgotten its session. Write only if
-  -- the value matters: when memory is full, a write would make the reconnect fail.
+  -- The server may have lost the caller's session while the caller still holds locks. Record the
+  -- caller's session timeout, so that other processes wait for that long. Skip the write if it
+  -- would not lengthen their wait, because a write fails when memory is full.
   if lease * 1000 > math.max(longest, time - since) then
     longest = lease * 1000
     call('HSET', SERVER, 'longest', lease)
@@ -62,12 +67,14 @@ function commands.open(lease, identity)
   call('HSET', SESSIONS, own, lease .. ' ' .. identity)
 end
 
--- Ends the session, unless its counter has moved on from `heartbeat`, and removes about 500 of its
--- entries. Returns 0 if entries remain, and otherwise 1.
+-- Ends a session, and removes about 500 of its lock requests from the queues. Returns 0 if more
+-- remain, and otherwise 1. If `heartbeat` is given and the session has sent another heartbeat
+-- since, the session is alive and nothing is changed.
 function commands.finish(heartbeat)
   local key, stored = 'zklock:places:' .. own, call('HGET', SERVER, 'beat:' .. own) or '0'
   if heartbeat and stored ~= heartbeat and stored ~= ENDED then return 1 end
-  -- Start with a delete, so that the script may also write when memory is full.
+  -- When memory is full, Redis rejects a script whose first write adds data. Start with a delete,
+  -- so that the later writes are allowed.
   call('HDEL', SERVER, 'heard:' .. own)
   local cursor, removed = '0', 0
   repeat

@@ -1,16 +1,25 @@
--- Executes one batch. ARGV has the session id, the heartbeat (0 for none), the last acknowledged
--- heartbeat, the number of sessions to watch, the number of expected entries plus one (0 for no
--- reconciliation), the number of leaves and the number of joins. After those come an entry id for
--- each leave; the path, entry id, kind, try-once flag and function for each join; an entry id for
--- each check; and the ids of the expected entries.
+-- Executes one batch of a process's requests. A join adds a lock request (an entry) to a queue, a
+-- leave removes an entry, and a check asks for an entry's status. A reconciliation compares the
+-- entries that the process expects with those on the server.
+--
+-- ARGV starts with these values:
+--
+-- - the session id
+-- - the heartbeat (0 for none), and the last acknowledged heartbeat
+-- - the number of other sessions to watch
+-- - the number of expected entries plus one (0 for no reconciliation)
+-- - the number of leaves, and the number of joins
+--
+-- After those come an entry id for each leave; the path, entry id, kind, try-once flag and function
+-- for each join; an entry id for each check; and the ids of the expected entries.
 --
 -- Returns nil if the session has ended. Otherwise it returns the last ticket, the statuses, the
 -- entry ids and the heartbeats, or only the ticket if the three lists are empty. Joins get
 -- consecutive tickets, and a join that is granted immediately gets no status.
 --
 -- A status consists of the entry id, the ticket, a verdict and the holder. The verdict is 0 for a
--- grant, the ticket ahead for a waiting entry, and the negated number of permits of the queue for
--- an entry that declares another number.
+-- grant. For a waiting entry, it is the ticket of the entry ahead. If the entry declares another
+-- number of permits than its queue, it is the queue's number, negated.
 
 local heartbeat, watch, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[6]), tonumber(ARGV[7])
 local reconciles, last_check = ARGV[5] ~= '0', #ARGV - math.max(ARGV[5] - 1, 0)
@@ -25,19 +34,21 @@ if not stored or heartbeat > 0 and (stored >= heartbeat or stored < tonumber(ARG
 if reconciles and call('HEXISTS', SESSIONS, own) == 0 then return nil end
 local ticket = 0
 if heartbeat > 0 then
-  -- When memory is full, Redis rejects a script whose first write adds data. Start with a delete
-  -- unless the batch has joins, so that heartbeats still succeed while new entries are rejected.
+  -- When memory is full, Redis rejects a script whose first write adds data. If the batch adds no
+  -- lock requests, start with a delete, so that its heartbeat still succeeds. A batch that does add
+  -- requests is rejected.
   if joins == 0 then call('HDEL', SERVER, 'heard:' .. own) end
   local time = now()
-  -- Tickets follow the clock, so they keep increasing after the server has lost its data.
+  -- Tickets, the numbers that order the queues and serve as fencing tokens, are based on the clock.
+  -- They therefore keep increasing even after the server has lost its data.
   ticket = math.max(time, tonumber(state[2] or 0))
   call('HSET', SERVER, 'beat:' .. own, ARGV[2], 'heard:' .. own, digits(time), 'ticket', digits(ticket + joins))
 end
 
 local free = leaves > 0 and remove(own, { unpack(ARGV, 8, 7 + leaves) }) or {}
 
--- New entries are buffered and written together. The buffer is flushed early if a join has to see
--- an earlier entry on the same path.
+-- New lock requests are buffered and written together. The buffer is written early if a second
+-- request for the same path follows, because that request must see the first one in the queue.
 local new, new_count, owned, owned_count, is_new, holders = {}, 0, {}, 0, {}, {}
 local function write()
   if new_count == 0 then return end
@@ -50,8 +61,9 @@ local function last_before(prefix, number)
   return call('ZREVRANGEBYLEX', QUEUES, '(' .. prefix .. number, '(' .. prefix, 'LIMIT', '0', '1')[1]
 end
 
--- Describes the first entry of a path. If the other keys of that entry were deleted, no cleanup
--- would ever find it, so it is removed here and the next check gets past it.
+-- Returns the process and function of the first request in the queue of `path`. If that request's
+-- session or index entry has been deleted, no cleanup would ever find the request and it would
+-- block the path forever, so it is removed here.
 local function holder_of(path)
   local first = queue_of(path, '', '0', '1')[1]
   local _, number, session, kind, entry = parse(first)
@@ -111,7 +123,8 @@ for at = first_check, last_check do
 end
 
 if reconciles then
-  -- A hash has no order to page through, so only a small one is read in full.
+  -- Find out which of this session's requests still exist. A hash cannot be read in ordered pages,
+  -- so a large one is checked only for the ids that the caller listed.
   local ids = call('HLEN', ENTRIES) <= 1000 and call('HKEYS', ENTRIES) or { unpack(ARGV, last_check + 1) }
   local members = #ids > 0 and call('HMGET', ENTRIES, unpack(ids)) or {}
   for index = 1, #members do members[index] = members[index] or '' end
@@ -122,8 +135,10 @@ if reconciles then
 end
 
 if watch > 0 then
-  -- A scan returns a small hash in full, and the watched sessions are those that follow this one.
-  -- In a large hash, the scan starts at a position that the session's id determines.
+  -- Choose the other sessions whose heartbeats this process watches. If there are few sessions,
+  -- HSCAN returns all of them, and those after the caller's own are chosen. If there are many, the
+  -- scan starts at a position derived from the caller's id, so that processes watch different
+  -- sessions.
   local cursor = call('HLEN', SESSIONS) > watch + 1 and tonumber(sub(own, 1, 7), 16) or 0
   local scan = call('HSCAN', SESSIONS, cursor, 'COUNT', watch + 1)
   local found, start = scan[2], 0

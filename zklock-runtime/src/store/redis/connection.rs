@@ -29,7 +29,7 @@ impl Connection {
             let _ = rustls::crypto::ring::default_provider().install_default();
         }
         let (sender, pushes) = mpsc::unbounded_channel();
-        // Disable the client's timeouts, because the driver applies its own time limit to each
+        // Disable the `redis` crate's timeouts, because zklock applies its own time limit to each
         // request.
         let config = AsyncConnectionConfig::new()
             .set_push_sender(sender)
@@ -49,9 +49,11 @@ impl Connection {
         cmd("PING").exec_async(&mut self.connection).await
     }
 
-    /// Subscribes to the session's wakeups. Redis 8 rejects subscriptions while its memory is full.
-    /// That is not an error, because heartbeats and releases still work and waiters poll. The next
-    /// call tries again.
+    /// Subscribes to the channel on which `session` is told that a lock has become free.
+    ///
+    /// Redis 8 rejects subscriptions while its memory is full. This method ignores that error,
+    /// because heartbeats and releases still work and waiters also poll. The next call tries to
+    /// subscribe again.
     pub(super) async fn listen(&mut self, session: Uuid) -> RedisResult<()> {
         if self.listens_for.as_ref().is_none_or(|(heard, _)| *heard != session) {
             let channel = format!("zklock:{}", session.simple());

@@ -25,8 +25,9 @@ do
     local is_free = path == left and not follower or call('ZLEXCOUNT', QUEUES, '(' .. path .. '\1', '(' .. path .. '\2') == 0
     local state = is_free and call('HMGET', SERVER, 'beat:' .. own, 'ticket')
     local time = state and state[1] and state[1] + 0 < ARGV[2] + 0 and state[1] + 0 >= ARGV[3] + 0 and call('TIME')
-    -- The current time becomes the ticket. If the clock is behind the last ticket, the general path
-    -- handles the batch.
+    -- Use the current time as the ticket, the number that orders the queue. Tickets must increase,
+    -- so if the clock is behind the last ticket, leave the batch to the general code in
+    -- `batch.lua`.
     local number = time and time[1] .. string.sub('00000', #time[2]) .. time[2]
     last = number and number + 0
     is_single = number and #number == 16 and last > (state[2] or 0) + 0

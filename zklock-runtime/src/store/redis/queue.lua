@@ -1,5 +1,6 @@
 -- Helpers that both scripts start with. The queues of all paths are stored in one sorted set,
--- ordered by the text of its members:
+-- ordered by the text of its members. An entry is one lock request, and its ticket is an increasing
+-- number that orders the queue.
 --
 -- ```
 -- <path> \1 <ticket> <session> <kind> <entry id> <function>   one for each entry
@@ -63,8 +64,8 @@ local function describe(member)
   return string.match(call('HGET', SESSIONS, session) or ' ', ' (.*)'), name
 end
 
--- Tells the sessions of these entries to check their status. The calling session is skipped,
--- because it checks its entries anyway.
+-- Tells the processes that own the lock requests in `members` to check whether they now have the
+-- lock. The calling process is skipped, because it checks its own requests anyway.
 local function wake(members)
   local notified = { [own] = true }
   for _, member in ipairs(members) do
@@ -76,8 +77,9 @@ local function wake(members)
   end
 end
 
--- Notifies the entries that may get the lock now that `member` has been removed. The queue must not
--- be empty. Readers and permits that get no notification find out by polling.
+-- Notifies the waiters that may get the lock on `path` now that the request `member` has been
+-- removed. The queue must not be empty. Waiting readers and semaphore requests that get no
+-- notification find out by polling.
 local function pass_on(path, member)
   local first = queue_of(path, '', '0', '1')[1]
   local _, gone, _, gone_kind = parse(member)
@@ -102,8 +104,9 @@ local function remove(session, entry_ids)
       local path = sub(member, 1, at - 1)
       count = count + 1
       members[count] = member
-      -- The kind starts 51 bytes after the separator, behind the ticket and the session id.
-      -- Anything but '0' (byte 48) is a reader or a permit, which has a second member.
+      -- The kind of lock starts 51 bytes after the separator. Any kind but '0' (byte 48) is a
+      -- reader or a semaphore permit. Those have a second member in the sorted set, which must be
+      -- removed too.
       if byte(member, at + 51) ~= 48 then
         local _, ticket, _, kind = parse(member)
         count = count + 1

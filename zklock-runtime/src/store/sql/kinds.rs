@@ -1,23 +1,32 @@
-//! The rule of [`Kind::may_hold`](crate::kind::Kind::may_hold), written in SQL that all three
-//! databases understand. In each expression, `l` is a row of `zklock_line`.
+//! Decides in SQL which requests in a queue may hold the lock. This is the rule of
+//! [`Kind::may_hold`](crate::kind::Kind::may_hold), written so that all three databases understand
+//! it.
+//!
+//! Each request is a row of `zklock_line`, and its ticket number orders it in the queue. In each
+//! expression, `l` is the row being judged.
 
 use super::server::{Batch, Join, Turn};
 use crate::kind::Kind;
 
-/// The kind of `l`. For a semaphore, a stored number of permits overrides the declared one.
+/// An SQL expression for the kind of the lock request in row `l`: 0 for exclusive, -1 for a reader,
+/// or the number of permits of a semaphore. A number stored with `set_permits` overrides the one
+/// that the request declared.
 pub(in crate::store) const KIND: &str = "CASE WHEN l.kind > 0 \
      THEN coalesce((SELECT p.permits FROM zklock_permits p WHERE p.path = l.path), l.kind) ELSE l.kind END";
 
 const QUEUE: &str = "FROM zklock_line a WHERE a.path = l.path";
 const AHEAD: &str = "FROM zklock_line a WHERE a.path = l.path AND a.ticket < l.ticket";
 
-/// The SQL expressions that decide the status of the entries in one batch. A batch without readers
-/// or permits gets simpler expressions.
+/// The SQL expressions that decide whether a lock request (the row `l`) is granted or must wait.
+/// They are built for each batch of requests, and are simpler if the batch has no read locks or
+/// semaphores.
 pub(in crate::store) struct Rule {
-    /// Evaluates to the ticket directly before `l`, or to NULL if `l` may hold the lock.
+    /// Evaluates to NULL if the request in row `l` may hold the lock. Otherwise it evaluates to the
+    /// ticket (the number that orders the queue) of the request directly ahead.
     pub(in crate::store) waits_for: String,
-    /// Evaluates to the number of permits that the first semaphore entry in the queue declares, if
-    /// it differs from that of `l` and no number is stored. Otherwise it is NULL.
+    /// Detects a semaphore request (row `l`) that declares another number of permits than the first
+    /// semaphore request in its queue, and evaluates to that first number. It is NULL if the two
+    /// agree, or if `set_permits` has stored a number for the path.
     pub(in crate::store) disagrees: String,
 }
 
@@ -27,16 +36,17 @@ impl Rule {
         Self::with_predecessor(batch, &format!("(SELECT a.ticket {AHEAD} ORDER BY a.ticket DESC LIMIT 1)"))
     }
 
-    /// Builds the rule from `before`, an expression for the ticket directly before `l`.
+    /// Builds the rule for `batch`. `before` is an SQL expression for the ticket (the number that
+    /// orders the queue) of the request directly ahead of row `l`.
     pub(in crate::store) fn with_predecessor(batch: &Batch, before: &str) -> Self {
         let kinds =
             batch.joins.iter().map(|join| join.kind).chain(batch.checks.iter().map(|check| check.kind));
         let Some(permits) = kinds.filter(|kind| kind.is_shared()).map(Kind::code).max() else {
             return Self { waits_for: before.to_owned(), disagrees: "NULL".to_owned() };
         };
-        // An entry behind position `far` cannot hold a permit, so the query skips counting the
-        // entries ahead of it. Rounding to a power of two keeps the number of distinct prepared
-        // statements small.
+        // `far` is at least the largest number of permits in this batch. A request with that many
+        // others ahead of it must wait, so the query need not count them all. Rounding up to a
+        // power of two keeps the number of distinct prepared statements small.
         let far = permits.unsigned_abs().max(32).next_power_of_two();
         Self {
             waits_for: format!(
@@ -52,14 +62,15 @@ impl Rule {
     }
 }
 
-/// Returns `Turn::Disagrees` if the batch added this entry and the queue declares another number of
-/// permits, `theirs`. An entry that an earlier batch added is never rejected.
+/// Returns `Turn::Disagrees` if a new semaphore request declares another number of permits than its
+/// queue. `entry` is the request's id, and `theirs` is the queue's number if it differs. Only
+/// requests that `batch` has just added are rejected.
 pub(in crate::store) fn disagreement(batch: &Batch, entry: i64, theirs: Option<i64>) -> Option<Turn> {
     let theirs = u32::try_from(theirs?).ok()?;
     batch.joins.iter().any(|join| join.entry == entry).then_some(Turn::Disagrees(theirs))
 }
 
-/// Returns the ids of the new entries that try only once.
+/// Returns the ids of the new lock requests that must be granted immediately or not at all.
 pub(in crate::store) fn tries(joins: &[Join]) -> Vec<i64> {
     joins.iter().filter(|join| join.once).map(|join| join.entry).collect()
 }

@@ -36,8 +36,8 @@ pub(in crate::store) fn connect(data: SqliteConnectOptions) -> Connect {
 /// The location of the lock database.
 #[derive(Clone, Debug)]
 pub(super) enum Location {
-    /// A separate file next to the data. The locks cannot be in the data file, because a
-    /// transaction there blocks all other writers for as long as its body runs.
+    /// A separate file next to the application's database. The locks cannot be in that database,
+    /// because an open transaction there blocks all other writers, including heartbeats.
     File(PathBuf),
     /// An in-memory database with this name, which is used when the data is in memory too.
     Memory(PathBuf),

@@ -31,7 +31,8 @@ pub(super) struct Connection {
     location: Location,
     /// The device and inode of the file when it was opened.
     identity: Option<(u64, u64)>,
-    /// The ensemble that the file had when this connection began its run.
+    /// The id of the lock store (its ensemble) that the file contained when this connection was
+    /// opened.
     pub(super) ensemble: Uuid,
     /// The file's `data_version` at the last status query.
     pub(super) version: i64,
@@ -166,7 +167,9 @@ impl Connection {
         self.run(|| query(AssertSqlSafe(format!("BEGIN IMMEDIATE; {tables} COMMIT")))).await.map(drop)
     }
 
-    /// Starts a run above `highest_run`, and records it there. Returns the file's ensemble.
+    /// Starts a new run, which is the high-order part of all later fencing tokens. The run is
+    /// higher than the value in `highest_run`, and is stored there. Returns the id of the lock
+    /// store.
     pub(super) async fn begin_run(
         &mut self,
         data: &SqliteConnectOptions,
@@ -177,9 +180,9 @@ impl Connection {
         if let Location::File(_) = self.location
             && is_new
         {
-            // The lock file is new, but the data may have been moved or restored without it.
-            // Continue with the ensemble and run from the fence table, so that new tokens are
-            // accepted.
+            // The lock file is new, but the application's database may have been moved or restored
+            // without it. That database's fence table accepts only higher tokens from the same lock
+            // store, so continue with the store id and the run that it has recorded.
             last = last_fence(data).await.filter(|(ensemble, _)| ensemble.get_version_num() == OWN_VERSION);
         }
         let own = || uuid::Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid();
@@ -207,8 +210,9 @@ fn copy_access(data: &fs::Metadata, file: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the ensemble of the most recently used row in the data's fence table, and the run of that
-/// ensemble's highest token. Returns `None` if there is no such row or the table cannot be read.
+/// Reads the fence table in the application's database. Returns the lock store id (ensemble) of the
+/// most recently used row, and the run (the first four bytes) of that store's highest token.
+/// Returns `None` if there is no such row or the table cannot be read.
 async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
     let options = data.clone().read_only(true).create_if_missing(false);
     let mut connection = options.connect().await.ok()?;
@@ -228,11 +232,12 @@ async fn last_fence(data: &SqliteConnectOptions) -> Option<(Uuid, i64)> {
     Some((ensemble, token.iter().take(4).fold(0, |run, byte| run << 8 | i64::from(*byte))))
 }
 
-/// The key prefix of the fence table's floor rows, which do not belong to a lock. Like `CLOSED_TOKEN`,
-/// it is part of the table's stored format, which `transaction::fence` writes.
+/// The key prefix of the special rows in the fence table that store a minimum token instead of
+/// belonging to a path. This value and `CLOSED_TOKEN` must match what `transaction::fence` writes.
 const FLOOR_PREFIX: &str = "floor:";
 
-/// The value that marks a fence row as closed. It is not a token that a store has issued.
+/// The token that a fence row gets when its lock store has been replaced by another. No store ever
+/// issues this token, so it must be ignored when looking for the highest one.
 const CLOSED_TOKEN: [u8; FencingToken::LENGTH] = [0xff; FencingToken::LENGTH];
 
 /// The UUID version of the ensemble ids that this store generates. It distinguishes them from the

@@ -14,8 +14,9 @@ use std::{
 use super::address::SUFFIX;
 use crate::{error::Error, observe::tell};
 
-/// Logs a warning if other processes could use the data file with another lock file. Fails if a
-/// running process is seen to do so, because its locks would not exclude ours.
+/// Checks whether other processes could use the same database with a different lock file than
+/// `locks`, for example through a hard link. If so, this logs a warning. If a running process is
+/// found to do that, this fails, because the two processes would not exclude each other.
 ///
 /// A hard link or a mount alone is not refused, because it is harmless if only one process, or only
 /// one container, uses the database.
@@ -61,7 +62,9 @@ fn hazard(data: &Path) -> Option<&'static str> {
         .then_some("is mounted without its folder")
 }
 
-/// Returns whether `path` is the fifth field of a line in `mounts`, which escapes four characters.
+/// Returns whether `path` is a mount point according to `mounts`, the text of
+/// `/proc/self/mountinfo`. The mount point is the fifth field of each line, with whitespace and
+/// backslashes written as octal escapes.
 fn is_mount_point(mounts: &str, path: &str) -> bool {
     let path =
         path.replace('\\', r"\134").replace(' ', r"\040").replace('\t', r"\011").replace('\n', r"\012");

@@ -31,21 +31,23 @@ pub(super) type Text = Query<'static, Sqlite, SqliteArguments>;
 /// Takes the write lock at the start, because upgrading a read transaction to a writer can fail.
 const BEGIN: &str = "BEGIN IMMEDIATE; ";
 
-/// Advances the heartbeat counter. In every statement of a batch, `$1` is the session id. The
-/// session counts as expired if the file no longer has its ensemble, `$12`.
+/// Advances the session's heartbeat counter, and returns no row if the session has expired. `$1` is
+/// the session id, as in every statement of a batch. `$12` is the id of the lock store in which the
+/// session began. If the file now has another id, the session counts as expired.
 const SET_HEARTBEAT: &str = "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 AND beat >= $9 \
      AND EXISTS (SELECT 1 FROM zklock_server WHERE ensemble = $12) RETURNING 1; ";
 
 const LEAVE: &str =
     "DELETE FROM zklock_line WHERE session = $1 AND place IN (SELECT value FROM json_each($3)); ";
 
-/// Inserts the new entries. The counter is first raised above the tickets in their queues, because a
-/// counter that was reset would place a new entry ahead of the holder.
+/// Adds new lock requests to their queues. Each request takes its ticket, the number that orders
+/// the queue, from a counter. The counter is first raised above the existing tickets of those
+/// paths. If it had been reset, a new request would otherwise be placed ahead of the holder.
 const JOIN: &str = include_str!("join.sql");
 
-/// Queries the status of entries. A single statement reads all statuses, so it sees a consistent
-/// state even outside a transaction. The file's `data_version` is read first, so that polling
-/// detects every later change.
+/// Returns the SQL that queries whether lock requests are granted or waiting. One statement reads
+/// all statuses, so it sees a consistent state even outside a transaction. The file's
+/// `data_version` is read before that statement, so that polling detects every later change.
 fn check(Rule { waits_for, disagrees }: &Rule) -> String {
     format!(
         "SELECT 5, data_version FROM pragma_data_version; SELECT 2, l.place, l.ticket, \
@@ -57,8 +59,8 @@ fn check(Rule { waits_for, disagrees }: &Rule) -> String {
     )
 }
 
-/// Deletes the new try-once entries that would have to wait, and the new entries that declare a
-/// conflicting number of permits.
+/// Returns the SQL that deletes two kinds of new lock requests: those that are not granted and do
+/// not want to wait, and those that declare another number of permits than their queue.
 fn refuse(Rule { waits_for, disagrees }: &Rule) -> String {
     format!(
         "DELETE FROM zklock_line AS l WHERE session = $1 AND place IN (SELECT value FROM json_each($6)) \
@@ -120,12 +122,13 @@ fn json(items: &[impl Serialize]) -> Cow<'static, str> {
     serde_json::to_string(items).unwrap_or_default().into()
 }
 
-/// Starts a new run, and selects the ensemble's id and the run. The id is set to `new` if the file
-/// has none yet.
+/// Starts a new run, which is the high-order part of all later fencing tokens. Selects the lock
+/// store's id and the run. The id is set to `new` if the file has none yet.
 ///
 /// This is the only write that is synced to disk, so the new tokens are higher than all earlier
-/// ones even if a machine crash lost other writes. In a file that replaces a lost one, the run is
-/// higher than `last`, the highest run known from elsewhere, and at least the current Unix time.
+/// ones even if a machine crash lost other writes. The file may also have replaced a lost one. The
+/// run is therefore always higher than `last`, the highest run known from elsewhere, and at least
+/// the current Unix time.
 pub(super) fn begin_run(new: Uuid, last: i64) -> Text {
     query(include_str!("begin_run.sql").trim_ascii_end()).bind(new.to_string()).bind(last)
 }

@@ -18,23 +18,26 @@ const SHORT_LIST: usize = 3;
 /// The database-specific statements for many fence rows at once. `rows` is never empty, and all of
 /// its rows are in one table.
 pub trait FenceLists: Driver {
-    /// Creates those of `rows` that are missing, each with the token of the floor. All rows have the
-    /// same floor. If that floor is missing, no row is created.
+    /// Creates the fence rows in `rows` that do not exist yet. Each new row copies its token from
+    /// the floor row, which stores the minimum token for new rows. All `rows` refer to the same
+    /// floor row. If it is missing, no row is created.
     fn create_rows(
         connection: &mut Self::Connection,
         rows: &[&Row],
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Advances the rows in the given order, and returns for each row whether it was advanced.
-    /// `identity` is `None` in a joined transaction.
+    /// Writes this call's fencing token to each of `rows`, in the given order, and returns for each
+    /// row whether it accepted the token. `identity` is `None` if the call has joined its caller's
+    /// transaction.
     fn advance_rows(
         connection: &mut Self::Connection,
         identity: Option<&Self::Identity>,
         rows: &[&Row],
     ) -> impl Future<Output = sqlx::Result<Vec<bool>>> + Send;
 
-    /// Advances the rows in a joined transaction, and returns for each row whether it was advanced.
-    /// Skips the rows whose last commit may be newer than the transaction's snapshot.
+    /// Like `advance_rows`, for a call that has joined its caller's transaction. A row is skipped,
+    /// and reported as `false`, if it may have been committed after that transaction took its
+    /// snapshot.
     fn advance_current_rows(
         connection: &mut Self::Connection,
         rows: &[&Row],
@@ -70,12 +73,14 @@ pub(crate) async fn create_all<DB: Database>(
     within: CreateIn,
 ) -> Result<(), NotReady> {
     let Some((first, others)) = rows.split_first() else { return Ok(()) };
-    // Creating the first row also creates the table and the floor, if they are missing.
+    // Create the first row on its own. That also creates the fence table and its floor row (the
+    // minimum token for new rows) if they are missing, which the bulk statement does not do.
     create::<DB>(connection, first, within).await?;
     if others.len() > SHORT_LIST {
         match create_in_bulk::<DB>(connection, others).await {
             Ok(()) => return Ok(()),
-            // Another process is creating some of the same rows. `create` retries after a conflict.
+            // Another process is creating some of the same rows. Fall back to the loop below,
+            // because `create` retries after a conflict.
             Err(error) if DB::is_conflict(&error) && within != CreateIn::Outer => {}
             Err(error) => return Err(NotReady::Failed(error)),
         }
@@ -89,7 +94,9 @@ pub(crate) async fn create_all<DB: Database>(
 async fn create_in_bulk<DB: Database>(connection: &mut DB::Connection, rows: &[&Row]) -> sqlx::Result<()> {
     let mut rest = rows;
     while let Some(first) = rest.first() {
-        // The floors differ only if the lock store was replaced while the list was being locked.
+        // All rows in one statement must belong to the same lock store, which their `floor` key
+        // identifies. The keys differ only if the store was replaced while the paths were being
+        // locked.
         let alike = rest.iter().take(ROWS_PER_MESSAGE).take_while(|row| row.floor == first.floor).count();
         let (message, later) = rest.split_at(alike);
         DB::create_rows(connection, message).await?;
@@ -98,8 +105,9 @@ async fn create_in_bulk<DB: Database>(connection: &mut DB::Connection, rows: &[&
     Ok(())
 }
 
-/// Advances the additional rows of a call's own transaction. Returns the index of the first row that
-/// is missing or rejects our token, if there is one.
+/// Writes the fencing tokens to the fence rows of all paths after the first, for a call that locks
+/// several paths and has its own transaction. Returns the index of the first row that is missing or
+/// rejects its token, if there is one.
 pub(crate) async fn advance_all<DB: Database>(
     connection: &mut DB::Connection,
     identity: &DB::Identity,
@@ -122,8 +130,9 @@ pub(crate) async fn advance_all<DB: Database>(
     Ok(None)
 }
 
-/// Creates and advances the additional rows of a joined call, as far as that is possible in bulk.
-/// Returns the indices of the rows that the caller still has to advance one at a time.
+/// Creates and advances the fence rows of all paths after the first, for a call that locks several
+/// paths and has joined its caller's transaction. This function does only what is possible in bulk.
+/// It returns the indices of the rows that still have to be advanced one at a time.
 pub(crate) async fn advance_all_joined<DB: Database>(
     connection: &mut DB::Connection,
     rows: &[&Row],

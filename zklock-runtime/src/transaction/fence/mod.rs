@@ -1,13 +1,16 @@
 //! The fence table, which stops a stale holder from committing (G2).
 //!
 //! `zklock_fence` has one row per path, with the highest fencing token that has committed there. A
-//! transaction first advances that row to its own token. The update fails if a newer holder has
-//! written the row, and the row lock makes the next holder's transaction wait.
+//! transaction first advances that row, which means that it writes its own token to the row. The
+//! update fails if a newer holder has written the row, and the row lock makes the next holder's
+//! transaction wait.
 //!
-//! Tokens are comparable only within one ensemble, that is, one lock store. Each ensemble has a
-//! floor row, whose token new rows start with. `sweep` deletes unused rows and lifts the floor to
-//! their tokens. `adopt` moves rows to another ensemble, `list` handles many rows at once, and
-//! `table` declares the statements that each dialect provides.
+//! Tokens are comparable only within one lock store, which is called an ensemble here. Each
+//! ensemble has a special floor row, and every new row starts with the floor row's token.
+//!
+//! `sweep` deletes unused rows and raises the floor to their tokens. `adopt` moves rows to another
+//! ensemble, `list` handles many rows at once, and `table` declares the statements that each
+//! dialect provides.
 
 mod adopt;
 mod list;
@@ -49,7 +52,8 @@ use crate::{
 pub(crate) struct Fence {
     migrate: bool,
     known: Mutex<Known>,
-    /// For each pool id, the last ensemble whose locks were found in that pool's own database.
+    /// Maps a pool's id to the id of the lock store (ensemble) that was last found in that pool's
+    /// own database.
     local: Mutex<HashMap<usize, [u8; 16]>>,
     pub(crate) tables: Tables,
     /// The time of the next sweep for each pool id.
@@ -70,17 +74,21 @@ pub struct Row {
     /// The name of the fence table.
     pub(crate) table: Arc<str>,
     pub(crate) key: String,
-    /// The key of this ensemble's floor row, whose token new rows start with.
+    /// The key of the floor row, a special row that each lock store has in the fence table. New
+    /// rows start with the token of the floor row.
     pub(crate) floor: String,
     pub(crate) ensemble: [u8; 16],
     pub(crate) token: [u8; FencingToken::LENGTH],
-    /// The id of the grant. Successive transactions of one grant may reuse its token.
+    /// The unique id of this acquisition of the lock. A row accepts the same token twice only if
+    /// this id matches, which lets one holder run several transactions.
     pub(crate) attempt: [u8; 16],
-    /// The id of the transaction, which shows after a lost COMMIT reply whether it committed.
+    /// The id of the transaction. If the reply to COMMIT is lost, finding this id in the row proves
+    /// that the transaction committed.
     pub(crate) writer: [u8; 16],
-    /// Whether the database of the fence table is known to have stored this ensemble's locks. If so,
-    /// the row is created only while that is still true. After a TRUNCATE or a restore the database
-    /// has another ensemble, and a row of the old one would reject every later holder.
+    /// `true` if the locks are known to be stored in the same database as the fence table. The row
+    /// is then created only if the database still has the same lock store id (`ensemble`). A
+    /// TRUNCATE or a restore changes that id, and a row with the old id would reject every later
+    /// holder.
     pub(crate) is_local: bool,
 }
 
@@ -139,8 +147,8 @@ impl Fence {
         Ok(())
     }
 
-    /// Returns whether the pool's database stores, or has stored, the locks of the row's ensemble.
-    /// A positive result is remembered, so it costs one query for each ensemble.
+    /// Returns whether the lock store that `row` belongs to is, or once was, in the pool's own
+    /// database. A positive result is cached, so the query is not repeated for the same lock store.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) async fn confirm_local<DB: Database>(
         &self,
@@ -200,21 +208,22 @@ impl Fence {
 pub(crate) enum CreateIn {
     /// Outside any transaction. `migrate` says whether a missing table is created too.
     NoTransaction { migrate: bool },
-    /// Inside the caller's transaction. A missing table is not created, because DDL would commit
-    /// the transaction on MySQL. A failed statement is not retried, because it has failed the
-    /// transaction.
+    /// Inside the caller's transaction. A missing table is not created, because on MySQL `CREATE
+    /// TABLE` would commit that transaction. A statement that fails is not retried, because the
+    /// error may have aborted the transaction.
     Outer,
 }
 
-/// Creates the fence row if it is missing, and before that the floor row and the table if
-/// necessary.
+/// Creates the fence row if it is missing. If necessary, this first creates the table and the floor
+/// row, which supplies the initial token of new rows.
 pub(crate) async fn create<DB: Database>(
     connection: &mut DB::Connection,
     row: &Row,
     within: CreateIn,
 ) -> Result<(), NotReady> {
-    // The table, the floor and the row take one iteration each. The remaining iterations allow for
-    // other processes that create or delete them concurrently.
+    // If nothing exists yet, the loop needs three iterations: for the table, for the floor row that
+    // new rows copy their token from, and for the row itself. The extra tries allow for other
+    // processes that create or delete these concurrently.
     let mut tries = 8;
     loop {
         tries -= 1;
@@ -243,8 +252,9 @@ pub(crate) async fn create<DB: Database>(
 }
 
 async fn attempt<DB: Database>(connection: &mut DB::Connection, row: &Row) -> sqlx::Result<bool> {
-    // Read before inserting, because the insert locks the floor row and so has to wait for a
-    // running sweep.
+    // Check whether the row exists before inserting it. The insert locks the floor row, from which
+    // it copies the initial token, and would have to wait while a cleanup of old rows has that row
+    // locked.
     if DB::read_row(connection, &row.table, &row.key).await?.is_some() {
         return Ok(true);
     }
@@ -257,17 +267,18 @@ async fn attempt<DB: Database>(connection: &mut DB::Connection, row: &Row) -> sq
         let why = "the lock tables were emptied or replaced after the lock was granted";
         return Err(sqlx::Error::Io(std::io::Error::other(why)));
     }
-    // The floor is created in a separate statement, and the row in the next attempt. A sweep that
-    // runs in between must find a floor to lift.
+    // The insert may have done nothing because the floor row, which supplies the initial token, is
+    // missing. Create only the floor row now, and let the caller retry. A concurrent cleanup of old
+    // rows must be able to see the floor row in order to raise its token.
     let is_new = DB::create_floor(connection, &row.table, &row.floor, &row.ensemble).await?;
-    // If the floor already existed, the row must exist too and is just not visible here, for
-    // example through a proxy that reads from a replica. Advancing the row will show whether it
-    // exists.
+    // If the floor row already existed, the insert above can only have been skipped because the
+    // fence row exists. The reads missed it, for example because a proxy sent them to a replica.
+    // Report success, and let the later UPDATE of the row confirm it.
     Ok(!is_new)
 }
 
-/// The number of rows that a sweep deletes at a time. Calls on new paths wait while a batch is
-/// being deleted.
+/// The number of old fence rows that are deleted at a time. While a batch is being deleted, a call
+/// that has to create a new fence row waits.
 pub(super) const BATCH: usize = 500;
 
 /// A pool connection for maintenance work, which may leave an open transaction or changed settings
@@ -328,8 +339,9 @@ impl Row {
         }
     }
 
-    /// Returns whether we may overwrite `stored`: it has our ensemble, and either a lower token or
-    /// our own token and grant.
+    /// Returns whether this holder may overwrite the row `stored`. The row must come from the same
+    /// lock store. It must also have a lower token, or have been written under the same acquisition
+    /// of the lock (equal `token` and `attempt`).
     pub(crate) fn may_follow(&self, stored: &Stored) -> bool {
         stored.ensemble == self.ensemble
             && (stored.token[..] < self.token[..]
@@ -382,16 +394,18 @@ pub(super) fn key(path: &str) -> String {
 
 pub(crate) const FLOOR: &str = "floor:";
 
-/// The token of a closed floor row, whose ensemble has been replaced by another. New rows inherit
-/// it, and it is higher than every real token, so they reject all holders.
+/// A token that is higher than every real token, so a fence row that has it rejects all holders.
+/// When the locks move to another store, the old store's floor row gets this token. New rows copy
+/// their token from the floor row, so holders in the old store can no longer commit.
 pub(super) const CLOSED: [u8; FencingToken::LENGTH] = [0xff; FencingToken::LENGTH];
 
 pub(super) fn floor(ensemble: Ensemble) -> String {
     format!("{FLOOR}{}", Uuid::from_bytes(ensemble.to_bytes()).simple())
 }
 
-/// A bounded set of the rows that are known to exist. When `young` is full it replaces `old`, which
-/// evicts the oldest entries without scanning.
+/// A bounded set of the fence rows that are known to exist. New entries go into the `young` set.
+/// When that set is full, it replaces the `old` set, which evicts the oldest entries without
+/// scanning.
 #[derive(Debug, Default)]
 struct Known {
     young: HashSet<u64>,

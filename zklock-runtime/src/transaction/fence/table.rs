@@ -14,7 +14,8 @@ pub trait FenceTable: Driver {
         table: &str,
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Creates the floor row of an ensemble. Returns `false` if it already exists.
+    /// Creates the floor row of the lock store `ensemble`, which supplies the initial token of that
+    /// store's new rows. Returns `false` if the row already exists.
     fn create_floor(
         connection: &mut Self::Connection,
         table: &str,
@@ -22,9 +23,9 @@ pub trait FenceTable: Driver {
         ensemble: &[u8],
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// Creates the fence row with the token of its ensemble's floor. Returns `false` if the row
-    /// already exists or the floor is missing, or if `row.is_local` is set and the database no longer
-    /// has the row's ensemble.
+    /// Creates the fence row, with the initial token copied from the floor row `row.floor`. Returns
+    /// `false` if the row already exists or the floor row is missing. If `row.is_local` is set,
+    /// this also returns `false` if the database no longer contains the lock store `row.ensemble`.
     fn create_row(
         connection: &mut Self::Connection,
         row: &Row,
@@ -54,8 +55,9 @@ pub trait FenceTable: Driver {
         after: &str,
     ) -> impl Future<Output = sqlx::Result<Vec<(String, Vec<u8>)>>> + Send;
 
-    /// Lifts the floor to `highest`, and then deletes the rows in `keys` that are still old, are
-    /// not locked, and have a token of at most `highest`. Returns the number of deleted rows.
+    /// Raises the floor (the initial token of new rows) to `highest`. Then deletes the rows in
+    /// `keys` that are still old, are not locked, and have a token of at most `highest`. Returns
+    /// the number of deleted rows.
     ///
     /// All statements are sent in one message, so a paused client cannot keep rows locked.
     fn delete_rows(
@@ -83,11 +85,11 @@ pub trait FenceTable: Driver {
         values: [&[u8]; 3],
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
-    /// Assigns the rows of other ensembles to `ensemble`: all rows, or only the row of `key`. After
-    /// an error, the connection must be closed.
+    /// Assigns fence rows of other lock stores to the store `ensemble`. With a `key`, only that row
+    /// is assigned. After an error, the connection must be closed.
     ///
-    /// It also lifts each old ensemble's floor to its highest adopted token, so that old tokens are
-    /// still rejected if the rows are ever moved back.
+    /// This also raises the floor row of each previous store to the highest token among its adopted
+    /// rows. That store's old tokens are then still rejected if the rows are ever moved back.
     fn adopt(
         connection: &mut Self::Connection,
         floor: &str,
@@ -100,7 +102,8 @@ pub trait FenceTable: Driver {
 #[derive(Debug)]
 pub struct Old<'a> {
     pub(crate) table: &'a str,
-    /// The key of the ensemble's floor row, which the filter always excludes.
+    /// The key of the lock store's floor row. That row supplies the initial token of new rows and
+    /// must never be deleted, so the filter excludes it.
     pub(crate) floor: String,
     pub(crate) ensemble: [u8; 16],
     pub(crate) age: Duration,

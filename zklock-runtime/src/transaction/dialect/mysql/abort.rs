@@ -45,9 +45,9 @@ pub(super) async fn stop(
                 Err(error) if number(&error) != Some(1094) => return Err(error),
                 _ => {}
             }
-            // The connection stays in the process list until its rollback has finished, which can
-            // be well after KILL returns. This is the transaction's own server, so an unlisted
-            // connection has ended.
+            // Wait until the killed connection leaves the process list. It stays listed until its
+            // rollback has finished, which can be well after KILL returns. `reach` has confirmed
+            // that this is the right server, so a connection that is not listed has ended.
             confirmed = loop {
                 match has_ended(&mut connection, origin.connection).await? {
                     Some(false) => tokio::time::sleep(Duration::from_millis(2)).await,
@@ -57,8 +57,9 @@ pub(super) async fn stop(
         }
     }
     if let (Some(row), false, Reach::Connection | Reach::Rows) = (row, confirmed, reached) {
-        // The transaction locks its fence row from its first statement until it ends, so locking
-        // the row proves that it has ended.
+        // KILL could not confirm that the transaction has ended, so wait for its fence row instead.
+        // The transaction keeps that row locked until it ends, so getting the row lock proves that
+        // it has ended.
         let database = origin.and_then(|origin| origin.database);
         confirmed = locked(&mut connection, row, database.as_deref()).await?.is_some();
     }
@@ -75,8 +76,8 @@ pub(super) async fn resolve(
     let mut connection = connect(options).await?;
     let stored = locked(&mut connection, row, origin.database.as_deref()).await?;
     let reached = reach(&mut connection, &origin).await?;
-    // If the row is not found, for example because this is another database, the read did not wait
-    // for the transaction and proves nothing.
+    // If the fence row was not found, for example because this is another database, the locking
+    // read did not wait for the transaction. The outcome then stays unknown.
     let mut verdict = stored.map(|stored| row.verdict(&stored));
     if verdict == Some(Verdict::NotCommitted) && has_nontransactional_tables(&mut connection).await? {
         verdict = Some(Verdict::Unknown);
@@ -114,8 +115,9 @@ async fn reach(connection: &mut MySqlConnection, origin: &Origin) -> sqlx::Resul
     if own.server != origin.server {
         return Ok(Reach::Nothing);
     }
-    // A proxy with its own connection ids answers exactly this query itself, so a different id
-    // reveals the proxy.
+    // Check for a proxy that has its own connection ids. Such a proxy answers a plain `SELECT
+    // CONNECTION_ID()` itself, but forwards the longer query above to the server, so the two ids
+    // differ.
     let told = raw_sql("SELECT CONNECTION_ID()").fetch_one(&mut *connection).await?;
     if told.try_get::<u64, _>(0)? != own.connection {
         return Ok(Reach::Rows);
@@ -123,11 +125,13 @@ async fn reach(connection: &mut MySqlConnection, origin: &Origin) -> sqlx::Resul
     if own.started() == origin.started() && own.short_id > origin.short_id {
         return Ok(Reach::Connection);
     }
-    // Either the server has restarted, or its `UUID_SHORT()` counter has overflowed into the start
-    // time. The uptime tells which.
+    // The server's current `UUID_SHORT()` does not continue the sequence that the transaction saw.
+    // Either the server has restarted, or the counter in the low bits has overflowed into the bits
+    // of the start time. The uptime tells which.
     let row = raw_sql("SHOW GLOBAL STATUS LIKE 'Uptime'").fetch_one(connection).await?;
     let seconds = row.try_get::<String, _>(1)?.parse().unwrap_or(0);
-    // `Uptime` counts second boundaries, so it can be up to one second too high.
+    // The server has not restarted if it has been up since the transaction's first query. Require
+    // one extra second, because `Uptime` can be up to one second too high.
     let is_same = Duration::from_secs(seconds) >= origin.since.elapsed() + Duration::from_secs(1);
     Ok(if is_same { Reach::Connection } else { Reach::Rows })
 }

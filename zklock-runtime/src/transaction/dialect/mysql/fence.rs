@@ -33,8 +33,8 @@ impl FenceTable for MySql {
     }
 
     async fn create_row(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<bool> {
-        // Lock the floor row while copying its token, so that a sweep cannot lift the floor between
-        // the read and the insert.
+        // A new row copies its token from a special floor row. Lock that row during the copy, so
+        // that a cleanup of old rows cannot raise its token between the read and the insert.
         let guard = if row.is_local {
             "JOIN zklock_server s ON s.only_row = 1 AND s.ensemble = floor.ensemble"
         } else {
@@ -53,7 +53,8 @@ impl FenceTable for MySql {
     }
 
     async fn has_ensemble(connection: &mut MySqlConnection, ensemble: &[u8]) -> sqlx::Result<bool> {
-        // The LIMIT overrides `sql_select_limit`, and the lookup by key satisfies any `max_join_size`.
+        // The query must work whatever the session's settings are. An explicit LIMIT overrides
+        // `sql_select_limit`, and a lookup by primary key stays below any `max_join_size`.
         let text = format!(
             "SELECT /* zklock */ 1 FROM zklock_server WHERE only_row = 1 AND ensemble = {} LIMIT 1",
             Hex(ensemble)
@@ -62,7 +63,8 @@ impl FenceTable for MySql {
     }
 
     async fn read_row(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
-        // The `/* zklock */` marker keeps this SELECT from counting as a snapshot read by the body.
+        // The `/* zklock */` marker tells the check for stale reads that this SELECT does not come
+        // from the user's function.
         query("SELECT /* zklock */ ensemble, token, attempt, writer FROM zklock_fence WHERE path = ?")
             .bind(key.as_bytes())
             .fetch_optional(connection)
@@ -152,8 +154,9 @@ impl FenceTable for MySql {
             );
             for key in keys {
                 // Adopt one row at a time, because for a list of keys the server scans the whole
-                // table and waits for locked rows. Lock the row first, so that the old floor is
-                // lifted to exactly the token that is then replaced.
+                // table and waits for locked rows. The statements copy the row's token to the floor
+                // row of its previous lock store, and then overwrite the token. The row is locked
+                // first, so that its token cannot change between these steps.
                 let taken = format!("{foreign} AND f.path = {}", Hex(key));
                 let _ = write!(
                     text,

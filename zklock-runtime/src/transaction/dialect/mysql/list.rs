@@ -13,8 +13,9 @@ use crate::transaction::fence::{FenceLists, Row};
 impl FenceLists for MySql {
     async fn create_rows(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
         let Some(Row { floor, ensemble, .. }) = rows.first() else { return Ok(()) };
-        // Read before inserting, because inserting an existing row would wait for its lock. The
-        // `/* zklock */` marker keeps this SELECT from counting as a snapshot read by the body.
+        // Find the existing rows first, because an INSERT of an existing row would wait for that
+        // row's lock. The `/* zklock */` marker tells the check for stale reads that this SELECT
+        // does not come from the user's function.
         let keys: Vec<_> = rows.iter().map(|row| Hex(row.key.as_bytes()).to_string()).collect();
         let text = format!(
             "SELECT /* zklock */ path FROM zklock_fence FORCE INDEX (PRIMARY) WHERE path IN ({}) LIMIT {}",
@@ -31,8 +32,8 @@ impl FenceLists for MySql {
         if missing.is_empty() {
             return Ok(());
         }
-        // Lock the floor row while copying its token, so that a sweep cannot lift the floor between
-        // the read and the insert.
+        // New rows copy their token from a special floor row. Lock that row during the copy, so
+        // that a cleanup of old rows cannot raise its token between the read and the insert.
         let text = format!(
             "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
              SELECT missing.path, {}, floor.token, '', '' FROM zklock_fence floor JOIN ({}) missing \
@@ -54,7 +55,8 @@ impl FenceLists for MySql {
         Ok(replies.iter().map(|reply| reply.matched == 1).collect())
     }
 
-    /// Makes the same comparison as `snapshot::advance`, and advances only the rows that pass it.
+    /// Advances only the rows whose latest committed version is visible in the transaction's
+    /// snapshot. `snapshot::advance` makes the same comparison for a single row.
     async fn advance_current_rows(
         connection: &mut MySqlConnection,
         rows: &[&Row],
@@ -89,8 +91,9 @@ fn read_twice(row: &Row) -> String {
     format!("{read} FOR UPDATE; {read}")
 }
 
-/// Returns whether the replies to [`read_twice`] prove that the snapshot includes the last commit on
-/// the row's path. `@zklock_behind` lists the paths that an earlier joined call found to be stale.
+/// Returns whether the transaction's snapshot includes the last commit on the path of `row`,
+/// judging by the `replies` to [`read_twice`]. The result is `false` if an earlier call in this
+/// transaction found the path outdated and recorded it in `@zklock_behind`.
 fn is_current(row: &Row, replies: &[Reply]) -> sqlx::Result<bool> {
     let [committed, shown] = replies else { return Ok(false) };
     let (Some(committed), Some(shown)) = (committed.rows.first(), shown.rows.first()) else {

@@ -42,7 +42,8 @@ mod snapshot;
 #[derive(Debug)]
 pub struct Identity {
     origin: Mutex<Option<Origin>>,
-    /// The statement that deletes the label of a transaction lock, which must not be committed.
+    /// A transaction that takes its own lock inserts a temporary row that names the holder. This is
+    /// the statement that deletes that row before COMMIT.
     delete_label: Mutex<Option<String>>,
 }
 
@@ -58,8 +59,8 @@ struct Origin {
     /// The connection's current database, which holds the fence table. A pool may switch its
     /// connections to another database than a fresh connection gets.
     database: Option<String>,
-    /// When the query was sent. A server whose uptime is shorter than the time since then has
-    /// restarted.
+    /// When the query for these values was sent. If the server's uptime is later found to be
+    /// shorter than the time since then, the server has restarted.
     since: Tick,
 }
 
@@ -145,8 +146,9 @@ impl Driver for MySql {
     }
 
     async fn pop_savepoint(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<()> {
-        // The savepoint needs no RELEASE, because MySQL replaces it when the next savepoint with
-        // the same name is set.
+        // Queue a rollback to the empty savepoint, which lowers sqlx's transaction depth. No
+        // RELEASE is needed, because MySQL replaces a savepoint when another with the same name is
+        // set.
         MySqlTransactionManager::start_rollback(connection);
         Ok(())
     }
@@ -252,8 +254,9 @@ fn update(row: &Row) -> String {
     )
 }
 
-/// Runs `text`, which may begin with [`IDENTIFY`], and records that query's row in `identity` as
-/// soon as it arrives. Returns the number of rows that the last statement matched.
+/// Runs the statements in `text`, and returns the number of rows that the last one matched. If
+/// `text` begins with [`IDENTIFY`], that query's result is stored in `identity` as soon as it
+/// arrives, so that the later statements can be killed while they wait.
 async fn identify(
     connection: &mut MySqlConnection,
     identity: Option<&Identity>,
@@ -314,16 +317,18 @@ impl Origin {
         })
     }
 
-    /// Returns the upper bits of the short id, which encode the server id and its start time in
-    /// seconds. The value also grows by one for every 2^24 short ids that the server generates.
+    /// Returns the upper bits of the `UUID_SHORT()` value, which encode the server's id and its
+    /// start time in seconds. The result changes when the server restarts. It also grows by one
+    /// whenever the counter in the lower 24 bits overflows.
     fn started(&self) -> u64 {
         self.short_id >> 24
     }
 }
 
 impl Identity {
-    /// Returns the statements that precede COMMIT. The label is deleted first, so that it is also
-    /// deleted if the body has committed it and the guard savepoint is gone.
+    /// Returns the statements to run before COMMIT. They delete the temporary row that names the
+    /// lock's holder, and then release the guard savepoint. The delete comes first so that it still
+    /// runs if the user's function has committed by itself, in which case the release fails.
     fn closing_statements(&self) -> Vec<String> {
         let delete_label = self.delete_label().clone();
         delete_label.into_iter().chain([format!("RELEASE SAVEPOINT {GUARD}")]).collect()

@@ -37,17 +37,20 @@ impl Records for MySql {
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
-        // A joined call (no `identity`) skips the identifying SELECT. It is never killed, and the
-        // SELECT would count as a snapshot read.
+        // Query the connection id only if the call has its own transaction. `identity` is `None` if
+        // the call has joined its caller's transaction, which zklock never kills. There, the SELECT
+        // would also be mistaken for a stale read by the user's function.
         let mut text = identity.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
         // Writing to a `String` cannot fail.
         if let Some(row) = row {
-            // Pass `ROW_COUNT()` through a user variable, because statement-based replication
-            // copies variables to the replicas.
+            // The INSERT below must know whether the fence row was updated. Pass `ROW_COUNT()` to
+            // it through a user variable, because statement-based replication copies such variables
+            // to the replicas.
             let _ = write!(text, "{}; SET @zklock_raised = ROW_COUNT(); ", super::update(row));
         }
-        // In a joined transaction, set a savepoint that later proves that the transaction has not
-        // ended. zklock's own transactions have the guard savepoint for that.
+        // If the call has joined its caller's transaction, set a savepoint. `store_result` later
+        // uses it to check that the transaction has not ended. A transaction that zklock began
+        // already has a savepoint for this purpose.
         if identity.is_none() {
             let _ = write!(text, "SAVEPOINT {}; ", savepoint(once));
         }
@@ -93,9 +96,9 @@ impl Records for MySql {
         answer: &str,
     ) -> sqlx::Result<()> {
         let savepoint = savepoint(once);
-        // If the transaction has ended, the savepoint is gone and the message stops before the
-        // update. A record that DDL in the body committed must not look like the record of a
-        // finished call.
+        // Store the result only if the savepoint still exists. If DDL in the user's function has
+        // committed the transaction, the RELEASE fails and the server skips the write. The record
+        // then stays without a result, which marks its call as unfinished.
         match store_after(connection, &[format!("RELEASE SAVEPOINT {savepoint}")], once, answer).await {
             Err(error) if Self::is_no_savepoint(&error, &savepoint) => Ok(()),
             stored => stored?,
@@ -153,9 +156,11 @@ impl Records for MySql {
     }
 }
 
-/// Returns the INSERT for the record. With `if_advanced`, it inserts a NULL key unless the fence
-/// row was just advanced, and so fails without taking locks. Reading the fence row instead would
-/// take about 50 % longer.
+/// Returns the INSERT for the record of an idempotency key.
+///
+/// With `if_advanced`, the INSERT must succeed only if the preceding UPDATE matched the fence row.
+/// If it did not, the statement uses NULL for a key column, and so fails without taking locks.
+/// Checking the fence row with a read instead would take about 50 % longer.
 pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
     let template = Hex(once.template.as_bytes());
     format!(
@@ -173,15 +178,17 @@ pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
     )
 }
 
-/// The size in bytes above which a result is sent as a bound parameter. That takes more round trips,
-/// but a hexadecimal literal has twice the size of the result.
+/// The size in bytes above which the result of a `once` call is sent as a bound parameter. A
+/// smaller result is sent as a hexadecimal literal, which needs fewer round trips but doubles the
+/// size.
 const MAX_LITERAL: usize = 256 * 1024;
 
 /// The number of bytes of a packet that are reserved for the other columns of a record.
 const PACKET_RESERVE: u64 = 4096;
 
-/// Runs the statements `first`, and writes `answer` to the record only if they all succeed. The
-/// inner result is the outcome of writing.
+/// Runs the statements in `first`, and then writes `answer` to the record of the idempotency key.
+/// If one of those statements fails, this writes nothing and returns `Err`. Otherwise it returns
+/// `Ok` with the outcome of the write.
 async fn store_after(
     connection: &mut MySqlConnection,
     first: &[String],
@@ -193,7 +200,8 @@ async fn store_after(
         raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
         return Ok(store_large(connection, once, answer).await);
     }
-    // The server stops a multi-statement message at the first error. It runs this upsert faster than
+    // Send everything in one message. The server stops at the first error, so the write is skipped
+    // if an earlier statement fails. The record already exists, but an upsert is faster here than
     // an UPDATE.
     let (insert, answer) = (insert(once, false), Hex(answer.as_bytes()));
     let text = format!("{text}; {insert} ON DUPLICATE KEY UPDATE answer = _utf8mb4 {answer}");
@@ -212,7 +220,8 @@ async fn store_after(
 /// Writes a large result to the record. The size is checked first, because the server closes a
 /// connection that sends too large a packet.
 async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str) -> sqlx::Result<()> {
-    // The `/* zklock */` marker keeps this SELECT from counting as a snapshot read by the body.
+    // The `/* zklock */` marker tells the check for stale reads that this SELECT does not come from
+    // the user's function.
     let limit = raw_sql("SELECT /* zklock */ @@max_allowed_packet").fetch_one(&mut *connection).await?;
     let limit: u64 = limit.try_get_unchecked(0)?;
     if answer.len() as u64 + PACKET_RESERVE > limit {

@@ -1,11 +1,12 @@
-//! Transaction locks on MySQL. The lock is a row lock on the path's row in `zklock_path`, and is
-//! valid only if the path's queue is empty.
+//! Takes a lock inside the call's own MySQL transaction. The lock is a row lock on the path's row
+//! in `zklock_path`, and is valid only if the path's queue is empty.
 //!
-//! The queue is read before the transaction begins, because the transaction's first plain read
-//! fixes its snapshot and must be left to the body. A named lock (`GET_LOCK`), held for this one
-//! message, stops the queue from granting the path between that read and the row lock.
+//! The queue is read before the transaction begins. The first plain read in a transaction fixes its
+//! snapshot, so that read must be left to the user's function. Between reading the queue and
+//! locking the row, a named lock (`GET_LOCK`) stops other processes from getting the path through
+//! the queue.
 //!
-//! The transaction also inserts a [`Label`], which tells other processes who holds the lock.
+//! The transaction also inserts a [`Label`] row, which tells other processes who holds the lock.
 
 use sqlx::{
     AssertSqlSafe, MySql, MySqlConnection, Row as _, SqlSafeStr,
@@ -47,8 +48,9 @@ impl OwnLock for MySql {
         {
             let path = Hex(reservation.path.as_str().as_bytes());
             let create = format!("INSERT IGNORE INTO zklock_path (path) VALUES ({path})");
-            // Insert the missing row outside the transaction, so that other connections can see
-            // that the row exists and is locked.
+            // The path has no row in `zklock_path` yet. Roll back, insert the row outside any
+            // transaction, and try again. Other connections can recognize the row as locked only if
+            // it has been committed.
             rows = lock(connection, &format!("ROLLBACK; {create}; SET"), attempt).await?;
         }
         let (status, fence) = match &rows[..] {
@@ -76,8 +78,9 @@ impl OwnLock for MySql {
         };
         let label = Hex(label.key().as_bytes()).to_string();
         let mut labelling = insert_label(&label, status.try_get_unchecked("may_label")?);
-        // sqlx discards the results of a BEGIN message. They are not needed: we have locked and
-        // checked the fence row, so the update is certain to match.
+        // The remaining statements are sent through sqlx's `begin`, which discards their results.
+        // The result of the UPDATE is not needed. The fence row has been locked and checked above,
+        // so the UPDATE is certain to match.
         let claim = once.map(|once| format!("; {}", once::insert(once, false))).unwrap_or_default();
         let text = format!("SAVEPOINT {GUARD}; {}{claim}", update(&row));
         let mut begun = begin(connection, format!("{labelling}{text}")).await;
@@ -86,8 +89,9 @@ impl OwnLock for MySql {
             begun = begin(connection, format!("SET @zklock_may_label = 0; {text}")).await;
         }
         let is_claimed = match begun {
-            // A duplicate key means that this call is a repeat. sqlx did not count the transaction
-            // because the message failed, so send a no-op as its BEGIN.
+            // Error 1062 (duplicate key) means that the idempotency key already has a record. The
+            // transaction is still open, but sqlx does not know that, because its `begin` failed.
+            // Call `begin` again with a statement that does nothing.
             Err(error) if number(&error) == Some(1062) => {
                 begin(connection, "DO 0".to_owned()).await.map(|()| false)
             }
@@ -107,10 +111,12 @@ impl OwnLock for MySql {
     }
 }
 
-/// Returns the statements that insert `label`, or nothing if the user may not insert and delete it.
+/// Returns the statements that insert `label`, a row that tells other processes who holds the lock.
+/// The result is empty if the database user may not insert and delete such rows. That user can
+/// still take locks, but is not shown as their holder.
 ///
-/// `may_label` is the connection's `@zklock_may_label`, which is NULL until the privileges have been
-/// tested. A user without them still gets transaction locks, but without a holder's name.
+/// `may_label` is the connection's `@zklock_may_label` variable, which is NULL until the privileges
+/// have been tested.
 fn insert_label(label: &str, may_label: Option<i64>) -> String {
     let insert = format!("INSERT INTO zklock_path (path) VALUES ({label}); ");
     match may_label {
@@ -127,17 +133,22 @@ fn is_label_refused(error: &sqlx::Error) -> bool {
         && error.as_database_error().is_some_and(|error| error.message().contains("zklock_path"))
 }
 
-/// Returns the statement that deletes `label`. It names the database, because the body may switch to
-/// another one. A name that is not ASCII is left out, because it depends on the character set.
+/// Returns the statement that deletes `label`, the row that names the lock's holder. The table is
+/// qualified with `database`, because the user's function may switch to another database. A
+/// database name that is not ASCII is left out, because the connection's character set could change
+/// it.
 fn delete_label(label: &str, database: Option<&str>) -> String {
     let database = database.filter(|name| name.is_ascii());
     let prefix = database.map(|name| format!("`{}`.", name.replace('`', "``"))).unwrap_or_default();
     format!("DELETE FROM {prefix}zklock_path WHERE path = {label}")
 }
 
-/// Begins a transaction and tries to lock the path. Returns a status row if this database stores
-/// the locks, followed by the fence row if the lock was acquired. `set` must end in a SET statement
-/// to which more assignments can be appended.
+/// Begins a transaction and tries to lock the path. The result is empty if this database does not
+/// store the locks. Otherwise it has a status row, followed by the fence row if the lock was
+/// acquired.
+///
+/// The `set` argument is the start of the SQL text. It must end inside a SET statement, because
+/// this function appends assignments to it.
 async fn lock(
     connection: &mut MySqlConnection,
     set: &str,
@@ -151,10 +162,12 @@ async fn lock(
         [] => String::new(),
         leaving => format!(" AND (session <> {session} OR place NOT IN ({}))", numbers(leaving)),
     };
-    // Each COMMIT ends the implicit transaction of a connection with `autocommit = 0`. Without the
-    // second one, MySQL would carry READ COMMITTED over to the body's transaction.
+    // With `autocommit = 0`, a statement can begin a transaction implicitly, so the text has two
+    // COMMITs. Without the second COMMIT, MySQL would carry READ COMMITTED over to the user's
+    // transaction.
     //
-    // A missing row of `zklock_path` is not locked, because the gap lock would block labels.
+    // If the path has no row in `zklock_path`, the locking read is skipped. It would take a gap
+    // lock, which would block the rows that other holders insert to name themselves.
     let text = format!(
         "{set} @zklock_free = 0, @zklock_decides = GET_LOCK({deciding}, 0); COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
@@ -172,7 +185,8 @@ async fn lock(
     raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
 }
 
-/// Sends `text` in place of BEGIN, so that sqlx counts the transaction that is already open.
+/// Runs `text` through sqlx's `begin`, in place of a BEGIN statement. The transaction is already
+/// open on the server, and this makes sqlx aware of it.
 async fn begin(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
     MySqlTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
 }

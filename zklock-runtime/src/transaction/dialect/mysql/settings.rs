@@ -31,9 +31,9 @@ pub(super) fn set_limits(limits: Limits) -> String {
     );
     // Writing to a `String` cannot fail.
     if let (Some(millis), Some(last)) = (limits.millis(), limits.last_millis()) {
-        // MySQL has no timeout for idle transactions or for writes, so `wait_timeout` and
-        // `max_execution_time` stand in for them. The values are capped at one year, the largest
-        // that the variables accept.
+        // MySQL, unlike MariaDB, has no timeout for idle transactions and none that covers every
+        // statement. The closest settings are `wait_timeout` and `max_execution_time`. The values
+        // are capped at one year, the largest that the variables accept.
         let [seconds, last] = [millis, last].map(|millis| millis.div_ceil(1000).min(31_536_000));
         let millis = millis.min(31_536_000_000);
         let statement = format!("{}.{:03}", millis / 1000, millis % 1000);

@@ -1,14 +1,15 @@
-//! Detects a joined call that reads from a snapshot older than its lock.
+//! Detects when a nested call, which has joined its caller's transaction, reads from a snapshot
+//! that is older than the call's lock.
 //!
 //! Under REPEATABLE READ, the default, a transaction's snapshot is fixed by its first plain SELECT.
 //! A call that joins the transaction later holds a lock, but does not see what earlier holders
 //! committed after the snapshot. Writes based on such reads would overwrite their changes.
 //!
-//! Neither server rejects those writes, except MariaDB with `innodb_snapshot_isolation`, which
-//! rolls back the caller's whole transaction. So zklock checks for itself. The fence row shows
+//! MySQL does not reject those writes. MariaDB does so only with `innodb_snapshot_isolation`, and
+//! then rolls back the caller's whole transaction. So zklock checks for itself. The fence row shows
 //! whether another holder has committed since the snapshot. If one has, the session's counters show
-//! whether the body read from the snapshot. Only plain SELECTs do that in `InnoDB`; locking reads
-//! and all other statements see the latest committed data.
+//! whether the user's function read from the snapshot. Only plain SELECTs do that in `InnoDB`;
+//! locking reads and all other statements see the latest committed data.
 
 use std::fmt::Write;
 
@@ -23,18 +24,21 @@ use crate::transaction::{
 /// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.
 const OURS: &str = "SELECT /* zklock */ ";
 
-/// Advances the fence row with `update`, and compares the committed row with the row in the
-/// transaction's snapshot. Returns `None` if the row is missing or rejects our token.
+/// Runs the statement `update`, which writes this holder's token to the fence row. Returns `None`
+/// if the row is missing or rejects the token. Otherwise returns whether the transaction's snapshot
+/// already contained the latest committed version of the row.
 pub(super) async fn advance(
     connection: &mut MySqlConnection,
     row: &Row,
     update: &str,
 ) -> sqlx::Result<Option<Visibility>> {
     let key = Hex(row.key.as_bytes()).to_string();
-    // A row that was never advanced counts as missing. The order of the three statements matters.
-    // The locking read comes first, because the plain read may take the snapshot and must not do so
-    // until we have the row lock. The update comes last, because a transaction always sees its own
-    // writes.
+    // Read the row's last writer twice: with a lock, which shows the committed value, and without
+    // one, which shows the snapshot. A row that was never advanced reads like a missing one.
+    //
+    // The locking read must come first. The plain read may take the snapshot, and must not do so
+    // while the previous holder can still commit. The update must come last, because both reads
+    // would otherwise see this transaction's own write.
     let read =
         format!("{OURS}IF(attempt = '', '', writer), @zklock_behind FROM zklock_fence WHERE path = {key}");
     let replies = replies(connection, format!("{read} FOR UPDATE; {read}; {update}")).await?;
@@ -46,8 +50,9 @@ pub(super) async fn advance(
         }
         None => None,
     };
-    // An earlier joined call may have found this path stale, and passed because it read nothing.
-    // Its update now makes the row look current, so it listed the path in `@zklock_behind`.
+    // An earlier call in this transaction may have found the snapshot outdated for this path. That
+    // call's update makes both reads agree now, so it recorded the path in the session variable
+    // `@zklock_behind`.
     let may_be_behind = noted.as_ref().is_some_and(|noted| noted.contains(&key));
     if is_shown && !may_be_behind {
         return Ok(Some(Visibility::Current));
@@ -79,8 +84,8 @@ async fn watch(connection: &mut MySqlConnection) -> sqlx::Result<u32> {
     }
 }
 
-/// Returns whether a SELECT may have read from the snapshot after the counters `since` were taken.
-/// Also restores the profiling setting.
+/// Returns whether a SELECT may have read from the transaction's snapshot since the counters in
+/// `since` were recorded. Also restores the session's `profiling` setting, which `watch` turned on.
 pub(super) async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
     let selects = counters(connection).await?.selects.saturating_sub(since.selects);
     let statements = statements(connection).await?;
@@ -135,8 +140,9 @@ fn is_locking(text: &str) -> bool {
 #[derive(Default)]
 struct Counters {
     selects: u64,
-    /// The session's BEGIN, COMMIT and ROLLBACK counts. They stay constant exactly as long as one
-    /// transaction is open, so they identify it.
+    /// The numbers of BEGIN, COMMIT and ROLLBACK statements that the session has run. These numbers
+    /// change only when a transaction begins or ends, so together they identify the open
+    /// transaction.
     transaction: String,
 }
 

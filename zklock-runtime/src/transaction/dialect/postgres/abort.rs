@@ -23,21 +23,23 @@ pub(super) async fn cancel(options: &PgConnectOptions, identity: &Identity) -> s
 pub(super) async fn stop(options: &PgConnectOptions, identity: &Identity) -> sqlx::Result<bool> {
     let mut connection = connect(options).await?;
     let found = signal(&mut connection, "pg_terminate_backend", identity).await?;
-    // The transaction holds this advisory lock until it ends, so this statement waits for its end.
-    // The lock is shared so that another aborter does not mistake this connection for the
-    // transaction.
+    // Wait for the transaction to end, by requesting the advisory lock that it holds until then.
+    // Request the lock in shared mode. Other connections that abort the transaction look for the
+    // exclusive holder, and would otherwise terminate this connection.
     query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key).execute(&mut connection).await?;
     let origin = identity.origin().clone();
     if let (1.., Some(Origin { xid: Some(xid), .. })) = (found, &origin) {
-        // The transaction still held its advisory lock when we terminated it, so all of the body's
-        // work was inside it.
+        // The terminated transaction still held its advisory lock, so the user's function had not
+        // committed it earlier. If its status is now `aborted`, all of the function's writes were
+        // undone.
         let is_undone = status(&mut connection, *xid).await?.as_deref() == Some("aborted");
         identity.undone.store(is_undone, Ordering::Relaxed);
     }
     let confirmed = match origin {
         Some(Origin { server, .. }) if found == 0 => server == started(&mut connection).await?,
-        // Either we found the transaction, or its first statement never returned. In the second
-        // case the body never started, so the transaction cannot commit anything on any server.
+        // The transaction was found and has ended, or its first statement never returned. In the
+        // second case the user's function never started, so there is nothing that could be
+        // committed.
         _ => true,
     };
     leave(connection).await;
@@ -70,8 +72,9 @@ pub(super) async fn resolve(
         };
     }
     if verdict.is_none() {
-        // Fall back to the fence row, which the transaction had locked. If the row is not found,
-        // the read did not wait for the transaction and proves nothing.
+        // The transaction id did not reveal the outcome, so read the fence row, which the
+        // transaction kept locked until it ended. If the row is not found, the read did not wait
+        // for the transaction, and the outcome stays unknown.
         verdict = locked(&mut connection, row, &origin).await?.map(|stored| row.verdict(&stored));
     }
     leave(connection).await;
@@ -183,7 +186,8 @@ mod tests {
         let left: String = query_scalar(settings).fetch_one(&mut ours).await.unwrap();
         assert_eq!(left, "30s 0 serializable on");
     }
-    /// The reaper, a joined call and a rollback may all abort the same transaction concurrently.
+    /// Several parts of zklock may abort the same transaction at once, for example after a timeout
+    /// and during a rollback. They must not terminate each other's connections.
     #[tokio::test]
     async fn those_who_stop_one_transaction_do_not_stop_each_other() {
         let server = zklock_testkit::Postgres::shared().await.unwrap();

@@ -18,17 +18,20 @@ pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
 /// microseconds.
 const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
 
-/// The condition under which processes may have separate lock tables by accident: the database has
-/// a second set of them, and the name of the role selects the schema.
+/// An SQL condition that detects whether processes may be using different lock tables by accident.
+/// It is true if several schemas have lock tables and the search path depends on the name of the
+/// role.
 ///
-/// Such processes do not see each other's queues or fence rows, although they may write the same
-/// data. Their fenced transactions therefore also wait for [`lock_across_schemas`]. Tenants that
-/// choose their schema with an explicit `search_path` do not meet this condition.
+/// Processes with different roles then do not see each other's queues or fence rows, although they
+/// may write the same data. Their fenced transactions therefore also wait for
+/// [`lock_across_schemas`]. The condition is false for tenants that choose their schema with an
+/// explicit `search_path`.
 pub(super) const IS_SPLIT: &str = "EXISTS (SELECT FROM pg_class WHERE relname = 'zklock_server' OFFSET 1) \
      AND (strpos(current_setting('search_path'), '$user') > 0 OR current_schema() = current_user)";
 
-/// Returns a call that waits for an advisory lock on the fence key in the SQL expression `key`.
-/// This lock does the job of the fence row's lock for all schemas of the database.
+/// Returns an SQL expression that waits for an advisory lock on `key`, which is itself an SQL
+/// expression for the key of a fence row. Advisory locks apply to the whole database, so this also
+/// excludes transactions that use a fence table in another schema.
 pub(super) fn lock_across_schemas(key: &str) -> String {
     format!("pg_advisory_xact_lock(hashtextextended({key}, 7811041735130238))")
 }
@@ -36,19 +39,22 @@ pub(super) fn lock_across_schemas(key: &str) -> String {
 pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
     let mut text = to(identity, row, "$3", "");
     if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {
-        // BEGIN disabled sequential scans for this statement. Reset that setting for the body.
+        // Sequential scans were disabled after BEGIN, so that this UPDATE uses the index. Enable
+        // them again for the queries of the user's function.
         text.push_str(", set_config('enable_seqscan', NULL, true)");
     }
     text
 }
 
-/// Returns the UPDATE that advances the fence row to the SQL expression `token`, which may refer to
-/// the clause `from`. The caller can append more result columns.
+/// Returns the UPDATE that writes a new token to the fence row. `token` is an SQL expression, and
+/// `from` is an optional FROM clause to which it may refer. The caller can append more result
+/// columns.
 ///
-/// The statement takes the identity's advisory lock before it waits for the row, so that the
-/// transaction can be found and aborted while it waits. It only tries that lock, because the only
-/// other holder would be a connection that is aborting us. A separate SELECT after BEGIN would have
-/// to be parsed and planned every time.
+/// Before the statement waits for the row, it takes the advisory lock that identifies this
+/// transaction. Another connection can then find and abort the transaction while it waits. The
+/// statement does not wait for the advisory lock, because only a connection that is aborting this
+/// transaction could hold it. Taking it in a separate SELECT would cost extra parsing and planning
+/// in every transaction.
 pub(super) fn to(identity: Option<&Identity>, row: &Row, token: &str, from: &str) -> String {
     format!(
         "UPDATE {} SET token = {token}, attempt = $4, writer = $5, updated_at = now() {from} \
@@ -62,9 +68,11 @@ pub(super) fn to(identity: Option<&Identity>, row: &Row, token: &str, from: &str
     )
 }
 
-/// Builds the query for `text`, and binds the eight parameters of [`to`].
+/// Builds the query for `text`, and binds the eight parameters of the UPDATE that the [`to`]
+/// function returns.
 pub(super) fn bound(text: String, identity: Option<&Identity>, row: &Row) -> Query {
-    // A joined call has no `identity`, and leaves the outer transaction's time limits unchanged.
+    // `identity` is `None` if the call has joined its caller's transaction. The time limits of that
+    // transaction are then left unchanged.
     let [statement, idle] = identity.map(|identity| identity.limits().values.clone()).unwrap_or_default();
     query(AssertSqlSafe(text))
         .bind(&row.key)
@@ -135,14 +143,15 @@ async fn conclude(
     origin: Origin,
 ) -> sqlx::Result<()> {
     *identity.origin() = Some(origin);
-    // Take the limits out, so that the updates of additional fence rows do not set them again.
+    // The first statement has now run, so clear the pending timeouts in `identity`. Otherwise the
+    // UPDATE for each further locked path would set the timeouts again.
     let unset = std::mem::take(&mut *identity.limits());
     unset.confirm(connection, first).await
 }
 
 /// Whether the default isolation level may be SERIALIZABLE, which a role, database or pool can
-/// configure. The value is learned from transactions and shared by the whole process. If it is
-/// wrong for one pool, the only cost is that some statements are planned again.
+/// configure. The value is learned from the transactions that run, and is shared by the whole
+/// process. If it is wrong for one pool, the only cost is that some statements are planned again.
 static DEFAULT: AtomicU8 = AtomicU8::new(UNKNOWN);
 const UNKNOWN: u8 = 0;
 const LESS: u8 = 1;
@@ -152,8 +161,9 @@ pub(super) fn default_may_be_serializable() -> bool {
     DEFAULT.load(Ordering::Relaxed) != LESS
 }
 
-/// Learns the default isolation level. Asking for SERIALIZABLE sets `by_index`, so a serializable
-/// transaction without that flag got the level by default.
+/// Updates the guess about the default isolation level from one transaction. `by_index` is `true`
+/// if zklock expected the transaction to be SERIALIZABLE, and `is_serializable` says whether it
+/// was. If the two differ, the default level is the cause.
 fn record_default(by_index: bool, is_serializable: bool) {
     match (by_index, is_serializable) {
         (false, true) => DEFAULT.store(SERIALIZABLE, Ordering::Relaxed),

@@ -35,8 +35,8 @@ impl FenceTable for Postgres {
     }
 
     async fn create_row(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
-        // Lock the floor row while copying its token, so that a sweep cannot lift the floor between
-        // the read and the insert.
+        // A new row copies its token from a special floor row. Lock that row during the copy, so
+        // that a cleanup of old rows cannot raise its token between the read and the insert.
         let guard = if row.is_local { format!("WHERE {}", stores(&row.ensemble)) } else { String::new() };
         let text = format!(
             "WITH floor AS (SELECT token FROM {table} WHERE path = {} FOR SHARE) \

@@ -24,8 +24,9 @@ const NAMES: [(&str, usize); 4] = [
     ("transaction_timeout", 1),
 ];
 
-/// Set once any connection of this process had a timeout of its own. Until then, the first
-/// statement only checks that the timeouts are all unset, which is cheaper than comparing each one.
+/// Set once this process has seen a connection on which one of the timeouts was already configured.
+/// Until then, a transaction only checks that no timeout is set, which is cheaper than comparing
+/// each timeout with zklock's value.
 static HAS_SEEN_ONE: AtomicBool = AtomicBool::new(false);
 
 /// The timeouts that a transaction has not set yet.
@@ -54,8 +55,8 @@ impl PendingLimits {
         }
     }
 
-    /// Returns a column that sets only the idle timeout, and removes that timeout from the pending
-    /// ones.
+    /// Returns an SQL result column that sets `idle_in_transaction_session_timeout`. That timeout
+    /// is then no longer pending, so `columns` does not set it again.
     pub(super) fn take_idle(&mut self) -> String {
         let Some(first) = self.names.next() else { return String::new() };
         let (name, value) = NAMES[first];
@@ -69,8 +70,9 @@ impl PendingLimits {
         let compared = NAMES[self.names.start..blind.start].iter();
         let mut text: String = compared.map(|&(name, value)| lower(name, values[value])).collect();
         if !self.names.is_empty() {
-            // The server applies none of the other limits while it is blocked sending a result to a
-            // paused client. Other systems than Linux would log that they lack this socket option.
+            // Also set `tcp_user_timeout`. While the server is blocked sending a result to a paused
+            // client, none of the other timeouts applies. Do this only on Linux, because other
+            // systems would log that they lack the socket option.
             let _ = write!(
                 text,
                 ", CASE WHEN strpos(version(), 'linux') > 0 AND current_setting('tcp_user_timeout', true) = '0' \
@@ -97,16 +99,19 @@ impl PendingLimits {
         text
     }
 
-    /// Returns the entries of `NAMES` that are set without a comparison, and only if all of them
-    /// are unset. The idle timeout is never among them. It must always be set together with the row
-    /// lock, because it ends the transaction if the process is paused right afterwards.
+    /// Returns the range of `NAMES` whose timeouts are set in the cheap way: all at once, and only
+    /// if none of them is configured yet. If one is, `confirm` sets them in a second statement.
+    ///
+    /// The range never includes the idle timeout. That timeout must be set by the statement that
+    /// locks the fence row, in case the process is paused before it can send a second statement.
     fn blind(&self) -> Range<usize> {
         let Range { start, end } = self.names;
         if self.compares { end..end } else { start.max(1).min(end)..end }
     }
 
-    /// If the `first` statement skipped the timeouts because the connection had one of its own,
-    /// sets them now with a comparison for each.
+    /// Makes sure that the timeouts are set. `first` is the row that the transaction's first
+    /// statement returned. That statement may have skipped the timeouts because one of them was
+    /// already configured. In that case, this method lowers each timeout individually.
     pub(super) async fn confirm(self, connection: &mut PgConnection, first: &PgRow) -> sqlx::Result<()> {
         if self.blind().is_empty() || first.try_get::<Option<&str>, _>("limits")?.is_some() {
             return Ok(());

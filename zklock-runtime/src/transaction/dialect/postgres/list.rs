@@ -15,8 +15,9 @@ impl FenceLists for Postgres {
     async fn create_rows(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<()> {
         let Some(Row { table, floor, ensemble, .. }) = rows.first() else { return Ok(()) };
         let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
-        // Lock the floor row while copying its token, so that a sweep cannot lift the floor between
-        // the read and the insert. If no row is missing, the statement does not wait for that lock.
+        // New rows copy their token from a special floor row. Lock that row during the copy, so
+        // that a cleanup of old rows cannot raise its token between the read and the insert. If no
+        // row is missing, the floor row is not locked.
         let text = format!(
             "WITH missing AS (SELECT wanted FROM unnest(ARRAY[{}]) wanted \
                               WHERE NOT EXISTS (SELECT FROM {table} WHERE path = wanted)), \

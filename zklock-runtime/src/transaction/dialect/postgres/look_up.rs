@@ -11,8 +11,8 @@ impl CommittedRecords for Postgres {
         table: &str,
         once: &Once,
     ) -> sqlx::Result<Option<Record>> {
-        // This runs outside a transaction, so it has no parameters. A pooler could send the prepare
-        // and the execute to different backends.
+        // Use no bound parameters, because this runs outside a transaction. A pooler could
+        // otherwise send the prepare and the execute to different backends.
         let text = format!(
             "SELECT function_name, parameters, path, answer, coalesce(expires_at <= now(), false) FROM {table} \
              WHERE template = {} AND once_key = {}",

@@ -47,11 +47,12 @@ use crate::transaction::{
     tables::{Found, ONCE_TABLE, TABLE},
 };
 
-/// Identifies a PostgreSQL transaction by a random advisory lock.
+/// Identifies a PostgreSQL transaction by an advisory lock with a random key.
 ///
-/// The transaction takes that lock before any lock that others could wait for, and holds it at
-/// least as long, whichever backend it runs in. Unlike a backend pid, the key cannot refer to
-/// another transaction, and it is known before the server has replied.
+/// The transaction takes this advisory lock before any lock that could block others, and holds it
+/// until it ends. Another connection can therefore find the transaction in `pg_locks`. Unlike a
+/// backend pid, the key cannot refer to another transaction, and it is known before the server has
+/// replied.
 #[derive(Debug)]
 pub struct Identity {
     key: i64,
@@ -183,8 +184,8 @@ impl Driver for Postgres {
         row: &Row,
     ) -> sqlx::Result<bool> {
         if identity.by_index.load(Ordering::Relaxed) {
-            // The update of the previous fence row enabled sequential scans again, so disable them
-            // for this one. This update also resets the setting.
+            // The UPDATE of each fence row turns sequential scans back on when it finishes. Turn
+            // them off again, so that the next UPDATE uses the index too.
             raw_sql("SET LOCAL enable_seqscan = off").execute(&mut *connection).await?;
         }
         Self::advance(connection, Some(identity), row).await
@@ -201,8 +202,9 @@ impl Driver for Postgres {
         _: &Identity,
         _: Option<Duration>,
     ) -> sqlx::Result<()> {
-        // The SHOW detects an out-of-sync connection as `run_checked` does, at a lower cost. No
-        // earlier statement of the transaction returns this column.
+        // The SHOW checks that this reply belongs to this request, which an unfinished COPY can
+        // break. No earlier statement returns a column named `max_index_keys`, so this is as
+        // reliable as `run_checked` here, and cheaper.
         let answer =
             raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW max_index_keys").fetch_all(connection).await?;
         match &answer[..] {
@@ -234,14 +236,16 @@ impl Driver for Postgres {
         if depth == 0 {
             return roll_back_all::<Self>(connection).await;
         }
-        // Queue the rollbacks, so that they are sent in one message with the check that the
-        // connection is in sync. The connection's next user relies on that check.
+        // Queue the rollbacks, and let `run_checked` send them. It also verifies that no reply is
+        // left unread on the connection, which the connection's next user would mistake for its
+        // own.
         unwind::<Self>(connection, 0);
         let mut tries = depth + 2;
         loop {
             match run_checked(connection, "").await {
-                // The error of a cancelled statement, or of a rollback to a missing savepoint,
-                // arrives first. Skip it and check again.
+                // An error from an earlier request can arrive first, for example from a cancelled
+                // statement or from a rollback to a missing savepoint. Skip that error and check
+                // again.
                 Err(sqlx::Error::Database(_)) if tries > 0 => tries -= 1,
                 outcome => return outcome,
             }
@@ -253,8 +257,9 @@ impl Driver for Postgres {
     }
 
     async fn savepoint(connection: &mut PgConnection) -> sqlx::Result<()> {
-        // Check the connection first. A failed transaction rejects the check and stays as it is,
-        // whereas sqlx would roll it back after a failed SAVEPOINT.
+        // Run a harmless query first, which fails if the caller's transaction is already aborted.
+        // If the SAVEPOINT failed instead, sqlx would react by rolling back the caller's
+        // transaction.
         run_checked(connection, "").await?;
         PgTransactionManager::begin(connection, None).await
     }
@@ -382,11 +387,12 @@ impl Identity {
     }
 }
 
-/// Awaits the BEGIN of a nested `sqlx::Transaction`, and leaks the future if it is cancelled.
+/// Awaits `future`, which begins a nested `sqlx::Transaction`. If the caller is cancelled, `future`
+/// is leaked instead of dropped.
 ///
-/// Dropping sqlx's future halfway rolls back twice, which ends the outer transaction too. A leaked
-/// future leaves its level counted instead, and the outer transaction later rolls back all deeper
-/// levels.
+/// Dropping sqlx's future halfway rolls back twice, which ends the outer transaction too. With a
+/// leaked future, sqlx keeps counting the nested transaction, and zklock rolls it back when the
+/// outer transaction ends.
 async fn or_forgotten<T>(future: impl Future<Output = sqlx::Result<T>>) -> sqlx::Result<T> {
     let mut savepoint = Forgotten(Some(ManuallyDrop::new(Box::pin(future))));
     let outcome = match &mut savepoint.0 {

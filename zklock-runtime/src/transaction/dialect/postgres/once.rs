@@ -87,8 +87,9 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         once: &Once,
         answer: &str,
     ) -> sqlx::Result<()> {
-        // The database's encoding may lack a character of the result. Send such a result as bytes in
-        // two forms, so that the server converts only the form that it can store.
+        // The database's encoding may lack a character that is in the result. Send a non-ASCII
+        // result both as UTF-8 and with JSON escapes, and let the server pick the form that it can
+        // store. Both are sent as bytes, so that the server does not try to convert the other form.
         let value = if answer.is_ascii() {
             "$3"
         } else {
@@ -111,8 +112,9 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
     }
 
     async fn expire(connection: &mut PgConnection, table: &str, once: &Once) -> sqlx::Result<()> {
-        // The claim disabled sequential scans because it found a record (see `PLANNER`). The body
-        // may run after all, so reset that setting.
+        // When the claim found this record, it disabled sequential scans on the assumption that the
+        // user's function would not run (see `PLANNER`). The record has expired, so the function
+        // may run after all. Enable them again.
         let text = format!(
             "WITH gone AS (DELETE FROM {table} WHERE template = $1 AND once_key = $2 AND expires_at <= now()) \
              SELECT set_config('enable_seqscan', NULL, true)"
@@ -121,8 +123,8 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
     }
 
     async fn clean_up_records(connection: &mut PgConnection, table: &str) -> sqlx::Result<u64> {
-        // This runs outside a transaction, so it has no parameters. A pooler could send the prepare
-        // and the execute to different backends.
+        // Use no bound parameters, because this runs outside a transaction. A pooler could
+        // otherwise send the prepare and the execute to different backends.
         let text = format!(
             "DELETE FROM {table} o USING (SELECT template, once_key FROM {table} WHERE expires_at <= now() \
              ORDER BY expires_at LIMIT {BATCH} FOR UPDATE SKIP LOCKED) old \
@@ -156,8 +158,9 @@ fn escaped(json: &str) -> String {
     text
 }
 
-/// Extends the statement `first` to claim the key if `first` returns a row, and adds the column
-/// `is_first` to that row. `parameters` is the number of parameters that `first` uses.
+/// Wraps the SQL statement `first` in a query that also inserts the record of the idempotency key,
+/// provided that `first` returns a row. The row gains a column `is_first`, which is true if the key
+/// was new. `parameters` is the number of parameters that `first` uses.
 pub(super) fn claim_after(first: &str, parameters: usize, table: &str) -> String {
     let insert = insert(table, parameters, " FROM told");
     format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {IS_FIRST}, {PLANNER} FROM told")
@@ -185,7 +188,7 @@ fn insert(table: &str, before: usize, from: &str) -> String {
 
 const IS_FIRST: &str = "EXISTS (SELECT FROM claimed) AS is_first";
 
-/// A column that disables sequential scans if the call is a repeat. A repeat reads the record next,
-/// and at SERIALIZABLE a scan of the table would conflict with every other write to it. No body
-/// runs after a repeat, so the setting need not be reset.
+/// A result column that disables sequential scans if the idempotency key already has a record. The
+/// call reads that record next, and at SERIALIZABLE a scan would conflict with every other write to
+/// the table. The user's function does not run in that case, so the setting need not be reset.
 const PLANNER: &str = "CASE WHEN NOT EXISTS (SELECT FROM claimed) THEN set_config('enable_seqscan', 'off', true) END AS planner";

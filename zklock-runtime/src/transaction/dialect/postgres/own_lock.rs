@@ -64,13 +64,17 @@ impl OwnLock for Postgres {
     }
 }
 
-/// Returns the BEGIN message, which also tries the advisory lock. sqlx discards this message's
-/// rows, so the setting `zklock.taken` tells the next statement that the lock was acquired.
+/// Returns the SQL that begins the transaction and tries to take the path's advisory lock. sqlx
+/// discards the rows that this SQL returns, so success is recorded in the setting `zklock.taken`
+/// for the next statement to read.
 ///
-/// A failed statement undoes everything after the guard savepoint, but the lock stays held. So the
-/// identity's lock and the idle timeout, which are needed to end a hung holder, are also set before
-/// the savepoint, as is the `application_name` that names the holder. A server that does not
-/// support `client_connection_check_interval` rejects this message, and its calls use the queue.
+/// If a later statement fails, PostgreSQL undoes everything after the guard savepoint, but the path
+/// stays locked. Everything that is needed to find and end a hung holder is therefore set before
+/// the savepoint: the advisory lock that identifies the transaction, the idle timeout, and the
+/// `application_name`.
+///
+/// A server that does not support `client_connection_check_interval` rejects this SQL, and calls
+/// then use the queue.
 fn begin(attempt: &Attempt<'_, Postgres>) -> String {
     let limit = attempt.identity.limits().take_idle();
     let label = label(attempt.reservation.expected.session, attempt.reservation.identity(), attempt.function);
@@ -84,12 +88,13 @@ fn begin(attempt: &Attempt<'_, Postgres>) -> String {
     )
 }
 
-/// Returns a FROM clause that yields a new token if we hold the lock and the queue is empty, and no
-/// row otherwise.
+/// Returns a FROM clause that yields a new fencing token if this transaction has the path's
+/// advisory lock and the path's queue is empty. Otherwise it yields no row. It also yields no row
+/// after a server restart, until a process has started a new run of tokens.
 ///
-/// `$9` is our session, `$10` the path, and `$11` our own queue entries that are being removed. A
-/// server that has just started has no run yet, and yields no row. `next` is encoded like
-/// `FencingToken::to_bytes`.
+/// `$9` is the session of this process, and `$10` is the path. `$11` lists this session's queue
+/// entries that are being removed, and which therefore do not count. The column `next` is encoded
+/// like `FencingToken::to_bytes`.
 fn drawn() -> String {
     format!(
         "FROM (SELECT run, number, substr(int8send(run), 5) || substr(int8send(number), 3) || int4send(0) AS next \
@@ -103,9 +108,10 @@ fn drawn() -> String {
     )
 }
 
-/// Returns the SQL condition under which transaction locks work: the level is READ COMMITTED, and
-/// our session is in this database. Checking the ensemble is not enough, because a copy of the
-/// database has the same one.
+/// Returns the SQL condition under which a transaction can take a lock itself. The isolation level
+/// must be READ COMMITTED, and this database must contain the session of this process. Comparing
+/// the lock store's id (ensemble) would not be enough, because a copy of the database has the same
+/// id.
 fn fits(session: &str) -> String {
     format!(
         "current_setting('transaction_isolation') = 'read committed' \

@@ -11,7 +11,8 @@ use std::{
 
 use sqlx::{AssertSqlSafe, PgConnection, Row as _, raw_sql};
 
-/// Settings that every role may read. Each stands for one digit of a check's number.
+/// The names of 16 settings that every role may read. `run_checked` uses each name as one
+/// hexadecimal digit of a number that it asks the server to echo.
 const DIGITS: [&str; 16] = [
     "array_nulls",
     "block_size",
@@ -34,11 +35,12 @@ const DIGITS: [&str; 16] = [
 /// The number of checks that this process has sent.
 static CHECKS: AtomicU32 = AtomicU32::new(0);
 
-/// Runs `statements`, and then has the server echo a number that no recent check has used.
+/// Runs `statements`, and then checks that the reply belongs to this request and not to an earlier
+/// one. For that, the server must echo a number that no recent check has used.
 ///
-/// The number is spelled as five `SHOW` commands, whose results are named after their settings. A
-/// `SELECT` would fix the transaction's snapshot, and a `SET` with a new value would add an entry
-/// to `pg_stat_statements` each time and so evict the application's own entries.
+/// The number is encoded as five `SHOW` commands, whose result columns are named after the
+/// settings. A `SELECT` would fix the transaction's snapshot. A `SET` with a new value would add an
+/// entry to `pg_stat_statements` each time, and so evict the application's own entries.
 pub(super) async fn run_checked(connection: &mut PgConnection, statements: &str) -> sqlx::Result<()> {
     let number = CHECKS.fetch_add(1, Ordering::Relaxed);
     let names = [0, 4, 8, 12, 16].map(|shift| DIGITS[(number >> shift) as usize % DIGITS.len()]);

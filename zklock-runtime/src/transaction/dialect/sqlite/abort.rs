@@ -15,8 +15,8 @@ const WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn stop(options: &SqliteConnectOptions, identity: &Identity) -> sqlx::Result<bool> {
     Sqlite::interrupt(identity);
-    // SQLite has one writer at a time, so getting the write lock proves that the transaction has
-    // ended. Only its owner can roll it back, because the owner has borrowed the connection.
+    // This connection cannot roll the transaction back, so wait until its owner has done so. SQLite
+    // has one writer at a time, so getting the write lock proves that the transaction has ended.
     let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
     raw_sql("BEGIN IMMEDIATE; ROLLBACK").execute(&mut connection).await?;
     let _ = connection.close().await;

@@ -75,8 +75,9 @@ impl FenceTable for Sqlite {
         keys: &[String],
         highest: &[u8],
     ) -> sqlx::Result<u64> {
-        // Each statement autocommits, so an error leaves no transaction open. That is safe because
-        // the floor is lifted before any row is deleted.
+        // The two statements commit separately, so an error leaves no transaction open. They need
+        // not be atomic, because the first one raises the minimum token for new rows before the
+        // second one deletes anything.
         let text = format!(
             "UPDATE zklock_fence SET token = max(token, $3) WHERE path = $1; DELETE FROM zklock_fence \
              WHERE {} AND token <= $3 AND path IN (SELECT value FROM json_each($4)) RETURNING 1",
@@ -132,7 +133,8 @@ impl FenceTable for Sqlite {
     }
 }
 
-/// Returns the SQL condition for old rows. `$1` is the floor's key, and `$2` is the ensemble.
+/// Returns the SQL condition for fence rows that are old enough to be deleted. `$1` is the key of
+/// the floor row, which is always kept, and `$2` is the id of the lock store.
 fn is_old(old: &Old<'_>) -> String {
     let now = "CAST((julianday('now') - 2440587.5) * 86400000 AS integer)";
     format!("path <> $1 AND ensemble = $2 AND updated_at <= {now} - {}", old.age.as_millis())

@@ -10,7 +10,8 @@ impl CommittedRecords for Sqlite {
         table: &str,
         once: &Once,
     ) -> sqlx::Result<Option<Record>> {
-        // With this setting, a shared cache would show a record that may still be rolled back.
+        // Give up if `read_uncommitted` is on. With a shared cache, the query could then return a
+        // record that may still be rolled back.
         if query_scalar::<_, bool>("PRAGMA read_uncommitted").fetch_one(&mut *connection).await? {
             return Ok(None);
         }

@@ -1,8 +1,8 @@
 //! Transactions on SQLite.
 //!
 //! A transaction takes the database's write lock with `BEGIN IMMEDIATE`. No other connection can
-//! end it, so a progress handler interrupts its statements when the hold ends (G6, G7), and its
-//! owner rolls back.
+//! end it. When the distributed lock is lost or times out, a progress handler interrupts the
+//! running statement (G6, G7), and the transaction's owner rolls back.
 
 /// The UPDATE that advances a fence row. [`bind_advance`] binds its parameters.
 macro_rules! advance {
@@ -86,8 +86,8 @@ impl Driver for Sqlite {
         }
         let millis =
             limits.millis().unwrap_or_else(|| own.unsigned_abs()).min(i32::MAX.unsigned_abs().into());
-        // A wait for the write lock cannot be interrupted, so wait in steps of 100 ms and check the
-        // hold in between.
+        // SQLite cannot be interrupted while it waits for its write lock. Wait in steps of 100 ms,
+        // and check after each step that the distributed lock is still held.
         let text = format!(
             "PRAGMA busy_timeout = {}; BEGIN IMMEDIATE; PRAGMA busy_timeout = {millis}; SAVEPOINT {GUARD}",
             millis.min(100),
@@ -121,8 +121,8 @@ impl Driver for Sqlite {
     ) -> sqlx::Result<()> {
         let mut text = String::new();
         if let Some(remaining) = remaining {
-            // COMMIT waits for readers and cannot be interrupted, so limit that wait to the hold's
-            // remaining time.
+            // COMMIT waits for readers and cannot be interrupted, so limit that wait to the time
+            // left until the distributed lock times out.
             text = format!(
                 "PRAGMA busy_timeout = {}; ",
                 remaining.as_millis().min(i32::MAX.unsigned_abs().into())
@@ -247,17 +247,17 @@ fn bind_advance(text: &'static str, row: &Row) -> Query {
 
 /// Queues a harmless rollback to clear a flag in sqlx's SQLite driver.
 ///
-/// If a COMMIT or ROLLBACK future is dropped while it executes, sqlx ignores the next queued
-/// rollback, assuming that it belongs to the same transaction. If that rollback belonged to a later
-/// transaction, the writes that it should have undone would be committed.
+/// The driver sets the flag if a COMMIT or ROLLBACK future is dropped while it executes, and then
+/// ignores the next queued rollback. Without this function, the ignored rollback could belong to a
+/// later transaction, and the writes that it should undo could be committed.
 fn reset_ignored_rollback(connection: &mut SqliteConnection) {
     if SqliteTransactionManager::get_transaction_depth(connection) == 0 {
         SqliteTransactionManager::start_rollback(connection);
     }
 }
 
-/// The number of SQLite virtual machine instructions between two calls of the progress handler,
-/// which take a few microseconds.
+/// SQLite calls the progress handler after this many virtual machine instructions, which is every
+/// few microseconds.
 const STEPS: i32 = 1000;
 
 /// Returns whether two connections with these options see the same database. An in-memory database
