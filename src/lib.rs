@@ -156,9 +156,9 @@ pub use zklock_runtime::MetricsObserver;
 #[doc(hidden)]
 pub use zklock_runtime::private as __private;
 pub use zklock_runtime::{
-    CallInfo, Cause, Commits, Deletes, Ensemble, Error, Event, FencingToken, FromLockError, Guard, Health,
-    HeldLock, HoldPhase, Lock, LockPath, Locks, LocksBuilder, LostReason, Observer, QueueEntry, Resume,
-    ResumeToken, Snapshot, Term, TestClock, WaitingLock,
+    Admin, CallInfo, Cause, Commits, Deletes, Ensemble, EntryKind, Error, Event, FencingToken, FromLockError,
+    Guard, Health, HeldLock, HoldPhase, Lock, LockEntry, LockPage, LockPath, LockStatus, Locks, LocksBuilder,
+    LostReason, Observer, QueueEntry, Resume, ResumeToken, Snapshot, Term, TestClock, WaitingLock,
 };
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{

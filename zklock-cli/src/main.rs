@@ -11,6 +11,7 @@ mod failure;
 mod logging;
 mod output;
 mod store;
+mod table;
 
 use std::process::ExitCode;
 

@@ -43,6 +43,7 @@ mod token;
 #[cfg(feature = "sqlx")]
 mod transaction;
 
+pub use api::admin::Admin;
 pub use api::builder::LocksBuilder;
 pub use api::leader::Term;
 pub use api::lock::Lock;
@@ -60,6 +61,7 @@ pub use handle::locks::Locks;
 pub use observe::MetricsObserver;
 pub use observe::{CallInfo, Event, Health, HeldLock, HoldPhase, Observer, Snapshot, WaitingLock};
 pub use path::LockPath;
+pub use store::admin::{EntryKind, LockEntry, LockPage, LockStatus};
 #[cfg(feature = "zookeeper")]
 pub use store::zookeeper::Acl;
 pub use store::{Deletes, QueueEntry};

@@ -2,10 +2,14 @@
 //! command, and an `execute` function.
 
 mod adopt;
+mod break_lock;
 mod completions;
+mod doctor;
+mod ls;
 mod man;
 pub(crate) mod run;
 mod schema;
+mod show;
 
 use std::process::ExitCode;
 
@@ -17,7 +21,11 @@ use crate::{
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
+    Ls(ls::Args),
+    Show(show::Args),
+    Break(break_lock::Args),
     Run(run::Args),
+    Doctor(doctor::Args),
     Schema(schema::Args),
     Adopt(adopt::Args),
     Completions(completions::Args),
@@ -40,6 +48,10 @@ pub(crate) struct Context {
 impl Command {
     pub(crate) async fn execute(self, context: &Context) -> Result<ExitCode, Failure> {
         match self {
+            Self::Ls(args) => ls::execute(&args, context).await,
+            Self::Show(args) => show::execute(&args, context).await,
+            Self::Break(args) => break_lock::execute(&args, context).await,
+            Self::Doctor(args) => doctor::execute(&args, context).await,
             Self::Run(args) => run::execute(&args, context).await,
             Self::Schema(args) => schema::execute(&args, context),
             Self::Adopt(args) => adopt::execute(&args, context).await,

@@ -5,8 +5,11 @@
 #[macro_use]
 mod support;
 
+mod admin;
 mod child;
+mod doctor;
 mod frame;
+mod paused;
 mod run;
 mod tables;
 mod terminal;

@@ -10,8 +10,10 @@
 //! - `once` runs a transaction at most once per idempotency key (G14).
 //! - `resume` passes a lock with a TTL from one process to another.
 //! - `fences` lets operators clean up and adopt fence rows (G2).
+//! - `admin` lets operators list and break the locks of all processes.
 //! - `outcome` has the traits that the return type of an annotated function implements.
 
+pub(crate) mod admin;
 pub(crate) mod builder;
 #[cfg(feature = "sqlx")]
 pub(crate) mod fences;

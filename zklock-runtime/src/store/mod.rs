@@ -18,13 +18,14 @@ use crate::token::Ensemble;
 use crate::{
     background::clock::Tick,
     error::Error,
-    hold::{Hold, Lease, Overseer},
+    hold::{Hold, Lease, Overseer, reaper::Reaper},
     kind::Kind,
     observe::Health,
     options::LockOptions,
     path::LockPath,
 };
 
+pub(crate) mod admin;
 #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 mod attempt;
 pub(crate) mod lazy;
@@ -121,6 +122,12 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
 
     /// Returns the queue of a path as the server sees it, starting with the holder.
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>>;
+
+    /// Returns the operator's view of the store, or `None` if the store has not connected yet.
+    /// `reaper` has the holds of this process.
+    fn admin(&self, _reaper: &Arc<Reaper>) -> Option<Arc<dyn admin::AdminStore>> {
+        None
+    }
 
     /// Returns the ensemble that currently issues tokens. Waits for a server until `wait_until`.
     #[cfg(feature = "sqlx")]

@@ -128,7 +128,7 @@ impl LocksBuilder {
     }
 
     /// Chooses the store, and checks its address and options without contacting it.
-    fn attempt(&self) -> Result<Attempt, Error> {
+    pub(super) fn attempt(&self) -> Result<Attempt, Error> {
         #[cfg(feature = "zookeeper")]
         if self.url.starts_with("zk://") {
             return self.zookeeper_attempt();
@@ -158,7 +158,7 @@ impl LocksBuilder {
     }
 
     #[cfg(feature = "zookeeper")]
-    fn zookeeper_attempt(&self) -> Result<Attempt, Error> {
+    pub(super) fn zookeeper_config(&self) -> Result<Config, Error> {
         let server = &self.server;
         let session_timeout = checked_session_timeout(server.session_timeout)?;
         let address = Address::parse(&self.url).map_err(|reason| {
@@ -172,7 +172,7 @@ impl LocksBuilder {
                 reason: format!("{:?} is not a ZooKeeper address: {reason}", without_secrets(&self.url)),
             }
         })?;
-        let config = Config {
+        Ok(Config {
             address,
             session_timeout,
             identity: self.identity.as_str().into(),
@@ -181,8 +181,12 @@ impl LocksBuilder {
             share: Limit::default(),
             outage_wait: server.outage_wait,
             known: Known::default(),
-        };
-        let connect_timeout = server.connect_timeout;
+        })
+    }
+
+    #[cfg(feature = "zookeeper")]
+    fn zookeeper_attempt(&self) -> Result<Attempt, Error> {
+        let (config, connect_timeout) = (self.zookeeper_config()?, self.server.connect_timeout);
         Ok(Box::new(move |background| {
             Box::pin(async move {
                 let sessions = Sessions::connect(background, config, Tick::now() + connect_timeout).await?;

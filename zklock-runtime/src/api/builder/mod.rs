@@ -5,6 +5,8 @@
 //! the runtime sees only the `Store` trait, so calls behave the same on every store (G15).
 
 mod address;
+#[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
+mod admin;
 mod connect;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 //! holders and waiters of one path, `grants` issues tokens and attempt ids, and `tree` rejects the
 //! nesting of paths that ZooKeeper would reject.
 
+mod admin;
 mod grants;
 mod queue;
 mod tree;
@@ -23,7 +24,7 @@ use self::{
     queue::{Holder, Queue, Waiter},
     tree::Tree,
 };
-use super::{BoxFuture, Deletes, QueueEntry, Request, Store, Taken};
+use super::{BoxFuture, Deletes, QueueEntry, Request, Store, Taken, admin::AdminStore};
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 use crate::{
@@ -32,7 +33,7 @@ use crate::{
         timers::Timers,
     },
     error::Error,
-    hold::{Hold, Overseer, Register},
+    hold::{Hold, Overseer, Register, reaper::Reaper},
     kind::{Kind, other_permits},
     options::LockOptions,
     path::LockPath,
@@ -152,6 +153,10 @@ impl Store for Memory {
     #[cfg(feature = "sqlx")]
     fn fence_key(&self, path: &LockPath) -> String {
         path.as_str().to_owned()
+    }
+
+    fn admin(&self, reaper: &Arc<Reaper>) -> Option<Arc<dyn AdminStore>> {
+        Some(Arc::new(admin::MemoryAdmin { shared: self.shared.clone(), reaper: reaper.clone() }))
     }
 
     fn deletes(&self) -> Deletes {

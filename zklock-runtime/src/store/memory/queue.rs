@@ -58,6 +58,11 @@ impl Queue {
         sole.into_iter().chain(sharers.into_iter().flatten())
     }
 
+    /// Returns the kind of the current holders. Every exclusive holder counts as a fair mutex.
+    pub(super) fn held_kind(&self) -> Kind {
+        if let Holders::Shared(kind, _) = &self.holders { *kind } else { Kind::Fair }
+    }
+
     pub(super) fn sole_holder(&self) -> Option<u64> {
         if let Holders::Sole(holder) = &self.holders { Some(holder.id) } else { None }
     }

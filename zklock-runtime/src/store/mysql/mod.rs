@@ -20,6 +20,7 @@
 //!   existence of the row. The table also has the uncommitted rows with which `label` names holders.
 
 mod address;
+mod admin;
 mod connection;
 mod label;
 mod location;

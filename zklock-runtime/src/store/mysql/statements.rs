@@ -163,7 +163,7 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
 /// A locking clause that skips the paths held by transaction locks. It takes shared locks, so that
 /// concurrent status queries do not mistake each other for transaction locks. MariaDB and MySQL
 /// each execute only the versioned comment with their own syntax.
-const PROBE: &str = "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */ SKIP LOCKED";
+pub(super) const PROBE: &str = "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */ SKIP LOCKED";
 
 /// An expression for the ticket directly before the entry `l`, or NULL if `l` is the first.
 ///

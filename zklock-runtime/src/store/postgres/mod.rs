@@ -17,6 +17,7 @@
 //!   tickets and token numbers.
 
 mod address;
+mod admin;
 mod batch;
 mod connection;
 mod holder;

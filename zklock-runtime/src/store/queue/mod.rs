@@ -34,6 +34,8 @@ mod state;
 mod survey;
 mod waiters;
 
+pub(super) mod admin;
+
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use std::any::TypeId;
 use std::{fmt, sync::Arc, time::Duration};
@@ -46,11 +48,11 @@ use self::{
     session::Session,
     shared::{AdminCommand, REPLY_TIMEOUT, Shared},
 };
-use super::{BoxFuture, Deletes, QueueEntry, Request, Store};
+use super::{BoxFuture, Deletes, QueueEntry, Request, Store, admin::AdminStore};
 use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
     error::Error,
-    hold::Hold,
+    hold::{Hold, reaper::Reaper},
     kind::Kind,
     path::LockPath,
 };
@@ -66,6 +68,7 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The [`Store`] that this engine implements for one process.
 struct QueueStore {
     shared: Arc<Shared>,
+    admin: Arc<dyn AdminStore>,
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     takes: Option<TypeId>,
     #[cfg(feature = "sqlx")]
@@ -78,7 +81,7 @@ struct QueueStore {
 }
 
 impl QueueStore {
-    async fn connect<S: Server>(
+    async fn connect<S: Server + AdminStore>(
         server: S,
         background: Arc<Background>,
         settings: Settings,
@@ -87,6 +90,7 @@ impl QueueStore {
         let (started, opened) = tokio::sync::oneshot::channel();
         let (alive, running) = watch::channel(());
         let (server, timers) = (Arc::new(server), background.timers().clone());
+        let admin = server.clone();
         #[cfg(feature = "sqlx")]
         let asked = server.clone();
         // Connect on the background thread, because a connection stops working when the runtime
@@ -109,6 +113,7 @@ impl QueueStore {
         let shared = opened.await.unwrap_or(Err(Error::Closed))?;
         Ok(Self {
             shared,
+            admin,
             #[cfg(any(feature = "postgres", feature = "mysql"))]
             takes: S::takes(),
             #[cfg(feature = "sqlx")]
@@ -214,6 +219,10 @@ impl Store for QueueStore {
         Some(self.shared.lease())
     }
 
+    fn admin(&self, _: &Arc<Reaper>) -> Option<Arc<dyn AdminStore>> {
+        Some(self.admin.clone())
+    }
+
     fn deletes(&self) -> Deletes {
         Deletes { pending: self.shared.leaving(), ..Deletes::default() }
     }
@@ -236,9 +245,28 @@ impl fmt::Debug for QueueStore {
 
 /// A configured store that has not connected yet.
 #[cfg_attr(not(feature = "sqlx"), allow(unreachable_pub, reason = "`LockDatabase` needs it public"))]
-pub struct Connect(Box<Open>);
+pub struct Connect(Box<dyn Configured>);
 
-type Open = dyn FnOnce(Arc<Background>, Settings) -> BoxFuture<Connected> + Send + Sync;
+/// A function that builds a server, with the server's type erased.
+trait Configured: Send + Sync {
+    fn run(self: Box<Self>, background: Arc<Background>, settings: Settings) -> BoxFuture<Connected>;
+    fn admin(self: Box<Self>) -> Arc<dyn AdminStore>;
+}
+
+impl<S: Server + AdminStore, F: FnOnce(bool) -> S + Send + Sync> Configured for F {
+    fn run(self: Box<Self>, background: Arc<Background>, settings: Settings) -> BoxFuture<Connected> {
+        let server = self(settings.migrate);
+        Box::pin(async move {
+            let locks = QueueStore::connect(server, background, settings).await?;
+            Ok(Arc::new(locks) as Arc<dyn Store>)
+        })
+    }
+
+    fn admin(self: Box<Self>) -> Arc<dyn AdminStore> {
+        Arc::new(self(false))
+    }
+}
+
 type Connected = Result<Arc<dyn Store>, Error>;
 
 /// The settings from `LocksBuilder` that the engine needs.
@@ -254,18 +282,17 @@ pub(crate) struct Settings {
 
 impl Connect {
     /// Wraps a function that builds the server. Its argument says whether to create missing tables.
-    pub(crate) fn to<S: Server>(server: impl FnOnce(bool) -> S + Send + Sync + 'static) -> Self {
-        Self(Box::new(|background, settings| {
-            let server = server(settings.migrate);
-            Box::pin(async move {
-                let locks = QueueStore::connect(server, background, settings).await?;
-                Ok(Arc::new(locks) as Arc<dyn Store>)
-            })
-        }))
+    pub(crate) fn to<S: Server + AdminStore>(server: impl FnOnce(bool) -> S + Send + Sync + 'static) -> Self {
+        Self(Box::new(server))
+    }
+
+    /// Returns the operator's view of the store, without connecting to it.
+    pub(crate) fn admin(self) -> Arc<dyn AdminStore> {
+        self.0.admin()
     }
 
     pub(crate) fn run(self, background: Arc<Background>, settings: Settings) -> BoxFuture<Connected> {
-        self.0(background, settings)
+        self.0.run(background, settings)
     }
 }
 

@@ -8,6 +8,7 @@
 //! lost data is not used until the leases of forgotten holders have run out (G1).
 
 mod address;
+mod admin;
 mod connection;
 mod statements;
 

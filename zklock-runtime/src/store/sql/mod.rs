@@ -6,6 +6,7 @@
 //! formats lists.
 
 mod address;
+pub(super) mod admin;
 pub(super) mod home;
 pub(super) mod kinds;
 #[cfg(any(feature = "postgres", feature = "mysql"))]

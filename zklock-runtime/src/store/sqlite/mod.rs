@@ -16,6 +16,7 @@
 //! - `zklock_permits` has the stored numbers of permits.
 
 mod address;
+mod admin;
 mod connection;
 mod process;
 mod sharing;

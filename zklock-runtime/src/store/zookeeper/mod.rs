@@ -26,6 +26,7 @@
 //! locks still count as held.
 
 mod address;
+mod admin;
 mod backoff;
 mod batch;
 mod call;
@@ -46,6 +47,6 @@ mod ttl;
 
 pub use self::config::Acl;
 pub(crate) use self::{
-    address::Address, config::Config, mutex::unfair::time_slice::Limit, session::known_servers::Known,
-    sessions::Sessions,
+    address::Address, admin::ZooKeeperAdmin, config::Config, mutex::unfair::time_slice::Limit,
+    session::known_servers::Known, sessions::Sessions,
 };

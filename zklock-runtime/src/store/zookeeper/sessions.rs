@@ -9,6 +9,7 @@ use std::{
 use uuid::Uuid;
 
 use super::{
+    admin::ZooKeeperAdmin,
     call::{Call, common::Common, reply::Reply},
     config::Config,
     errors::after,
@@ -20,11 +21,11 @@ use crate::token::Ensemble;
 use crate::{
     background::{clock::Tick, thread::Background},
     error::Error,
-    hold::{Hold, Lease},
+    hold::{Hold, Lease, reaper::Reaper},
     kind::Kind,
     observe::Health,
     path::LockPath,
-    store::{BoxFuture, Deletes, QueueEntry, Request, Store},
+    store::{BoxFuture, Deletes, QueueEntry, Request, Store, admin::AdminStore},
 };
 
 /// The ZooKeeper store, which spreads a process's locks over as many sessions as they need. One
@@ -163,6 +164,10 @@ impl Store for Sessions {
 
     fn health(&self) -> Health {
         self.first.health()
+    }
+
+    fn admin(&self, _: &Arc<Reaper>) -> Option<Arc<dyn AdminStore>> {
+        Some(Arc::new(ZooKeeperAdmin(self.more.config.clone())))
     }
 
     fn deletes(&self) -> Deletes {

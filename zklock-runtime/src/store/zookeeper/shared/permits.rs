@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The name of the persistent child that stores the number of permits, in decimal.
-const NODE: &str = "_c_permits";
+pub(crate) const NODE: &str = "_c_permits";
 
 /// Reads the stored number of permits, if `children` shows that there is one.
 pub(crate) async fn stored(

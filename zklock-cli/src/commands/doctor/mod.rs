@@ -1,0 +1,88 @@
+//! `zklock doctor`
+//!
+//! Each store has a module with its checks, which add their findings to a `report`. The checks only
+//! read, and use connections of their own.
+
+mod mysql;
+mod postgres;
+mod redis;
+mod report;
+mod sql;
+mod sqlite;
+mod zookeeper;
+
+use std::{fmt::Write, process::ExitCode, time::Duration};
+
+use serde_json::json;
+
+use self::report::{Level, Report};
+use super::Context;
+use crate::{
+    failure::{Failure, code},
+    output::escape,
+    store::Dialect,
+};
+
+/// The time limit for the checks of one store, which includes watching the heartbeats.
+const TIME_LIMIT: Duration = Duration::from_mins(1);
+
+/// Check the lock store for dangerous settings and leftovers
+///
+/// Run this command with the same address as your services, so that it checks their rights. It
+/// changes nothing, and exits with 1 if it reports a warning or an error.
+#[derive(clap::Args)]
+pub(crate) struct Args {}
+
+pub(super) async fn execute(_: &Args, context: &Context) -> Result<ExitCode, Failure> {
+    let admin = context.store.builder()?.admin()?;
+    let mut report = Report::default();
+    let listed = admin.list("/", None, 1).await;
+    let is_reachable = !matches!(listed, Err(zklock::Error::Unavailable { .. }));
+    if is_reachable
+        && tokio::time::timeout(TIME_LIMIT, check(&mut report, context.store.url()?)).await.is_err()
+    {
+        report.unreachable(format_args!("the checks did not finish within {TIME_LIMIT:?}"));
+    }
+    let has_reported = |check| report.findings.iter().any(|finding| finding.check == check);
+    match listed {
+        Ok(_) => report.add(Level::Ok, "list", "the locks can be listed", ""),
+        Err(error) if !is_reachable => report.unreachable(error),
+        Err(_) if has_reported("tables") || has_reported("connection") => {}
+        Err(error) => {
+            report.add(Level::Warning, "list", format_args!("the locks cannot be listed: {error}"), "")
+        }
+    }
+    report.findings.sort_by_key(|finding| finding.level);
+    context.output.result(&text(&report), &json!(report))?;
+    let is_healthy = report.findings.iter().all(|finding| finding.level < Level::Warning);
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(code::FAILED) })
+}
+
+async fn check(report: &mut Report, url: &str) {
+    match Dialect::of_url(url) {
+        Some(Dialect::Postgres) => postgres::check(report, url).await,
+        Some(Dialect::Mysql) => mysql::check(report, url).await,
+        Some(Dialect::Sqlite) => sqlite::check(report, url).await,
+        None if url.starts_with(['z', 'Z']) => zookeeper::check(report, url),
+        None => redis::check(report, url).await,
+    }
+}
+
+fn text(report: &Report) -> String {
+    let mut text = String::new();
+    for finding in &report.findings {
+        let level = format!("{:?}", finding.level).to_lowercase();
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(text, "{level:8} {}: {}", finding.check, escape(&finding.message));
+        if !finding.advice.is_empty() {
+            let _ = writeln!(text, "{:8} {}", "", finding.advice);
+        }
+    }
+    text.trim_end().to_owned()
+}
+
+/// Parses the first two numbers of a version such as `10.11.6-MariaDB`.
+fn major_and_minor(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.split(|character: char| !character.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}

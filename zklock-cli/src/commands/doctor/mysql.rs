@@ -1,0 +1,194 @@
+//! The checks for MariaDB and MySQL.
+
+use zklock::sqlx::{self, Connection, MySqlConnection, mysql::MySqlDatabaseError};
+
+use super::{
+    report::{Level, Report},
+    sql::{self, ADOPT_THEM, BREAK_IT, CREATE_THEM, Check, GRANT_THEM, Query},
+};
+
+/// Each lock table, with one of its columns.
+const TABLES: [(&str, &str); 6] = [
+    ("zklock_line", "path"),
+    ("zklock_path", "path"),
+    ("zklock_permits", "path"),
+    ("zklock_server", "only_row"),
+    ("zklock_session", "id"),
+    ("zklock_ticket", "bucket"),
+];
+
+pub(super) async fn check(report: &mut Report, url: &str) {
+    let mut connection = match MySqlConnection::connect(url).await {
+        Ok(connection) => connection,
+        Err(error) => return report.unreachable(error),
+    };
+    // A low `sql_select_limit` of the server would hide findings.
+    if let Err(error) = connection.rows("SET SESSION sql_select_limit = 1000000, autocommit = 1").await {
+        return report.unreachable(error);
+    }
+    sql::run(report, &mut connection, CHECKS).await;
+    if let Err(error) = check_server(report, &mut connection).await {
+        report.skipped("version", error);
+    }
+    check_tables(report, &mut connection).await;
+    sql::watch_sessions(report, &mut connection, "HEX(id)").await;
+    let _ = connection.close().await;
+}
+
+async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> sqlx::Result<()> {
+    let version = connection.value("SELECT VERSION()").await?;
+    let oldest = if version.contains("MariaDB") { (10, 6) } else { (8, 0) };
+    if super::major_and_minor(&version).is_some_and(|version| version < oldest) {
+        report.add(
+            Level::Error,
+            "version",
+            "zklock needs MariaDB 10.6, MySQL 8.0 or newer",
+            "Upgrade the server.",
+        );
+    }
+    // A proxy with its own connection ids answers exactly the first of these queries itself.
+    let told = connection.value("SELECT CONNECTION_ID()").await?;
+    if told != connection.value("SELECT CONNECTION_ID() + 0").await? {
+        report.add(
+            Level::Warning,
+            "pooler",
+            "the address leads to a proxy with its own connection ids, such as ProxySQL",
+            "zklock cannot end the transaction of a hung holder through it. Connect to the server directly.",
+        );
+    }
+    let query = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'wsrep_on' AND Value = 'ON' \
+                 OR Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF'";
+    if !connection.rows(query).await?.is_empty() {
+        report.add(
+            Level::Warning,
+            "cluster",
+            "the server is one of several primaries",
+            "A lock on one node does not block a call on another. Connect all services to the same node.",
+        );
+    }
+    Ok(())
+}
+
+/// Finds missing tables and rights. `EXPLAIN` needs the same rights as the statement that it
+/// explains, but does not run it.
+async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
+    let (mut missing, mut lacking) = (Vec::new(), Vec::new());
+    for (table, column) in TABLES {
+        let mut rights = Vec::new();
+        for (right, statement) in [
+            ("SELECT", format!("SELECT {column} FROM {table} WHERE 0")),
+            ("INSERT", format!("INSERT INTO {table} ({column}) SELECT 0 FROM DUAL WHERE 0")),
+            ("UPDATE", format!("UPDATE {table} SET {column} = 0 WHERE 0")),
+            ("DELETE", format!("DELETE FROM {table} WHERE 0")),
+        ] {
+            match connection.rows(&format!("EXPLAIN {statement}")).await.err().as_ref().and_then(error_number)
+            {
+                Some(1146) if right == "SELECT" => missing.push(table),
+                Some(1142 | 1143) => rights.push(right),
+                _ => {}
+            }
+        }
+        if !rights.is_empty() {
+            lacking.push((table, rights));
+        }
+    }
+    if !missing.is_empty() {
+        report.add(
+            Level::Warning,
+            "tables",
+            format_args!("the database lacks {}", missing.join(", ")),
+            CREATE_THEM,
+        );
+    }
+    if lacking.iter().any(|(table, rights)| *table == "zklock_line" && rights.contains(&"INSERT")) {
+        let advice = "Run `zklock doctor` with the service's address to check the service's rights.";
+        return report.add(Level::Note, "rights", "this user cannot take locks", advice);
+    }
+    for (table, rights) in lacking {
+        report.add(
+            Level::Warning,
+            "rights",
+            format_args!("this user lacks {} on {table}", rights.join(", ")),
+            GRANT_THEM,
+        );
+    }
+}
+
+fn error_number(error: &sqlx::Error) -> Option<u16> {
+    error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>().map(MySqlDatabaseError::number)
+}
+
+const CHECKS: &[Check] = &[
+    Check {
+        level: Level::Ok,
+        name: "version",
+        query: "SELECT CONCAT(IF(VERSION() LIKE '%MariaDB%', 'MariaDB ', 'MySQL '), VERSION(), ', database ', \
+                COALESCE(DATABASE(), '(none)'), ', user ', CURRENT_USER())",
+        advice: "",
+    },
+    Check {
+        level: Level::Error,
+        name: "replica",
+        query: "SELECT 'the server is read-only' FROM DUAL WHERE @@global.read_only",
+        advice: "Use the address of the primary. A replica cannot grant locks or show transaction locks.",
+    },
+    Check {
+        level: Level::Error,
+        name: "binlog",
+        query: "SELECT 'binlog_format is STATEMENT' FROM DUAL WHERE @@log_bin AND @@binlog_format = 'STATEMENT'",
+        advice: "Set `binlog_format` to ROW or MIXED.",
+    },
+    Check {
+        level: Level::Error,
+        name: "engine",
+        query: "SELECT CONCAT(TABLE_NAME, ' uses the engine ', ENGINE) FROM information_schema.TABLES \
+                WHERE TABLE_SCHEMA = DATABASE() AND LEFT(TABLE_NAME, 7) = 'zklock_' AND ENGINE <> 'InnoDB'",
+        advice: "Only InnoDB has the row locks that zklock needs. Run `ALTER TABLE <table> ENGINE = InnoDB`.",
+    },
+    Check {
+        level: Level::Note,
+        name: "second-tables",
+        query: "SELECT CONCAT('other databases have lock tables too: ', LEFT(GROUP_CONCAT(TABLE_SCHEMA SEPARATOR ', '), 200)) \
+                FROM information_schema.TABLES WHERE TABLE_NAME = 'zklock_line' AND NOT TABLE_SCHEMA <=> DATABASE() \
+                HAVING COUNT(*) > 0",
+        advice: "Each database has separate locks. Services that write the same data must name the same database in \
+                 their addresses.",
+    },
+    Check {
+        level: Level::Warning,
+        name: "durability",
+        query: "SELECT CONCAT('innodb_flush_log_at_trx_commit is ', @@innodb_flush_log_at_trx_commit) FROM DUAL \
+                WHERE @@innodb_flush_log_at_trx_commit IN (0, 2)",
+        advice: "A crash can lose granted locks, which then have two holders. Set it to 1.",
+    },
+    Check {
+        level: Level::Warning,
+        name: "select-limit",
+        query: "SELECT CONCAT('sql_select_limit is ', @@global.sql_select_limit) FROM DUAL WHERE @@global.sql_select_limit < 1000000",
+        advice: "Older zklock releases can grant a lock twice under this limit. Upgrade all services, or remove the limit.",
+    },
+    Check {
+        level: Level::Warning,
+        name: "cascade",
+        query: "SELECT 'deleting a session does not delete its queue entries' FROM information_schema.TABLES \
+                WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'zklock_line' AND (NOT @@global.foreign_key_checks \
+                OR NOT EXISTS (SELECT 1 FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = DATABASE() \
+                AND TABLE_NAME = 'zklock_line' AND REFERENCED_TABLE_NAME = 'zklock_session'))",
+        advice: "With older zklock releases, a dead process then keeps its locks. Upgrade all services, or restore the \
+                 foreign key of `zklock_line` and turn `foreign_key_checks` on.",
+    },
+    Check {
+        level: Level::Warning,
+        name: "orphan",
+        query: "SELECT DISTINCT CONCAT(path, ' has a queue entry without a session') FROM zklock_line l \
+                WHERE NOT EXISTS (SELECT 1 FROM zklock_session WHERE id = l.session) LIMIT 10",
+        advice: BREAK_IT,
+    },
+    Check {
+        level: Level::Warning,
+        name: "foreign-fence",
+        query: "SELECT CONCAT('fence rows that belong to another lock store: ', COUNT(*)) FROM zklock_fence \
+                WHERE path NOT LIKE 'floor:%' AND ensemble <> (SELECT ensemble FROM zklock_server) HAVING COUNT(*) > 0",
+        advice: ADOPT_THEM,
+    },
+];

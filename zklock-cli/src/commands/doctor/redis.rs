@@ -1,0 +1,155 @@
+//! The checks for Redis and Valkey.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use redis::{AsyncConnectionConfig, Client, InfoDict, RedisResult, aio::MultiplexedConnection, cmd};
+
+use super::report::{Level, Report, Session};
+
+/// A script that returns the commands which zklock needs and the current user may not run. It runs
+/// none of them.
+const LACKING_RIGHTS: &str = "
+    local lacking = {}
+    for _, command in ipairs({
+      { 'ZADD', 'zklock:line', '0', 'x' }, { 'ZREM', 'zklock:line', 'x' }, { 'HSET', 'zklock:server', 'x', 'x' },
+      { 'HDEL', 'zklock:sessions', 'x' }, { 'PUBLISH', 'zklock:x', '' }, { 'SUBSCRIBE', 'zklock:x' }, { 'TIME' },
+    }) do
+      if not redis.acl_check_cmd(unpack(command)) then lacking[#lacking + 1] = command[1] end
+    end
+    return lacking";
+
+const GRANT_THEM: &str = "If the service logs in as this user, grant it `~zklock:* &zklock:* +@hash +@sortedset \
+                          +@pubsub +@scripting +@connection +info +time`.";
+
+pub(super) async fn check(report: &mut Report, url: &str) {
+    let connect = async {
+        let client = Client::open(url)?;
+        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        let connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+        RedisResult::Ok((connection, client.get_connection_info().redis_settings().db()))
+    };
+    let (mut connection, database) = match connect.await {
+        Ok(connected) => connected,
+        Err(error) => return report.unreachable(error),
+    };
+    let info = cmd("INFO").query_async::<InfoDict>(&mut connection).await;
+    match &info {
+        Ok(info) => check_server(report, info),
+        Err(error) => report.skipped("version", error),
+    }
+    match cmd("EVAL").arg((LACKING_RIGHTS, 0)).query_async::<Vec<String>>(&mut connection).await {
+        Ok(lacking) if lacking.is_empty() => {}
+        Ok(lacking) => {
+            report.add(
+                Level::Warning,
+                "rights",
+                format_args!("this user may not run {}", lacking.join(", ")),
+                GRANT_THEM,
+            );
+        }
+        Err(error) if error.code() == Some("NOPERM") => {
+            report.add(Level::Note, "rights", "this user cannot take locks", GRANT_THEM);
+        }
+        Err(error) => report.skipped("rights", error),
+    }
+    if let Ok(sessions) = sessions(&mut connection).await
+        && sessions.windows(2).any(|pair| pair[0].timeout != pair[1].timeout)
+    {
+        report.add(
+            Level::Warning,
+            "session-timeouts",
+            "the processes use different values of `session_timeout`",
+            "After a restart or failover of the server, a lock can have two holders. Use one value everywhere.",
+        );
+    }
+    report.watch_sessions(async || sessions(&mut connection).await).await;
+    if let Err(error) = check_databases(report, &mut connection, database, info.ok().as_ref()).await {
+        report.skipped("second-tables", error);
+    }
+}
+
+fn check_server(report: &mut Report, info: &InfoDict) {
+    let field = |name| info.get::<String>(name).unwrap_or_default();
+    let number = |name| info.get::<u64>(name).unwrap_or_default();
+    let version = field("redis_version");
+    let name = info
+        .get::<String>("valkey_version")
+        .map_or(format!("Redis {version}"), |version| format!("Valkey {version}"));
+    report.add(Level::Ok, "version", name, "");
+    if super::major_and_minor(&version).is_some_and(|version| version < (7, 0)) {
+        report.add(
+            Level::Error,
+            "version",
+            "zklock needs Redis 7 or newer, or Valkey",
+            "Upgrade the server.",
+        );
+    }
+    if field("role") != "master" {
+        report.add(Level::Error, "replica", "the server is a replica", "Use the address of the primary.");
+    }
+    if number("cluster_enabled") == 1 {
+        report.add(Level::Error, "cluster", "the server is a node of a cluster", "Use a single primary.");
+    }
+    let (policy, limit) = (field("maxmemory_policy"), number("maxmemory"));
+    if policy.starts_with("allkeys") {
+        report.add(
+            if limit == 0 { Level::Note } else { Level::Error },
+            "eviction",
+            format_args!("maxmemory-policy is {policy}"),
+            "With a `maxmemory`, this policy evicts locks while they are held. Set `noeviction` or a `volatile-` policy.",
+        );
+    }
+    if limit > 0 && number("used_memory") > limit / 10 * 9 {
+        let advice = "No new lock is granted once the memory is full. Delete data, or raise `maxmemory`.";
+        report.add(Level::Warning, "memory", "more than 90 % of maxmemory is in use", advice);
+    }
+}
+
+/// Looks for zklock's keys in every database that has keys. The connection is left in another
+/// database.
+async fn check_databases(
+    report: &mut Report,
+    connection: &mut MultiplexedConnection,
+    own: i64,
+    info: Option<&InfoDict>,
+) -> RedisResult<()> {
+    let mut exists = cmd("HLEN");
+    exists.arg("zklock:server");
+    if exists.query_async::<u64>(connection).await? == 0 {
+        let advice = "Check that the address names the service's server and database number.";
+        report.add(Level::Warning, "tables", format_args!("database {own} has no zklock keys"), advice);
+    }
+    let names = info.into_iter().flat_map(|info| info.keys());
+    let mut others: Vec<i64> = names.filter_map(|name| name.strip_prefix("db")?.parse().ok()).collect();
+    others.sort_unstable();
+    for other in others.into_iter().filter(|other| *other != own) {
+        cmd("SELECT").arg(other).exec_async(connection).await?;
+        if exists.query_async::<u64>(connection).await? > 0 {
+            report.add(
+                Level::Note,
+                "second-tables",
+                format_args!("database {other} has zklock keys too"),
+                "Each database has separate locks. Services that write the same data must use the same number.",
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn sessions(connection: &mut MultiplexedConnection) -> RedisResult<Vec<Session>> {
+    let sessions: BTreeMap<String, String> =
+        cmd("HGETALL").arg("zklock:sessions").query_async(connection).await?;
+    let server: BTreeMap<String, String> =
+        cmd("HGETALL").arg("zklock:server").query_async(connection).await?;
+    let session = |(id, value): (String, String)| {
+        let (timeout, identity) = value.split_once(' ')?;
+        let heartbeat = server.get(&format!("beat:{id}")).cloned().unwrap_or_default();
+        Some(Session {
+            id,
+            identity: identity.to_owned(),
+            heartbeat,
+            timeout: Duration::from_millis(timeout.parse().ok()?),
+        })
+    };
+    Ok(sessions.into_iter().filter_map(session).collect())
+}

@@ -1,0 +1,106 @@
+//! The findings of `zklock doctor`, and the checks that several stores share.
+
+use std::{
+    fmt::Display,
+    time::{Duration, Instant},
+};
+
+use serde::Serialize;
+
+/// The longest time for which the heartbeats of a session are watched.
+const LONGEST_WATCH: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Report {
+    pub(super) findings: Vec<Finding>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Finding {
+    pub(super) level: Level,
+    /// The name of the check, which scripts can rely on.
+    pub(super) check: &'static str,
+    pub(super) message: String,
+    /// What the operator should do. It is empty if there is nothing to do.
+    pub(super) advice: &'static str,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Level {
+    Ok,
+    /// A fact that matters only in some setups.
+    Note,
+    /// Locks work now, but they can block, fail or have two holders.
+    Warning,
+    /// Locks cannot work.
+    Error,
+}
+
+/// A process, as its session describes it.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) id: String,
+    pub(super) identity: String,
+    pub(super) heartbeat: String,
+    pub(super) timeout: Duration,
+}
+
+impl Report {
+    pub(super) fn add(
+        &mut self,
+        level: Level,
+        check: &'static str,
+        message: impl Display,
+        advice: &'static str,
+    ) {
+        self.findings.push(Finding { level, check, message: message.to_string(), advice });
+    }
+
+    /// Records that a check could not run, so that its silence is not taken for success.
+    pub(super) fn skipped(&mut self, check: &'static str, error: impl Display) {
+        self.add(Level::Note, check, format_args!("not checked: {error}"), "");
+    }
+
+    pub(super) fn unreachable(&mut self, error: impl Display) {
+        self.add(Level::Error, "connection", error, "Check the address, the credentials and the network.");
+    }
+
+    /// Reports the sessions whose heartbeats have stopped. It watches the counters instead of
+    /// trusting a clock, and returns as soon as every counter has changed.
+    pub(super) async fn watch_sessions<E: Display>(
+        &mut self,
+        mut read: impl AsyncFnMut() -> Result<Vec<Session>, E>,
+    ) {
+        let mut silent = match read().await {
+            Ok(sessions) => sessions,
+            Err(error) => return self.skipped("sessions", error),
+        };
+        let (started, count) = (Instant::now(), silent.len());
+        while silent.iter().any(|session| started.elapsed() < session.timeout.min(LONGEST_WATCH)) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            match read().await {
+                Ok(now) => silent
+                    .retain(|old| now.iter().any(|new| new.id == old.id && new.heartbeat == old.heartbeat)),
+                Err(error) => return self.skipped("sessions", error),
+            }
+        }
+        self.add(Level::Ok, "sessions", format_args!("processes with a session: {count}"), "");
+        for Session { identity, timeout, .. } in silent {
+            if timeout > LONGEST_WATCH {
+                let message = format!(
+                    "{identity} sent no heartbeat for {LONGEST_WATCH:?}; its session lasts {timeout:?}"
+                );
+                self.add(Level::Note, "dead-session", message, "Check whether that process still runs.");
+            } else {
+                self.add(
+                    Level::Warning,
+                    "dead-session",
+                    format_args!("{identity} has stopped sending heartbeats, and its session still exists"),
+                    "Any process that stays connected for one `session_timeout` removes the session and its \
+                     locks. To free a lock now, run `zklock break PATH`.",
+                );
+            }
+        }
+    }
+}

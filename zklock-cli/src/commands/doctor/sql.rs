@@ -1,0 +1,96 @@
+//! Runs checks that are written as SQL queries.
+
+use std::time::Duration;
+
+use zklock::sqlx::{self, AssertSqlSafe, MySqlConnection, PgConnection, Row, SqliteConnection, raw_sql};
+
+use super::report::{Level, Report, Session};
+
+/// A check that reports one finding for each row of its query. The first column is the message.
+pub(super) struct Check {
+    pub(super) level: Level,
+    pub(super) name: &'static str,
+    pub(super) query: &'static str,
+    pub(super) advice: &'static str,
+}
+
+/// The advice for queue entries whose session no longer exists.
+pub(super) const BREAK_IT: &str = "Run `zklock break PATH`. Check that the lock tables were created with the SQL from \
+                                   `zklock schema`, and that they were restored completely.";
+
+/// The advice for a database that lacks some of zklock's tables.
+pub(super) const CREATE_THEM: &str = "Check that the address names the service's database, schema and role. If it does, start \
+                                      the service, or run the SQL from `zklock schema`.";
+
+/// The advice for fence rows that belong to another store.
+pub(super) const ADOPT_THEM: &str = "Transactions on those paths fail with `ForeignFence`. If the locks have moved to this \
+                                     store for good, stop every process that uses the old store, and run `zklock adopt`.";
+
+pub(super) const GRANT_THEM: &str = "If the service uses this role, grant it SELECT, INSERT, UPDATE and DELETE on zklock's \
+                                     tables. Without DELETE, it can take locks but never release them.";
+
+/// A connection that returns every value as text.
+pub(super) trait Query {
+    /// Sends `query` without preparing it, so that it also works through a pooler.
+    async fn rows(&mut self, query: &str) -> sqlx::Result<Vec<Vec<String>>>;
+
+    /// Returns the first column of the first row, or an empty text if there is no row.
+    async fn value(&mut self, query: &str) -> sqlx::Result<String> {
+        Ok(self.rows(query).await?.into_iter().flatten().next().unwrap_or_default())
+    }
+}
+
+macro_rules! impl_query {
+    ($($connection:ty),*) => {$(
+        impl Query for $connection {
+            async fn rows(&mut self, query: &str) -> sqlx::Result<Vec<Vec<String>>> {
+                let rows = raw_sql(AssertSqlSafe(query)).fetch_all(self).await?;
+                let mut texts = Vec::new();
+                for row in rows {
+                    let text = |index| row.try_get_unchecked::<Option<String>, _>(index).map(Option::unwrap_or_default);
+                    texts.push((0..row.len()).map(text).collect::<Result<_, _>>()?);
+                }
+                Ok(texts)
+            }
+        }
+    )*};
+}
+
+impl_query!(PgConnection, MySqlConnection, SqliteConnection);
+
+pub(super) async fn run(report: &mut Report, connection: &mut impl Query, checks: &[Check]) {
+    for Check { level, name, query, advice } in checks {
+        match connection.rows(query).await {
+            Ok(rows) => {
+                for message in rows.iter().filter_map(|row| row.first()) {
+                    report.add(*level, name, message, advice);
+                }
+            }
+            Err(error) if is_missing_table(&error) => {}
+            Err(error) => report.skipped(name, error),
+        }
+    }
+}
+
+/// Watches the heartbeats in `zklock_session`. `id` is an expression for a session's id as text.
+pub(super) async fn watch_sessions(report: &mut Report, connection: &mut impl Query, id: &str) {
+    let query = format!("SELECT {id}, identity, beat, lease FROM zklock_session");
+    let session = |row: Vec<String>| {
+        let [id, identity, heartbeat, timeout] = row.try_into().ok()?;
+        Some(Session { id, identity, heartbeat, timeout: Duration::from_millis(timeout.parse().ok()?) })
+    };
+    let read = async || match connection.rows(&query).await {
+        Err(error) if is_missing_table(&error) => Ok(Vec::new()),
+        rows => rows.map(|rows| rows.into_iter().filter_map(session).collect()),
+    };
+    report.watch_sessions(read).await;
+}
+
+/// Returns whether a query failed because a table does not exist. The check `tables` reports missing
+/// lock tables, and a service without transactions has no fence table.
+fn is_missing_table(error: &sqlx::Error) -> bool {
+    error.as_database_error().is_some_and(|error| {
+        matches!(error.code().as_deref(), Some("42P01" | "42S02"))
+            || error.message().starts_with("no such table")
+    })
+}

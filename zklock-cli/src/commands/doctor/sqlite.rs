@@ -1,0 +1,112 @@
+//! The checks for SQLite.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use zklock::sqlx::{ConnectOptions, Connection, sqlite::SqliteConnectOptions};
+
+use super::{
+    report::{Level, Report},
+    sql::{self, BREAK_IT, CREATE_THEM, Check},
+};
+
+const SHARE_THE_FOLDER: &str = "Each folder that contains the database gets a lock file of its own, so a lock can have \
+                                two holders. Give all processes the same folder, and not only the same file.";
+
+pub(super) async fn check(report: &mut Report, url: &str) {
+    let data = match url.parse::<SqliteConnectOptions>() {
+        Ok(options) => options.get_filename().to_owned(),
+        Err(error) => return report.unreachable(error),
+    };
+    // A service that uses only locks never creates the data file.
+    let data = fs::canonicalize(&data).or_else(|_| std::path::absolute(&data)).unwrap_or(data);
+    let mut locks = data.clone().into_os_string();
+    locks.push("-locks");
+    let locks = PathBuf::from(locks);
+    check_files(report, &data, &locks);
+    if !locks.exists() {
+        return report.add(
+            Level::Warning,
+            "tables",
+            format_args!("{} does not exist", locks.display()),
+            CREATE_THEM,
+        );
+    }
+    let mut connection = match SqliteConnectOptions::new().filename(&locks).connect().await {
+        Ok(connection) => connection,
+        Err(error) => return report.unreachable(error),
+    };
+    sql::run(report, &mut connection, CHECKS).await;
+    sql::watch_sessions(report, &mut connection, "id").await;
+    let _ = connection.close().await;
+}
+
+fn check_files(report: &mut Report, data: &Path, locks: &Path) {
+    if let Some((mount, file_system)) = mount_of(data) {
+        if mount == data {
+            let message = format!("{} is mounted without its folder", data.display());
+            report.add(Level::Warning, "second-tables", message, SHARE_THE_FOLDER);
+        }
+        if ["nfs", "cifs", "smb", "9p", "fuse.sshfs"].iter().any(|network| file_system.starts_with(network)) {
+            report.add(
+                Level::Error,
+                "file-system",
+                format_args!("{} is on a network file system ({file_system})", data.display()),
+                "Machines do not see each other's locks there. Use a local disk, or a database server.",
+            );
+        }
+    }
+    let Ok(of_data) = fs::metadata(data) else { return };
+    if of_data.nlink() > 1 {
+        let message = format!("{} has {} hard links", data.display(), of_data.nlink());
+        report.add(Level::Warning, "second-tables", message, SHARE_THE_FOLDER);
+    }
+    let access = |file: &fs::Metadata| (file.uid(), file.gid(), file.mode() & 0o666);
+    if fs::metadata(locks).is_ok_and(|of_locks| access(&of_locks) != access(&of_data)) {
+        report.add(
+            Level::Warning,
+            "rights",
+            format_args!("{} has another owner, group or mode than the database", locks.display()),
+            "A user who may write the data may be unable to take locks. Copy the database's owner and mode with \
+             `chown --reference` and `chmod --reference`.",
+        );
+    }
+}
+
+/// Returns the mount point that contains `file`, and the type of its file system. Only Linux has
+/// the list of mounts that this function reads.
+fn mount_of(file: &Path) -> Option<(PathBuf, String)> {
+    let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
+    let mounts = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        Some((PathBuf::from(fields.next()?.replace("\\040", " ")), fields.next()?.to_owned()))
+    });
+    mounts.filter(|(mount, _)| file.starts_with(mount)).max_by_key(|(mount, _)| mount.as_os_str().len())
+}
+
+const CHECKS: &[Check] = &[
+    Check {
+        level: Level::Ok,
+        name: "version",
+        query: "SELECT 'SQLite ' || sqlite_version() || ', lock file ' || file FROM pragma_database_list WHERE name = 'main'",
+        advice: "",
+    },
+    Check {
+        level: Level::Warning,
+        name: "tables",
+        query: "SELECT 'the lock file lacks ' || column1 \
+                FROM (VALUES ('zklock_server'), ('zklock_session'), ('zklock_line'), ('zklock_permits')) \
+                WHERE column1 NOT IN (SELECT name FROM sqlite_master)",
+        advice: CREATE_THEM,
+    },
+    Check {
+        level: Level::Warning,
+        name: "orphan",
+        query: "SELECT DISTINCT path || ' has a queue entry without a session' FROM zklock_line \
+                WHERE session NOT IN (SELECT id FROM zklock_session) LIMIT 10",
+        advice: BREAK_IT,
+    },
+];

@@ -1,0 +1,90 @@
+//! `zklock ls`
+
+use std::{
+    io::{self, IsTerminal},
+    process::ExitCode,
+    time::Duration,
+};
+
+use serde_json::json;
+use zklock::{Admin, LockPage};
+
+use super::Context;
+use crate::{duration, failure::Failure, output, table};
+
+/// List the locks that are held, with their holders
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// List only the paths that start with this text
+    #[arg(default_value = "/")]
+    prefix: String,
+    /// The maximum number of locks to list
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// List all locks
+    #[arg(short, long, conflicts_with = "limit")]
+    all: bool,
+    /// Start at this path, to continue an earlier list
+    #[arg(long, value_name = "PATH")]
+    from: Option<String>,
+    /// List the locks again and again, until interrupted
+    #[arg(short, long)]
+    watch: bool,
+    /// The pause between two lists of --watch
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration::positive, requires = "watch")]
+    interval: Duration,
+}
+
+pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
+    let admin = context.store.builder()?.admin()?;
+    if !args.watch {
+        print(&read(&admin, args).await?, context)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    loop {
+        let page = read(&admin, args).await;
+        if !context.output.json {
+            // Clear a terminal, and separate the lists by an empty line anywhere else.
+            output::print(if io::stdout().is_terminal() { b"\x1b[H\x1b[2J" } else { b"\n" })?;
+        }
+        match page {
+            Ok(page) => print(&page, context)?,
+            // Keep watching, because an outage is a common reason to watch.
+            Err(error @ (zklock::Error::Unavailable { .. } | zklock::Error::Backend { .. })) => {
+                context.output.failure(&error.into());
+            }
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(args.interval).await;
+    }
+}
+
+/// Joins the store's pages until the limit is reached or no lock is left.
+async fn read(admin: &Admin, args: &Args) -> Result<LockPage, zklock::Error> {
+    let limit = if args.all { usize::MAX } else { usize::try_from(args.limit).unwrap_or(usize::MAX) };
+    let mut joined = admin.list(&args.prefix, args.from.as_deref(), limit).await?;
+    while joined.next.is_some() && joined.locks.len() < limit {
+        let page = admin.list(&args.prefix, joined.next.as_deref(), limit - joined.locks.len()).await?;
+        joined.locks.extend(page.locks);
+        joined.next = page.next;
+    }
+    Ok(joined)
+}
+
+fn print(page: &LockPage, context: &Context) -> Result<(), Failure> {
+    let mut rows = vec![["PATH", "KIND", "HOLDER", "FUNCTION", "AGE", "WAITING"].map(str::to_owned)];
+    for lock in &page.locks {
+        for holder in &lock.holders {
+            let [kind, identity, function, age] = table::cells(holder);
+            rows.push([lock.path.clone(), kind, identity, function, age, lock.waiting.to_string()]);
+        }
+    }
+    context.output.result(&table::format(rows), &json!(page))?;
+    if let Some(next) = page.next.as_ref().filter(|_| !context.output.json) {
+        let next = output::escape(next);
+        output::print_error(&format!(
+            "zklock: more locks may follow; add --all, or continue with --from {next}"
+        ));
+    }
+    Ok(())
+}

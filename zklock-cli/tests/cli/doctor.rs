@@ -1,0 +1,108 @@
+//! `doctor`.
+
+use serde_json::Value;
+use zklock_testkit::{MariaDb, PgBouncer, Postgres, Redis};
+
+use crate::{
+    admin::{connect, read_only_url},
+    support::{Site, Store, finish},
+};
+
+on_every_store!(a_store_in_use_has_no_problems);
+on_stores!([postgres = Postgres, mariadb = MariaDb]: leftovers_and_missing_rights_are_reported);
+
+/// Runs `doctor` on `url`, and returns each finding as `level check: message`.
+async fn findings(site: &Site, url: &str) -> Vec<String> {
+    let finished = finish(site.zklock(&format!("--json doctor --url {url}"))).await;
+    let report: Value = serde_json::from_str(&finished.stdout).unwrap_or_else(|_| panic!("{finished:?}"));
+    let line = |finding: &Value| {
+        let [level, check, message] =
+            ["level", "check", "message"].map(|name| finding[name].as_str().unwrap());
+        format!("{level} {check}: {message}")
+    };
+    let lines: Vec<_> = report["findings"].as_array().unwrap().iter().map(line).collect();
+    let has_problem = lines.iter().any(|line| line.starts_with("warning") || line.starts_with("error"));
+    finished.expect_code(has_problem.into());
+    lines
+}
+
+#[track_caller]
+fn expect(findings: &[String], starts: &[&str]) {
+    for start in starts {
+        assert!(findings.iter().any(|finding| finding.starts_with(start)), "no {start:?} in {findings:#?}");
+    }
+}
+
+async fn a_store_in_use_has_no_problems(store: Store) {
+    let site = Site::new(store).await;
+    let held = connect(&site, "host").await.mutex("/job").acquire().await.unwrap();
+    let found = findings(&site, &site.url).await;
+    expect(&found, &["ok version", "ok list"]);
+    // The test servers do not sync to disk, and the databases of other tests have lock tables too.
+    let is_expected = |line: &String| {
+        ["ok ", "warning durability", "note second-tables"].iter().any(|start| line.starts_with(start))
+    };
+    assert!(found.iter().all(is_expected) && held.is_held(), "{found:#?}");
+}
+
+async fn leftovers_and_missing_rights_are_reported(store: Store) {
+    let site = Site::new(store).await;
+    connect(&site, "host").await.close().await;
+    let url = read_only_url(store, &site).await;
+    expect(&findings(&site, &url).await, &["note rights: this"]);
+
+    let role = url.split(['/', ':']).nth(3).unwrap();
+    let grant = format!("GRANT INSERT, UPDATE ON zklock_line TO {role}");
+    if store == Store::Postgres {
+        let sql = format!(
+            "{grant}; INSERT INTO zklock_session VALUES (gen_random_uuid(), 7, 300, 'gone:1'); \
+             SET session_replication_role = replica; \
+             INSERT INTO zklock_line (path, ticket, session, place, function) VALUES ('/job', 1, gen_random_uuid(), 1, 'f'); \
+             CREATE SCHEMA worker; CREATE TABLE worker.zklock_line ()"
+        );
+        Postgres::shared().await.unwrap().sql(&site.url, &sql).await.unwrap();
+        expect(
+            &findings(&site, &url).await,
+            &["warning second-tables: zklock_line exists in several schemas: public, worker"],
+        );
+    } else {
+        let sql = format!(
+            "{grant}; INSERT INTO zklock_session VALUES ('a', 7, 300, 'gone:1'); SET foreign_key_checks = 0; \
+             INSERT INTO zklock_line (path, ticket, session, place, caller) VALUES ('/job', 1, 'b', 1, 'f')"
+        );
+        MariaDb::shared().await.unwrap().sql(&site.url, &sql).await.unwrap();
+    }
+    let found = findings(&site, &url).await;
+    expect(&found, &["warning dead-session: gone:1", "warning orphan: /job"]);
+    assert!(found.iter().any(|line| line.ends_with("lacks DELETE on zklock_line")), "{found:#?}");
+
+    // The advice for an entry without a session works.
+    finish(site.zklock("break /job --yes")).await.expect_code(0);
+    assert!(!findings(&site, &url).await.iter().any(|line| line.contains("orphan")));
+}
+
+#[tokio::test]
+async fn a_pooler_is_detected() {
+    let site = Site::new(Store::Postgres).await;
+    connect(&site, "host").await.close().await;
+    let server = Postgres::shared().await.unwrap();
+    let pooler = PgBouncer::start(server, 2).await.unwrap();
+    let url = site.url.replace(&format!(":{}/", server.port().unwrap()), &format!(":{}/", pooler.port()));
+    expect(&findings(&site, &url).await, &["note pooler: the address", "ok list"]);
+}
+
+#[tokio::test]
+async fn a_policy_that_evicts_locks_is_an_error() {
+    let site = Site::new(Store::Sqlite).await;
+    let server = Redis::start(&[]).await.unwrap();
+    server.command("CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru").unwrap();
+    expect(&findings(&site, &server.url()).await, &["error eviction", "warning tables"]);
+}
+
+#[tokio::test]
+async fn a_hard_link_to_an_sqlite_database_is_reported() {
+    let site = Site::new(Store::Sqlite).await;
+    std::fs::write(site.file("shop.db"), "").unwrap();
+    std::fs::hard_link(site.file("shop.db"), site.file("copy.db")).unwrap();
+    expect(&findings(&site, &site.url).await, &["warning second-tables"]);
+}

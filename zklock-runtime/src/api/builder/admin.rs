@@ -1,0 +1,66 @@
+//! Creates an `Admin` from the builder's URL, without connecting to the store.
+
+use std::sync::Arc;
+
+use super::{LocksBuilder, address};
+#[cfg(feature = "redis")]
+use crate::store::redis;
+#[cfg(feature = "sqlx")]
+use crate::store::sql;
+#[cfg(feature = "zookeeper")]
+use crate::store::zookeeper::ZooKeeperAdmin;
+use crate::{api::admin::Admin, error::Error, store::admin::AdminStore};
+
+impl LocksBuilder {
+    /// Returns an [`Admin`] for the lock store, for a tool that takes no locks itself. Unlike
+    /// [`connect`](Self::connect), this method opens no session and creates no tables. The store is
+    /// first contacted by the `Admin`'s first request.
+    ///
+    /// ```no_run
+    /// # use zklock_runtime as zklock;
+    /// # async fn print_holders() -> Result<(), zklock::Error> {
+    /// let admin = zklock::Locks::builder("postgres://reader@db/shop").admin()?;
+    /// println!("{:?}", admin.show("/jobs/nightly").await?.holders);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Config`] if the URL is invalid or is `memory:`.
+    pub fn admin(mut self) -> Result<Admin, Error> {
+        self.url = address::normalize(&self.url);
+        if self.url != "memory:" {
+            // Report an invalid URL in the same words as `connect`.
+            drop(self.attempt()?);
+        }
+        let reason = "locks in memory exist only inside one `Locks`; use `Locks::admin`";
+        self.admin_store()?.map(Admin::at_address).ok_or_else(|| Error::Config { reason: reason.to_owned() })
+    }
+
+    fn admin_store(&self) -> Result<Option<Arc<dyn AdminStore>>, Error> {
+        #[cfg(feature = "zookeeper")]
+        if self.url.starts_with("zk://") {
+            return Ok(Some(Arc::new(ZooKeeperAdmin(self.zookeeper_config()?))));
+        }
+        #[cfg(feature = "redis")]
+        if redis::is_address(&self.url) {
+            let store =
+                redis::at_address(&self.url, self.server.session_timeout, self.server.connect_timeout);
+            return Ok(Some(store.map_err(|reason| Error::Config { reason })?.admin()));
+        }
+        #[cfg(feature = "sqlx")]
+        if let Some(database) = &self.database {
+            return Ok(Some(database().admin()));
+        }
+        #[cfg(feature = "sqlx")]
+        if let Some(database) = sql::at_address(&self.url) {
+            // The errors of the driver and the server would repeat a misplaced password.
+            if let Some(reason) = address::misplaced_password(&self.url) {
+                let url = address::without_secrets(&self.url);
+                return Err(Error::Config { reason: format!("cannot connect to {url:?}: {reason}") });
+            }
+            return Ok(Some(database?.admin()));
+        }
+        Ok(None)
+    }
+}

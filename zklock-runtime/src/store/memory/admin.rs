@@ -1,0 +1,78 @@
+//! Lists and breaks in-memory locks.
+
+use std::{future::ready, sync::Arc};
+
+use super::{Shared, queue::Queue};
+use crate::{
+    error::LostReason,
+    hold::reaper::Reaper,
+    path::LockPath,
+    store::admin::{AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange},
+};
+
+pub(super) struct MemoryAdmin {
+    pub(super) shared: Arc<Shared>,
+    /// The queues have only the ids of their holds, so a hold is looked up in the reaper.
+    pub(super) reaper: Arc<Reaper>,
+}
+
+impl AdminStore for MemoryAdmin {
+    fn describe(&self) -> String {
+        "memory".to_owned()
+    }
+
+    fn list<'a>(&'a self, range: PathRange<'a>) -> AdminReply<'a, LockPage> {
+        let state = self.shared.lock();
+        let mut queues: Vec<_> =
+            state.queues.iter().filter(|(path, _)| range.contains(path.as_str())).collect();
+        // Keep one path more than the page holds, because the next page starts there.
+        if queues.len() > range.limit {
+            queues.select_nth_unstable_by_key(range.limit, |(path, _)| *path);
+            queues.truncate(range.limit + 1);
+        }
+        queues.sort_unstable_by_key(|(path, _)| *path);
+        let locks = queues.into_iter().map(|(path, queue)| self.status(path, queue)).collect();
+        Box::pin(ready(Ok(LockPage::new(locks, None, range.limit))))
+    }
+
+    fn show<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, LockStatus> {
+        let status = self.shared.lock().queues.get(path).map(|queue| self.status(path, queue));
+        Box::pin(ready(Ok(status.unwrap_or_else(|| LockStatus::new(path.as_str(), Vec::new(), 0)))))
+    }
+
+    fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
+        Box::pin(async move {
+            let (path, id) = (LockPath::new(holder.path())?, holder.number.cast_unsigned());
+            let holds = |queue: &Queue| queue.holders().any(|each| each.id == id);
+            if !self.shared.lock().queues.get(&path).is_some_and(holds) {
+                return Ok(false);
+            }
+            // End the hold before the next waiter is granted, so that the two never overlap.
+            if let Some(hold) = self.reaper.holds().into_iter().find(|hold| hold.id() == id) {
+                hold.end(LostReason::NodeGone);
+            }
+            self.shared.change(self.shared.lock(), &path, |queue| queue.release(id));
+            Ok(true)
+        })
+    }
+}
+
+impl MemoryAdmin {
+    fn status(&self, path: &LockPath, queue: &Queue) -> LockStatus {
+        let entry = |label: &str, id: u64, kind, function: &str, since| LockEntry {
+            identity: Some(self.shared.identity.as_ref().to_owned()),
+            function: Some(function.to_owned()),
+            since: Some(self.shared.clock.on_the_wall(since)),
+            ..LockEntry::new(format!("{label}:{id}"), EntryKind::of(kind), id.cast_signed(), String::new())
+        };
+        let holders =
+            queue.holders().map(|each| entry("hold", each.id, queue.held_kind(), each.function, each.since));
+        let mut entries: Vec<_> = holders.collect();
+        let holding = entries.len();
+        for waiter in queue.waiters.iter().filter(|waiter| !waiter.turn.is_closed()) {
+            let options = waiter.request.options;
+            entries.push(entry("waiter", waiter.id, options.kind, options.function, waiter.since));
+        }
+        LockStatus::new(path.as_str(), entries, holding)
+    }
+}

@@ -1,0 +1,284 @@
+//! Lists and breaks the locks in MariaDB and MySQL.
+//!
+//! A transaction lock is a row lock in `zklock_path`, which a locking read that skips locked rows
+//! reveals. The holder's [label](super::label) adds its name and its connection id. A holder that
+//! runs an older zklock version has no label, and is identified by the `writer` that it has put into
+//! its fence row.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    fmt::Write,
+    time::Duration,
+};
+
+use sqlx::{AssertSqlSafe, ConnectOptions, Connection, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
+use tokio::time::sleep;
+
+use super::{
+    MySql,
+    connection::error_number,
+    label::{self, Label},
+    statements::{Hex, PROBE, SETTINGS},
+};
+use crate::{
+    error::Error,
+    path::LockPath,
+    store::{
+        admin::{EntryKind, LockEntry, PathRange},
+        queue::{
+            admin::{AdminServer, CHUNK, Row, Transactions},
+            server::Server,
+        },
+        sql::{admin, kinds::KIND, text::list},
+    },
+};
+
+/// The number of rows of `zklock_path` that one statement probes. The probe locks them for a few
+/// milliseconds, during which a call for one of those paths takes its lock through the queue.
+const PROBED_ROWS: usize = 2000;
+
+/// The number of probes after which a page ends, however few locks they have found.
+const PROBES_PER_PAGE: usize = 25;
+
+/// Makes the next statement see the uncommitted writes of the holders.
+const DIRTY: &str = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED";
+
+/// The pause between two reads of the lock waits. The server refreshes that list only if it has not
+/// been read for 100 ms.
+const LOCK_WAIT_POLL: Duration = Duration::from_millis(150);
+
+impl AdminServer for MySql {
+    type Connection = MySqlConnection;
+    type Error = sqlx::Error;
+
+    fn describe(&self) -> String {
+        self.address()
+    }
+
+    async fn open(&self) -> Result<MySqlConnection, Error> {
+        self.connect_admin().await.map_err(|error| self.convert(error))
+    }
+
+    async fn close(connection: MySqlConnection) {
+        let _ = connection.close().await;
+    }
+
+    async fn entries_after(
+        connection: &mut MySqlConnection,
+        path: &str,
+        ticket: i64,
+    ) -> sqlx::Result<Vec<Row>> {
+        let text = format!(
+            "SELECT l.path, l.ticket, HEX(l.session), {KIND}, \
+             (SELECT identity FROM zklock_session WHERE id = l.session), l.caller, \
+             CAST(UNIX_TIMESTAMP(l.since) * 1000000 AS SIGNED) FROM zklock_line l FORCE INDEX (PRIMARY) \
+             WHERE l.path > {0} OR l.path = {0} AND l.ticket > {ticket} ORDER BY l.path, l.ticket LIMIT {CHUNK}",
+            Hex(path.as_bytes())
+        );
+        rows(connection, text).await?.iter().map(admin::read_entry).collect()
+    }
+
+    async fn transactions(
+        connection: &mut MySqlConnection,
+        range: PathRange<'_>,
+    ) -> sqlx::Result<Transactions> {
+        // No UTF-8 text contains the byte 0xff, so this bound is above every path with the prefix.
+        let end = Hex(&[range.prefix.as_bytes(), &[0xff]].concat()).to_string();
+        let (mut locked, mut unread) = (Vec::new(), Some(range.from.to_owned()));
+        for _ in 0..PROBES_PER_PAGE {
+            let Some(from) = unread.as_ref().filter(|_| locked.len() <= range.limit) else { break };
+            let start = format!("path >= {}", Hex(from.as_bytes()));
+            let next = format!(
+                "SELECT path FROM zklock_path WHERE {start} AND path < {end} ORDER BY path LIMIT 1 OFFSET {PROBED_ROWS}"
+            );
+            unread = texts(connection, next).await?.pop();
+            let stop = unread.as_ref().map_or_else(|| end.clone(), |next| Hex(next.as_bytes()).to_string());
+            locked.extend(locked_paths(connection, &format!("{start} AND path < {stop}")).await?);
+        }
+        Ok(Transactions { holders: holders(connection, &locked).await?, without_path: Vec::new(), unread })
+    }
+
+    async fn transaction_on(
+        connection: &mut MySqlConnection,
+        path: &LockPath,
+    ) -> sqlx::Result<Option<LockEntry>> {
+        Ok(holders(connection, std::slice::from_ref(path)).await?.pop().map(|(_, holder)| holder))
+    }
+
+    async fn remove(&self, connection: &mut MySqlConnection, holder: &LockEntry) -> Result<bool, Error> {
+        let removed = if holder.kind == EntryKind::Transaction {
+            self.kill(connection, &LockPath::new(holder.path())?, holder).await
+        } else {
+            let delete = format!(
+                "DELETE FROM zklock_line WHERE path = {} AND ticket = {} AND session = UNHEX({})",
+                Hex(holder.path().as_bytes()),
+                holder.number,
+                Hex(holder.owner.as_bytes())
+            );
+            raw_sql(AssertSqlSafe(delete)).execute(connection).await.map(|done| done.rows_affected() > 0)
+        };
+        removed.map_err(|error| self.convert(error))
+    }
+
+    fn convert(&self, error: sqlx::Error) -> Error {
+        match error_number(&error) {
+            // No database is selected, or a table does not exist.
+            Some(1046 | 1146) => admin::no_tables(&self.address()),
+            // The login was rejected, or a privilege for a table, a view or `KILL` is missing.
+            Some(1044 | 1045 | 1049 | 1095 | 1130 | 1142 | 1143 | 1227 | 1356 | 1698 | 3118) => {
+                admin::refused(&error)
+            }
+            _ => admin::failed(self.address(), error),
+        }
+    }
+}
+
+impl MySql {
+    /// Opens a connection on which each statement is a transaction of its own.
+    async fn connect_admin(&self) -> sqlx::Result<MySqlConnection> {
+        let mut login = self.options.now().connect().await?;
+        let mut connection = self.follow_pool(&mut login).await?.unwrap_or(login);
+        // At READ COMMITTED, a locking read takes no gap locks, which would block inserts.
+        let text = format!(
+            "{SETTINGS}, innodb_lock_wait_timeout = 5; SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"
+        );
+        rows(&mut connection, text).await?;
+        Ok(connection)
+    }
+
+    /// Kills the connection of a transaction lock, and waits until the path is no longer locked by
+    /// that transaction.
+    async fn kill(
+        &self,
+        connection: &mut MySqlConnection,
+        path: &LockPath,
+        holder: &LockEntry,
+    ) -> sqlx::Result<bool> {
+        if !still_holds(connection, path, holder).await? {
+            return Ok(false);
+        }
+        let (key, owner) = (Hex(path.as_str().as_bytes()), Hex(holder.owner.as_bytes()));
+        let (id, proof) = if holder.number > 0 {
+            (holder.number, format!("zklock_path WHERE path = {owner}"))
+        } else if let Some(id) = self.blocker(connection, path).await? {
+            (id, format!("zklock_fence WHERE path = {key} AND writer = UNHEX({owner})"))
+        } else {
+            return Ok(false);
+        };
+        // Check the transaction and kill it in one message, so that the connection has no round trip
+        // in which to start another transaction. No connection has the id 0.
+        let text = format!(
+            "{DIRTY}; SELECT IF(COUNT(*) > 0, {id}, 0) INTO @zklock_id FROM {proof}; KILL @zklock_id"
+        );
+        match rows(connection, text).await {
+            Err(error) if error_number(&error) == Some(1094) => return Ok(false),
+            killed => killed?,
+        };
+        while still_holds(connection, path, holder).await? {
+            sleep(Duration::from_millis(5)).await;
+        }
+        Ok(true)
+    }
+
+    /// Returns the id of the connection that has locked the row of `path`. The server reveals it only
+    /// while another connection waits for the row, and only to a user with the PROCESS privilege.
+    async fn blocker(&self, connection: &mut MySqlConnection, path: &LockPath) -> sqlx::Result<Option<i64>> {
+        let mut waiter = self.connect_admin().await?;
+        let waiter_id = texts(&mut waiter, "SELECT CONNECTION_ID()".to_owned()).await?.concat();
+        let wait = format!(
+            "SELECT 1 FROM zklock_path WHERE path = {} LOCK IN SHARE MODE",
+            Hex(path.as_str().as_bytes())
+        );
+        let find = async {
+            loop {
+                sleep(LOCK_WAIT_POLL).await;
+                let text =
+                    format!("SELECT blocking_pid FROM sys.innodb_lock_waits WHERE waiting_pid = {waiter_id}");
+                if let Some(id) = texts(connection, text).await?.pop() {
+                    return Ok(id.parse().ok());
+                }
+            }
+        };
+        tokio::select! {
+            // The wait ends without an error only if the holder has left.
+            waited = rows(&mut waiter, wait) => waited.map(|_| None),
+            found = find => found,
+        }
+    }
+}
+
+async fn still_holds(
+    connection: &mut MySqlConnection,
+    path: &LockPath,
+    holder: &LockEntry,
+) -> sqlx::Result<bool> {
+    let current = MySql::transaction_on(connection, path).await?;
+    Ok(current.is_some_and(|current| current.owner == holder.owner))
+}
+
+/// Returns the paths that match `condition` and whose rows a transaction has locked.
+async fn locked_paths(connection: &mut MySqlConnection, condition: &str) -> sqlx::Result<Vec<LockPath>> {
+    let from = format!("FROM zklock_path FORCE INDEX (PRIMARY) WHERE {condition}");
+    // Most ranges have no locked row, and counting shows that without sending the rows.
+    let counts = texts(connection, format!("SELECT COUNT(*) {from}; SELECT COUNT(*) {from} {PROBE}")).await?;
+    if counts.first() == counts.last() {
+        return Ok(Vec::new());
+    }
+    let all = texts(connection, format!("SELECT path {from}")).await?;
+    let free: BTreeSet<_> =
+        texts(connection, format!("SELECT path {from} {PROBE}")).await?.into_iter().collect();
+    Ok(all.iter().filter(|path| !free.contains(*path)).filter_map(|path| LockPath::new(path).ok()).collect())
+}
+
+/// Returns the holders of the transaction locks on `paths`. For a holder with a label, `number` is
+/// its connection id and `owner` is the label. Otherwise they are 0 and the fence row's `writer`.
+async fn holders(
+    connection: &mut MySqlConnection,
+    paths: &[LockPath],
+) -> sqlx::Result<Vec<(String, LockEntry)>> {
+    if paths.is_empty() {
+        return Ok(Vec::new());
+    }
+    let labels = label::labels(connection, &Vec::from_iter(paths)).await?;
+    let mut labels: HashMap<_, _> = labels.into_iter().map(|label| (label.hash.clone(), label)).collect();
+    let (mut found, mut unlabelled) = (Vec::new(), Vec::new());
+    for path in paths {
+        match labels.remove(&label::hash(path)) {
+            Some(label) => found.push((path.to_string(), labelled(label))),
+            None => unlabelled.push(path),
+        }
+    }
+    if unlabelled.is_empty() {
+        return Ok(found);
+    }
+    let keys = list(&unlabelled, |text, path| write!(text, "{}", Hex(path.as_str().as_bytes())));
+    for path in locked_paths(connection, &format!("path IN ({keys})")).await? {
+        let text = format!(
+            "{DIRTY}; SELECT HEX(writer) FROM zklock_fence WHERE path = {}",
+            Hex(path.as_str().as_bytes())
+        );
+        let writer = match texts(connection, text).await {
+            // A role that may read only the lock tables still sees that the path is locked.
+            Err(error) if matches!(error_number(&error), Some(1142 | 1146)) => String::new(),
+            writer => writer?.concat(),
+        };
+        let name = format!("writer:{}", writer.to_lowercase());
+        found.push((path.to_string(), LockEntry::new(name, EntryKind::Transaction, 0, writer)));
+    }
+    Ok(found)
+}
+
+fn labelled(label: Label) -> LockEntry {
+    let name = format!("connection:{}:{}", label.connection, label.since);
+    let entry = LockEntry::new(name, EntryKind::Transaction, label.connection.cast_signed(), label.key());
+    LockEntry { since: label.time(), identity: Some(label.identity), function: Some(label.function), ..entry }
+}
+
+async fn rows(connection: &mut MySqlConnection, text: String) -> sqlx::Result<Vec<MySqlRow>> {
+    raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
+}
+
+/// Returns the first column of each row as text.
+async fn texts(connection: &mut MySqlConnection, text: String) -> sqlx::Result<Vec<String>> {
+    rows(connection, text).await?.iter().map(|row| row.try_get_unchecked(0)).collect()
+}

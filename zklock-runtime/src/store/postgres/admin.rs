@@ -1,0 +1,194 @@
+//! Lists and breaks the locks in PostgreSQL.
+//!
+//! A transaction lock is an advisory lock on a hash of its path. To list it, this module looks for
+//! the fence rows that open transactions have updated, and matches the hashes of their paths.
+
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
+
+use sqlx::{Row as _, postgres::PgRow};
+
+use super::{
+    Keys, Postgres,
+    connection::{Connection, code},
+    holder::HOLDERS,
+    statements::{self, Quoted, wake_next},
+};
+use crate::{
+    error::{Cause, Error},
+    path::LockPath,
+    store::{
+        admin::{EntryKind, LockEntry, PathRange},
+        queue::{
+            admin::{AdminServer, CHUNK, Row, Transactions},
+            server::Server,
+        },
+        sql::{admin, kinds::KIND},
+    },
+};
+
+/// Starts a transaction that only reads. The time limit ends a query whose caller has given up.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ ONLY; SET LOCAL statement_timeout = 10000; \
+                     SET LOCAL jit = off; ";
+
+impl AdminServer for Postgres {
+    type Connection = Connection;
+    type Error = sqlx::Error;
+
+    fn describe(&self) -> String {
+        self.address()
+    }
+
+    async fn open(&self) -> Result<Connection, Error> {
+        self.open_connection().await.map_err(|error| self.convert(error))
+    }
+
+    async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
+        // The statistics of the table are often stale, so forbid the plan that sorts all rows.
+        let text = format!(
+            "{BEGIN} SET LOCAL enable_sort = off; \
+             SELECT l.path, l.ticket, l.session::text, {KIND}, \
+             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, \
+             (date_part('epoch', l.since) * 1000000)::int8 \
+             FROM zklock_line l WHERE (l.path, l.ticket) > ({}, {ticket}) ORDER BY l.path, l.ticket LIMIT {CHUNK}; ",
+            Quoted(path)
+        );
+        connection.run(text).await?.iter().map(admin::read_entry).collect()
+    }
+
+    async fn transactions(connection: &mut Connection, range: PathRange<'_>) -> sqlx::Result<Transactions> {
+        let mut found = Transactions::default();
+        let mut by_key: HashMap<_, _> = holders(connection, "true").await?.into_iter().collect();
+        if by_key.is_empty() {
+            return Ok(found);
+        }
+        for path in written_paths(connection, range).await? {
+            found
+                .holders
+                .extend(by_key.remove(&Keys::of(&path).held).map(|holder| (path.to_string(), holder)));
+        }
+        // The remaining keys include the advisory locks of other programs. Keep only the transactions
+        // that have zklock's label and are still open, because the fence row of a finished
+        // transaction no longer shows its path.
+        let mut seen: HashSet<_> = found.holders.iter().map(|(_, holder)| holder.name.clone()).collect();
+        let earlier: HashSet<_> = by_key.into_values().map(|holder| holder.name).collect();
+        for (_, holder) in holders(connection, "function IS NOT NULL").await? {
+            if earlier.contains(&holder.name) && seen.insert(holder.name.clone()) {
+                found.without_path.push(holder);
+            }
+        }
+        Ok(found)
+    }
+
+    async fn transaction_on(connection: &mut Connection, path: &LockPath) -> sqlx::Result<Option<LockEntry>> {
+        let mut found = holders(connection, &format!("key = {}", Keys::of(path).held)).await?;
+        Ok(found.pop().map(|(_, holder)| holder))
+    }
+
+    async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
+        if holder.kind == EntryKind::Transaction {
+            return self.terminate(connection, holder).await;
+        }
+        let gone = format!(
+            "WITH gone AS (DELETE FROM zklock_line WHERE path = {} AND ticket = {} AND session::text = {} \
+             RETURNING path, ticket, kind)",
+            Quoted(holder.path()),
+            holder.number,
+            Quoted(&holder.owner)
+        );
+        // The second query returns a row for the deleted entry even if no waiter is notified.
+        let text =
+            format!("{}{} UNION ALL SELECT 0, NULL FROM gone; ", statements::begin(), wake_next(&gone, None));
+        let rows = connection.run(text).await.map_err(|error| self.convert(error))?;
+        Ok(!rows.is_empty())
+    }
+
+    fn convert(&self, error: sqlx::Error) -> Error {
+        match code(&error).as_deref() {
+            Some("42P01") => admin::no_tables(&self.address()),
+            // The login was rejected, the database does not exist, or a privilege is missing.
+            Some("28000" | "28P01" | "3D000" | "42501") => admin::refused(&error),
+            _ => admin::failed(self.address(), error),
+        }
+    }
+}
+
+impl Postgres {
+    /// Terminates the backend of a transaction lock, and waits until its transaction has ended.
+    async fn terminate(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
+        // A virtual transaction id is not reused, so a later transaction of the backend does not match.
+        let same = format!(
+            "FROM pg_locks WHERE locktype = 'virtualxid' AND granted AND pid = {} AND virtualxid = {}",
+            holder.number,
+            Quoted(&holder.owner)
+        );
+        // Terminating a COMMIT that waits for a synchronous standby would make its writes visible
+        // before they are replicated.
+        let text = format!(
+            "{BEGIN} SELECT CASE WHEN (SELECT wait_event FROM pg_stat_get_activity(pid)) = 'SyncRep' THEN NULL \
+             ELSE pg_terminate_backend(pid) END {same}; "
+        );
+        let rows = connection.run(text).await.map_err(|error| self.convert(error))?;
+        let signalled = rows.first().map(|row| row.try_get::<Option<bool>, _>(0)).transpose();
+        match signalled.map_err(|error| self.convert(error))? {
+            None | Some(Some(false)) => return Ok(false),
+            Some(Some(true)) => {}
+            Some(None) => {
+                let why = "the lock was not broken, because its holder has committed and waits for a \
+                           synchronous standby; repair the standby";
+                return Err(Error::Backend {
+                    path: LockPath::new(holder.path()).ok(),
+                    source: Cause::new(why),
+                });
+            }
+        }
+        while !connection
+            .run(format!("{BEGIN} SELECT 1 {same}; "))
+            .await
+            .map_err(|error| self.convert(error))?
+            .is_empty()
+        {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        Ok(true)
+    }
+}
+
+/// Returns the holders of the advisory locks that match `condition`, each with the lock's key. In
+/// each entry, `number` is the backend's pid and `owner` is its virtual transaction id.
+async fn holders(connection: &mut Connection, condition: &str) -> sqlx::Result<Vec<(i64, LockEntry)>> {
+    let text = format!(
+        "{BEGIN} SELECT key, pid::int8, virtualtransaction, identity, function, \
+         (date_part('epoch', since) * 1000000)::int8 FROM ({HOLDERS}) holders WHERE pid IS NOT NULL AND {condition}; "
+    );
+    let read = |row: &PgRow| {
+        let (pid, transaction): (i64, String) = (row.try_get(1)?, row.try_get(2)?);
+        let name = format!("backend:{pid}:{transaction}");
+        let holder = LockEntry {
+            identity: row.try_get(3)?,
+            function: row.try_get(4)?,
+            since: admin::time(row.try_get(5)?),
+            ..LockEntry::new(name, EntryKind::Transaction, pid, transaction)
+        };
+        Ok((row.try_get(0)?, holder))
+    };
+    connection.run(text).await?.iter().map(read).collect()
+}
+
+/// Returns the paths in `range` whose fence rows an open transaction has updated. The result is
+/// empty if the fence table is missing or this role may not read it.
+async fn written_paths(connection: &mut Connection, range: PathRange<'_>) -> sqlx::Result<Vec<LockPath>> {
+    // The previous version of an updated row names the updating transaction in `xmax`.
+    let text = format!(
+        "{BEGIN} SELECT path FROM zklock_fence WHERE path >= {} AND starts_with(path, {}) AND xmax::text IN \
+         (SELECT transactionid::text FROM pg_locks WHERE locktype = 'transactionid' AND granted); ",
+        Quoted(range.from),
+        Quoted(range.prefix)
+    );
+    match connection.run(text).await {
+        Err(error) if matches!(code(&error).as_deref(), Some("42P01" | "42501")) => Ok(Vec::new()),
+        rows => Ok(rows?.iter().filter_map(|row| LockPath::new(row.try_get(0).ok()?).ok()).collect()),
+    }
+}

@@ -1,0 +1,196 @@
+//! Lists and breaks locks on the servers of the queue engine. Each server only reads and deletes
+//! rows, and this module turns the rows into pages.
+
+use std::{collections::BTreeMap, future::Future};
+
+use crate::{
+    error::Error,
+    kind::Kind,
+    path::LockPath,
+    store::admin::{
+        AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange, count_holders,
+    },
+};
+
+/// The maximum number of queue entries that one request reads.
+pub(in crate::store) const CHUNK: usize = 1000;
+
+/// The operations that a server provides for operators. None of them creates a table or a session.
+pub(in crate::store) trait AdminServer: Send + Sync {
+    type Connection: Send;
+    type Error: Send;
+
+    /// Describes the server for error messages. The text never contains a password.
+    fn describe(&self) -> String;
+
+    fn open(&self) -> impl Future<Output = Result<Self::Connection, Error>> + Send;
+
+    /// Closes the connection in an orderly way, so that the server does not log an aborted one.
+    fn close(connection: Self::Connection) -> impl Future<Output = ()> + Send {
+        async { drop(connection) }
+    }
+
+    /// Returns the queue entries that sort after `(path, ticket)`, ordered by path and ticket. The
+    /// result has at most [`CHUNK`] entries, and is empty only if no such entry exists.
+    fn entries_after(
+        connection: &mut Self::Connection,
+        path: &str,
+        ticket: i64,
+    ) -> impl Future<Output = Result<Vec<Row>, Self::Error>> + Send;
+
+    /// Finds the transaction locks in `range`.
+    fn transactions(
+        _connection: &mut Self::Connection,
+        _range: PathRange<'_>,
+    ) -> impl Future<Output = Result<Transactions, Self::Error>> + Send {
+        async { Ok(Transactions::default()) }
+    }
+
+    /// Returns the holder of the transaction lock on `path`.
+    fn transaction_on(
+        _connection: &mut Self::Connection,
+        _path: &LockPath,
+    ) -> impl Future<Output = Result<Option<LockEntry>, Self::Error>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Deletes the holder's queue entry, or ends its transaction. Returns `false` if the holder no
+    /// longer exists.
+    fn remove(
+        &self,
+        connection: &mut Self::Connection,
+        holder: &LockEntry,
+    ) -> impl Future<Output = Result<bool, Error>> + Send;
+
+    fn convert(&self, error: Self::Error) -> Error;
+}
+
+/// A queue entry as a server stores it.
+pub(in crate::store) struct Row {
+    pub(in crate::store) path: String,
+    /// The kind of the entry. For a semaphore, it has the effective number of permits.
+    pub(in crate::store) kind: Kind,
+    pub(in crate::store) entry: LockEntry,
+}
+
+impl Row {
+    /// Creates a row from the stored code of its kind. The caller adds the identity, the function
+    /// and the time.
+    pub(in crate::store) fn new(path: String, ticket: i64, owner: String, code: i64) -> Self {
+        let kind = Kind::of_code(code);
+        Self {
+            path,
+            kind,
+            entry: LockEntry::new(format!("ticket:{ticket}"), EntryKind::of(kind), ticket, owner),
+        }
+    }
+}
+
+/// The transaction locks that a server has found in a range.
+#[derive(Default)]
+pub(in crate::store) struct Transactions {
+    /// The holders, by path.
+    pub(in crate::store) holders: Vec<(String, LockEntry)>,
+    /// The holders whose paths are unknown.
+    pub(in crate::store) without_path: Vec<LockEntry>,
+    /// The first path that the server did not search, if it stopped before the end of the range.
+    pub(in crate::store) unread: Option<String>,
+}
+
+/// The entries of several paths, each in queue order.
+type Queues = BTreeMap<String, Vec<(Kind, LockEntry)>>;
+
+impl<S: AdminServer> AdminStore for S {
+    fn describe(&self) -> String {
+        AdminServer::describe(self)
+    }
+
+    fn list<'a>(&'a self, range: PathRange<'a>) -> AdminReply<'a, LockPage> {
+        Box::pin(async move {
+            let mut connection = self.open().await?;
+            let page = read_page::<S>(&mut connection, range).await;
+            S::close(connection).await;
+            page.map_err(|error| self.convert(error))
+        })
+    }
+
+    fn show<'a>(&'a self, path: &'a LockPath) -> AdminReply<'a, LockStatus> {
+        Box::pin(async move {
+            let mut connection = self.open().await?;
+            let status = read_status::<S>(&mut connection, path).await;
+            S::close(connection).await;
+            status.map_err(|error| self.convert(error))
+        })
+    }
+
+    fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
+        Box::pin(async move {
+            let mut connection = self.open().await?;
+            let removed = self.remove(&mut connection, holder).await;
+            S::close(connection).await;
+            removed
+        })
+    }
+}
+
+async fn read_page<S: AdminServer>(
+    connection: &mut S::Connection,
+    range: PathRange<'_>,
+) -> Result<LockPage, S::Error> {
+    let (mut queues, unread) = read_queues::<S>(connection, range).await?;
+    let transactions = S::transactions(connection, range).await?;
+    for (path, holder) in transactions.holders {
+        queues.entry(path).or_default().insert(0, (Kind::Fair, holder));
+    }
+    let locks = queues.into_iter().map(|(path, queue)| status(&path, queue)).collect();
+    let mut page = LockPage::new(locks, unread.into_iter().chain(transactions.unread).min(), range.limit);
+    // A lock without a path has no position in the order, and no prefix can match it. Show it once,
+    // on the first page of the complete list.
+    if range.from == "/" {
+        let unplaced = transactions.without_path.into_iter();
+        page.locks.splice(..0, unplaced.map(|holder| LockStatus::new("?", vec![holder], 1)));
+    }
+    Ok(page)
+}
+
+async fn read_status<S: AdminServer>(
+    connection: &mut S::Connection,
+    path: &LockPath,
+) -> Result<LockStatus, S::Error> {
+    let range = PathRange { prefix: path.as_str(), from: path.as_str(), limit: 1 };
+    let (mut queues, _) = read_queues::<S>(connection, range).await?;
+    let mut queue = queues.remove(path.as_str()).unwrap_or_default();
+    if let Some(holder) = S::transaction_on(connection, path).await? {
+        queue.insert(0, (Kind::Fair, holder));
+    }
+    Ok(status(path.as_str(), queue))
+}
+
+/// Reads the complete queues of the first paths in `range`. Also returns the first path that did not
+/// fit.
+async fn read_queues<S: AdminServer>(
+    connection: &mut S::Connection,
+    range: PathRange<'_>,
+) -> Result<(Queues, Option<String>), S::Error> {
+    let mut queues = Queues::new();
+    let mut position = (range.from.to_owned(), -1);
+    loop {
+        let rows = S::entries_after(connection, &position.0, position.1).await?;
+        let Some(last) = rows.last() else { return Ok((queues, None)) };
+        position = (last.path.clone(), last.entry.number);
+        for Row { path, kind, entry } in rows {
+            if !path.starts_with(range.prefix) {
+                return Ok((queues, None));
+            }
+            if queues.len() >= range.limit && !queues.contains_key(&path) {
+                return Ok((queues, Some(path)));
+            }
+            queues.entry(path).or_default().push((kind, entry));
+        }
+    }
+}
+
+fn status(path: &str, queue: Vec<(Kind, LockEntry)>) -> LockStatus {
+    let holding = count_holders(queue.iter().map(|(kind, _)| *kind));
+    LockStatus::new(path, queue.into_iter().map(|(_, entry)| entry).collect(), holding)
+}

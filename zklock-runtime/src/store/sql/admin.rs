@@ -1,0 +1,63 @@
+//! The parts of listing and breaking locks that the three databases share.
+
+use std::time::{Duration, SystemTime};
+
+use sqlx::{ColumnIndex, Decode, Type};
+
+use crate::{
+    error::{Cause, Error},
+    store::queue::admin::Row,
+};
+
+/// Decodes a queue entry. The columns are the path, the ticket, the session, the kind, the identity,
+/// the function and the time in microseconds.
+pub(in crate::store) fn read_entry<R: sqlx::Row>(row: &R) -> sqlx::Result<Row>
+where
+    usize: ColumnIndex<R>,
+    String: for<'r> Decode<'r, R::Database> + Type<R::Database>,
+    i64: for<'r> Decode<'r, R::Database> + Type<R::Database>,
+{
+    // The types are not checked, because MySQL stores paths in binary columns.
+    let mut read = Row::new(
+        row.try_get_unchecked(0)?,
+        row.try_get_unchecked(1)?,
+        row.try_get_unchecked(2)?,
+        row.try_get_unchecked(3)?,
+    );
+    read.entry.identity = row.try_get_unchecked(4)?;
+    read.entry.function = row.try_get_unchecked(5)?;
+    read.entry.since = time(row.try_get_unchecked(6)?);
+    Ok(read)
+}
+
+/// Converts microseconds since the Unix epoch.
+pub(in crate::store) fn time(micros: Option<i64>) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(u64::try_from(micros?).ok()?))
+}
+
+/// Builds the error for a database without lock tables. An empty list would mislead an operator who
+/// has the wrong address.
+pub(in crate::store) fn no_tables(server: &str) -> Error {
+    Error::Config {
+        reason: format!(
+            "found no lock tables for {server}; use the same database, schema and role as the service"
+        ),
+    }
+}
+
+pub(in crate::store) fn refused(error: &sqlx::Error) -> Error {
+    Error::Refused { path: None, reason: error.to_string() }
+}
+
+/// Converts an error that needs no special explanation.
+pub(in crate::store) fn failed(server: String, error: sqlx::Error) -> Error {
+    match error {
+        sqlx::Error::Io(_) | sqlx::Error::Tls(_) | sqlx::Error::PoolTimedOut => {
+            Error::Unavailable { servers: server, waited: Duration::ZERO, source: Some(Cause::new(error)) }
+        }
+        sqlx::Error::Configuration(_) => {
+            Error::Config { reason: format!("cannot connect to {server}: {error}") }
+        }
+        error => Error::Backend { path: None, source: Cause::new(error) },
+    }
+}

@@ -1,0 +1,72 @@
+//! Lists and breaks the locks in a SQLite lock file.
+
+use sqlx::{AssertSqlSafe, query};
+
+use super::{
+    Sqlite,
+    connection::{Connection, primary_code},
+};
+use crate::{
+    error::Error,
+    store::{
+        admin::LockEntry,
+        queue::{
+            admin::{AdminServer, CHUNK, Row},
+            server::Server,
+        },
+        sql::{admin, kinds::KIND},
+    },
+};
+
+impl AdminServer for Sqlite {
+    type Connection = Connection;
+    type Error = sqlx::Error;
+
+    fn describe(&self) -> String {
+        self.address()
+    }
+
+    async fn open(&self) -> Result<Connection, Error> {
+        let location = self.location.clone().map_err(|reason| Error::Config { reason })?;
+        Connection::open(&location, &self.data, false).await.map_err(|error| self.convert(error))
+    }
+
+    async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
+        let text = format!(
+            "SELECT l.path, l.ticket, l.session, {KIND}, \
+             (SELECT identity FROM zklock_session WHERE id = l.session), l.function, l.since * 1000 \
+             FROM zklock_line l WHERE (l.path, l.ticket) > ($1, $2) ORDER BY l.path, l.ticket LIMIT {CHUNK}"
+        );
+        let select = || query(AssertSqlSafe(text.clone())).bind(path.to_owned()).bind(ticket);
+        connection.run(select).await?.iter().map(admin::read_entry).collect()
+    }
+
+    async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
+        // Waiters watch the file for changes, so they need no notification.
+        let delete = || {
+            query("DELETE FROM zklock_line WHERE path = $1 AND ticket = $2 AND session = $3 RETURNING 1")
+                .bind(holder.path().to_owned())
+                .bind(holder.number)
+                .bind(holder.owner.clone())
+        };
+        connection.run(delete).await.map(|rows| !rows.is_empty()).map_err(|error| self.convert(error))
+    }
+
+    fn convert(&self, error: sqlx::Error) -> Error {
+        match primary_code(&error) {
+            // `SQLITE_ERROR` also covers missing tables, which only the message reveals.
+            Some(1) if error.to_string().contains("no such table") => admin::no_tables(&self.address()),
+            // `SQLITE_CANTOPEN`.
+            Some(14) => Error::Config {
+                reason: format!(
+                    "cannot open the lock file of {}; check the path of the database, and that this user \
+                     may read the file and write to its folder",
+                    self.address()
+                ),
+            },
+            // `SQLITE_PERM`, `SQLITE_READONLY` and `SQLITE_AUTH`.
+            Some(3 | 8 | 23) => admin::refused(&error),
+            _ => admin::failed(self.address(), error),
+        }
+    }
+}
