@@ -69,16 +69,18 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
         })
     }
 
-    /// Grants a free lock immediately, if the store can do so without asking a server. The caller
-    /// receives the hold synchronously, so the overseer is not notified of the grant.
+    /// Grants a free lock immediately, if the store can do so without asking a server. Unlike
+    /// `acquire`, this does not tell the `Overseer` (which enforces timeouts) about the grant, so
+    /// the caller must register the lock itself.
     ///
     /// Returns the errors that `acquire` would return immediately, except for `Busy`.
     fn take(&self, path: LockPath, _options: LockOptions, _now: Tick) -> Result<Taken, Error> {
         Ok(Taken::NotYet(path))
     }
 
-    /// Sets the overseer that is notified when a hold ends. It is called once, and matters only to
-    /// a store that implements `take`.
+    /// Gives the store the `Overseer`, which enforces the timeouts of locks and must be notified
+    /// when a lock ends. This is called once. Only a store that implements `take` needs it, because
+    /// other requests carry their own overseer.
     fn overseen_by(&self, _overseer: Arc<dyn Overseer>) {}
 
     /// Returns whether the store implements [`holder`](Self::holder). If it does not, the caller
@@ -87,7 +89,8 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
         false
     }
 
-    /// Returns the id of the hold that this process has on `path`.
+    /// Returns the id of the `Hold` (the granted lock) that this process has on `path`, if there is
+    /// one.
     fn holder(&self, _path: &LockPath) -> Option<u64> {
         None
     }
@@ -99,15 +102,17 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// reachable, or the error with which the server rejected the request.
     fn acquire(&self, request: Request) -> BoxFuture<Result<Arc<Hold>, Error>>;
 
-    /// Takes over the TTL lock whose contender has this id. It is called only on stores that
-    /// support TTL locks. The returned hold detaches instead of releasing, so a cancelled caller
-    /// does not end the lock.
+    /// Takes over an existing lock that has a TTL. The id comes from the lock's resume token. This
+    /// is called only on stores that support such locks.
+    ///
+    /// Dropping the returned lock leaves it held in the store, so that a caller that is cancelled
+    /// does not release it by accident.
     fn resume(&self, _request: Request, _id: uuid::Uuid) -> BoxFuture<Result<Arc<Hold>, Error>> {
         Box::pin(async { Err(Error::Config { reason: "only locks on ZooKeeper can be resumed".to_owned() }) })
     }
 
-    /// Returns the sqlx database type whose transactions may be able to take this store's locks as
-    /// transaction locks.
+    /// Returns the `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that
+    /// database may be able to take this store's locks itself, without going through the queue.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn takes(&self) -> Option<std::any::TypeId> {
         None
@@ -129,7 +134,8 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Returns the ensemble that currently issues tokens. Waits for a server until `wait_until`.
+    /// Returns the id of the lock store (its ensemble). Fencing tokens are comparable only if they
+    /// have the same id. Waits for a server until `wait_until`.
     #[cfg(feature = "sqlx")]
     fn ensemble(&self, wait_until: Tick) -> BoxFuture<Result<Ensemble, Error>>;
 
@@ -137,8 +143,9 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     #[cfg(feature = "sqlx")]
     fn fence_key(&self, path: &LockPath) -> String;
 
-    /// Returns which fence rows the holders and waiters of all processes may still need. If the
-    /// store cannot tell, it returns `None` and no row is swept. The future needs a Tokio runtime.
+    /// Returns the paths and tokens that the holders and waiters of all processes use, so that the
+    /// cleanup of old fence rows can keep their rows. If the store cannot tell, it returns `None`
+    /// and no row is deleted. The future needs a Tokio runtime.
     #[cfg(feature = "sqlx")]
     fn in_use(&self) -> BoxFuture<Option<InUse>> {
         Box::pin(async { None })
@@ -191,8 +198,9 @@ pub(crate) struct Request {
     pub(crate) options: LockOptions,
     /// The deadline for the grant. If it has already passed, the store tries once without waiting.
     pub(crate) wait_until: Tick,
-    /// The overseer is notified of the grant before the caller receives it, because the hold's
-    /// timeout must run even if the caller's task is slow to be polled.
+    /// The component that enforces the lock's `timeout`. The store notifies it of the grant
+    /// directly, because the timeout must be enforced even if the caller's task is slow to be
+    /// polled.
     pub(crate) overseer: Option<Arc<dyn Overseer>>,
 }
 

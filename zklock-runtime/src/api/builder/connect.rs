@@ -162,7 +162,9 @@ impl LocksBuilder {
         let server = &self.server;
         let session_timeout = checked_session_timeout(server.session_timeout)?;
         let address = Address::parse(&self.url).map_err(|reason| {
-            // The parser suggests the text after the `@` as the host, which may be part of a password.
+            // The parser's error message may quote the text after the last `@` as the host. If that
+            // `@` could be inside a password, use a fixed message instead, so that no part of the
+            // password is shown.
             let reason = if address::has_ambiguous_login(&self.url) {
                 "remove the credentials and options from it, and pass the credentials to `auth`"
             } else {
@@ -210,8 +212,10 @@ impl LocksBuilder {
         Ok(Box::new(|background| store.run(background, settings)))
     }
 
-    /// If the URL has a password in the wrong place, this replaces all errors with one that says
-    /// so. The URL is still tried, because a database may really have an `@` in its name.
+    /// Prepares an attempt to connect to the database at the builder's URL. If the URL seems to
+    /// have its password in the wrong place, the driver's errors could reveal the password, so they
+    /// are replaced with a fixed message. The URL is still tried, because a database may really
+    /// have an `@` in its name.
     #[cfg(feature = "sqlx")]
     fn database_attempt(&self, database: Result<Connect, Error>) -> Result<Attempt, Error> {
         let Some(reason) = address::misplaced_password(&self.url) else {
@@ -248,7 +252,8 @@ impl LocksBuilder {
     }
 
     fn take_parts(&mut self) -> Parts {
-        // The memory store accepts any session timeout, including zero.
+        // A stalled leader is logged after one session timeout. Use at least one second, because
+        // the memory store accepts any session timeout, including zero.
         let log_after = self.outage_options().0.max(Duration::from_secs(1));
         Parts {
             defaults: self.defaults,

@@ -19,7 +19,8 @@ use crate::path::LockPath;
 /// The first character of every label. No path starts with it.
 const PREFIX: char = '!';
 
-/// The width of the column, and the number of bytes in it for the identity and for the function.
+/// The size limits of a label in bytes: for the whole text, which must fit the `path` column, and
+/// for the process identity and the function name within it.
 const MAX_KEY: usize = 512;
 const MAX_IDENTITY: usize = 120;
 const MAX_FUNCTION: usize = 140;
@@ -71,10 +72,11 @@ impl Label {
     }
 }
 
-/// Returns the labels of the open transactions that hold one of `paths`, or of all such transactions
-/// if `paths` is empty. No transaction may be open on `connection`. Only SELECT is required.
+/// Returns who holds the given `paths` inside an open transaction, or all such holders if `paths`
+/// is empty. A holder that runs an older zklock version inserts no label row, and is missing from
+/// the result.
 ///
-/// A holder that runs an older zklock version has no label.
+/// No transaction may be open on `connection`. Only the SELECT privilege is required.
 pub(super) async fn labels(
     connection: &mut MySqlConnection,
     paths: &[&LockPath],
@@ -86,8 +88,9 @@ pub(super) async fn labels(
     let ranges: Vec<_> =
         prefixes.iter().map(|prefix| format!("path LIKE {}", Hex(prefix.as_bytes()))).collect();
     let rows = format!("path FROM zklock_path WHERE {}", ranges.join(" OR "));
-    // A body that commits by itself also commits its label, which then stays until the next sweep.
-    // The second query finds those labels, so that they are not mistaken for holders.
+    // Only uncommitted label rows belong to current holders. If the user's function runs COMMIT
+    // itself, its label can be committed and stay until the next cleanup. The second query finds
+    // the committed labels, so that they can be excluded.
     let text = format!(
         "{SETTINGS}; SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; SELECT 1, {rows}; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT 0, {rows}"

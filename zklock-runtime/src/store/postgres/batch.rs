@@ -24,7 +24,8 @@ use crate::{
     },
 };
 
-/// Matches the rows of the entry ids in `$2`, skipping rows that another transaction has locked.
+/// An SQL condition that matches the queue rows of session `$1` whose ids are in `$2`. It skips
+/// rows that another transaction has locked.
 const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line WHERE session = $1 AND place = v.place \
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
@@ -82,8 +83,9 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
     all
 }
 
-/// Serializes the transactions that join the same path, so that tickets are committed in order.
-/// Every process takes these advisory locks in sorted order, which prevents deadlocks.
+/// Returns a statement that takes an advisory lock for each path to which `joins` adds a request.
+/// Requests for one path are then committed in queue order. Every process takes these locks in
+/// sorted order, which prevents deadlocks.
 fn serialize_joins(joins: &[Join]) -> Statement {
     let mut keys: Vec<i64> = joins.iter().map(|join| Keys::of(&join.path).joining).collect();
     keys.sort_unstable();
@@ -92,9 +94,9 @@ fn serialize_joins(joins: &[Join]) -> Statement {
     Statement { label: "turns", text, values: vec![array(keys)] }
 }
 
-/// Inserts the new entries. Each ticket is higher than the existing tickets of its path even if the
-/// sequence was reset, as happens after a move by logical replication, which does not copy
-/// sequences.
+/// Returns the statement that adds new lock requests to their queues. Each request gets a ticket,
+/// the number that orders the queue, from a sequence. The ticket is raised above the path's
+/// existing tickets if the sequence was reset, for example by a move with logical replication.
 fn join(session: &str, heartbeat: i64, joins: &[Join]) -> Statement {
     let text = include_str!("join.sql").trim_ascii_end();
     let texts = |of: fn(&Join) -> &str| {
@@ -111,16 +113,16 @@ fn join(session: &str, heartbeat: i64, joins: &[Join]) -> Statement {
     Statement { label: "join", text: text.to_owned(), values }
 }
 
-/// Queries the status of entries. An entry with no conflicting entry ahead is granted if no
-/// transaction lock holds its path.
+/// Returns the statement that finds out whether the lock requests in `checked` are granted. A
+/// request is granted if no conflicting request is ahead of it, and no transaction holds the path
+/// directly.
 ///
-/// To test for that, the statement tries the path's advisory lock and keeps it until this
-/// transaction ends. A transaction that gets the advisory lock afterwards is therefore sure to see
-/// the entry in the queue.
+/// Such a transaction would hold the path's advisory lock, so the statement tries that lock and
+/// keeps it until the batch commits. A transaction that gets the advisory lock afterwards is
+/// therefore sure to see the request in the queue.
 ///
-/// While a transaction lock holds the path, the first entry in the queue is only a waiter, so the
-/// statement reports the transaction as the holder. Reading `pg_locks` is expensive, and happens
-/// only after the attempt at the advisory lock has failed.
+/// If the advisory lock is taken, the statement names the transaction that has it as the holder.
+/// Only then does it read `pg_locks`, which is expensive.
 fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, connection: &Connection) -> Statement {
     let Rule { waits_for, disagrees } = rule;
     let transaction = if connection.sees_holders {
@@ -152,9 +154,10 @@ fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, connection: &
     }
 }
 
-/// Extends `check` so that it deletes the try-once entries that it does not grant, before other
-/// transactions can see them. Otherwise a concurrent attempt at a transaction lock could see such
-/// an entry and give up too, and neither caller would get the lock.
+/// Extends the status query `check` so that it deletes the requests in `tries` unless it grants
+/// them. Their callers do not want to wait. The rows must be deleted before they are committed.
+/// Otherwise a transaction that tries to take the path could see them and give up too, and neither
+/// caller would get the lock.
 fn without_tries(mut check: Statement, tries: Vec<i64>) -> Statement {
     if !tries.is_empty() {
         check.text = format!(

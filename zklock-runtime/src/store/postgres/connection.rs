@@ -27,18 +27,20 @@ pub(super) struct Connection {
     /// Whether this role may read the activity of other backends, which names the holders of
     /// transaction locks.
     pub(super) sees_holders: bool,
-    /// The earliest time at which the transactions of expired sessions are looked for again.
+    /// The earliest time at which `terminate_expired_holders` runs its query again.
     pub(super) next_termination: Tick,
     /// The commands that set the pool's role and search path, or an empty string if the defaults of
     /// the login apply. Every transaction repeats them, because a pooler may switch backends.
     pub(super) place: String,
     pub(super) inventory: Inventory,
-    /// The id of the ensemble that the database had when this connection was opened.
+    /// The id of the lock store (its ensemble) that the database contained when this connection was
+    /// opened.
     pub(super) ensemble: Uuid,
-    /// Whether `begin_run` generates a new ensemble if the database has none.
+    /// Whether `begin_run` generates an id for the lock store if the database has none.
     pub(super) may_create_ensemble: bool,
-    /// The time limit for each statement of a batch. A batch locks the row of its session, so a
-    /// slow one that the driver has abandoned would block all heartbeats.
+    /// The time limit for each statement of a batch. A batch locks the session's row, which
+    /// heartbeats update. A slow batch that kept running after this process gave up on it would
+    /// block those heartbeats.
     pub(super) statement_timeout: Duration,
     prepared: Prepared,
 }
@@ -92,8 +94,9 @@ impl Postgres {
 impl Connection {
     /// Appends COMMIT to `text` and sends the whole transaction as one message.
     pub(super) async fn run(&mut self, text: String) -> sqlx::Result<Vec<PgRow>> {
-        // The server adds the commands before BEGIN to the transaction that BEGIN starts. A
-        // `transaction_timeout` is turned off because it would close the connection.
+        // Turn off `transaction_timeout`, because it would close the connection. The `SET LOCAL`
+        // commands work although they precede the BEGIN in `text`, because the server makes earlier
+        // commands of the same message part of that transaction.
         let unlimited =
             if self.inventory.has_transaction_timeout { "SET LOCAL transaction_timeout = 0; " } else { "" };
         let text = format!("{unlimited}{}{text}COMMIT", self.place);
@@ -131,8 +134,9 @@ impl Connection {
         }
     }
 
-    /// Returns the id of the ensemble that issues the tokens, if the database has one. Starts a new
-    /// run if the server has restarted, failed over or been restored since the last run began.
+    /// Returns the lock store's id (its ensemble), if the database has one. If the server has
+    /// restarted, failed over or been restored, this also starts a new run, which raises the
+    /// high-order part of all later fencing tokens.
     pub(super) async fn begin_run(&mut self) -> sqlx::Result<Option<Uuid>> {
         let mut text = statements::begin();
         if self.may_create_ensemble {

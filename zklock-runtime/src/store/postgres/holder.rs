@@ -16,30 +16,37 @@ use crate::{background::clock::Tick, observe::tell};
 /// A query for the exclusive advisory locks that other connections hold in this database, with the
 /// columns `key`, `pid`, `virtualtransaction`, `identity`, `function` and `since`.
 ///
-/// The identity comes from the holder's session row, which has it in full. If that session has
-/// expired, the identity comes from the label. An older zklock version sets no label, so its
-/// identity is its own `application_name` or the backend's pid, and `function` is NULL.
+/// The holder's identity comes from its row in `zklock_session`. If that row is gone, the shortened
+/// identity in its `application_name` is used. An older zklock version does not set
+/// `application_name`. For such a holder, the identity is the application's own name or the
+/// backend's pid, and `function` is NULL.
 pub(super) const HOLDERS: &str = include_str!("holders.sql").trim_ascii_end();
 
-/// Terminates the backends that hold a transaction lock for a session that no longer exists. The
-/// process of such a session has already given up its locks, or will as soon as it runs again.
+/// Terminates the backends whose transaction holds a lock for a process whose zklock session has
+/// expired. That process has already given up its locks, or will as soon as it runs again.
 ///
 /// The statement spares three kinds of backend:
 ///
-/// - A backend without a lock on our `zklock_session` has its session in another schema.
-/// - A transaction that began after ours may have a session that our snapshot does not include.
+/// - A backend that has no table lock on this `zklock_session` table uses lock tables in another
+///   schema.
+/// - A backend whose transaction began after this statement's may have a session that is too new to
+///   be visible here.
 /// - A backend that is not waiting for its client is subject to the server's time limits, and may
 ///   be in the middle of a COMMIT.
 const TERMINATE: &str = include_str!("terminate.sql").trim_ascii_end();
 
-/// Selects the backends that have written something and wait for their client in mid-statement.
+/// Selects the backends whose transaction has written something and that are waiting for their
+/// client in the middle of a statement.
 const STALLED: &str = "SELECT pid, application_name FROM pg_stat_get_activity(NULL) \
      WHERE state = 'active' AND wait_event_type = 'Client' AND backend_xid IS NOT NULL \
      AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// Terminates the `stalled` backends that have locked the fence row of a path on which the `dead`
-/// session has the first entry. A backend that holds the path's transaction lock is spared, because
-/// the dead session was then only waiting for it.
+/// Terminates the stuck transactions of a dead process. The caller prepends two CTEs: `stalled`
+/// lists the stuck backends, and `dead` is the process's session.
+///
+/// A backend is terminated if it has locked the fence row of a path whose queue starts with a
+/// request of the dead session. A backend that holds the path's advisory lock is spared, because it
+/// is the real holder and the dead process was only waiting for it.
 const TERMINATE_QUEUED: &str = include_str!("terminate_queued.sql").trim_ascii_end();
 
 /// How often a process that waits for a transaction lock runs [`TERMINATE`].
@@ -49,7 +56,8 @@ const TERMINATE_INTERVAL: Duration = Duration::from_secs(1);
 /// `application_name` to 63 bytes, of which the prefix and the separators take 13.
 const ROOM: usize = 50;
 
-/// A long identity never shortens the function to fewer bytes than this.
+/// The number of bytes in the label that the function name may always use, however long the process
+/// identity is.
 const MIN_FUNCTION: usize = 20;
 
 /// Returns the label `zk:<first 8 digits of the session id> <identity> <function>`.
@@ -79,8 +87,9 @@ fn shorten(text: &str, length: usize) -> String {
 }
 
 impl Connection {
-    /// Frees the transaction locks of expired sessions (G8). PostgreSQL applies none of its time
-    /// limits while it waits for a paused client to read a result or to continue a COPY.
+    /// Terminates the transactions that still hold a lock although their process's session has
+    /// expired (G8). PostgreSQL would not end them itself, because none of its time limits applies
+    /// while it waits for a paused client to read a result or to continue a COPY.
     pub(super) async fn terminate_expired_holders(&mut self) -> sqlx::Result<()> {
         if !self.sees_holders || Tick::now() < self.next_termination {
             return Ok(());
@@ -89,15 +98,19 @@ impl Connection {
         self.terminate(TERMINATE).await.map(drop)
     }
 
-    /// Ends the stalled transactions that got their locks from the queue entries of a session whose
-    /// counter has stopped at `heartbeat`. They would keep their fence rows locked, and so block the
-    /// next holder's transaction. This must run before the entries are removed.
+    /// Terminates the stuck transactions of a dead process that got its locks through the queue.
+    /// They would keep their fence rows locked, and so block the next holder's transaction. Nothing
+    /// happens if `session` has sent a heartbeat after `heartbeat`.
+    ///
+    /// Call this before the session's queue entries are removed, because the query uses them to
+    /// find the transactions.
     pub(super) async fn terminate_queued_holders(
         &mut self,
         session: Uuid,
         heartbeat: i64,
     ) -> sqlx::Result<()> {
-        // Look for a stalled backend first, because the database may have no fence table.
+        // First check whether any backend is stuck at all. The full query reads the fence table,
+        // which does not exist in every database.
         if self.sees_holders && self.terminate(&format!("SELECT false FROM ({STALLED}) stalled")).await? {
             let dead = format!("SELECT id FROM zklock_session WHERE id = '{session}' AND beat = {heartbeat}");
             self.terminate(&format!("WITH stalled AS ({STALLED}), dead AS ({dead}) {TERMINATE_QUEUED}"))
@@ -110,8 +123,8 @@ impl Connection {
     /// Returns whether the query returned any row.
     async fn terminate(&mut self, query: &str) -> sqlx::Result<bool> {
         let rows = match self.run(format!("{}{query}; ", statements::begin())).await {
-            // This role may not be allowed to signal the holder. That must not fail the request
-            // that the driver has made.
+            // This role may not be allowed to terminate the holder's backend. Only log the error,
+            // so that it does not fail the lock requests that are being processed.
             Err(error @ sqlx::Error::Database(_)) => {
                 tell(
                     || debug!(target: "zklock", %error, "could not end the transaction of an expired session"),

@@ -35,13 +35,14 @@ const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000
 const STORAGE: &str = "(((SELECT oid FROM pg_database WHERE datname = current_database())::int8 << 32) \
      | pg_relation_filenode('zklock_ticket')::int8)";
 
-/// Returns a subquery for the current run of the tokens, which is NULL if that run is no longer
-/// valid.
+/// Returns a subquery for the current run, which is the high-order part of all fencing tokens. The
+/// result is NULL if token numbers may have been lost since the run began, so that a new run is
+/// needed. The subquery detects three cases:
 ///
-/// A crash can lose the latest token numbers without changing the server's start time, but it
-/// empties `zklock_run`. A copy on another server has another start time. A dump that is restored on
-/// the same server is recognized by a second row, under the negated run. That row records the id of
-/// the transaction that inserted it, which no longer matches its `xmin` after a restore.
+/// - A crash empties the unlogged table `zklock_run`.
+/// - A restart, or a copy on another server, changes the server's start time.
+/// - A dump that is restored on the same server changes the `xmin` of every row. A second row,
+///   stored under the negated run, records its original `xmin` for comparison.
 pub(crate) fn current_run() -> String {
     format!(
         "(SELECT r.run FROM zklock_run r WHERE r.run = (SELECT run FROM zklock_server WHERE only_row) \
@@ -54,9 +55,9 @@ pub(crate) fn current_run() -> String {
 /// depend on.
 ///
 /// Sequential scans are disabled because the tables are often empty when they are analyzed, and the
-/// planner would then keep scanning them when they are full. JIT is disabled because an unavoidable
-/// sequential scan now looks so expensive that it would trigger a second of compilation. Bitmap
-/// scans are disabled because they would read dead rows again and again.
+/// planner would then keep scanning them when they are full. That setting gives any unavoidable
+/// sequential scan a huge estimated cost, which would trigger a second of JIT compilation, so JIT
+/// is disabled too. Bitmap scans are disabled because they would read dead rows again and again.
 pub(super) fn begin() -> String {
     "BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL synchronous_commit = on; \
      SET LOCAL statement_timeout = 10000; SET LOCAL enable_indexscan = on; SET LOCAL enable_tidscan = on; \
@@ -91,8 +92,9 @@ pub(super) fn create_ensemble(text: &mut String, new: Uuid) {
     );
 }
 
-/// Starts a new run if there is no valid one, and selects the ensemble's id. A row lock lets only
-/// one process do this at a time.
+/// Writes the SQL that starts a new run if the current one is no longer valid, and selects the lock
+/// store's id (its ensemble). The run is the high-order part of all fencing tokens. A row lock lets
+/// only one process do this at a time.
 ///
 /// The new run is higher than the stored one and at least the current Unix time. If the clocks are
 /// right, it is therefore also higher than any run that the server has lost.
@@ -136,12 +138,13 @@ pub(super) fn listen(text: &mut String, session: Uuid) {
     let _ = write!(text, "LISTEN zklock_{}; ", session.simple());
 }
 
-/// Completes the CTE `gone`, which deletes entries, with a query that notifies the session of the
-/// next entry on each path. For a semaphore it notifies as many entries as there are permits. The
-/// session `own` is skipped, because it checks its entries anyway.
+/// Returns SQL that deletes lock requests and wakes the waiters behind them. `gone` is a CTE that
+/// does the deleting. The appended query notifies the process that is next on each path, or as many
+/// waiters as a semaphore has permits. The session `own` is skipped, because it checks its requests
+/// anyway.
 ///
-/// Nothing is sent while the server's notification queue is filling up, because a full queue would
-/// fail the whole transaction. Waiters then find their turn by polling.
+/// Nothing is sent if the server's notification queue is half full, because a full queue would fail
+/// the whole transaction. Waiters then find out by polling.
 pub(super) fn wake_next(gone: &str, own: Option<&str>) -> String {
     let own = own.map(|own| format!("WHERE next.session <> {own}")).unwrap_or_default();
     format!(
@@ -153,7 +156,8 @@ pub(super) fn wake_next(gone: &str, own: Option<&str>) -> String {
     )
 }
 
-/// Selects the server's time and the sessions, each with the id of one of its entries.
+/// Selects the server's time and the sessions of all processes. Each session comes with the id of
+/// one of its lock requests, or NULL if it has none.
 pub(super) fn survey(text: &mut String) {
     let _ = write!(
         text,
@@ -164,8 +168,9 @@ pub(super) fn survey(text: &mut String) {
     );
 }
 
-/// Ends a session and deletes some of its entries. Adding an entry requires a heartbeat, which locks
-/// the session's row, so the later statements see every entry that the session will ever have.
+/// Marks a session as ended, and deletes up to `MAX_REMOVED` of its lock requests. No new request
+/// can slip in. A process adds requests only together with a heartbeat, which must update the
+/// session row that is locked here.
 pub(super) fn end_session(text: &mut String, session: Uuid, heartbeat: Option<i64>) {
     let id = format!("'{session}'");
     let unchanged =
@@ -210,9 +215,9 @@ pub(super) fn amend(text: &mut String, session: Uuid, amendment: &Amendment) {
     };
 }
 
-/// Selects the holder of the path's transaction lock, with the details that this role may see, and
-/// then the queue entries. A transaction that only attempts the lock can appear too, but only for a
-/// moment.
+/// Selects the transaction that holds `path` directly, if there is one, and then the requests in
+/// the path's queue. Details of that transaction appear only as far as this role may see them. A
+/// transaction that is merely trying to take the path can appear for a moment too.
 pub(super) fn inspect(text: &mut String, path: &LockPath) {
     let (key, path) = (Keys::of(path).held, Quoted(path.as_str()));
     let _ = write!(

@@ -26,7 +26,8 @@ impl<S: Server> Driver<S> {
         Ok(())
     }
 
-    /// Removes entries without a session from one path on which the reply has found such an entry.
+    /// Checks whether `reply` shows a queue that is blocked by an entry whose session no longer
+    /// exists, and if so, removes such entries. Each call handles at most one path.
     pub(super) async fn remove_orphans(
         &mut self,
         session: &mut Session<S>,
@@ -36,8 +37,8 @@ impl<S: Server> Driver<S> {
         let Some(path) = orphaned_path(batch, reply) else { return Ok(()) };
         let (asked, limit) = (Tick::now(), request_timeout(self.session_timeout));
         let removed = timeout(limit, self.server.remove_orphans(&mut session.connection, path)).await;
-        // An orphan whose row is locked stays in place. Checking its path again at once would
-        // therefore be a busy loop, so the regular checks find out whether the path is free.
+        // Leave it to the regular polling to find out whether the path is free now. An entry whose
+        // row is locked could not be removed, so checking again at once could become a busy loop.
         self.after_cleanup(removed.ok(), asked)
     }
 
@@ -50,8 +51,9 @@ impl<S: Server> Driver<S> {
         }
     }
 
-    /// Sends one request that removes a dead or abandoned session, or a part of its entries.
-    /// Heartbeats are sent between these requests.
+    /// Sends one request that removes a dead process's session, or an earlier session of this
+    /// process. A session with many queue entries needs several requests, so that heartbeats can be
+    /// sent in between.
     pub(super) async fn remove_session(&mut self, session: &mut Session<S>) -> Result<(), End> {
         let (id, heartbeat) = match (self.dead.pop_front(), self.abandoned.front()) {
             (Some(dead), _) => (dead.session, Some(dead)),
@@ -62,7 +64,9 @@ impl<S: Server> Driver<S> {
         let number = heartbeat.as_ref().map(|dead| dead.number);
         let end = self.server.end_session(&mut session.connection, id, number);
         let ended = timeout(request_timeout(self.session_timeout), end).await.ok();
-        // A failed removal is not repeated here, because the session will be found dead again.
+        // Keep the session on its list only if the removal succeeded in part and entries remain.
+        // After an error it is dropped from the list, because a later heartbeat check finds it dead
+        // again.
         match (heartbeat, matches!(ended, Some(Ok(false)))) {
             (Some(dead), true) => self.dead.push_front(dead),
             (None, false) => drop(self.abandoned.pop_front()),

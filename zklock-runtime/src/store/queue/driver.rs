@@ -17,25 +17,29 @@ use super::{
 };
 use crate::{background::clock::Tick, error::Error, kind::Kind, observe::tell, store::QueueEntry};
 
-/// How often the driver checks waiting entries: the first value applies if the server sends
-/// wakeups, and the second if it does not. The second also applies to readers and permits, because
-/// the server may wake only some of those that are admitted together.
+/// How often this process asks the server whether its waiting requests have been granted. The slow
+/// interval applies if the server sends notifications, and the fast one if it does not. Waiting
+/// readers and semaphore requests always use the fast one, because the server may notify only some
+/// of them.
 const CHECK_INTERVAL: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(25)];
 
-/// If the server can send wakeups, each waiting path adds this much to the interval between checks,
-/// up to the longer [`CHECK_INTERVAL`]. Many idle waiters would otherwise keep the server busy.
+/// Slows down polling when this process waits for many paths, which would otherwise keep the server
+/// busy. Each path adds this much to the polling interval, up to the longer [`CHECK_INTERVAL`].
+/// This applies only to servers that can send notifications.
 const CHECK_INTERVAL_PER_PATH: Duration = Duration::from_micros(250);
 
-/// The pause between the pages of a reconciliation.
+/// This process regularly compares its queue entries with those on the server, one page at a time.
+/// This is the pause between two pages.
 const PAGE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The shortest and longest interval between checks of an entry that waits for a transaction lock.
-/// The end of a transaction sends no wakeup, so the driver polls quickly at first and then backs
-/// off.
+/// The shortest and longest interval at which a waiter polls if a transaction holds the path
+/// directly. The end of a transaction sends no notification, so the waiter polls quickly at first
+/// and then backs off.
 const BLOCKED_INTERVAL: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(25)];
 
-/// Work that is not urgent is sent this long after the previous reply. Otherwise every in-memory
-/// handover on a busy path would cost the server a transaction.
+/// How long after the previous reply a batch is sent if none of its work is urgent. When a lock
+/// passes between tasks of this process, the server need not know at once. Without the delay, each
+/// such pass would cost the server a transaction.
 const GATHER_DELAY: Duration = Duration::from_millis(10);
 
 /// The shortest and longest pause before a batch is retried after a transient error.
@@ -67,8 +71,8 @@ pub(super) struct Driver<S: Server> {
     /// The time since which an entry at the front of its queue has been waiting for a transaction
     /// lock.
     blocked_since: Option<Tick>,
-    /// Whether wakeups from the server are actually arriving. A pooler can drop them even if the
-    /// server sends them.
+    /// Whether the server's notifications that a lock is free are actually arriving. A pooler can
+    /// drop them, in which case waiters must poll more often.
     gets_wakeups: bool,
     limits: Limits,
     /// Whether the last batch failed with a transient error, such as a lock timeout.
@@ -164,13 +168,13 @@ impl<S: Server> Driver<S> {
     /// Sends batches and applies their replies until the store is closed or the session or
     /// connection is lost.
     async fn serve(&mut self, session: &mut Session<S>) -> Result<std::convert::Infallible, End> {
-        // Start each connection with a heartbeat. The higher counter makes the server ignore any
-        // batch that is still in flight on the previous connection.
+        // Start each connection with a heartbeat. Its higher number makes the server ignore any
+        // older batch that is still in flight on the previous connection.
         let mut heartbeat_due = true;
         loop {
             if std::mem::take(&mut self.had_transient_error) {
-                // The failed batch rolled back its heartbeat too. Send a bare heartbeat, which
-                // nothing can block, so that the lease does not run out.
+                // The last batch was rolled back, including its heartbeat. Send a heartbeat on its
+                // own, which no other request can block, so that the session does not expire.
                 self.send_batch(session, Batch::default(), true, false).await?;
             }
             let mut was_woken = false;
@@ -185,8 +189,8 @@ impl<S: Server> Driver<S> {
             let wake_at = next_work.min(self.next_removal()).min(self.renewal.due());
             let mut renewed = None;
             tokio::select! {
-                // Poll for wakeups first, so that a process that always has work to send still
-                // receives them.
+                // Check for the server's notifications before the timers and the local work.
+                // Otherwise a process that always has work to send would never receive them.
                 biased;
                 connected = self.renewal.connected() => renewed = Some(connected),
                 wakeup = self.server.wakeup(&mut session.connection, self.shared.is_waiting()) => {
@@ -209,7 +213,8 @@ impl<S: Server> Driver<S> {
             if let Some(connected) = renewed {
                 self.renew(session, connected).await;
                 if session.lease.has_ended() {
-                    // The new server lacks the session, and opening another one there has failed.
+                    // The new connection leads to a server that does not have this session, and
+                    // opening a new session there has failed.
                     return Err(End::Expired);
                 }
                 heartbeat_due = true;
@@ -321,8 +326,9 @@ impl<S: Server> Driver<S> {
                 );
             }
         }
-        // Remove an orphan before the callers hear about it. A program that tries only once may exit
-        // as soon as it has the reply, and its next run would find the same orphan.
+        // If the reply shows a queue entry whose session no longer exists, remove that entry before
+        // passing the reply to the callers. A program that tries the lock only once may exit as
+        // soon as it has the reply, and the entry would block its next run too.
         self.remove_orphans(session, &batch, &reply).await?;
         if self.shared.on_reply(&batch, reply) && !was_woken {
             self.gets_wakeups = false;

@@ -1,5 +1,5 @@
-//! Session expiry: detects dead processes, and ends this process's holds when its own lease runs
-//! out.
+//! Session expiry. This module detects dead processes. It also marks this process's locks as lost
+//! when its own heartbeats are no longer acknowledged.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -28,8 +28,9 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    /// Records the heartbeats that the server read at some time between `asked` and `replied`.
-    /// Returns those that have not changed for their whole session timeout.
+    /// Records the heartbeat counters of other sessions, and returns those that have not changed
+    /// for their whole session timeout. `asked` is when the query was sent, and `replied` is when
+    /// its reply arrived.
     pub(super) fn observe(
         &mut self,
         heartbeats: Vec<Heartbeat>,
@@ -43,12 +44,14 @@ impl Liveness {
         for heartbeat in heartbeats.into_iter().filter(|heartbeat| heartbeat.session != own) {
             let since = match last.remove(&heartbeat.session) {
                 Some((number, since)) if number == heartbeat.number => since,
-                // The server may have read this new value as late as `replied`, so count from then.
+                // The counter is new or has changed. Start its timeout when the reply arrived,
+                // which is the latest moment at which the server can have read it.
                 _ => replied,
             };
             self.seen.insert(heartbeat.session, (heartbeat.number, since));
-            // The server read the value again no earlier than `asked`, so it has been unchanged at
-            // least until then.
+            // Measure only up to the time when this query was sent, which is the earliest moment at
+            // which the server can have read the counter. A slow reply then cannot make a live
+            // session look dead.
             self.overdue += usize::from(asked.since(since) >= heartbeat.lease / 3);
             if asked.since(since) >= heartbeat.lease || heartbeat.number == ENDED {
                 dead.push(heartbeat);
@@ -57,8 +60,9 @@ impl Liveness {
         dead
     }
 
-    /// Returns how many sessions to watch. A dead process no longer watches the sessions that follow
-    /// its own, so this process takes over for each session that has missed a heartbeat.
+    /// Returns how many other sessions this process should watch for missing heartbeats. Each
+    /// process normally watches the next `WATCHED` sessions. A dead process leaves its share
+    /// unwatched, so the number grows by that much for each session that is overdue.
     pub(super) fn window(&self) -> usize {
         (WATCHED * (1 + self.overdue)).min(MAX_WATCHED)
     }
@@ -70,8 +74,9 @@ impl Liveness {
     }
 }
 
-/// Ends all holds when the lease runs out. It runs beside the driver, so a stalled connection
-/// cannot delay it.
+/// Marks all locks of this process as lost when the server has not acknowledged a heartbeat in
+/// time. This future runs concurrently with the code that talks to the server, so a stalled
+/// connection cannot delay it.
 pub(super) async fn watch_lease(shared: &Shared, session_timeout: Duration) {
     let mut has_lapsed = false;
     loop {

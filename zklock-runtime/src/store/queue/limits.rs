@@ -11,8 +11,8 @@ const MAX_JOINS: usize = 200;
 #[derive(Debug)]
 pub(super) struct Limits {
     next: Part,
-    /// The maximum number of new entries in a batch. It drops to one after a failure, which finds
-    /// the entry that caused it, and doubles after each quick success.
+    /// The maximum number of new lock requests in a batch. It drops to one after a failure, so that
+    /// a request that causes the failure is isolated. It doubles again after each quick success.
     joins: usize,
 }
 

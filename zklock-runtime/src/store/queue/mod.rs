@@ -62,7 +62,8 @@ use self::reservation::Reservation;
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 
-/// How long a caller waits for the reply to an admin request.
+/// How long a caller waits for the reply to a request that does not acquire a lock, such as
+/// `inspect` or `set_permits`.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The [`Store`] that this engine implements for one process.

@@ -31,13 +31,16 @@ impl<S: Server> Driver<S> {
     /// Reconnects with backoff, and opens a new session if the old one has expired. Returns false
     /// if the store is closed in the meantime.
     pub(super) async fn resume(&mut self, session: &mut Session<S>) -> bool {
-        // A short time limit lets another attempt save the lease if the first one hangs. On a slow
-        // network no such attempt can succeed, so the limit doubles up to `connect_timeout`.
+        // Start with a short time limit. If one attempt hangs, another can then still succeed
+        // before this process loses its locks. A slow network may need longer, so the limit doubles
+        // after each timeout, up to `connect_timeout`.
         let shortest = request_timeout(self.session_timeout);
         let (mut limit, mut purpose) = (shortest, Purpose::Call);
         loop {
             let shared = self.shared.clone();
-            // A new call may create missing tables, so it does not wait for the end of the pause.
+            // End the pause early if the last attempt ran without a waiting caller and one has
+            // arrived since. Only an attempt on behalf of a caller may create missing tables, so it
+            // can succeed where the last one failed.
             let is_needed = || shared.is_closed() || purpose == Purpose::Background && shared.has_callers();
             let pause = self.backoff.next_pause();
             if !pause.is_zero() {
@@ -100,8 +103,9 @@ impl<S: Server> Driver<S> {
         ensemble: Ensemble,
     ) -> Result<(), Error> {
         if !session.lease.has_ended() {
-            // A bare heartbeat finds out whether the session still exists. It also makes the server
-            // ignore any batch that is still in flight on the previous connection.
+            // Send a heartbeat to find out whether the server still has the session. Its higher
+            // number also makes the server ignore any older batch that is still in flight on the
+            // previous connection.
             let mut probe = Batch::default();
             session.counter.stamp(&mut probe, Tick::now());
             let reply = self.server.send_batch(&mut connection, session.id, &probe).await;
@@ -122,15 +126,18 @@ impl<S: Server> Driver<S> {
         }
         session.connection = connection;
         self.renewal.restart(&*self.server);
-        // A wakeup may have been lost with the previous connection.
+        // Check the waiting requests at once, because a notification that a lock is free may have
+        // been lost with the previous connection.
         self.last_check = Tick::from_nanos(0);
         Ok(())
     }
 
-    /// Gives up a session that the server has lost or rolled back, and ends its holds.
+    /// Gives up a session that the server has lost or rolled back, and marks all of its locks as
+    /// lost.
     ///
-    /// A server that was restored may still have the session and its entries, so the session is
-    /// scheduled for removal. Its holders first get the same time to stop as after a lost lease.
+    /// A server that was restored may still have the session and its queue entries, so the session
+    /// is scheduled for removal. If it held locks, the removal is delayed by a quarter of the
+    /// session timeout, so that the holders can stop before another process gets their locks.
     pub(super) fn abandon(&mut self, session: &Session<S>) {
         if session.lease.has_ended() {
             return;
@@ -155,7 +162,8 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Records a successful batch. The second one on a connection ends the backoff.
+    /// Records that a batch succeeded. The pause is reset only after the second success on one
+    /// connection, because a broken server may still accept the first batch.
     pub(super) fn on_reply(&mut self) {
         if std::mem::replace(&mut self.has_reply, true) {
             self.pause = Duration::ZERO;
@@ -172,7 +180,8 @@ impl Backoff {
 /// Opens the next connection in a separate task, so that heartbeats continue on the current one.
 pub(super) struct Renewal<S: Server> {
     due: Tick,
-    /// The last session for which a transaction has asked for a renewal.
+    /// The id of the last session for which a new connection was opened because a transaction could
+    /// not find that session in its database. This is done only once per session.
     requested_for: Option<uuid::Uuid>,
     /// The attempt in progress, if any. Dropping the set aborts it.
     attempt: JoinSet<Connected<S>>,
@@ -187,7 +196,8 @@ impl<S: Server> Renewal<S> {
 
     /// Starts to count the lifetime of a new connection.
     fn restart(&mut self, server: &S) {
-        // A tiny lifetime would keep the driver busy with connecting.
+        // Use a lifetime of at least one second, so that a tiny `max_lifetime` does not make this
+        // process reconnect constantly.
         self.due = server.connection_lifetime().map_or(Tick::NEVER, |age| Tick::now() + age.max(PAUSE[1]));
         self.attempt = JoinSet::new();
     }
@@ -196,8 +206,9 @@ impl<S: Server> Renewal<S> {
         self.due
     }
 
-    /// Starts to connect if the connection has reached its lifetime, or if a transaction has just
-    /// failed to find the session in the pool's database.
+    /// Starts to open a new connection if the current one has reached its lifetime. It also does so
+    /// if a transaction has failed to find this process's session in the pool's database, because
+    /// the database may have moved to another server.
     pub(super) fn start_if_due(
         &mut self,
         server: &Arc<S>,

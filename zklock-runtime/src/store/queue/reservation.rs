@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{background::clock::Tick, hold::Hold, path::LockPath, token::Ensemble};
 
-/// The right to attempt a transaction lock on a path. Only one task of the process has this right
-/// at a time, and the other tasks wait in the queue.
+/// The right to try to lock a path inside a transaction, without joining the queue. Only one task
+/// of the process has this right for a path at a time, and the other tasks wait in the queue.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     pub(crate) shared: Arc<Shared>,
@@ -34,8 +34,10 @@ impl Reservation {
         Some(Self { shared: shared.clone(), path: path.clone(), expected })
     }
 
-    /// Preserves the caller's position. If another task of this process starts to wait for the path
-    /// during the attempt, it first puts `standby` into the queue.
+    /// Keeps later calls from overtaking this caller while it tries to lock the path inside its
+    /// transaction. `standby` is the caller's fallback request for the queue. If another task of
+    /// this process starts to wait for the path, it puts that request into the queue before its
+    /// own.
     pub(crate) fn keep_turn(&self, standby: &Arc<Standby>) {
         self.shared.keep_turn(&self.path, standby);
     }
@@ -45,7 +47,8 @@ impl Reservation {
         &self.shared.identity
     }
 
-    /// Disables transaction locks for the rest of this session.
+    /// Stops calls from taking locks inside their transactions for the rest of this session. They
+    /// use the queue instead.
     pub(crate) fn mark_unfit(&self) {
         self.shared.mark_unfit(self.expected.session);
     }
@@ -64,13 +67,15 @@ pub(super) struct Reserved {
     pub(super) holder: Option<Holder>,
 }
 
-/// The data that a transaction must find if it runs in the database that stores the locks.
+/// The values with which a transaction verifies that its database is the one that stores this
+/// process's locks, and that the path's queue is empty.
 #[derive(Debug)]
 pub(crate) struct Expected {
     pub(crate) session: Uuid,
     pub(crate) ensemble: Ensemble,
-    /// The ids of this session's entries on the path that are released but may still be on the
-    /// server. The transaction ignores them.
+    /// The ids of this process's earlier requests for the path that have been released, but whose
+    /// rows may not be deleted yet. The transaction ignores these rows when it checks that the
+    /// queue is empty.
     pub(crate) leaving: Vec<i64>,
 }
 
@@ -91,13 +96,14 @@ impl Shared {
         })
     }
 
-    /// Registers the standby wait of the call that has reserved `path`.
+    /// Stores `standby`, the fallback queue request of the call that is trying to lock `path`
+    /// inside its transaction. A later waiter in this process starts that request before its own.
     pub(crate) fn keep_turn(&self, path: &LockPath, standby: &Arc<Standby>) {
         self.lock().reservations.entry(path.clone()).or_default().standby = Arc::downgrade(standby);
     }
 
-    /// Registers the hold of a transaction lock, so that it is ended with all other holds if the
-    /// lease runs out. Returns false if the lease has already run out.
+    /// Registers a lock that was taken inside a transaction, so that it is marked as lost if this
+    /// process's heartbeats stop being acknowledged. Returns false if that has already happened.
     pub(crate) fn watch(&self, hold: &Arc<Hold>) -> bool {
         let mut state = self.lock();
         if let Some(reserved) = state.reservations.get_mut(hold.path()) {
@@ -116,9 +122,10 @@ impl Shared {
         }
     }
 
-    /// Disables transaction locks if `session` is still the current session. A transaction calls
-    /// this when it cannot confirm that it runs in the database that stores the locks. The driver then
-    /// renews its connection, because the pool may have moved to another server.
+    /// Stops calls from taking locks inside their transactions, unless `session` has already been
+    /// replaced. A transaction calls this when it cannot confirm that its database stores the
+    /// locks. The lock store then opens a new connection, because the pool may have moved to
+    /// another server.
     pub(crate) fn mark_unfit(&self, session: Uuid) {
         let mut state = self.lock();
         state.is_unfit |= state.session == session;

@@ -41,8 +41,8 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     /// Whether the server implements [`wakeup`](Self::wakeup).
     const SENDS_WAKEUPS: bool = false;
 
-    /// Returns the sqlx database type whose transactions can take these locks as transaction locks,
-    /// if there is one.
+    /// Returns the `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that
+    /// database can take these locks itself, without going through the queue.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     fn takes() -> Option<std::any::TypeId> {
         None
@@ -51,8 +51,8 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     /// Describes the server for error messages. The text never contains a password.
     fn address(&self) -> String;
 
-    /// Connects, creates missing tables if that is allowed, and returns the ensemble that issues
-    /// the tokens. The first process that ever connects generates the ensemble's id at random.
+    /// Connects, creates missing tables if that is allowed, and returns the id of the lock store
+    /// (its ensemble). The first process that ever connects generates that id at random.
     ///
     /// Returns [`Error::Config`] if the server cannot store locks, [`Error::Refused`] if a
     /// privilege is missing, and [`Error::Unavailable`] if the server cannot be reached.
@@ -61,8 +61,8 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         connecting: Connecting,
     ) -> impl Future<Output = Result<(Self::Connection, Ensemble), Error>> + Send;
 
-    /// Returns the age at which the driver replaces its connection, so that the locks follow an
-    /// address that now leads to another server.
+    /// Returns the age at which the connection is replaced, or `None` to keep it. Reconnecting
+    /// regularly lets the locks follow when the address is pointed at another server.
     fn connection_lifetime(&self) -> Option<Duration> {
         None
     }
@@ -103,8 +103,9 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         heartbeat: Option<i64>,
     ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
-    /// Removes entries on the path whose session does not exist. The driver calls this method when
-    /// a status has an empty description of the holder.
+    /// Removes the entries in the queue of `path` whose session no longer exists. This is called
+    /// when a reply describes the holder of the path with an empty string, which indicates such an
+    /// entry.
     fn remove_orphans(
         &self,
         connection: &mut Self::Connection,
@@ -122,13 +123,15 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         amendment: &Amendment,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Returns all paths that have queue entries, or `None` after an error. The fence sweep relies
-    /// on every later token, on any path, being higher than all tokens issued before this call.
+    /// Returns all paths that have queue entries, or `None` after an error. The cleanup of old
+    /// fence rows keeps the rows of these paths. It assumes that every token issued after this
+    /// call, on any path, is higher than all tokens issued before.
     #[cfg(feature = "sqlx")]
     fn paths(&self, connection: &mut Self::Connection) -> impl Future<Output = Option<Vec<String>>> + Send;
 
-    /// Returns the first 1000 entries in the queue of a path. The kind of each entry carries the
-    /// effective number of permits. The caller works out which entries hold the lock.
+    /// Returns the first 1000 entries in the queue of a path. For a semaphore, each entry's `Kind`
+    /// has the number of permits that is in force, including an override by `set_permits`. The
+    /// caller works out which entries hold the lock.
     fn inspect(
         &self,
         connection: &mut Self::Connection,
@@ -173,8 +176,9 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// The heartbeat counter of a session that is being removed. The session's owner can never send a
-/// higher value. This is the highest integer that Lua represents exactly.
+/// The value to which a session's heartbeat counter is set while the session is being removed.
+/// Every later heartbeat is lower and so is rejected. This is the highest integer that Lua
+/// represents exactly.
 pub(crate) const ENDED: i64 = (1 << 53) - 1;
 
 /// The maximum number of sessions that one request reads.
@@ -185,8 +189,9 @@ pub(crate) const MAX_WATCHED: usize = 1000;
 pub(crate) struct Connecting {
     #[allow(dead_code, reason = "SQLite connects in the same way for every purpose")]
     pub(crate) purpose: Purpose,
-    /// How long the driver waits for the reply to one request. A server should abort its own work
-    /// sooner, because an abandoned transaction would block the heartbeats on the next connection.
+    /// How long this process waits for the reply to one request before it reconnects. The server
+    /// should abort the request sooner. Otherwise its transaction could keep the session's row
+    /// locked, and block the heartbeats on the new connection.
     #[allow(dead_code, reason = "not every server can limit the time of a statement")]
     pub(crate) request_timeout: Duration,
 }
@@ -216,7 +221,8 @@ pub(crate) struct Survey {
 pub(crate) struct Surveyed {
     pub(crate) heartbeat: Heartbeat,
     /// The time of the last heartbeat on the server's clock, in microseconds since 1970. A server
-    /// that does not record this time reports the counter, which follows its clock.
+    /// that does not record this time reports the heartbeat's number instead, because those numbers
+    /// are derived from the server's clock.
     pub(crate) last_heard: i64,
     pub(crate) has_entries: bool,
 }
@@ -256,25 +262,29 @@ pub(crate) fn valid_for(lease: Duration) -> Duration {
 /// The work that a process sends to the server in one transaction. Most fields are usually empty.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Batch {
-    /// The new value of the session's heartbeat counter. The server must ignore the rest of the
-    /// batch if the session is missing, or if its counter is not lower than this value. In the
-    /// second case the batch was delayed on a broken connection and a later batch has overtaken it.
-    /// The value is `None` if the batch neither adds entries nor renews the lease.
+    /// The new value of the session's heartbeat counter, or `None` if the batch has no heartbeat. A
+    /// batch that adds entries always has one.
+    ///
+    /// The server must ignore the whole batch if the session is missing. It must also do so if the
+    /// stored counter is not lower than this value, because the batch was then delayed on a broken
+    /// connection and a later batch has overtaken it.
     pub(crate) heartbeat: Option<i64>,
-    /// The last heartbeat that the server acknowledged. If the stored counter is lower, the server
-    /// has gone back to an earlier state, and must treat the heartbeat as if the session were
-    /// missing.
+    /// The number of the last heartbeat that the server acknowledged. If the stored counter is
+    /// lower, the server has lost data, for example in a restore, and must report the session as
+    /// expired.
     pub(crate) acknowledged: i64,
-    /// The ids of the entries to remove, some of which may already be gone. The server skips an
-    /// entry whose row is locked, and the next reconciliation finds it again. If the server can
-    /// send wakeups, it wakes the session of the entry behind each removed one.
+    /// The ids of the queue entries to remove, some of which may already be gone. The server may
+    /// skip an entry whose row is locked. This process finds that entry again when it next compares
+    /// its entries with the server's. If the server can send notifications, it notifies the waiter
+    /// behind each removed entry.
     pub(crate) leaves: Vec<i64>,
-    /// The entries to add, in order. Each gets a ticket higher than all earlier tickets of its
-    /// path.
+    /// The lock requests to add to their queues, in order. Each gets a ticket, the number that
+    /// orders the queue, higher than all earlier tickets of its path.
     pub(crate) joins: Vec<Join>,
     /// The existing entries whose status is requested. New entries always get a status.
     pub(crate) checks: Vec<Check>,
-    /// Requests one page of a reconciliation.
+    /// Asks which of this session's queue entries exist in a range of ids, so that the process can
+    /// compare them with its own list.
     pub(crate) reconcile: Option<Reconcile>,
     /// How many heartbeats of other sessions the reply should list. The server picks the sessions
     /// that follow this one in a fixed circular order, so that every session has watchers.
@@ -287,8 +297,8 @@ pub(crate) struct Batch {
 pub(crate) struct Reconcile {
     pub(crate) from: i64,
     pub(crate) until: i64,
-    /// The ids in that range that the process believes to exist. A server that never skips a
-    /// removal may look up only these ids.
+    /// The ids in the range that the process believes to exist. A server may check only these ids,
+    /// provided that it never skips the removal of an entry.
     pub(crate) expected: Vec<i64>,
 }
 
@@ -325,7 +335,8 @@ pub(crate) struct Reply {
     /// The statuses of the entries that the batch added or checked. If such an entry is missing
     /// from this list, it is not in the queue.
     pub(crate) statuses: Vec<Status>,
-    /// The ids of the entries that the reconciliation found after the batch.
+    /// The ids of this session's queue entries that exist in the range that `Batch::reconcile`
+    /// asked for.
     pub(crate) entries: Vec<i64>,
     /// The heartbeats of the watched sessions.
     pub(crate) heartbeats: Vec<Heartbeat>,
@@ -345,8 +356,8 @@ pub(crate) enum Turn {
     /// The entry holds the lock: no entry ahead conflicts with it, and no transaction lock holds
     /// the path.
     Granted(Token),
-    /// No entry ahead conflicts with this one, but a transaction lock holds the path or is just
-    /// being attempted.
+    /// No conflicting request is ahead in the queue, but a transaction holds the path directly or
+    /// is just trying to take it.
     Blocked,
     /// Like `Blocked`, with a description of the transaction's owner for error messages.
     #[cfg_attr(
@@ -398,11 +409,12 @@ impl Kind {
     }
 }
 
-/// The server's part of a fencing token, which orders grants even across restarts and failovers.
+/// The part of a fencing token that the server issues. It orders grants even across restarts and
+/// failovers.
 ///
-/// `number` is drawn while the lock is held, from a counter that a rollback does not reset. A
-/// server that restarted or took over may have lost its latest numbers, so `run` is increased and
-/// committed before such a server issues its first number.
+/// The `number` field is taken from a counter while the lock is held, and a rollback does not reset
+/// that counter. A restart or failover can lose the latest numbers. The `run` field, which ranks
+/// higher, is therefore increased and committed before the server issues another number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) run: u32,

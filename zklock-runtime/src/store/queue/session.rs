@@ -112,8 +112,8 @@ pub(super) fn connecting(purpose: Purpose, session_timeout: Duration) -> Connect
     Connecting { purpose, request_timeout: request_timeout(session_timeout) }
 }
 
-/// Returns the time limit for one request. The limit leaves enough time to try another connection
-/// before the lease runs out.
+/// Returns the time limit for one request to the server. If a request hangs, this limit leaves
+/// enough time to reconnect and send a heartbeat before the process loses its locks.
 pub(super) fn request_timeout(session_timeout: Duration) -> Duration {
     (session_timeout / 4).min(Duration::from_secs(5))
 }

@@ -1,4 +1,5 @@
-//! The state that the callers, the holds and the driver of one process share.
+//! The state that one process shares between its waiting calls, its granted locks and the
+//! background task that talks to the server.
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 use std::collections::HashMap;
@@ -59,10 +60,11 @@ pub(super) struct State {
     /// The paths on which a transaction of this process holds or attempts a transaction lock.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(super) reservations: HashMap<LockPath, Reserved>,
-    /// Whether transaction locks are disabled for the current session.
+    /// Whether calls have stopped taking locks inside their transactions for the current session,
+    /// because an attempt showed that this cannot work.
     pub(super) is_unfit: bool,
-    /// Whether a transaction lock has ended on a path with local waiters, whose status the driver
-    /// must now check.
+    /// Set when a transaction of this process has released a path for which other local tasks wait.
+    /// The server sends no notification for that, so their status must be checked now.
     pub(super) has_freed: bool,
 }
 
@@ -80,8 +82,9 @@ pub(super) enum AdminCommand {
     Amend(Amendment),
 }
 
-/// A weak reference from a queue entry to its hold. Never upgrade it while the state mutex is
-/// locked, because dropping the last reference to a hold locks that mutex again.
+/// A weak reference from a queue entry to its granted lock. Never upgrade it while the state mutex
+/// is locked. The upgraded reference could become the last one, and dropping it releases the lock,
+/// which locks that mutex again.
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
     pub(super) hold: Weak<Hold>,
@@ -164,8 +167,9 @@ impl Shared {
         std::mem::take(&mut self.lock().has_freed)
     }
 
-    /// Returns when the next batch is due: immediately, never, or at `gathered` if all pending work
-    /// can be delayed.
+    /// Returns when the next batch must be sent. This is never if there is no work, and immediately
+    /// if any work is urgent. Otherwise it is the time in the `gathered` argument, which lets more
+    /// work accumulate.
     pub(super) fn next_batch_due(&self, gathered: Tick) -> Tick {
         let state = self.lock();
         let may_wait = !state.has_freed && state.admin_requests.is_empty();
@@ -215,8 +219,9 @@ impl Shared {
         }
         let State { queues, lease, ensemble, .. } = &mut *state;
         if lease.verdict(now).is_some() {
-            // The lease ran out before this reply arrived, so granting a lock would be unsafe. Keep
-            // the entries waiting; a later reply reports their grants again.
+            // The last acknowledged heartbeat is too old, so other processes may be about to expire
+            // this session. Granting a lock would be unsafe. Keep the requests waiting, and let a
+            // later reply report their grants again.
             for status in &mut reply.statuses {
                 if let Turn::Granted(_) = status.turn {
                     status.turn = Turn::Blocked;
@@ -272,7 +277,8 @@ impl Shared {
         self.lock().lease.clone()
     }
 
-    /// Replaces an expired session with a new one. All holds end, and all waiters queue again.
+    /// Replaces an expired session with a new one. All locks of this process are marked as lost,
+    /// and all waiters join their queues again.
     pub(super) fn start_new_session(&self, session: Uuid, lease: Arc<Lease>, ensemble: Ensemble) {
         let mut state = self.lock();
         state.lease.end();
@@ -287,7 +293,8 @@ impl Shared {
         drop(left);
     }
 
-    /// Ends all holds of this process, although the session may still exist on the server.
+    /// Marks all locks of this process as lost for `reason`, although the session may still exist
+    /// on the server.
     pub(super) fn revoke(&self, reason: LostReason) {
         let state = self.lock();
         let holds: Vec<_> = state.queues.holds().cloned().chain(state.holds_of_transactions()).collect();
@@ -319,7 +326,8 @@ impl Shared {
         self.lock().is_closed
     }
 
-    /// Ends the remaining holds and completes all pending releases after the driver has stopped.
+    /// Marks the remaining locks as lost and completes all pending releases. Call this after the
+    /// background task has stopped talking to the server.
     pub(super) fn end(&self) {
         let mut state = self.lock();
         state.lease.end();
@@ -334,8 +342,8 @@ impl Shared {
     }
 }
 
-/// Ends the holds. The state mutex must not be locked, because ending a hold calls the wakers of
-/// other tasks.
+/// Marks the locks in `holds` as lost. The state mutex must not be locked, because this calls the
+/// wakers of other tasks.
 fn end_holds(holds: &[Holder], reason: LostReason) {
     for hold in holds.iter().filter_map(|holder| holder.hold.upgrade()) {
         hold.end(reason);
@@ -343,7 +351,8 @@ fn end_holds(holds: &[Holder], reason: LostReason) {
 }
 
 impl State {
-    /// Returns the holds of transaction locks, which have no queue entry.
+    /// Returns the locks that calls of this process have taken inside their transactions. These
+    /// locks have no queue entry.
     fn holds_of_transactions(&self) -> Vec<Holder> {
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         return self.reservations.values().filter_map(|reserved| reserved.holder.clone()).collect();

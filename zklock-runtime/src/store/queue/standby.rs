@@ -10,9 +10,10 @@ use crate::{error::Error, hold::Hold, store::BoxFuture};
 
 type Wait = BoxFuture<Result<Arc<Hold>, Error>>;
 
-/// A wait in the queue that is prepared, but not started, while the caller attempts a transaction
-/// lock. The wait starts when that attempt fails, or when a later call of this process would
-/// otherwise overtake the caller.
+/// A request for the store's queue that is prepared, but not yet sent, while the caller tries to
+/// lock the path inside its transaction. The request is sent if that attempt fails. It is also sent
+/// if a later call of this process starts to wait for the path, so that the later call does not
+/// overtake it.
 pub(crate) struct Standby(Mutex<Option<Wait>>);
 
 impl Standby {
@@ -20,8 +21,8 @@ impl Standby {
         Arc::new(Self(Mutex::new(Some(wait))))
     }
 
-    /// Starts the wait by polling it once, which adds the queue entry. The no-op waker is enough,
-    /// because the owner polls the future again after its attempt.
+    /// Puts the prepared request into the queue by polling its future once. A no-op waker is
+    /// enough, because the call that owns the future polls it again with its own waker later.
     pub(super) fn join(&self) {
         if let Some(wait) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)
             && let Poll::Ready(reply) = wait.as_mut().poll(&mut Context::from_waker(Waker::noop()))
@@ -30,7 +31,8 @@ impl Standby {
         }
     }
 
-    /// Returns the wait to the call that owns it. It must be called only once.
+    /// Hands the future of the prepared queue request back to the call that owns it. This must be
+    /// called only once.
     pub(crate) fn take(self: Arc<Self>) -> Wait {
         let wait = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         wait.unwrap_or_else(|| Box::pin(ready(Err(Error::Closed))))

@@ -20,15 +20,17 @@ use crate::{background::clock::Tick, observe::tell};
 /// How often the suspected sessions are read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Expires the dead sessions of `survey`. It watches only sessions whose timeout is at most
-/// `longest`.
+/// Watches the sessions in `survey` that look dead, and expires those that send no heartbeat within
+/// their session timeout. Sessions with a timeout above `longest` are skipped, because watching
+/// them would take too long.
 pub(super) async fn expire_dead<S: Server>(
     server: &S,
     connection: &mut S::Connection,
     mut survey: Survey,
     longest: Duration,
 ) -> Result<(), S::Error> {
-    // A session without entries blocks no lock, so it is worth a wait only if many have piled up.
+    // A dead session that has no lock requests blocks nothing. Spend time on such sessions only if
+    // so many have piled up that they fill the survey.
     let is_crowded = survey.sessions.len() >= MAX_WATCHED;
     let overdue = |session: &&Surveyed| {
         let silence = u64::try_from(survey.now.saturating_sub(session.last_heard)).unwrap_or(0);

@@ -55,8 +55,9 @@ impl Shared {
         Ok(Waiting { shared: self.clone(), request, asked, once, id, turn: Some(turn) })
     }
 
-    /// Returns a function that creates a hold and sends it to a waiter. A hold whose waiter has
-    /// just left is pushed to `untaken`, because dropping it here would lock the state mutex again.
+    /// Returns a closure that grants a lock by creating its `Hold` and sending it to a waiter. The
+    /// closure runs with the state mutex locked. If the waiter has just gone away, the `Hold` is
+    /// pushed to the `untaken` list, because dropping it would lock that mutex again.
     pub(super) fn grant<'a>(
         self: &'a Arc<Self>,
         lease: &'a Arc<Lease>,
@@ -141,8 +142,8 @@ impl Waiting {
         if let Ok(received) = turn.try_recv() {
             return (Some(received), Error::Closed);
         }
-        // A call that tries only once gets `Busy` from the server's reply. If it times out here, no
-        // reply arrived, so the lock is not known to be held.
+        // Choose between `Busy` and `Unavailable`. A call that does not wait learns of a busy lock
+        // from the server's reply, so if it times out here, the server has not replied.
         let is_silent = self.once || state.last_reply < self.asked && waited >= REPLY_TIMEOUT;
         let is_queued = state.queues.is_queued(self.id);
         let error =
@@ -167,7 +168,7 @@ impl Drop for Waiting {
     }
 }
 
-/// The handle through which a hold releases or downgrades its queue entry.
+/// The handle through which a granted lock is released or downgraded in the server's queue.
 #[derive(Debug)]
 struct HeldEntry {
     shared: Arc<Shared>,

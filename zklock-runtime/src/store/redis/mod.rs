@@ -44,8 +44,9 @@ use crate::{
 /// comparable even after all data is lost.
 const ENSEMBLE: Uuid = Uuid::from_bytes(*b"zklock: redis v1");
 
-/// How often a connection is used while it waits for old leases. The server's `timeout` setting
-/// closes idle connections, and can be as low as one second.
+/// How often a new connection sends PING while it waits for the locks that a restarted server may
+/// have forgotten to expire. The server's `timeout` setting closes idle connections, and can be as
+/// low as one second.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Returns the store for a Redis URL, or the reason why the URL is invalid.
@@ -63,7 +64,9 @@ struct Redis {
     connect_until: Tick,
 }
 
-/// The result of `batch.lua`: the last ticket, the statuses, the entry ids and the heartbeats.
+/// The result of `batch.lua`. It has the last ticket (queue number) that was issued, the statuses
+/// of lock requests, the ids of this session's requests that the server has, and the heartbeats of
+/// other sessions.
 type ScriptReply = (i64, Vec<(i64, i64, i64, String)>, Vec<i64>, Vec<(String, i64, u64)>);
 
 impl Server for Redis {
@@ -256,21 +259,23 @@ impl Redis {
         is_first: bool,
     ) -> Result<(), Error> {
         let was_promoted = info.get::<i64>("second_repl_offset").is_some_and(|offset| offset >= 0);
-        // If the server has no zklock data, assume that nothing was lost since it started. That
-        // does not hold after a promotion or if this process has seen data before. Subtract one
-        // second, because Redis computes the uptime from whole-second timestamps.
+        // If the server has no zklock data, its uptime is taken as the time for which it has lost
+        // nothing. That is wrong after a promotion, or if this process has used the server before,
+        // so use zero in those cases. Subtract one second, because Redis computes the uptime from
+        // whole-second timestamps.
         let uptime = info
             .get::<u64>("uptime_in_seconds")
             .filter(|_| is_first && !was_promoted)
             .unwrap_or(0)
             .saturating_sub(1);
         let run = info.get::<String>("run_id").unwrap_or_default();
-        // A promotion keeps the run id but changes the replication id. Attaching the first replica
-        // changes the replication id too, so the id counts only on a server that was promoted.
+        // Detect a promotion from replica to primary by the replication id, because the run id
+        // stays the same. The replication id also changes when the first replica attaches, so use
+        // it only on a server that has been promoted.
         let promotion = info.get::<String>("master_replid").filter(|_| was_promoted).unwrap_or_default();
         let mut assumed_age = uptime.saturating_mul(1000);
-        // A reconnecting process may still hold locks, so it reports its session timeout for other
-        // processes to wait out.
+        // A reconnecting process may still hold locks that the server has forgotten. It reports its
+        // session timeout, so that other processes wait until those locks have expired.
         let lease = if is_first { Duration::ZERO } else { self.lease }.as_millis().to_string();
         // Ask again after each wait, because a holder with a longer session timeout may have
         // reconnected in the meantime.
@@ -296,8 +301,8 @@ impl Redis {
                 tokio::time::sleep(until.remaining().min(KEEPALIVE_INTERVAL)).await;
                 connection.ping().await.map_err(|error| self.not_connected(error))?;
             }
-            // The script has now written data. If that data is missing next time, the server was
-            // just flushed.
+            // The script has stored data on the server by now. If that data is missing in the next
+            // iteration, the server has just been flushed, and its uptime must not count.
             assumed_age = 0;
         }
     }
@@ -319,8 +324,9 @@ impl Redis {
     }
 }
 
-/// Builds the status of a granted entry. Locks are granted in ticket order, so the ticket serves as
-/// the token.
+/// Builds the status of a lock request that has been granted. `ticket` is the increasing number
+/// that orders the queue. Locks are granted in that order, so the number also serves as the fencing
+/// token.
 fn granted(entry: i64, ticket: i64) -> Status {
     let [high, low, ..] = ticket.to_be_bytes();
     let token = Token {

@@ -18,7 +18,8 @@ pub(crate) use self::home::Home;
 pub(crate) use self::text::numbers;
 pub(super) use super::queue::server;
 
-/// The maximum number of entries that one transaction deletes when it ends a session.
+/// The maximum number of queue rows that one transaction deletes when it removes the lock requests
+/// of an ended session.
 pub(super) const MAX_REMOVED: usize = 2000;
 
 impl server::Failure for sqlx::Error {

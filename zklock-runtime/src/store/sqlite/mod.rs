@@ -68,17 +68,19 @@ const POLL_INTERVAL: [Duration; 2] = [Duration::from_millis(1), Duration::from_m
 
 /// The SQLite server of the queue engine.
 ///
-/// Locks are granted in ticket order, so the ticket serves as the token's number, and a status
-/// query neither writes nor waits. Only the start of a run is synced to disk. That is enough
-/// because a machine crash ends all processes, and the next process to connect starts a new run.
+/// A fencing token consists of a run, which grows whenever a process connects, and a number. The
+/// number is the request's ticket, which orders the queue, so granting a lock needs no write. Only
+/// the start of a run is synced to disk. That is enough because a machine crash ends all processes,
+/// and the next process to connect starts a new run.
 #[derive(Clone, Debug)]
 struct Sqlite {
     data: SqliteConnectOptions,
     /// The location of the lock database, or the reason why it cannot be determined.
     location: Result<Location, String>,
     migrate: bool,
-    /// The highest run that this process has started or has received a token from. It keeps tokens
-    /// from repeating after an older copy of the lock file has been restored.
+    /// The highest run (the high-order part of a fencing token) that this process has seen. A
+    /// reconnect starts a higher run, so tokens do not repeat even if an older copy of the lock
+    /// file has been restored.
     highest_run: Arc<AtomicI64>,
 }
 
@@ -95,8 +97,9 @@ impl Server for Sqlite {
         }
     }
 
-    /// A background reconnect creates a missing lock file too, because no dump of the data contains
-    /// the lock tables.
+    /// Opens the lock file. Unlike the other databases, SQLite creates missing lock tables even
+    /// during a background reconnect. The tables are in a separate file, so that cannot interfere
+    /// with restoring a dump of the application's data.
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
         let asked = Tick::now();
         let location = self.location.clone().map_err(|reason| Error::Config { reason })?;
@@ -165,7 +168,8 @@ impl Server for Sqlite {
                 statements::VERSION => connection.version = row.try_get(1)?,
                 statements::ALIVE => reply.is_expired = false,
                 statements::STATUS => {
-                    // The run is NULL if the file no longer has the session's ensemble.
+                    // The column is NULL if the lock tables now belong to another lock store, for
+                    // example after they were emptied. The session has then expired.
                     let Some(run) = row.try_get(5)? else {
                         return Ok(Reply { is_expired: true, ..Reply::default() });
                     };
@@ -258,7 +262,8 @@ impl Server for Sqlite {
     }
 
     fn is_outage(error: &sqlx::Error) -> bool {
-        // A reconnect creates the table again.
+        // Treat a missing table as a temporary outage, because reconnecting creates the table
+        // again.
         error.as_database_error().is_some_and(|error| error.message().contains("no such table"))
     }
 

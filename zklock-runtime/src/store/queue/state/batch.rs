@@ -20,20 +20,22 @@ const MAX_LEAVES: usize = 300;
 /// for each free path, and a server has room for only a few thousand locks across all its clients.
 pub(super) const MAX_CHECKS: usize = 300;
 
-/// The maximum number of readers or permits that one batch admits to a path. A database reads the
-/// queue once for each of them, and heartbeats have to wait meanwhile.
+/// The maximum number of waiting readers or semaphore requests on one path that a batch checks. A
+/// database reads the queue once for each of them, and no heartbeat can be sent until the batch has
+/// finished.
 const MAX_ADMITTED: usize = 64;
 
-/// The maximum number of entries that one batch reconciles.
+/// The maximum number of queue entries that one batch compares with the server's.
 pub(super) const MAX_RECONCILED: usize = 1000;
 
 /// The work that the caller must do after applying a reply, once it has unlocked the state mutex.
 #[derive(Debug)]
 pub(crate) struct Outcome<W, H, D> {
-    /// The completion handles of the releases that the server has confirmed.
+    /// One value for each release that the server has confirmed. Dropping the value tells the
+    /// releasing task that its lock is free.
     pub(crate) left: Vec<D>,
     pub(crate) refused: Vec<(W, Refusal)>,
-    /// The holds whose entries have disappeared from the server.
+    /// The locks that are lost, because their queue entries have disappeared from the server.
     pub(crate) lost: Vec<H>,
     /// Whether the reply granted the lock to an entry that had been waiting.
     pub(crate) has_turn: bool,
@@ -49,9 +51,10 @@ pub(crate) enum Refusal {
 }
 
 impl<W, H, D> QueueState<W, H, D> {
-    /// Builds the next batch, with at most `joins` new entries. If `checks` is set, all waiting
-    /// paths are checked, spread over several batches if necessary. If `reconcile` is set, the
-    /// batch requests the next page of a reconciliation.
+    /// Builds the next batch for the server, with at most `joins` new lock requests. If `checks` is
+    /// set, the status of every path that this process waits for is requested, spread over several
+    /// batches if necessary. If `reconcile` is set, the batch also asks for the next page of this
+    /// session's entries, to compare them with the local ones.
     pub(crate) fn next_batch(&mut self, joins: usize, checks: bool, reconcile: bool) -> Batch {
         let reconcile = (reconcile || self.needs_reconciliation).then(|| self.page());
         let (leaves, may_join) = self.leaves(joins);
@@ -79,14 +82,17 @@ impl<W, H, D> QueueState<W, H, D> {
         batch
     }
 
-    /// Keeps all checks out of the next batch. The batches after it check every waiting path.
+    /// Leaves all status checks out of the next batch. The following batches then check every path
+    /// that this process waits for.
     pub(crate) fn postpone_checks(&mut self) {
         self.postpones_checks = true;
     }
 
-    /// Selects the entries to remove in the next batch, and returns whether the batch may also add
-    /// `joins` entries. A new entry must not overtake a removal on its path, because a caller that
-    /// tries once would find the lock taken by an entry that this process has released.
+    /// Selects the queue entries that the next batch removes. Also returns whether the batch may
+    /// add new requests, of which there are at most `joins`.
+    ///
+    /// A new request must not be sent before the removals on its path. Otherwise a caller that does
+    /// not wait would find the lock taken by an entry that this process has already released.
     fn leaves(&self, joins: usize) -> (Vec<i64>, bool) {
         if self.leaving.len() <= MAX_LEAVES || self.new.is_empty() {
             return (self.leaving.keys().take(MAX_LEAVES).copied().collect(), true);
@@ -104,7 +110,8 @@ impl<W, H, D> QueueState<W, H, D> {
         (leaves, may_join)
     }
 
-    /// Returns the next page of the current reconciliation, or the first page of a new one.
+    /// Returns the next range of entry ids for which the server is asked which entries exist. If
+    /// the last comparison is complete, this starts a new one from the oldest id.
     fn page(&self) -> Reconcile {
         let from = self.next_page.unwrap_or(self.oldest);
         let ends = [
@@ -143,8 +150,8 @@ impl<W, H, D> QueueState<W, H, D> {
     /// the old ids are removed in case the server did add them.
     pub(crate) fn on_no_reply(&mut self) {
         self.needs_reconciliation = true;
-        // Reconcile all ids, because a server that lost its latest writes may have old entries
-        // again.
+        // Compare all of this session's entries with the server, not only the recent ones. A server
+        // that has lost its latest writes may have entries again that were removed long ago.
         self.oldest = 0;
         self.next_page = None;
         let mut again = mem::take(&mut self.asked);
@@ -192,7 +199,8 @@ impl<W, H, D> QueueState<W, H, D> {
         // is already scheduled.
         let Some(entry) = self.entries.get_mut(&entry_id) else { return };
         if matches!(entry.stage, Stage::Held { .. }) {
-            // The entry received the lock by an in-memory handover while the reply was in flight.
+            // Ignore the status, which is out of date. While the reply was in flight, another task
+            // of this process passed the lock directly to this entry.
             return;
         }
         let path = entry.path.clone();
@@ -243,7 +251,8 @@ impl<W, H, D> QueueState<W, H, D> {
         }
         missing.extend(page.expected.iter().filter(|entry_id| !there.contains(entry_id)));
         if self.next_page.is_none() {
-            // This was the first page, so every entry that exists up to its end is now known.
+            // This was the first page of the comparison. Every entry that the server has in this
+            // range is now known locally, so the next comparison can start at the lowest known id.
             let first = self.entries.keys().next().into_iter().chain(self.leaving.keys().next()).min();
             self.oldest = first.copied().unwrap_or(self.last_entry).min(page.until);
         }

@@ -11,19 +11,21 @@ use crate::{background::clock::Tick, kind::Kind, path::LockPath};
 pub(super) const TIME_SLICE: Duration = Duration::from_millis(20);
 const MAX_HANDOVERS: u32 = 1024;
 
-/// If this many local entries directly follow the holder, handovers keep the path busy for long
-/// enough that updates to the server can be delayed.
+/// If this many requests of this process are queued directly behind a local holder, the lock will
+/// pass among local tasks for a while. Updates to the server can then be delayed without making
+/// anyone wait.
 pub(super) const BACKLOG: usize = 4;
 
 /// If more additions and removals than this are pending, the batch is sent without delay.
 const MAX_GATHERED: usize = 64;
 
 impl<W, H, D> QueueState<W, H, D> {
-    /// Releases the lock that an entry holds. If `may_pass` is set, the next local waiter may get
-    /// the lock without a round trip to the server.
+    /// Releases the lock that the queue entry `entry_id` holds. If `may_pass` is set, the next
+    /// waiter in this process may get the lock without a round trip to the server.
     ///
-    /// Dropping `done` reports that the release is complete. It is returned if that is already the
-    /// case, and otherwise kept until the server has removed the entry.
+    /// Dropping `done` tells the releasing task that the release is complete. If it is already
+    /// complete, this method returns `done`. Otherwise it keeps `done` until the server has removed
+    /// the entry.
     #[must_use = "drop the value only after unlocking the state mutex"]
     pub(crate) fn released(
         &mut self,
@@ -36,9 +38,10 @@ impl<W, H, D> QueueState<W, H, D> {
         let Some(entry) = self.entries.get(&entry_id) else { return Some(done) };
         let Stage::Held { ticket, grant: last, first, .. } = entry.stage else { return Some(done) };
         let next = Granted { handover: last.handover.saturating_add(1), ..last };
-        // A reader or permit cannot hand over, because other holders may remain and only the server
-        // knows about them. When the handover counter is exhausted, the server must issue a new
-        // token.
+        // Only an exclusive lock can pass directly to the next local waiter. A read lock or a
+        // semaphore may have other holders that only the server knows about. Each pass also
+        // increments a counter in the fencing token, so when that counter is exhausted, the server
+        // must issue a new token.
         let may_pass = may_pass && !entry.kind.is_shared() && next.handover > last.handover;
         let may_stay = may_pass
             && entry.kind == Kind::Unfair
@@ -97,9 +100,9 @@ impl<W, H, D> QueueState<W, H, D> {
         self.update_behind(&path);
     }
 
-    /// Hands the lock to the entry directly behind `ticket`, if that entry belongs to this process.
-    /// This is safe without the server, because no entry can ever be inserted between the two.
-    /// Returns whether a waiter took the lock.
+    /// Passes a released lock directly to the next request in the queue, if that request belongs to
+    /// this process. `ticket` is the queue number of the released entry. The server need not be
+    /// asked, because new requests always join at the back. Returns whether a waiter took the lock.
     fn pass_on(
         &mut self,
         path: &LockPath,
@@ -116,15 +119,16 @@ impl<W, H, D> QueueState<W, H, D> {
             if self.pass_to(entry_id, own, Granted { entry: entry_id, ..next }, now, grant) {
                 return true;
             }
-            // All waiters of this entry have left. Remove it, which puts the next entry directly
-            // behind `ticket`.
+            // Every waiter of this entry has gone away. Remove the entry, so that the next
+            // iteration tries the one behind it.
             self.leave(entry_id);
         }
         false
     }
 
-    /// Grants the lock to the first waiter of the entry that has not left, and returns whether
-    /// there was one. `first` is the time when the entry first got the lock.
+    /// Grants the lock to the first task that still waits on the queue entry `entry_id`, and
+    /// returns whether there was such a task. Unfair waiters share one entry, and `first` is the
+    /// time when the first of them got the lock.
     pub(super) fn pass_to(
         &mut self,
         entry_id: i64,

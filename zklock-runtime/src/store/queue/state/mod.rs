@@ -19,8 +19,9 @@ pub(super) use self::batch::{Outcome, Refusal};
 use super::server::Token;
 use crate::{background::clock::Tick, kind::Kind, path::LockPath};
 
-/// The queue entries of this process. `W` is a waiter, `H` is the caller's handle to a hold, and
-/// `D` is a value that is dropped to report that a release is complete.
+/// The lock requests (queue entries) that this process has on the server or is about to send. The
+/// type parameters let tests substitute simple values. `W` is a waiting task, `H` refers to a
+/// granted lock, and `D` is a value that is dropped to report that a release is complete.
 #[derive(Debug)]
 pub(super) struct QueueState<W, H, D> {
     entries: BTreeMap<i64, Entry<W, H>>,
@@ -31,30 +32,34 @@ pub(super) struct QueueState<W, H, D> {
     last_waiter: u64,
     /// The entries that have not been sent to the server yet.
     new: BTreeSet<i64>,
-    /// The entries that the batch in flight adds.
+    /// The ids of the new entries that have been sent to the server, but whose reply has not
+    /// arrived yet.
     asked: BTreeSet<i64>,
-    /// The paths whose first local waiting entry waits for another process or for a transaction
-    /// lock.
+    /// The paths that this process must poll the server for. On each of them, the first local
+    /// waiter waits for another process, or for a transaction that holds the path directly.
     behind: BTreeSet<LockPath>,
-    /// How many paths in `behind` still have to be checked, continuing after `last_checked`.
+    /// How many paths in the `behind` set still have to be checked in the current round of polling.
+    /// The round continues after the path in `last_checked`.
     to_check: usize,
     last_checked: Option<LockPath>,
     postpones_checks: bool,
-    /// The paths on which readers or permits were just admitted, each with the number of following
-    /// entries to check next.
+    /// The paths on which a waiting reader or semaphore request has just been granted, so that the
+    /// requests behind it may be granted too. The value is how many of those the next batch checks.
     admitting: BTreeMap<LockPath, usize>,
-    /// Whether the server may have entries of this session that are unknown here, so that a
-    /// reconciliation is needed.
+    /// Whether the server may have queue entries of this session that this process does not know
+    /// about, for example after a lost reply. The next batch then asks for the server's list.
     needs_reconciliation: bool,
     /// A lower bound for the ids of this session's entries on the server.
     oldest: i64,
-    /// The id at which the next page of an unfinished reconciliation starts.
+    /// The entries of this process are compared with the server's one page at a time. This is the
+    /// id at which the next page starts, or `None` if no comparison is in progress.
     next_page: Option<i64>,
     /// The entries that still have to be removed from the server.
     leaving: BTreeMap<i64, Leaving<D>>,
 }
 
-/// The ids of this process's entries on one path. Their order is also the order of their tickets.
+/// The ids of this process's queue entries on one path. An entry with a lower id is always further
+/// ahead in the server's queue.
 #[derive(Debug, Default)]
 struct LocalEntries {
     held: BTreeSet<i64>,
@@ -78,8 +83,9 @@ struct Entry<W, H> {
 enum Stage<H> {
     /// The server has not confirmed the entry yet.
     Joining,
-    /// The entry waits in the server's queue. `ahead` is the ticket directly before it, and no
-    /// entry can ever be inserted between the two.
+    /// The entry waits in the server's queue. `ticket` is the number that orders the queue, and
+    /// `ahead` is the ticket of the entry directly in front. New entries join at the back, so none
+    /// can come between the two.
     Queued { ticket: i64, ahead: Option<i64>, holder: String },
     /// One of the entry's waiters holds the lock.
     Held { ticket: i64, grant: Granted, first: Tick, hold: H },
@@ -87,13 +93,15 @@ enum Stage<H> {
 
 #[derive(Debug)]
 struct Leaving<D> {
-    /// The path is unknown if the entry was left behind by a batch that got no reply.
+    /// The entry's path. It is `None` for an entry that this process had lost track of and found
+    /// again on the server.
     path: Option<LockPath>,
     done: Option<D>,
 }
 
-/// The parts of a hold's fencing token: the token that the server issued, and the number of
-/// in-memory handovers since then.
+/// A granted lock: its queue entry and the two parts of its fencing token. `token` comes from the
+/// server, and `handover` counts how often the lock has passed between tasks of this process since
+/// then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Granted {
     pub(super) entry: i64,
@@ -156,7 +164,8 @@ impl<W, H, D> QueueState<W, H, D> {
         id
     }
 
-    /// Returns the first hold that this process has on the path.
+    /// Returns the lock that this process holds on `path`. If it holds several, such as read locks,
+    /// this returns the first.
     pub(super) fn hold(&self, path: &LockPath) -> Option<&H> {
         match &self.holder(path)?.stage {
             Stage::Held { hold, .. } => Some(hold),
@@ -223,7 +232,8 @@ impl<W, H, D> QueueState<W, H, D> {
         !self.waiting.is_empty()
     }
 
-    /// Returns whether a reconciliation has more pages to read.
+    /// Returns whether this process is in the middle of comparing its queue entries with the
+    /// server's, which it does one page at a time.
     pub(super) fn is_reconciling(&self) -> bool {
         self.next_page.is_some()
     }
@@ -237,7 +247,8 @@ impl<W, H, D> QueueState<W, H, D> {
         self.behind.iter().any(is_first)
     }
 
-    /// Returns whether the first waiting entry of any path in `behind` is a reader or a permit.
+    /// Returns whether this process waits for a read lock or a semaphore permit that only the
+    /// server can grant. Only the first waiter of each path counts.
     pub(super) fn has_waiting_sharer(&self) -> bool {
         self.behind.iter().any(|path| self.first(path).is_some_and(|(_, entry)| entry.kind.is_shared()))
     }
@@ -253,8 +264,9 @@ impl<W, H, D> QueueState<W, H, D> {
         self.leaving.len()
     }
 
-    /// Discards all entries because their session has ended, and queues their waiters again.
-    /// Returns the holds that are lost and the completion handles of the pending releases.
+    /// Discards all queue entries because their session has ended, and creates new entries for the
+    /// tasks that still wait. Returns the locks that are lost, and the values whose drop completes
+    /// the pending releases.
     #[must_use = "drop the values only after unlocking the state mutex"]
     pub(super) fn start_new_session(&mut self) -> (Vec<H>, Vec<D>) {
         self.asked.clear();
@@ -265,14 +277,14 @@ impl<W, H, D> QueueState<W, H, D> {
         (self.requeue(all), left)
     }
 
-    /// Takes the completion handles of all pending releases. Their entries remain scheduled for
-    /// removal.
+    /// Removes and returns the values whose drop tells a releasing task that its release is
+    /// complete. The queue entries of those releases remain scheduled for removal.
     #[must_use = "drop the values only after unlocking the state mutex"]
     pub(super) fn take_done(&mut self) -> Vec<D> {
         self.leaving.values_mut().filter_map(|leaving| leaving.done.take()).collect()
     }
 
-    /// Returns the holds of all entries.
+    /// Returns all locks that this process holds through the queues.
     pub(super) fn holds(&self) -> impl Iterator<Item = &H> {
         self.entries.values().filter_map(|entry| match &entry.stage {
             Stage::Held { hold, .. } => Some(hold),
@@ -327,8 +339,9 @@ impl<W, H, D> QueueState<W, H, D> {
         self.entries.insert(entry_id, entry);
     }
 
-    /// Discards entries that are missing from the server, or may be, and queues their waiters again
-    /// under new ids. Returns the holds that these entries had.
+    /// Discards queue entries that are missing from the server, or may be. Tasks that still wait on
+    /// them get new entries at the back of the queue. Returns the locks that the discarded entries
+    /// held, which are now lost.
     fn requeue(&mut self, entries: BTreeSet<i64>) -> Vec<H> {
         let mut holds = Vec::new();
         for entry_id in entries {
@@ -377,8 +390,9 @@ impl<W, H, D> QueueState<W, H, D> {
         Some(entry)
     }
 
-    /// Updates `behind` for the path. A path is in that set if its first local waiting entry
-    /// depends on the server instead of a local holder.
+    /// Adds `path` to the `behind` set, or removes it. That set has the paths for which this
+    /// process must poll the server, because the first local waiter cannot get the lock from a
+    /// local holder.
     fn update_behind(&mut self, path: &LockPath) {
         let waits = self.first(path).is_some_and(|(_, entry)| {
             matches!(entry.stage, Stage::Queued { .. })
