@@ -55,14 +55,16 @@ pub struct Admin(Source);
 
 #[derive(Clone)]
 enum Source {
-    /// The store is looked up for each request, because a lazy `Locks` has none at first.
+    /// Uses the store of this `Locks`. The store is looked up for each request, because after
+    /// `connect_lazy` it does not exist until the connection succeeds.
     Locks(Locks),
     #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
     Address(Arc<dyn AdminStore>),
 }
 
 impl Locks {
-    /// Returns an [`Admin`] for the store of this `Locks`. It counts as a clone of the `Locks`.
+    /// Returns an [`Admin`] for the store of this `Locks`. The `Admin` contains a clone of the
+    /// `Locks`, and so keeps its session open.
     pub fn admin(&self) -> Admin {
         Admin(Source::Locks(self.clone()))
     }
@@ -134,8 +136,9 @@ impl Admin {
     /// If the future is dropped, the lock may or may not have been broken. It is always safe to
     /// repeat the call.
     pub async fn break_lock(&self, holder: &LockEntry) -> Result<bool, Error> {
-        // A process hands a lock to its next waiter without asking the store, so a waiter whose
-        // entry was removed could still become a second holder.
+        // Refuse to break a waiter. A process can pass a lock to its own next waiter without asking
+        // the store. A waiter whose entry had been removed could therefore still get the lock,
+        // while the store grants it to another process.
         if holder.held_path.is_none() {
             let reason = format!("{} waits for the lock; only a holder can be broken", holder.name);
             return Err(Error::Config { reason });

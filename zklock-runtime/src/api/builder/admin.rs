@@ -30,7 +30,8 @@ impl LocksBuilder {
     pub fn admin(mut self) -> Result<Admin, Error> {
         self.url = address::normalize(&self.url);
         if self.url != "memory:" {
-            // Report an invalid URL in the same words as `connect`.
+            // Validate the URL with the code that `connect` uses, so that both report the same
+            // error. The prepared connection attempt is never started.
             drop(self.attempt()?);
         }
         let reason = "locks in memory exist only inside one `Locks`; use `Locks::admin`";
@@ -54,7 +55,8 @@ impl LocksBuilder {
         }
         #[cfg(feature = "sqlx")]
         if let Some(database) = sql::at_address(&self.url) {
-            // The errors of the driver and the server would repeat a misplaced password.
+            // If the password is in the wrong part of the URL, fail without connecting. The errors
+            // of the driver and the server could otherwise quote the password.
             if let Some(reason) = address::misplaced_password(&self.url) {
                 let url = address::without_secrets(&self.url);
                 return Err(Error::Config { reason: format!("cannot connect to {url:?}: {reason}") });

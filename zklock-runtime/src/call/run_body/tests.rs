@@ -1,4 +1,5 @@
-//! Tests that a body is never polled without its lock, even if the reaper is late.
+//! Tests that the user's function is never polled without its lock, even if the background task
+//! that enforces timeouts is late.
 
 use std::{
     future::poll_fn,
@@ -33,8 +34,8 @@ impl Contender for NoContender {
     }
 }
 
-/// Returns a guard whose hold is not registered with the reaper, which simulates a background
-/// thread that gets no CPU time.
+/// Returns a guard whose timeout no background task enforces. This simulates a background thread
+/// that gets no CPU time.
 fn unwatched(timeout: Option<Duration>, lease: Arc<Lease>) -> Guard {
     let grant = Grant {
         path: LockPath::new("/a").unwrap(),
@@ -102,7 +103,7 @@ fn g03_a_body_that_comes_after_the_begin_asks_the_clock() {
     ));
 }
 
-/// The reaper uses this flag to choose its warning when a lock is not released in time.
+/// The `has_body` flag decides which warning is logged when a lock is not released in time.
 #[test]
 fn a_guard_has_a_body_for_as_long_as_one_is_run() {
     let guard = unwatched(None, Lease::unlimited());

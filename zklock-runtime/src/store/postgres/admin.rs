@@ -1,7 +1,8 @@
 //! Lists and breaks the locks in PostgreSQL.
 //!
-//! A transaction lock is an advisory lock on a hash of its path. To list it, this module looks for
-//! the fence rows that open transactions have updated, and matches the hashes of their paths.
+//! A lock that a transaction has taken itself is an advisory lock on a hash of the path, so
+//! `pg_locks` does not show the path. This module reads the paths from the fence rows that open
+//! transactions have updated, and matches their hashes with the advisory locks.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -69,9 +70,9 @@ impl AdminServer for Postgres {
                 .holders
                 .extend(by_key.remove(&Keys::of(&path).held).map(|holder| (path.to_string(), holder)));
         }
-        // The remaining keys include the advisory locks of other programs. Keep only the transactions
-        // that have zklock's label and are still open, because the fence row of a finished
-        // transaction no longer shows its path.
+        // No path was found for the remaining advisory locks. Some belong to other programs, and
+        // some to transactions that have ended since the first query. Query again, and keep only
+        // the holders that are still there and have zklock's `application_name`.
         let mut seen: HashSet<_> = found.holders.iter().map(|(_, holder)| holder.name.clone()).collect();
         let earlier: HashSet<_> = by_key.into_values().map(|holder| holder.name).collect();
         for (_, holder) in holders(connection, "function IS NOT NULL").await? {
@@ -98,7 +99,8 @@ impl AdminServer for Postgres {
             holder.number,
             Quoted(&holder.owner)
         );
-        // The second query returns a row for the deleted entry even if no waiter is notified.
+        // The `UNION ALL` adds a row for the deleted entry, so the result shows whether the entry
+        // existed even if there is no waiter to notify.
         let text =
             format!("{}{} UNION ALL SELECT 0, NULL FROM gone; ", statements::begin(), wake_next(&gone, None));
         let rows = connection.run(text).await.map_err(|error| self.convert(error))?;
@@ -118,14 +120,15 @@ impl AdminServer for Postgres {
 impl Postgres {
     /// Terminates the backend of a transaction lock, and waits until its transaction has ended.
     async fn terminate(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
-        // A virtual transaction id is not reused, so a later transaction of the backend does not match.
+        // Identify the transaction by its virtual transaction id as well as the pid. That id is not
+        // reused, so a later transaction on the same backend is not terminated by mistake.
         let same = format!(
             "FROM pg_locks WHERE locktype = 'virtualxid' AND granted AND pid = {} AND virtualxid = {}",
             holder.number,
             Quoted(&holder.owner)
         );
-        // Terminating a COMMIT that waits for a synchronous standby would make its writes visible
-        // before they are replicated.
+        // Spare a backend whose COMMIT is waiting for a synchronous standby. Terminating it would
+        // make its writes visible before they are replicated.
         let text = format!(
             "{BEGIN} SELECT CASE WHEN (SELECT wait_event FROM pg_stat_get_activity(pid)) = 'SyncRep' THEN NULL \
              ELSE pg_terminate_backend(pid) END {same}; "

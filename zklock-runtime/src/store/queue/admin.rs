@@ -38,7 +38,7 @@ pub(in crate::store) trait AdminServer: Send + Sync {
         ticket: i64,
     ) -> impl Future<Output = Result<Vec<Row>, Self::Error>> + Send;
 
-    /// Finds the transaction locks in `range`.
+    /// Finds the paths in the given range that a transaction holds directly, without a queue entry.
     fn transactions(
         _connection: &mut Self::Connection,
         _range: PathRange<'_>,
@@ -68,14 +68,15 @@ pub(in crate::store) trait AdminServer: Send + Sync {
 /// A queue entry as a server stores it.
 pub(in crate::store) struct Row {
     pub(in crate::store) path: String,
-    /// The kind of the entry. For a semaphore, it has the effective number of permits.
+    /// The kind of lock. For a semaphore, it has the number of permits that is in force, including
+    /// an override by `set_permits`.
     pub(in crate::store) kind: Kind,
     pub(in crate::store) entry: LockEntry,
 }
 
 impl Row {
-    /// Creates a row from the stored code of its kind. The caller adds the identity, the function
-    /// and the time.
+    /// Creates the row for one lock request. `code` is the number with which the server stores the
+    /// kind of lock. The caller fills in the request's identity, function and time afterwards.
     pub(in crate::store) fn new(path: String, ticket: i64, owner: String, code: i64) -> Self {
         let kind = Kind::of_code(code);
         Self {
@@ -144,8 +145,8 @@ async fn read_page<S: AdminServer>(
     }
     let locks = queues.into_iter().map(|(path, queue)| status(&path, queue)).collect();
     let mut page = LockPage::new(locks, unread.into_iter().chain(transactions.unread).min(), range.limit);
-    // A lock without a path has no position in the order, and no prefix can match it. Show it once,
-    // on the first page of the complete list.
+    // Some locks were found without their path, so they cannot be sorted or matched with a prefix.
+    // Show them with the path `?`, and only on the first page of an unfiltered list.
     if range.from == "/" {
         let unplaced = transactions.without_path.into_iter();
         page.locks.splice(..0, unplaced.map(|holder| LockStatus::new("?", vec![holder], 1)));
@@ -166,8 +167,8 @@ async fn read_status<S: AdminServer>(
     Ok(status(path.as_str(), queue))
 }
 
-/// Reads the complete queues of the first paths in `range`. Also returns the first path that did not
-/// fit.
+/// Reads the queues of as many paths from `range` as fit on one page. A queue is never split
+/// between pages. Also returns the first path that did not fit, if there is one.
 async fn read_queues<S: AdminServer>(
     connection: &mut S::Connection,
     range: PathRange<'_>,

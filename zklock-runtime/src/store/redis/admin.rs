@@ -55,7 +55,8 @@ impl AdminServer for Redis {
             let members: Vec<String> = range.query_async(connection).await?;
             let Some(last) = members.last() else { return Ok(Vec::new()) };
             start = format!("({last}");
-            // A chunk may consist only of the extra members that count readers and permits.
+            // The sorted set also has members that only count readers and permits. If this chunk
+            // has nothing else, continue with the next chunk.
             let entries: Vec<_> = members.iter().filter_map(|member| Member::parse(member)).collect();
             if !entries.is_empty() {
                 return complete(connection, &entries).await;
@@ -84,7 +85,7 @@ impl AdminServer for Redis {
     }
 }
 
-/// The member of a queue entry, and its fields.
+/// One lock request, as its text in the sorted set and as the fields parsed from that text.
 struct Member<'a> {
     text: &'a str,
     path: &'a str,
@@ -120,7 +121,7 @@ async fn complete(connection: &mut Connection, members: &[Member<'_>]) -> RedisR
         let mut row = Row::new(member.path.to_owned(), member.ticket, member.text.to_owned(), kind);
         row.entry.identity = session.and_then(|session| Some(session.split_once(' ')?.1.to_owned()));
         row.entry.function = Some(member.function.to_owned());
-        // A ticket is the server's time in microseconds.
+        // The ticket, which orders the queue, is the server's time of the request in microseconds.
         row.entry.since =
             SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(member.ticket.unsigned_abs()));
         row

@@ -1,5 +1,6 @@
--- Removes one queue entry for an operator, and notifies the entry behind it. ARGV has the nil
--- session id and the entry's member. Returns 1 if the entry existed.
+-- Removes one lock request from its queue for an operator, and notifies the waiter behind it. The
+-- first argument is the all-zero session id, and the second is the request's member in the sorted
+-- set. Returns 1 if the request existed.
 
 local member = ARGV[2]
 if not call('ZSCORE', QUEUES, member) then return 0 end
@@ -7,7 +8,8 @@ local path, ticket, session, kind, entry = parse(member)
 if call('HGET', 'zklock:places:' .. session, entry) == member then
   remove(session, { entry })
 else
-  -- The session's index has lost the entry, so only the members in the queue are left.
+  -- The request is missing from its session's hash, so `remove` would not find it. Delete it from
+  -- the sorted set directly.
   call('ZREM', QUEUES, member, shared_prefix(path, kind) .. ticket .. ' ' .. kind)
 end
 return 1

@@ -16,9 +16,11 @@ pub(super) struct Checks {
     /// The calls that are waiting or holding, by the order in which they started.
     calls: BTreeMap<usize, Active>,
     last_call: usize,
-    /// When the server last lost rows. The promises are suspended for one session timeout then.
+    /// When the server last lost rows. The checks are suspended for one session timeout after that,
+    /// because holders need that long to notice.
     rows_lost: Option<Tick>,
-    /// When entries last disappeared without their owner's consent. Their waiters queue again.
+    /// When queue entries were last removed by something other than their own process. Their
+    /// waiters then join again at the back of the queue, which changes the order.
     entries_lost: Option<Tick>,
     /// Whether the faults have ended and the tasks start no more calls.
     pub(super) is_calm: bool,
@@ -89,7 +91,8 @@ impl Checks {
         self.rows_lost.is_some_and(|lost| lost.elapsed() < SESSION_TIMEOUT)
     }
 
-    /// G1: the calls that believe that they hold a path may all hold it together.
+    /// Checks mutual exclusion (G1): all calls that believe that they hold the same path must have
+    /// compatible kinds of lock.
     pub(super) fn check_holders(&mut self) {
         let holds = |call: &&Active| {
             call.hold.as_ref().and_then(Weak::upgrade).is_some_and(|hold| hold.status().is_ok())

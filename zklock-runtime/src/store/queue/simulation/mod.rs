@@ -145,7 +145,8 @@ impl Simulation {
                 tasks.spawn(self.clone().task(shared.clone()));
             }
             tasks.join_all().await;
-            // A process can be killed only before the calm, when its tasks are still running.
+            // Count this process as finished. It cannot be killed after this point, because the
+            // tasks finish only when the simulation has stopped injecting faults.
             self.world().checks.resting += 1;
         };
         let driver = Driver::new(server, shared.clone(), SESSION_TIMEOUT, SESSION_TIMEOUT);
@@ -155,7 +156,8 @@ impl Simulation {
     async fn task(self, shared: Arc<Shared>) {
         while !self.world().checks.is_calm {
             self.call(&shared).await;
-            // A transaction that cannot find its session makes the driver renew its connection.
+            // Occasionally act as if a transaction had not found this session in its database,
+            // which makes the process open a new connection.
             shared.lock().is_unfit |= self.world().below(20) == 0;
             let pause = self.world().millis(60);
             sleep(pause + Duration::from_millis(1)).await;
@@ -186,7 +188,8 @@ impl Simulation {
         let limit = if wait.is_zero() { SESSION_TIMEOUT } else { wait };
         let outcome = match timeout(limit, waiting.turn()).await {
             Ok(outcome) => outcome,
-            // Dropping the wait is a cancellation.
+            // In half of the cases, return without calling `on_timeout`. That drops the pending
+            // request, as a cancelled call would.
             Err(_) if self.world().below(2) == 0 => return,
             Err(_) => waiting.on_timeout(),
         };

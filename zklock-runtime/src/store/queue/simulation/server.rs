@@ -27,7 +27,8 @@ use crate::{
 /// A deliberate violation of the [`Server`] contract, which the checks must notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Defect {
-    /// The server reports half of each session timeout, so holders are expired within their lease.
+    /// The server reports each session timeout as half of its real length, so other processes
+    /// expire a holder that still believes that it has its lock.
     ExpiresEarly,
     /// The server executes a batch that a later one has overtaken.
     AppliesLateBatches,
@@ -145,8 +146,8 @@ impl World {
     }
 }
 
-/// The server as one process reaches it. A connection is the number of restarts before it was
-/// opened.
+/// One process's network path to the simulated server. A connection is represented by the server's
+/// restart count at the time when it was opened, so that a restart breaks it.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) simulation: Simulation,

@@ -18,8 +18,8 @@ struct FakeServer {
     last_ticket: i64,
 }
 
-/// A simulated process. Its waiters are numbers, and a waiter in `gone` has left without giving up
-/// its entry.
+/// A simulated process. Each waiter is represented by a number. The `gone` set has the waiters that
+/// have disappeared without removing their queue entries.
 struct Process {
     session: usize,
     queues: QueueState<u32, u32, &'static str>,
