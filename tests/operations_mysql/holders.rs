@@ -96,3 +96,15 @@ async fn a_label_that_a_body_has_committed_is_not_taken_for_the_holder() -> Resu
     assert_eq!(other.inspect(PATH).await?[0].identity.as_deref(), Some("a transaction"));
     Ok(())
 }
+
+#[tokio::test]
+async fn a_user_who_may_not_delete_sessions_can_acquire_and_release() -> Result<()> {
+    let url = database().await?;
+    let other = service(&url, "shop-b").await?;
+    let (name, restricted) = user(&url, "SELECT, INSERT, UPDATE").await?;
+    sql(&url, &format!("GRANT DELETE ON zklock_line TO {name}")).await?;
+    let locks = service(&restricted, "shop-a").await?;
+    locks.mutex("/a").timeout(None).acquire().await?.release().await?;
+    assert!(other.mutex("/a").try_acquire().await?.is_some());
+    Ok(())
+}

@@ -1,9 +1,10 @@
-//! The locks are stored in the database that the pool's `after_connect` hook selects.
+//! Processes with and without an `after_connect` hook that switches databases use the same lock
+//! tables.
 
 use anyhow::{Context, Result};
 use zklock::Locks;
 
-use crate::{database, pool_with, sql};
+use crate::{database, eventually, pool_with, sql, user};
 
 /// Logs in to the database at `login`, and switches to the one at `data` in the pool's hook.
 async fn switching(login: &str, data: &str) -> Result<Locks> {
@@ -12,12 +13,45 @@ async fn switching(login: &str, data: &str) -> Result<Locks> {
 }
 
 #[tokio::test]
-async fn g01_new_tables_are_created_in_the_database_of_the_hook() -> Result<()> {
+async fn g01_new_tables_are_shared_with_processes_without_the_hook() -> Result<()> {
     let (login, data) = (database().await?, database().await?);
     let locks = switching(&login, &data).await?;
     let _guard = locks.mutex("/a").acquire().await?;
-    assert_eq!(sql(&data, "SELECT path FROM zklock_line").await?, "/a");
+    assert!(Locks::connect(&login).await?.mutex("/a").try_acquire().await?.is_none());
+    assert_eq!(sql(&data, "SHOW TABLES").await?, "");
+    Ok(())
+}
+
+#[tokio::test]
+async fn g01_new_tables_follow_the_hook_if_the_login_may_not_create_them() -> Result<()> {
+    for privileges in ["SELECT", "SELECT, INSERT, UPDATE, DELETE"] {
+        let (login, data) = (database().await?, database().await?);
+        let (name, restricted) = user(&login, privileges).await?;
+        sql(&data, &format!("GRANT ALL ON * TO {name}")).await?;
+        let locks = switching(&restricted, &data).await?;
+        let _guard = locks.mutex("/a").acquire().await?;
+        assert_eq!(sql(&data, "SELECT path FROM zklock_line").await?, "/a");
+        assert_eq!(sql(&login, "SHOW TABLES").await?, "");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g01_a_process_stays_with_the_tables_in_the_database_of_the_hook() -> Result<()> {
+    let (login, data) = (database().await?, database().await?);
+    Locks::connect(&data).await?.close().await;
+    let (name, restricted) = user(&login, "ALL").await?;
+    sql(&data, &format!("GRANT ALL ON * TO {name}")).await?;
+    let locks = switching(&restricted, &data).await?;
     assert_eq!(sql(&login, "SHOW TABLES").await?, "");
+
+    // A second set of tables appears in the login database, and the service has to reconnect.
+    Locks::connect(&login).await?.close().await;
+    sql(&data, &format!("KILL USER {name}")).await?;
+    let _guard = eventually(async || Ok(locks.mutex("/a").acquire().await.ok())).await?;
+    assert_eq!(sql(&data, "SELECT DISTINCT path FROM zklock_line").await?, "/a");
+    assert_eq!(sql(&login, "SELECT path FROM zklock_line").await?, "");
+    assert_eq!(locks.admin().list("/", None, 10).await?.locks.len(), 1);
     Ok(())
 }
 

@@ -77,7 +77,7 @@ async fn g14_a_once_call_that_is_lost_in_an_outage_can_be_repeated() {
     let pool = PgPool::connect(&proxy.url(&url)).await.unwrap();
     let locks = Locks::database(pool).session_timeout(Duration::from_secs(4)).await.unwrap();
     let error = soon(book(&locks, "k", Some(&proxy))).await.unwrap_err();
-    assert!(error.is_retryable() && error.http_status() == 503, "{error:?}");
+    assert!(matches!(error, Error::Lost { .. }) && error.http_status() == 503, "{error:?}");
     assert!(!error.to_string().contains("reply to COMMIT"), "{error}");
     let other = Locks::database(PgPool::connect(&url).await.unwrap()).await.unwrap();
     assert_eq!(soon(book(&other, "k", None)).await.unwrap(), 7);
@@ -94,7 +94,7 @@ async fn a_response_is_a_problem_without_internals() {
         (Error::Overrun { path: path(), held: Duration::ZERO, rolled_back: true }, 504, false),
         (Error::CommitUnknown { path: path(), source: Cause::new("internal") }, 500, false),
         (Error::KeyReused { path: path(), key: "internal".into(), reason: "internal".into() }, 422, false),
-        (Error::Closed, 503, true),
+        (Error::Closed, 503, false),
     ] {
         let kind = error.kind();
         let (head, body) = error.into_response().into_parts();

@@ -31,6 +31,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    /// Returns the address without the blanks around it.
     pub(crate) fn url(&self) -> Result<&str, Failure> {
         match self.url.as_deref().map(str::trim) {
             None | Some("") => Err(Failure::usage("no lock store was given; set ZKLOCK_URL, or pass --url")),
@@ -48,7 +49,11 @@ impl Store {
     /// Returns a builder for the lock store. By default, the builder creates missing tables when it
     /// connects, so a read-only command must turn that off.
     pub(crate) fn builder(&self) -> Result<LocksBuilder, Failure> {
-        let builder = Locks::builder(self.url()?).connect_timeout(self.connect_timeout);
+        self.url()?;
+        // The library gets the address exactly as a service would pass it, because a trailing blank
+        // can be part of the name of an existing SQLite file or of a ZooKeeper chroot.
+        let url = self.url.as_deref().unwrap_or_default();
+        let builder = Locks::builder(url).connect_timeout(self.connect_timeout);
         Ok(match &self.zookeeper_auth {
             Some(credentials) => builder.auth("digest", credentials.as_str()),
             None => builder,

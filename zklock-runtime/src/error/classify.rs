@@ -6,8 +6,9 @@ use crate::path::LockPath;
 impl Error {
     /// Returns `true` if it is safe to repeat the call and a later attempt may succeed.
     ///
-    /// A retry is safe if the call is known to have written nothing to the database, or if the call
-    /// uses `once`, so that the retry finds the result of the first attempt.
+    /// A retry is safe if the call is known to have written nothing to the database, or if a call
+    /// with `once` failed with [`CommitUnknown`](Self::CommitUnknown), because the retry then finds
+    /// the result of the first attempt.
     /// [`Overrun`](Self::Overrun) is never retryable, because the same call would probably exceed
     /// its `timeout` again. [`Database`](Self::Database) is not retryable if the pool has been
     /// closed, or if the database rejected the credentials or a privilege is missing.
@@ -106,23 +107,6 @@ impl Error {
             source.is_idempotent = true;
         }
         self
-    }
-
-    /// Turns `Lost` into `CommitUnknown` for a call with an idempotency key (`once`) that lost its
-    /// lock in an outage and could not confirm its rollback.
-    ///
-    /// The key makes such a call safe to repeat, but `Lost` has no field that could say so.
-    /// `CommitUnknown` also says that the writes may have been committed, and it can be marked as
-    /// retryable.
-    #[cfg(feature = "sqlx")]
-    pub(crate) fn lost_under_once(self) -> Self {
-        use super::LostReason::{Disconnected, SessionExpired, Unconfirmed};
-        match &self {
-            Self::Lost { path, reason: Unconfirmed | Disconnected | SessionExpired, rolled_back: false } => {
-                Self::CommitUnknown { path: path.clone(), source: super::Cause::new(self) }.of_once()
-            }
-            _ => self,
-        }
     }
 
     /// Returns `true` if this error guarantees that all writes of the transaction were rolled back.

@@ -43,10 +43,14 @@ impl Error {
 /// {"type":"about:blank","title":"Locked","status":423,"detail":"..","kind":"busy","retryable":true}
 /// ```
 ///
-/// The response has the header `Retry-After: 1` if the client can safely repeat the request. It
-/// contains no paths, keys, host names or messages of the database. For a status of 500 or above,
-/// zklock logs the full error instead. The error is also stored in the response's extensions, where
-/// a middleware can find it.
+/// The response has the header `Retry-After: 1` if the error is [retryable](Error::is_retryable).
+/// It describes only the failed call, so a handler that has already committed other work should
+/// build its own response. Let the HTTP server drain before you call
+/// [`shutdown`](crate::Locks::shutdown), so that no handler gets `Closed` between two calls.
+///
+/// The response contains no paths, keys, host names or messages of the database. For a status of
+/// 500 or above, zklock logs the full error instead. The error is also stored in the response's
+/// extensions, where a middleware can find it.
 #[cfg(feature = "axum")]
 impl axum_core::response::IntoResponse for Error {
     fn into_response(self) -> axum_core::response::Response {
@@ -56,9 +60,7 @@ impl axum_core::response::IntoResponse for Error {
         if status.is_server_error() {
             tracing::warn!(target: "zklock", error = %self, status = status.as_u16(), "a request failed");
         }
-        // `Closed` is not retryable within this process. The HTTP client can still retry, because
-        // the user's function has not run and another instance can serve the request.
-        let is_retryable = self.is_retryable() || matches!(self, Self::Closed);
+        let is_retryable = self.is_retryable();
         let detail = match self {
             Self::Busy { .. } => "Another request is using the resource. Try again later.",
             Self::InvalidPath { .. } => "An identifier in the request is not valid.",

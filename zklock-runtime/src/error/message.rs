@@ -165,13 +165,11 @@ fn not_committed(
 }
 
 fn commit_unknown(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause) -> fmt::Result {
-    write!(f, "the transaction under lock \"{path}\" may or may not have been committed, because ")?;
-    match source.inner().downcast_ref() {
-        Some(Error::Lost { reason, .. }) => {
-            write!(f, "the lock was lost ({reason}) and the database did not confirm the rollback; ")?;
-        }
-        _ => write!(f, "the reply to COMMIT was lost ({source}); ")?,
-    }
+    write!(
+        f,
+        "the transaction under lock \"{path}\" may or may not have been committed, because the reply to COMMIT was \
+         lost ({source}); "
+    )?;
     f.write_str(if source.is_idempotent {
         "repeat the call with the same idempotency key, which commits at most once and returns the result"
     } else {

@@ -118,9 +118,6 @@ pub enum Error {
     ///
     /// Check the data before you retry. A call with `once` can simply be repeated, and
     /// [`is_retryable`](Error::is_retryable) returns `true` for it.
-    ///
-    /// A call with `once` also gets this error if it loses its lock in an outage and the database
-    /// does not confirm the rollback. The source is then the [`Lost`](Self::Lost) error.
     CommitUnknown {
         /// The path that was locked.
         path: LockPath,

@@ -282,13 +282,10 @@ pub async fn finish<R, DB: Database>(
         // that nested `once` calls may have set, because the flag must describe the outer call.
         set_replayed(matches!(verdict, Ok(Verdict { end: End::Repeat, .. })));
     }
-    // Repeating a `once` call is safe only if all of its writes belong to its own transaction.
-    let is_once = tx.claim().is_some() && !tx.is_joined() && !call.frame.may_stand();
-    let retryable = |error: Error| if is_once { error.lost_under_once() } else { error };
     let (value, outcome) = match verdict {
         Ok(Verdict { value, end: End::Commit }) => return commit(call, tx).await.map(|()| value),
         Ok(Verdict { value, end: End::CommitOnce }) => {
-            return commit(call, tx).await.map(|()| value).map_err(|error| retryable(error.of_once()));
+            return commit(call, tx).await.map(|()| value).map_err(Error::of_once);
         }
         Ok(Verdict { value, end: End::RollBack }) => match tx.stale_read_error().await {
             // Check whether the user's function read from a snapshot that is older than one of its
@@ -337,12 +334,10 @@ pub async fn finish<R, DB: Database>(
                     set_replayed(false);
                 }
                 let error = call.guard.hold().error(reason).with_rolled_back(is_undone);
-                Err(Box::pin(failed(call, retryable(error))).await)
+                Err(Box::pin(failed(call, error)).await)
             }
         },
-        Err(error) => {
-            Err(Box::pin(failed(call, retryable(transaction::after_rollback::<DB>(error, is_undone)))).await)
-        }
+        Err(error) => Err(Box::pin(failed(call, transaction::after_rollback::<DB>(error, is_undone))).await),
     }
 }
 

@@ -11,11 +11,7 @@ impl Home for Db {
     const LOCK_TABLES: &'static str = TABLES;
 
     fn connect(pool: MySqlPool) -> Connect {
-        Connect::to(|migrate| MySql {
-            options: Options::OfPool(pool),
-            migrate,
-            has_login_tables: Arc::default(),
-        })
+        Connect::to(|migrate| MySql { options: Options::OfPool(pool), migrate, location: Arc::default() })
     }
 }
 
@@ -24,6 +20,6 @@ pub(in crate::store) fn connect(options: MySqlConnectOptions) -> Connect {
     Connect::to(|migrate| MySql {
         options: Options::Own(Arc::new(options)),
         migrate,
-        has_login_tables: Arc::default(),
+        location: Arc::default(),
     })
 }

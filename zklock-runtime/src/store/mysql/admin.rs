@@ -134,7 +134,8 @@ impl AdminServer for MySql {
 }
 
 impl MySql {
-    /// Opens a connection on which each statement is a transaction of its own.
+    /// Opens a connection to the database of the lock tables. Each statement on it is a transaction
+    /// of its own.
     async fn connect_admin(&self) -> sqlx::Result<MySqlConnection> {
         let mut login = self.options.now().connect().await?;
         let mut connection = self.follow_pool(&mut login).await?.unwrap_or(login);

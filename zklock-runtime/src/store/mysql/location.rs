@@ -1,52 +1,106 @@
 //! Decides which database of the server holds the lock tables.
 //!
-//! The locks belong in the database that the pool's connections use, which an `after_connect` hook
-//! can change with `USE` or make accessible with `SET ROLE`. Version 5800c38 ignores that hook and
-//! uses the **login database**, which the connection options name. Lock tables in the login database
-//! therefore take precedence, so that old and new processes share their locks.
+//! The connection options name the **login database**. A pool's `after_connect` hook can switch to
+//! another database with `USE`, or gain privileges with `SET ROLE`. Version 5800c38 and processes
+//! that connect by URL do not run that hook, so they share their locks with this process only in the
+//! login database. The store therefore follows the hook only if the tables exist only in the hook's
+//! database, or if the login can neither use nor create them.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use sqlx::{Connection as _, MySqlConnection, Row, raw_sql};
 use tokio::time::timeout;
 
-use super::{MySql, connection::error_number};
-use crate::{observe::tell, store::sql::home::Options};
+use super::{
+    MySql,
+    connection::{Connection, error_number},
+};
+use crate::{
+    background::clock::Tick,
+    error::Error,
+    observe::tell,
+    store::{queue::server::Connecting, sql::home::Options},
+};
 
 /// The time limit for a connection that is opened only to decide whether to log a warning.
 const WARNING_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The kind of connection through which a process reaches its lock tables.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Location {
+    /// A connection that was opened with the connection options alone.
+    Login,
+    /// A connection on which the pool's hook has run.
+    Hook,
+}
+
 impl MySql {
+    /// Opens the dedicated connection to the database of the lock tables. The first success decides
+    /// the location for all later connections.
+    pub(super) async fn connect_to_tables(&self, connecting: Connecting) -> Result<Connection, Error> {
+        let asked = Tick::now();
+        let unavailable = |error| self.unavailable(asked, error);
+        let mut login = self.log_in(asked).await?;
+        let mut hooked = match self.follow_pool(&mut login).await.map_err(unavailable)? {
+            Some(hooked) => hooked,
+            None => match self.start(&mut login, connecting, asked).await {
+                Ok(ensemble) => {
+                    if self.location.set(Location::Login).is_ok() {
+                        self.warn_if_pool_differs(&mut login).await.map_err(unavailable)?;
+                    }
+                    return Ok(Connection { inner: login, ensemble });
+                }
+                Err(error) => self.fall_back_to_pool(&mut login, &error).await.ok_or(error)?,
+            },
+        };
+        let _ = login.close().await;
+        let ensemble = self.start(&mut hooked, connecting, asked).await?;
+        let _ = self.location.set(Location::Hook);
+        Ok(Connection { inner: hooked, ensemble })
+    }
+
     /// Returns a connection on which the pool's hook has run, if the locks belong there and not where
     /// `login` looks for them.
     pub(super) async fn follow_pool(
         &self,
         login: &mut MySqlConnection,
     ) -> sqlx::Result<Option<MySqlConnection>> {
-        if matches!(self.options, Options::Own(_)) || self.has_login_tables.load(Ordering::Relaxed) {
-            return Ok(None);
+        match (&self.options, self.location.get()) {
+            (Options::Own(_), _) | (_, Some(Location::Login)) => return Ok(None),
+            (_, Some(Location::Hook)) => return self.options.connect_like_pool().await,
+            (_, None) => {}
         }
-        let Err(error) = raw_sql("SELECT 1 FROM zklock_server LIMIT 0").execute(&mut *login).await else {
-            return Ok(None);
-        };
-        let lacks_table = match error_number(&error) {
-            Some(1146) => true,
-            // The codes mean: no access to the database, no database selected, and no access to the
-            // table.
-            Some(1044 | 1046 | 1142) => false,
-            _ => return Err(error),
-        };
-        let Some(mut hooked) = self.options.connect_like_pool().await? else { return Ok(None) };
-        if lacks_table && database(&mut hooked).await? == database(login).await? {
-            let _ = hooked.close().await;
-            return Ok(None);
+        match find_tables(login).await? {
+            Tables::Found => Ok(None),
+            Tables::Inaccessible => self.options.connect_like_pool().await,
+            Tables::Missing => {
+                let Some(mut hooked) = self.options.connect_like_pool().await? else { return Ok(None) };
+                // Check the login database again, because both connections may use the same
+                // database, in which another process has just created the tables.
+                if find_tables(&mut hooked).await? == Tables::Found
+                    && find_tables(login).await? == Tables::Missing
+                {
+                    return Ok(Some(hooked));
+                }
+                let _ = hooked.close().await;
+                Ok(None)
+            }
         }
-        Ok(Some(hooked))
+    }
+
+    /// Returns a connection on which the pool's hook has run, if the first connect failed with
+    /// `error` because `login` may not create the lock tables.
+    async fn fall_back_to_pool(&self, login: &mut MySqlConnection, error: &Error) -> Option<MySqlConnection> {
+        let may_move = self.migrate
+            && self.location.get().is_none()
+            && matches!(error, Error::Config { .. } | Error::Refused { .. })
+            && find_tables(login).await.ok()? == Tables::Missing;
+        if may_move { self.options.connect_like_pool().await.ok()? } else { None }
     }
 
     /// Logs a warning if the pool's connections use another database than `login`, which has the
     /// lock tables.
-    pub(super) async fn warn_if_pool_differs(&self, login: &mut MySqlConnection) -> sqlx::Result<()> {
+    async fn warn_if_pool_differs(&self, login: &mut MySqlConnection) -> sqlx::Result<()> {
         let of_pool = async {
             let mut hooked = self.options.connect_like_pool().await.ok()??;
             let name = database(&mut hooked).await.ok();
@@ -60,12 +114,35 @@ impl MySql {
                 tracing::warn!(
                     target: "zklock",
                     "the pool's `after_connect` hook switches to another database than the one with the lock \
-                     tables, which stay in use because older versions use them; stop all services, move the \
-                     tables with `RENAME TABLE`, and name the hook's database in the URL"
+                     tables, which stay in the URL's database because processes without the hook look for them \
+                     there; to change that, stop all services, move the tables with `RENAME TABLE`, and name \
+                     the hook's database in the URL"
                 );
             });
         }
         Ok(())
+    }
+}
+
+/// What a connection finds when it looks for the lock tables.
+#[derive(PartialEq, Eq)]
+enum Tables {
+    Found,
+    Missing,
+    /// The connection has no current database, or lacks the privileges to read the tables.
+    Inaccessible,
+}
+
+async fn find_tables(connection: &mut MySqlConnection) -> sqlx::Result<Tables> {
+    let Err(error) = raw_sql("SELECT 1 FROM zklock_server LIMIT 0").execute(connection).await else {
+        return Ok(Tables::Found);
+    };
+    match error_number(&error) {
+        Some(1146) => Ok(Tables::Missing),
+        // The codes mean: no access to the database, no database selected, and no access to the
+        // table.
+        Some(1044 | 1046 | 1142) => Ok(Tables::Inaccessible),
+        _ => Err(error),
     }
 }
 

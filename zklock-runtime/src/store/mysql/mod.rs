@@ -29,32 +29,31 @@ mod statements;
 use std::{
     any::TypeId,
     collections::{HashMap, HashSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
 
-use sqlx::{Connection as _, MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
+use sqlx::{MySql as Db, MySqlConnection, Row, mysql::MySqlRow};
 use uuid::Uuid;
 
 pub(super) use self::address::connect;
-use self::connection::{Connection, begin_run, error_number, is_locked, run, unlocked};
+use self::{
+    connection::{Connection, begin_run, error_number, is_locked, run, unlocked},
+    location::Location,
+};
 pub(crate) use self::{
     label::Label,
     statements::{SERVER, SETTINGS, deciding},
 };
 use crate::{
-    background::clock::Tick,
     error::Error,
     kind::Kind,
     path::LockPath,
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, Heartbeat, Purpose, Reply, Server, Session, Status, Survey,
-            Surveyed, Token, Turn,
+            Amendment, Batch, Connecting, Heartbeat, Reply, Server, Session, Status, Survey, Surveyed, Token,
+            Turn,
         },
         sql::{home::Options, kinds},
     },
@@ -72,9 +71,9 @@ const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 struct MySql {
     options: Options<Db>,
     migrate: bool,
-    /// Whether this process has used lock tables in the [login database](location). It then stays
-    /// with them, even while a restore has dropped them.
-    has_login_tables: Arc<AtomicBool>,
+    /// Where this process first found or created the lock tables. It stays with them, even while a
+    /// restore has dropped them or after another set has appeared elsewhere.
+    location: Arc<OnceLock<Location>>,
 }
 
 impl Server for MySql {
@@ -94,24 +93,9 @@ impl Server for MySql {
     }
 
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
-        let asked = Tick::now();
-        let mut login = self.log_in(asked).await?;
-        let hooked = self.follow_pool(&mut login).await.map_err(|error| self.unavailable(asked, error))?;
-        if let Some(mut inner) = hooked {
-            match self.start(&mut inner, connecting, asked).await {
-                // The user may be allowed to create tables only in the login database.
-                Err(Error::Config { .. }) if self.migrate && connecting.purpose == Purpose::Start => {}
-                started => {
-                    let _ = login.close().await;
-                    return started.map(|ensemble| (Connection { inner, ensemble }, ensemble));
-                }
-            }
-        }
-        let ensemble = self.start(&mut login, connecting, asked).await?;
-        if !self.has_login_tables.swap(true, Ordering::Relaxed) {
-            self.warn_if_pool_differs(&mut login).await.map_err(|error| self.unavailable(asked, error))?;
-        }
-        Ok((Connection { inner: login, ensemble }, ensemble))
+        let connection = self.connect_to_tables(connecting).await?;
+        let ensemble = connection.ensemble;
+        Ok((connection, ensemble))
     }
 
     async fn open(&self, connection: &mut Connection, session: &Session) -> sqlx::Result<()> {

@@ -62,7 +62,7 @@ pub(super) fn begin() -> String {
 /// missing. A user who may add entries but not delete them would otherwise block paths for everyone.
 pub(super) const CHECK_TABLES: &str = "\
     INSERT INTO zklock_session (id, beat, lease, identity) SELECT id, beat, lease, identity FROM zklock_session LIMIT 0; \
-    UPDATE zklock_session SET beat = beat LIMIT 0; DELETE FROM zklock_session LIMIT 0; \
+    UPDATE zklock_session SET beat = beat LIMIT 0; \
     INSERT INTO zklock_line (path, ticket, session, place, caller) \
     SELECT path, ticket, session, place, caller FROM zklock_line LIMIT 0; DELETE FROM zklock_line LIMIT 0; \
     INSERT INTO zklock_ticket (bucket, last) SELECT bucket, last FROM zklock_ticket LIMIT 0; \
