@@ -11,7 +11,7 @@ static LOG: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 pub(crate) fn start() {
     static STARTED: Once = Once::new();
     STARTED.call_once(|| {
-        tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(|| Writer).init()
+        tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(|| Writer).init();
     });
 }
 

@@ -86,7 +86,8 @@ async fn g01_roles_with_their_own_schemas_lose_no_update() -> Outcome {
         services.push(Locks::database(pool).await?);
     }
     let mut calls = JoinSet::new();
-    for locks in services.iter().cycle().take(60).cloned() {
+    for locks in services.iter().cycle().take(60) {
+        let locks = locks.clone();
         calls.spawn(async move { increment(&locks).await });
     }
     calls.join_all().await.into_iter().collect::<Outcome>()?;

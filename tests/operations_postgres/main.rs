@@ -1,4 +1,5 @@
 //! Tests of locks in PostgreSQL during routine operations: restores, moves, schemas and settings.
+#![allow(clippy::unwrap_used)]
 
 mod holders;
 mod location;

@@ -1,5 +1,6 @@
 //! Tests of the queue engine through restores, outages and dead processes, on the stores that share
 //! it.
+#![allow(clippy::unwrap_used)]
 
 #[path = "../support/mod.rs"]
 mod support;

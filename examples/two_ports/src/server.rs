@@ -62,7 +62,7 @@ impl Server {
         stop: watch::Receiver<bool>,
     ) -> io::Result<()> {
         let port = self.port;
-        let router = Router::new()
+        let app = Router::new()
             .route("/", get(Html(include_str!("page.html"))))
             .route("/orders.rs", get(include_str!("orders.rs")))
             .route("/events", get(events))
@@ -76,7 +76,7 @@ impl Server {
                 response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
                 response
             }));
-        axum::serve(self.listener, router).with_graceful_shutdown(stopped(stop)).await
+        axum::serve(self.listener, app).with_graceful_shutdown(stopped(stop)).await
     }
 }
 

@@ -179,7 +179,7 @@ impl LocksBuilder {
             session_timeout,
             identity: self.identity.as_str().into(),
             auth: server.auth.clone(),
-            acl: server.acl.clone(),
+            acl: server.acl,
             share: Limit::default(),
             outage_wait: server.outage_wait,
             known: Known::default(),

@@ -16,6 +16,7 @@ use tracing::Span;
 use uuid::Uuid;
 
 use super::*;
+#[cfg(feature = "zookeeper")]
 use crate::background::clock::Tick;
 use crate::{
     handle::locks::Locks,

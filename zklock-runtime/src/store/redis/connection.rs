@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::statements::{ADMIN, BATCH, script};
 
 pub(super) struct Connection {
-    connection: MultiplexedConnection,
+    inner: MultiplexedConnection,
     pushes: mpsc::UnboundedReceiver<PushInfo>,
     /// The session whose wakeups the connection is subscribed to, and the name of its channel.
     listens_for: Option<(Uuid, String)>,
@@ -38,15 +38,15 @@ impl Connection {
         let client = Client::open(address.clone())?;
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
         let batch_digest = load(&mut connection).await?;
-        Ok(Self { connection, pushes, listens_for: None, batch_digest })
+        Ok(Self { inner: connection, pushes, listens_for: None, batch_digest })
     }
 
     pub(super) async fn info(&mut self) -> RedisResult<InfoDict> {
-        cmd("INFO").query_async(&mut self.connection).await
+        cmd("INFO").query_async(&mut self.inner).await
     }
 
     pub(super) async fn ping(&mut self) -> RedisResult<()> {
-        cmd("PING").exec_async(&mut self.connection).await
+        cmd("PING").exec_async(&mut self.inner).await
     }
 
     /// Subscribes to the channel on which `session` is told that a lock has become free.
@@ -57,7 +57,7 @@ impl Connection {
     pub(super) async fn listen(&mut self, session: Uuid) -> RedisResult<()> {
         if self.listens_for.as_ref().is_none_or(|(heard, _)| *heard != session) {
             let channel = format!("zklock:{}", session.simple());
-            match self.connection.subscribe(&channel).await {
+            match self.inner.subscribe(&channel).await {
                 Err(error) if error.code() == Some("OOM") => return Ok(()),
                 subscribed => subscribed?,
             }
@@ -93,12 +93,12 @@ impl Connection {
         self.listen(session).await?;
         let mut command = script("EVALSHA", &self.batch_digest, session);
         arguments(&mut command);
-        match command.query_async(&mut self.connection).await {
+        match command.query_async(&mut self.inner).await {
             // The server's script cache was flushed and the batch did not run, so load the script
             // and retry.
             Err(error) if error.code() == Some("NOSCRIPT") => {
-                load(&mut self.connection).await?;
-                command.query_async(&mut self.connection).await
+                load(&mut self.inner).await?;
+                command.query_async(&mut self.inner).await
             }
             reply => reply,
         }
@@ -112,7 +112,7 @@ impl Connection {
         arguments: impl ToRedisArgs,
     ) -> RedisResult<T> {
         let mut command = script("EVAL", ADMIN, session);
-        command.arg(arguments).query_async(&mut self.connection).await
+        command.arg(arguments).query_async(&mut self.inner).await
     }
 }
 

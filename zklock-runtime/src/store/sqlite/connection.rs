@@ -27,7 +27,7 @@ use crate::{
 pub(super) struct Connection {
     /// The connection is moved out while a transaction runs. If the future is cancelled, the
     /// connection is dropped and closed, so an open transaction cannot block all other writers.
-    connection: Option<SqliteConnection>,
+    inner: Option<SqliteConnection>,
     location: Location,
     /// The device and inode of the file when it was opened.
     identity: Option<(u64, u64)>,
@@ -76,7 +76,7 @@ impl Connection {
         }
         let identity = file.and_then(|file| identity(file));
         Ok(Self {
-            connection: Some(connection),
+            inner: Some(connection),
             location: location.clone(),
             identity,
             ensemble: Uuid::nil(),
@@ -89,7 +89,7 @@ impl Connection {
     pub(super) async fn run(&mut self, text: impl Fn() -> Text + Send) -> sqlx::Result<Vec<SqliteRow>> {
         self.check_file()?;
         let asked = Tick::now();
-        let Some(mut connection) = self.connection.take() else {
+        let Some(mut connection) = self.inner.take() else {
             return Err(io::Error::from(io::ErrorKind::NotConnected).into());
         };
         loop {
@@ -106,10 +106,10 @@ impl Connection {
                 // The busy timeout does not apply between connections to one in-memory database, so
                 // retry here.
                 Err(error) if primary_code(&error) == Some(LOCKED) && asked.elapsed() < BUSY_TIMEOUT => {
-                    sleep(RETRY_DELAY).await
+                    sleep(RETRY_DELAY).await;
                 }
                 ran => {
-                    self.connection = Some(connection);
+                    self.inner = Some(connection);
                     return ran;
                 }
             }
@@ -119,7 +119,7 @@ impl Connection {
     /// Returns whether another connection has written to the file since the last status query.
     pub(super) async fn has_changed(&mut self) -> sqlx::Result<bool> {
         self.check_file()?;
-        let Some(connection) = &mut self.connection else { return Ok(true) };
+        let Some(connection) = &mut self.inner else { return Ok(true) };
         // The connection can stay in `self`, because cancelling this query leaves no transaction
         // open.
         match statements::version().fetch_one(connection).await {

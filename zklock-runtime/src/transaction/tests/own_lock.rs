@@ -154,7 +154,8 @@ async fn g09_a_later_call_does_not_get_ahead_of_a_try<DB: Bench + LockDatabase>(
 
 async fn g14_it_claims_a_key_and_finds_it_again<DB: Bench + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
-    let once = Arc::new(Once::named(LockPath::new(PATH).unwrap(), "payment", "a key", None, None).unwrap());
+    let once =
+        Arc::new(Once::named(&LockPath::new(PATH).unwrap().into(), "payment", "a key", None, None).unwrap());
     for (is_first, commits) in [(true, false), (true, true), (false, false)] {
         let (_call, mut tx) = take::<DB>(&locks, Some(&once)).await;
         let state = &tx.claim().unwrap().state;

@@ -302,12 +302,12 @@ async fn ask(
     plan: &Plan,
 ) -> Result<Vec<Written>, (Option<Op>, zk::Error)> {
     let client = session.client().map_err(|_| (None, zk::Error::SessionExpired))?;
-    let mut writer = client.new_multi_writer();
+    let mut multi = client.new_multi_writer();
     let write_of = |index: usize| writes.get(index).map(|pending| &pending.write);
     for op in plan.ops() {
-        op.add(write_of, plan, &mut writer, session.config.acl.acls()).map_err(|error| (Some(*op), error))?;
+        op.add(write_of, plan, &mut multi, session.config.acl.acls()).map_err(|error| (Some(*op), error))?;
     }
-    let results = writer.commit().await.map_err(|error| match error {
+    let results = multi.commit().await.map_err(|error| match error {
         zk::MultiWriteError::OperationFailed { index, source } => (plan.ops().get(index).copied(), source),
         zk::MultiWriteError::RequestFailed { source } => (None, source),
     })?;

@@ -170,7 +170,7 @@ pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
         Hex(once.key.as_bytes()),
         Hex(once.function.as_bytes()),
         once.parameters.as_ref().map_or("NULL".to_owned(), |text| Hex(text.as_bytes()).to_string()),
-        Hex(once.path.as_str().as_bytes()),
+        Hex(once.path.as_bytes()),
         // Round up and add a second, because the column stores whole seconds.
         once.keep.map_or("NULL".to_owned(), |keep| {
             format!("UTC_TIMESTAMP() + INTERVAL {} SECOND", keep.as_millis().div_ceil(1000) + 1)
