@@ -146,6 +146,18 @@ async fn an_idle_process_creates_no_tables() -> Result<()> {
 }
 
 #[tokio::test]
+async fn an_idle_process_leaves_emptied_tables_empty() -> Result<()> {
+    let url = database().await?;
+    let network = Proxy::start(&url).await?;
+    let _idle = Locks::builder(&network.url(&url)).session_timeout(Duration::from_secs(4)).await?;
+    sql(&url, "DELETE FROM zklock_server; DELETE FROM zklock_session").await?;
+    let checks = network.count("UPDATE zklock_ticket SET last = last LIMIT 0");
+    eventually(async || Ok((checks.seen() > 4).then_some(()))).await?;
+    assert_eq!(sql(&url, "SELECT COUNT(*) FROM zklock_server").await?, "0");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_user_who_lacks_a_privilege_is_refused_at_connect() -> Result<()> {
     let url = database().await?;
     Locks::connect(&url).await?.close().await;

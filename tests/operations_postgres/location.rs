@@ -15,13 +15,17 @@ use crate::{Outcome, PATIENCE, database, name_of, touch};
 const SCHEMAS: &str =
     "SELECT string_agg(schemaname, ' ' ORDER BY schemaname) FROM pg_tables WHERE tablename = 'zklock_line'";
 
-async fn with_hook(url: &str, hook: &str) -> Outcome<Locks> {
+async fn hooked_pool(options: PgPoolOptions, url: &str, hook: &str) -> Outcome<PgPool> {
     let hook = hook.to_owned();
-    let pool = PgPoolOptions::new().after_connect(move |connection, _| {
+    let options = options.after_connect(move |connection, _| {
         let hook = AssertSqlSafe(hook.clone());
         Box::pin(async move { sqlx::raw_sql(hook).execute(connection).await.map(drop) })
     });
-    Ok(Locks::database(pool.connect(url).await?).await?)
+    Ok(options.connect(url).await?)
+}
+
+async fn with_hook(url: &str, hook: &str) -> Outcome<Locks> {
+    Ok(Locks::database(hooked_pool(PgPoolOptions::new(), url, hook).await?).await?)
 }
 
 async fn assert_shared(one: &Locks, other: &Locks) -> Outcome {
@@ -56,6 +60,50 @@ async fn tables_that_an_older_version_would_use_take_precedence_over_a_hook() ->
     touch(&hooked, 1).await?;
     assert_shared(&hooked, &plain).await?;
     assert_eq!(server.sql(&url, SCHEMAS).await?, "public");
+    Ok(())
+}
+
+#[tokio::test]
+async fn g01_new_tables_are_created_where_an_older_version_would_look() -> Outcome {
+    let (server, url) = database().await?;
+    server.sql(&url, "CREATE SCHEMA app").await?;
+    let hooked = with_hook(&url, "SET search_path = app").await?;
+    touch(&hooked, 1).await?;
+    assert_shared(&hooked, &Locks::connect(&url).await?).await?;
+    assert_eq!(server.sql(&url, SCHEMAS).await?, "public");
+    Ok(())
+}
+
+#[tokio::test]
+async fn g01_a_running_service_keeps_its_tables_when_a_second_set_appears() -> Outcome {
+    let (server, url) = database().await?;
+    server.sql(&url, "CREATE SCHEMA app").await?;
+    let in_app = Locks::connect(&format!("{url}?options=-csearch_path%3Dapp")).await?;
+    let network = Proxy::start(&url).await?;
+    let options = PgPoolOptions::new().max_lifetime(Duration::from_secs(1));
+    let hooked =
+        Locks::database(hooked_pool(options, &network.url(&url), "SET search_path = app").await?).await?;
+    Locks::connect(&url).await?.close().await;
+    assert_eq!(server.sql(&url, SCHEMAS).await?, "app public");
+    let connects = network.count("zklock_server FOR UPDATE");
+    wait_until(PATIENCE, "renewals of the connection", async || connects.seen() >= 3).await?;
+    assert_shared(&hooked, &in_app).await
+}
+
+#[zk_lock(path = "/accounts/{id}", locks = locks, transactional, timeout = "1m", wait = "1m")]
+async fn switch_schema(locks: &Locks, id: u32, #[tx] tx: &mut PgConnection) -> Outcome {
+    sqlx::raw_sql("SET search_path = tenant").execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn new_paths_work_after_a_body_has_changed_the_search_path() -> Outcome {
+    let (server, url) = database().await?;
+    server.sql(&url, "CREATE SCHEMA tenant").await?;
+    let locks = Locks::database(PgPoolOptions::new().max_connections(1).connect(&url).await?).await?;
+    for id in 0..3 {
+        switch_schema(&locks, id).await?;
+    }
     Ok(())
 }
 

@@ -4,10 +4,10 @@ use std::process::Command;
 
 use zklock::{
     Error, FencingToken, Locks,
-    sqlx::{self, MySqlConnection, MySqlPool, PgPool},
+    sqlx::{self, MySqlConnection, MySqlPool, PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
-use zklock_testkit::{Folder, MariaDb, wait_until};
+use zklock_testkit::{Folder, MariaDb, Proxy, wait_until};
 
 use crate::{Outcome, PATIENCE, database, name_of, touch};
 
@@ -68,6 +68,58 @@ async fn an_idle_service_does_not_disturb_a_restore() -> Outcome {
         run("pg_restore", &["--exit-on-error", "--section", section, "--dbname", &url, &file]).await?;
     }
     succeeds(async || touch(&locks, 1).await).await
+}
+
+const TRUNCATE: &str =
+    "TRUNCATE zklock_fence, zklock_server, zklock_run, zklock_session, zklock_line, zklock_permits";
+
+#[tokio::test]
+async fn an_idle_service_does_not_disturb_a_restore_of_only_the_data() -> Outcome {
+    let ((server, url), folder) = (database().await?, Folder::create("dump")?);
+    let file = folder.path().join("dump").display().to_string();
+    let network = Proxy::start(&url).await?;
+    let locks = Locks::database(PgPool::connect(&network.url(&url)).await?).await?;
+    touch(&locks, 1).await?;
+    run("pg_dump", &["--format=custom", "--file", &file, &url]).await?;
+    // The statement can deadlock with a heartbeat, and be chosen as the victim.
+    wait_until(PATIENCE, TRUNCATE, async || server.sql(&url, TRUNCATE).await.is_ok()).await?;
+    let connects = network.count("zklock_server FOR UPDATE");
+    wait_until(PATIENCE, "attempts to reconnect", async || connects.seen() >= 3).await?;
+    run("pg_restore", &["--exit-on-error", "--data-only", "--dbname", &url, &file]).await?;
+    succeeds(async || touch(&locks, 1).await).await
+}
+
+/// Runs an empty fenced transaction. Its isolation level rules out a transaction lock.
+#[zk_lock(path = "/accounts/{id}", locks = locks, transactional(isolation = "serializable"), timeout = "1m", wait = "1m")]
+async fn touch_queued(locks: &Locks, id: u32, #[tx] tx: &mut PgConnection) -> Outcome {
+    sqlx::raw_sql("SELECT 1").execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_queued_call_creates_no_fence_row_after_the_tables_were_emptied() -> Outcome {
+    let (server, url) = database().await?;
+    let pool = PgPoolOptions::new().max_connections(1).acquire_timeout(PATIENCE).connect(&url).await?;
+    let locks = Locks::database(pool.clone()).await?;
+    touch_queued(&locks, 1).await?;
+    // Keep the pool's only connection, so that the call has its lock but cannot begin. Only
+    // the fence and the ensemble are emptied, so that the process does not notice and keeps its lock.
+    let connection = pool.acquire().await?;
+    let empty = async {
+        let entries = "SELECT count(*) FROM zklock_line WHERE path = '/accounts/2'";
+        let is_queued = async || server.sql(&url, entries).await.is_ok_and(|count| count == "1");
+        wait_until(PATIENCE, "the lock", is_queued).await?;
+        let truncate = "TRUNCATE zklock_fence, zklock_server";
+        wait_until(PATIENCE, truncate, async || server.sql(&url, truncate).await.is_ok()).await?;
+        drop(connection);
+        anyhow::Ok(())
+    };
+    let (_, emptied) = tokio::join!(touch_queued(&locks, 2), empty);
+    emptied?;
+    let foreign = "SELECT count(*) FROM zklock_fence \
+                   WHERE ensemble NOT IN (SELECT uuid_send(ensemble) FROM zklock_server)";
+    assert_eq!(server.sql(&url, foreign).await?, "0");
+    succeeds(async || touch_queued(&locks, 2).await).await
 }
 
 #[tokio::test]

@@ -62,6 +62,10 @@ where
         let locks = call.guard.locks();
         let hold = call.guard.hold();
         let fence = locks.databases().fence();
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        if let Some(database) = locks.store().takes() {
+            fence.local.set_store(database);
+        }
         if let Origin::Pool(pool) = &origin
             && let Some(test_transaction) = locks.databases().test_transaction(pool)
         {

@@ -221,6 +221,11 @@ impl<DB: Database> Begin<DB> {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
             session.enter(Phase::Busy);
+            if let Some(row) = &running.row {
+                let searched =
+                    self.fence.local.search_once(session.connection()?, &self.pool, row.ensemble).await;
+                searched.map_err(|error| self.to_error(error))?;
+            }
             let ready =
                 self.fence.prepare_all(session.connection()?, &self.pool, running.rows().collect()).await;
             ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;

@@ -44,6 +44,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     pub(crate) claim: Option<Claim>,
     /// How long the rollback waits for the connection to respond.
     time_limit: Duration,
+    /// The value of [`Row::server_table`] for the fence rows that this call creates.
+    server_table: Option<Arc<str>>,
 }
 
 /// Who began the transaction that a call joins. This decides how zklock's tables are located.
@@ -93,6 +95,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
             stale_since: None,
             claim: None,
             time_limit,
+            server_table: None,
         };
         let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
         let names = async {
@@ -109,6 +112,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
             names = names => names.map_err(|error| failed(hold, error))?,
             reason = session::over(hold) => return Err(hold.error(reason)),
         };
+        // The application's own transaction may be on any database, so nothing is known about it.
+        if let OuterOwner::Ours(pool) = &outer_owner {
+            joined.server_table = fence.local.server_table(pool, hold.token().ensemble().to_bytes());
+        }
         let mut may_create = DB::TRANSACTIONAL_DDL && fence.migrates();
         loop {
             if !spec.unfenced {
@@ -208,7 +215,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// Advances the fence row of one path. Returns whether the transaction's snapshot is older than
     /// the commit of that path's previous holder.
     async fn advance_one(&mut self, fence: &Fence, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
-        let row = Row::new(hold, Uuid::new_v4(), table);
+        let row = Row { server_table: self.server_table.clone(), ..Row::new(hold, Uuid::new_v4(), table) };
         // Update the fence row before running any SELECT. A SELECT could make the transaction take
         // its snapshot now. The user's function would then not see what the previous holder commits
         // while this update waits for the row lock.

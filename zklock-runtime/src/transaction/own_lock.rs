@@ -190,7 +190,7 @@ impl<DB: OwnLock> Try<DB> {
         // Before creating a fence row, confirm that this database still contains the lock store
         // that this process knows. Emptying the tables gives the store a new id (ensemble), and a
         // fence row with the old id would reject every later holder of the path.
-        match fence.confirm_local(&mut *begun.connection, &pool, &row).await {
+        match fence.local.confirm(&mut *begun.connection, &pool, row.ensemble).await {
             Ok(true) => {}
             Err(error) if !DB::is_permanent(&error) => return None,
             Ok(false) | Err(_) => {

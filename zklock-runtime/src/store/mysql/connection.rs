@@ -146,7 +146,8 @@ impl MySql {
     /// outer error says that the tables could not be created.
     ///
     /// A dump drops, creates and fills one table after the other, and aborts if a table or a row is
-    /// already there. A reconnect therefore creates only what is still missing after a pause.
+    /// already there. A reconnect therefore creates nothing unless a call is waiting, and then only
+    /// what is still missing after a pause.
     async fn prepare(
         &self,
         connection: &mut MySqlConnection,
@@ -160,7 +161,13 @@ impl MySql {
                 Err(error) => error,
             };
             let lacks_table = error_number(&error) == Some(1146);
-            if !may_create && (lacks_table || matches!(error, sqlx::Error::RowNotFound)) {
+            let is_missing = lacks_table || matches!(error, sqlx::Error::RowNotFound);
+            if is_missing && connecting.purpose == Purpose::Background {
+                let why = "the lock tables are missing or empty; the next call creates what is missing";
+                let source = Some(Cause::answered(why));
+                return Err(Error::Unavailable { servers: self.address(), waited: Duration::ZERO, source });
+            }
+            if is_missing && !may_create {
                 // The message names the missing table.
                 let missing = error.to_string();
                 may_create = last_missing.as_ref() == Some(&missing);
@@ -168,7 +175,7 @@ impl MySql {
                     last_missing = Some(missing);
                     tokio::time::sleep(RESTORE_PAUSE.min(connecting.request_timeout / 4)).await;
                 }
-            } else if lacks_table && connecting.purpose != Purpose::Background {
+            } else if lacks_table {
                 self.create_tables(connection).await?;
                 return Ok(begin_run(connection, true).await);
             } else {

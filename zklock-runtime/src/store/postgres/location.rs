@@ -1,8 +1,9 @@
 //! Finds the lock tables, checks the privileges on them, and creates those that are missing.
 //!
-//! The locks belong where the pool's connections look for tables, which an `after_connect` hook can
-//! change by setting a role or a `search_path`. Version 5800c38 ignores that hook. Tables that it
-//! would use therefore take precedence, so that old and new processes share their locks.
+//! An `after_connect` hook can change where the pool's connections look for tables, by setting a role
+//! or a `search_path`. Version 5800c38 ignores that hook, and old and new processes must share their
+//! locks. The hook is therefore followed only if the login finds no tables that it may use, and new
+//! tables are created in the hook's schema only if the login may not create them in its own.
 
 use std::time::Duration;
 
@@ -34,6 +35,16 @@ const PLACE: &str = "SELECT format('SET LOCAL ROLE %I; SET LOCAL search_path = %
 
 /// The time limit for a connection that is opened only to decide whether to log a warning.
 const WARNING_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The lock tables that the first connection chose. Later connections keep this choice, because
+/// processes that moved to other tables one by one would grant the same path twice.
+#[derive(Debug)]
+pub(super) enum Choice {
+    /// The tables that the login finds with its default role and search path, as in version 5800c38.
+    Login,
+    /// The tables in this quoted schema, accessed with the role that the pool's hook sets.
+    Hook { schema: String },
+}
 
 /// Where a connection looks for tables.
 struct Place {
@@ -72,6 +83,14 @@ pub(super) struct Inventory {
 }
 
 impl Connection {
+    /// Returns the lock tables that this connection uses.
+    pub(super) fn choice(&self) -> Choice {
+        match &self.inventory.schema {
+            Some(schema) if !self.place.is_empty() => Choice::Hook { schema: schema.clone() },
+            _ => Choice::Login,
+        }
+    }
+
     async fn take_inventory(&mut self) -> sqlx::Result<()> {
         let rows = self.run(format!("{BEGIN}{INVENTORY}; ")).await?;
         let row = rows.last().ok_or(sqlx::Error::RowNotFound)?;
@@ -94,6 +113,23 @@ impl Connection {
 impl Postgres {
     /// Points a new connection at the lock tables, or at the place where they should be created.
     pub(super) async fn locate(&self, connection: &mut Connection) -> sqlx::Result<()> {
+        match self.choice.get() {
+            None => self.choose(connection).await,
+            Some(Choice::Login) => connection.take_inventory().await,
+            Some(Choice::Hook { schema }) => {
+                connection.place =
+                    self.place_of_pool().await?.map(|of_pool| of_pool.settings).unwrap_or_default();
+                connection.take_inventory().await?;
+                if connection.inventory.schema.as_ref() != Some(schema) {
+                    connection.place = format!("{}SET LOCAL search_path = {schema}; ", connection.place);
+                    connection.take_inventory().await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn choose(&self, connection: &mut Connection) -> sqlx::Result<()> {
         connection.take_inventory().await?;
         if connection.inventory.schema.is_some() && connection.inventory.denied.is_none() {
             return Ok(());
@@ -105,8 +141,22 @@ impl Postgres {
         let of_login = std::mem::take(&mut connection.inventory);
         connection.place = of_pool.settings;
         connection.take_inventory().await?;
-        // A hook may switch to a role that cannot create tables, although the login role can.
-        if connection.inventory.schema.is_none() && !connection.inventory.may_create && of_login.may_create {
+        if !of_login.may_create {
+            return Ok(());
+        }
+        if let Some(schema) = &connection.inventory.schema {
+            if of_login.schema.is_none() {
+                tell(|| {
+                    warn!(
+                        target: "zklock", schema,
+                        "only the pool's `after_connect` hook leads to the lock tables in this schema, so an older \
+                         version or a process without the hook would create a second set and not share its locks; \
+                         set the `search_path` in the URL or with `ALTER ROLE`"
+                    );
+                });
+            }
+        } else {
+            // Version 5800c38 would create the tables in the login's schema, and miss them anywhere else.
             connection.place.clear();
             connection.inventory = of_login;
         }

@@ -29,7 +29,7 @@ use std::{
     any::TypeId,
     io,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, SystemTime},
@@ -72,6 +72,7 @@ struct Postgres {
     migrate: bool,
     /// Whether the last connection found transactions to be read-only by default.
     may_be_retired: Arc<AtomicBool>,
+    choice: Arc<OnceLock<location::Choice>>,
 }
 
 /// The lifetime of a connection to a server whose transactions are read-only by default. Operators
@@ -81,7 +82,7 @@ const RETIRED_LIFETIME: Duration = Duration::from_secs(2);
 
 impl Postgres {
     fn new(options: Options<Db>, migrate: bool) -> Self {
-        Self { options, migrate, may_be_retired: Arc::default() }
+        Self { options, migrate, may_be_retired: Arc::default(), choice: Arc::default() }
     }
 
     fn unavailable(&self, waited: Duration, source: Cause) -> Error {
@@ -127,9 +128,13 @@ impl Server for Postgres {
         // A batch has two statements that can be slow, and both must end within the driver's limit.
         connection.statement_timeout = connecting.request_timeout * 2 / 5;
         self.prepare_tables(&mut connection, connecting.purpose).await?;
-        // A dump that is being loaded brings its own ensemble, which a new one would displace.
-        connection.may_create_ensemble =
-            connecting.purpose == Purpose::Start || connection.inventory.has_index;
+        // A dump brings its own ensemble, which a new one would displace. An idle process therefore
+        // never generates one, and a call does not while a dump has yet to add the primary key.
+        connection.may_create_ensemble = match connecting.purpose {
+            Purpose::Start => true,
+            Purpose::Call => connection.inventory.has_index,
+            Purpose::Background => false,
+        };
         let ensemble = connection.begin_run().await.map_err(|error| match error {
             sqlx::Error::Database(_) if Self::is_refusal(&error) => {
                 Error::Refused { path: None, reason: format!("cannot access the lock tables: {error}") }
@@ -137,7 +142,11 @@ impl Server for Postgres {
             error => unavailable(error),
         })?;
         let Some(ensemble) = ensemble else {
-            let why = "`zklock_server` is empty and has no primary key, so a dump is probably being loaded";
+            let why = if connection.inventory.has_index {
+                "`zklock_server` is empty; the next call fills it"
+            } else {
+                "`zklock_server` is empty and has no primary key, so a dump is probably being loaded"
+            };
             return Err(self.unavailable(asked.elapsed(), Cause::answered(why)));
         };
         connection.ensemble = ensemble;
@@ -148,6 +157,7 @@ impl Server for Postgres {
                 self.address()
             ),
         })?;
+        self.choice.get_or_init(|| connection.choice());
         if connecting.purpose == Purpose::Start {
             self.warn_about_setup(&connection).await;
         }

@@ -55,8 +55,7 @@ impl Fence {
         mut rows: Vec<&Row>,
     ) -> Result<(), NotReady> {
         rows.retain(|row| !self.known().contains(self.name(pool, row)));
-        let new: Vec<_> =
-            rows.iter().map(|&row| Row { is_local: self.is_local(pool, row), ..row.clone() }).collect();
+        let new: Vec<_> = rows.iter().map(|&row| self.with_server_table(pool, row)).collect();
         let within = CreateIn::NoTransaction { migrate: self.migrate };
         create_all::<DB>(connection, &Vec::from_iter(&new), within).await?;
         for row in rows {

@@ -9,11 +9,12 @@
 //! ensemble has a special floor row, and every new row starts with the floor row's token.
 //!
 //! `sweep` deletes unused rows and raises the floor to their tokens. `adopt` moves rows to another
-//! ensemble, `list` handles many rows at once, and `table` declares the statements that each
-//! dialect provides.
+//! ensemble, `list` handles many rows at once, `local` knows which pools reach the lock tables, and
+//! `table` declares the statements that each dialect provides.
 
 mod adopt;
 mod list;
+mod local;
 mod sweep;
 mod table;
 
@@ -52,9 +53,7 @@ use crate::{
 pub(crate) struct Fence {
     migrate: bool,
     known: Mutex<Known>,
-    /// Maps a pool's id to the id of the lock store (ensemble) that was last found in that pool's
-    /// own database.
-    local: Mutex<HashMap<usize, [u8; 16]>>,
+    pub(crate) local: local::LocalLocks,
     pub(crate) tables: Tables,
     /// The time of the next sweep for each pool id.
     pub(super) sweeps: Mutex<HashMap<usize, Tick>>,
@@ -85,11 +84,11 @@ pub struct Row {
     /// The id of the transaction. If the reply to COMMIT is lost, finding this id in the row proves
     /// that the transaction committed.
     pub(crate) writer: [u8; 16],
-    /// `true` if the locks are known to be stored in the same database as the fence table. The row
-    /// is then created only if the database still has the same lock store id (`ensemble`). A
-    /// TRUNCATE or a restore changes that id, and a row with the old id would reject every later
-    /// holder.
-    pub(crate) is_local: bool,
+    /// The qualified name of `zklock_server`, if the locks are known to be stored in the same
+    /// database as the fence table. The row is then created only if that table still has the same
+    /// lock store id (`ensemble`). A TRUNCATE or a restore changes that id, and a row with the old
+    /// id would reject every later holder.
+    pub(crate) server_table: Option<Arc<str>>,
 }
 
 /// The contents of a fence row, as read from the database.
@@ -116,7 +115,7 @@ impl Fence {
         Self {
             migrate,
             known: Mutex::default(),
-            local: Mutex::default(),
+            local: local::LocalLocks::default(),
             tables: Tables::default(),
             sweeps: Mutex::default(),
             writers: WriterQueues::default(),
@@ -141,30 +140,14 @@ impl Fence {
         if self.known().contains(name) {
             return Ok(());
         }
-        let row = Row { is_local: self.is_local(pool, row), ..row.clone() };
+        let row = self.with_server_table(pool, row);
         create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: self.migrate }).await?;
         self.known().insert(name);
         Ok(())
     }
 
-    /// Returns whether the lock store that `row` belongs to is, or once was, in the pool's own
-    /// database. A positive result is cached, so the query is not repeated for the same lock store.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    pub(crate) async fn confirm_local<DB: Database>(
-        &self,
-        connection: &mut DB::Connection,
-        pool: &Pool<DB>,
-        row: &Row,
-    ) -> sqlx::Result<bool> {
-        if !self.is_local(pool, row) && DB::has_ensemble(connection, &row.ensemble).await? {
-            self.local.lock().unwrap_or_else(PoisonError::into_inner).insert(pool_id(pool), row.ensemble);
-            return Ok(true);
-        }
-        Ok(self.is_local(pool, row))
-    }
-
-    fn is_local<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> bool {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner).get(&pool_id(pool)) == Some(&row.ensemble)
+    fn with_server_table<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> Row {
+        Row { server_table: self.local.server_table(pool, row.ensemble), ..row.clone() }
     }
 
     /// Creates the fence table if it is missing, once per pool. This opens its own connection,
@@ -225,9 +208,10 @@ pub(crate) async fn create<DB: Database>(
     // new rows copy their token from, and for the row itself. The extra tries allow for other
     // processes that create or delete these concurrently.
     let mut tries = 8;
+    let mut server_table = row.server_table.as_deref();
     loop {
         tries -= 1;
-        let error = match attempt::<DB>(connection, row).await {
+        let error = match attempt::<DB>(connection, row, server_table, within).await {
             Ok(true) => return Ok(()),
             Ok(false) => sqlx::Error::RowNotFound,
             Err(error) if DB::is_missing_table(&error) => {
@@ -243,6 +227,11 @@ pub(crate) async fn create<DB: Database>(
                 }
             }
             Err(error) if DB::is_conflict(&error) && within != CreateIn::Outer => error,
+            // A borrower may have switched the connection to a role that cannot read the lock tables.
+            Err(error) if DB::is_forbidden(&error) && server_table.is_some() && within != CreateIn::Outer => {
+                server_table = None;
+                error
+            }
             Err(error) => return Err(NotReady::Failed(error)),
         };
         if tries == 0 || !matches!(error, sqlx::Error::Database(_) | sqlx::Error::RowNotFound) {
@@ -251,19 +240,28 @@ pub(crate) async fn create<DB: Database>(
     }
 }
 
-async fn attempt<DB: Database>(connection: &mut DB::Connection, row: &Row) -> sqlx::Result<bool> {
+async fn attempt<DB: Database>(
+    connection: &mut DB::Connection,
+    row: &Row,
+    server_table: Option<&str>,
+    within: CreateIn,
+) -> sqlx::Result<bool> {
     // Check whether the row exists before inserting it. The insert locks the floor row, from which
     // it copies the initial token, and would have to wait while a cleanup of old rows has that row
     // locked.
     if DB::read_row(connection, &row.table, &row.key).await?.is_some() {
         return Ok(true);
     }
-    if DB::create_row(connection, row).await?
+    // Inside the caller's transaction, the insert does not read `zklock_server`. MySQL would lock
+    // that table's row until the transaction ends, and no process could connect meanwhile.
+    if DB::create_row(connection, row, server_table.filter(|_| within != CreateIn::Outer)).await?
         || DB::read_row(connection, &row.table, &row.key).await?.is_some()
     {
         return Ok(true);
     }
-    if row.is_local && !DB::has_ensemble(connection, &row.ensemble).await? {
+    if let Some(table) = server_table
+        && !DB::has_ensemble(connection, table, &row.ensemble).await?
+    {
         let why = "the lock tables were emptied or replaced after the lock was granted";
         return Err(sqlx::Error::Io(std::io::Error::other(why)));
     }
@@ -321,7 +319,7 @@ impl Row {
             token: token.to_bytes(),
             attempt: hold.attempt().into_bytes(),
             writer: writer.into_bytes(),
-            is_local: false,
+            server_table: None,
         }
     }
 
@@ -335,7 +333,7 @@ impl Row {
             token: [0; FencingToken::LENGTH],
             attempt: [0; 16],
             writer: [0; 16],
-            is_local: false,
+            server_table: None,
         }
     }
 

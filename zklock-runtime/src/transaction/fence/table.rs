@@ -24,19 +24,31 @@ pub trait FenceTable: Driver {
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
     /// Creates the fence row, with the initial token copied from the floor row `row.floor`. Returns
-    /// `false` if the row already exists or the floor row is missing. If `row.is_local` is set,
-    /// this also returns `false` if the database no longer contains the lock store `row.ensemble`.
+    /// `false` if the row already exists or the floor row is missing. If `server_table` is given,
+    /// this also returns `false` if that table no longer contains the lock store `row.ensemble`.
     fn create_row(
         connection: &mut Self::Connection,
         row: &Row,
+        server_table: Option<&str>,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// Returns whether this database stores the locks of `ensemble`. Fails if it has no lock tables.
-    fn has_ensemble(
+    /// Returns the qualified name of the `zklock_server` table that has `ensemble`, if this database
+    /// has such a table and the connection may read it.
+    fn find_ensemble(
         connection: &mut Self::Connection,
         ensemble: &[u8],
-    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
+    ) -> impl Future<Output = sqlx::Result<Option<String>>> + Send {
         let _ = (connection, ensemble);
+        async { Ok(None) }
+    }
+
+    /// Returns whether `server_table`, which `find_ensemble` has returned, still has `ensemble`.
+    fn has_ensemble(
+        connection: &mut Self::Connection,
+        server_table: &str,
+        ensemble: &[u8],
+    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
+        let _ = (connection, server_table, ensemble);
         async { Ok(true) }
     }
 

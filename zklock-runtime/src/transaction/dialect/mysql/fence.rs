@@ -32,14 +32,16 @@ impl FenceTable for MySql {
         .map(|done| done.rows_affected() == 1)
     }
 
-    async fn create_row(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<bool> {
+    async fn create_row(
+        connection: &mut MySqlConnection,
+        row: &Row,
+        server_table: Option<&str>,
+    ) -> sqlx::Result<bool> {
         // A new row copies its token from a special floor row. Lock that row during the copy, so
         // that a cleanup of old rows cannot raise its token between the read and the insert.
-        let guard = if row.is_local {
-            "JOIN zklock_server s ON s.only_row = 1 AND s.ensemble = floor.ensemble"
-        } else {
-            ""
-        };
+        let guard = server_table.map_or_else(String::new, |table| {
+            format!("JOIN {table} s ON s.only_row = 1 AND s.ensemble = floor.ensemble")
+        });
         query(AssertSqlSafe(format!(
             "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
              SELECT ?, ?, floor.token, '', '' FROM zklock_fence floor {guard} WHERE floor.path = ? LOCK IN SHARE MODE",
@@ -52,11 +54,35 @@ impl FenceTable for MySql {
         .map(|done| done.rows_affected() == 1)
     }
 
-    async fn has_ensemble(connection: &mut MySqlConnection, ensemble: &[u8]) -> sqlx::Result<bool> {
-        // The query must work whatever the session's settings are. An explicit LIMIT overrides
-        // `sql_select_limit`, and a lookup by primary key stays below any `max_join_size`.
+    async fn find_ensemble(
+        connection: &mut MySqlConnection,
+        ensemble: &[u8],
+    ) -> sqlx::Result<Option<String>> {
         let text = format!(
-            "SELECT /* zklock */ 1 FROM zklock_server WHERE only_row = 1 AND ensemble = {} LIMIT 1",
+            "SELECT /* zklock */ CAST(DATABASE() AS BINARY) FROM zklock_server \
+             WHERE only_row = 1 AND ensemble = {} LIMIT 1",
+            Hex(ensemble)
+        );
+        let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(connection).await {
+            Err(error) if Self::is_missing_table(&error) || Self::is_forbidden(&error) => return Ok(None),
+            rows => rows?,
+        };
+        let Some(row) = rows.first() else { return Ok(None) };
+        Ok(Some(match String::from_utf8(row.try_get_unchecked(0)?) {
+            // Other names would be misread on a connection whose character set is not UTF-8.
+            Ok(name) if name.is_ascii() => format!("`{}`.zklock_server", name.replace('`', "``")),
+            _ => "zklock_server".to_owned(),
+        }))
+    }
+
+    async fn has_ensemble(
+        connection: &mut MySqlConnection,
+        table: &str,
+        ensemble: &[u8],
+    ) -> sqlx::Result<bool> {
+        // The LIMIT overrides `sql_select_limit`.
+        let text = format!(
+            "SELECT /* zklock */ 1 FROM {table} WHERE only_row = 1 AND ensemble = {} LIMIT 1",
             Hex(ensemble)
         );
         Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())

@@ -34,10 +34,15 @@ impl FenceTable for Postgres {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
-    async fn create_row(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
+    async fn create_row(
+        connection: &mut PgConnection,
+        row: &Row,
+        server_table: Option<&str>,
+    ) -> sqlx::Result<bool> {
         // A new row copies its token from a special floor row. Lock that row during the copy, so
         // that a cleanup of old rows cannot raise its token between the read and the insert.
-        let guard = if row.is_local { format!("WHERE {}", stores(&row.ensemble)) } else { String::new() };
+        let guard =
+            server_table.map_or_else(String::new, |table| format!("WHERE {}", stores(table, &row.ensemble)));
         let text = format!(
             "WITH floor AS (SELECT token FROM {table} WHERE path = {} FOR SHARE) \
              INSERT INTO {table} (path, ensemble, token, attempt, writer) \
@@ -50,8 +55,25 @@ impl FenceTable for Postgres {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
-    async fn has_ensemble(connection: &mut PgConnection, ensemble: &[u8]) -> sqlx::Result<bool> {
-        let rows = raw_sql(AssertSqlSafe(format!("SELECT WHERE {}", stores(ensemble)))).fetch_all(connection);
+    async fn find_ensemble(connection: &mut PgConnection, ensemble: &[u8]) -> sqlx::Result<Option<String>> {
+        // Search all schemas, because a hook or an earlier body may have removed the schema of the
+        // lock tables from the search path.
+        let text = "SELECT relnamespace::regnamespace::text || '.zklock_server' FROM pg_class \
+                    WHERE relname = 'zklock_server' AND relkind = 'r' AND relpersistence <> 't' \
+                    AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'SELECT') \
+                    ORDER BY pg_table_is_visible(oid) DESC LIMIT 10";
+        for row in raw_sql(text).fetch_all(&mut *connection).await? {
+            let table: String = row.try_get(0)?;
+            if Self::has_ensemble(connection, &table, ensemble).await? {
+                return Ok(Some(table));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn has_ensemble(connection: &mut PgConnection, table: &str, ensemble: &[u8]) -> sqlx::Result<bool> {
+        let rows =
+            raw_sql(AssertSqlSafe(format!("SELECT WHERE {}", stores(table, ensemble)))).fetch_all(connection);
         Ok(!rows.await?.is_empty())
     }
 
@@ -146,9 +168,9 @@ impl FenceTable for Postgres {
     }
 }
 
-/// Returns the SQL condition that the lock tables of this database belong to `ensemble`.
-fn stores(ensemble: &[u8]) -> String {
-    format!("EXISTS (SELECT FROM zklock_server WHERE uuid_send(ensemble) = {})", Bytes(ensemble))
+/// Returns the SQL condition that `server_table` has `ensemble`.
+fn stores(server_table: &str, ensemble: &[u8]) -> String {
+    format!("EXISTS (SELECT FROM {server_table} WHERE uuid_send(ensemble) = {})", Bytes(ensemble))
 }
 
 fn is_old(old: &Old<'_>) -> String {

@@ -29,7 +29,7 @@ impl FenceTable for Sqlite {
         .map(|done| done.rows_affected() == 1)
     }
 
-    async fn create_row(connection: &mut SqliteConnection, row: &Row) -> sqlx::Result<bool> {
+    async fn create_row(connection: &mut SqliteConnection, row: &Row, _: Option<&str>) -> sqlx::Result<bool> {
         query(
             "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
              SELECT $1, $2, token, x'', x'' FROM zklock_fence WHERE path = $3 ON CONFLICT (path) DO NOTHING",
