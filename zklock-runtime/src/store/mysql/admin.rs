@@ -1,9 +1,10 @@
 //! Lists and breaks the locks in MariaDB and MySQL.
 //!
-//! A transaction lock is a row lock in `zklock_path`, which a locking read that skips locked rows
-//! reveals. The holder's [label](super::label) adds its name and its connection id. A holder that
-//! runs an older zklock version has no label, and is identified by the `writer` that it has put into
-//! its fence row.
+//! A lock that a transaction has taken itself is a row lock in `zklock_path`. This module finds
+//! such locks by checking which rows a `SKIP LOCKED` read leaves out. The holder's
+//! [label](super::label) row supplies its name and its connection id. A holder that runs an older
+//! zklock version has no label. It is identified by the transaction id that it has written to the
+//! `writer` column of its fence row.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -33,18 +34,20 @@ use crate::{
     },
 };
 
-/// The number of rows of `zklock_path` that one statement probes. The probe locks them for a few
-/// milliseconds, during which a call for one of those paths takes its lock through the queue.
+/// The number of rows of `zklock_path` that one statement checks for locks. The check itself locks
+/// these rows for a few milliseconds. During that time, a call for one of those paths takes its
+/// lock through the queue instead.
 const PROBED_ROWS: usize = 2000;
 
-/// The number of probes after which a page ends, however few locks they have found.
+/// The maximum number of statements that search for locked rows for one page of results. The page
+/// then ends even if it is not full.
 const PROBES_PER_PAGE: usize = 25;
 
 /// Makes the next statement see the uncommitted writes of the holders.
 const DIRTY: &str = "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED";
 
-/// The pause between two reads of the lock waits. The server refreshes that list only if it has not
-/// been read for 100 ms.
+/// The pause between two queries for the server's list of transactions that wait for row locks. The
+/// server refreshes that list only if it has not been read for 100 ms.
 const LOCK_WAIT_POLL: Duration = Duration::from_millis(150);
 
 impl AdminServer for MySql {
@@ -147,8 +150,8 @@ impl MySql {
         Ok(connection)
     }
 
-    /// Kills the connection of a transaction lock, and waits until the path is no longer locked by
-    /// that transaction.
+    /// Kills the connection whose transaction holds the lock on `path`, and waits until that
+    /// transaction has released the lock.
     async fn kill(
         &self,
         connection: &mut MySqlConnection,
@@ -166,8 +169,9 @@ impl MySql {
         } else {
             return Ok(false);
         };
-        // Check the transaction and kill it in one message, so that the connection has no round trip
-        // in which to start another transaction. No connection has the id 0.
+        // Verify that the transaction is still open and kill it in one message. With two messages,
+        // its connection could start another transaction in between. If the transaction is gone,
+        // `KILL` gets the id 0, which no connection has.
         let text = format!(
             "{DIRTY}; SELECT IF(COUNT(*) > 0, {id}, 0) INTO @zklock_id FROM {proof}; KILL @zklock_id"
         );
@@ -201,7 +205,8 @@ impl MySql {
             }
         };
         tokio::select! {
-            // The wait ends without an error only if the holder has left.
+            // The waiting query succeeded, so the holder released the row before it could be
+            // identified.
             waited = rows(&mut waiter, wait) => waited.map(|_| None),
             found = find => found,
         }
@@ -220,7 +225,8 @@ async fn still_holds(
 /// Returns the paths that match `condition` and whose rows a transaction has locked.
 async fn locked_paths(connection: &mut MySqlConnection, condition: &str) -> sqlx::Result<Vec<LockPath>> {
     let from = format!("FROM zklock_path FORCE INDEX (PRIMARY) WHERE {condition}");
-    // Most ranges have no locked row, and counting shows that without sending the rows.
+    // Most ranges have no locked row. Compare the row counts with and without `SKIP LOCKED` first,
+    // which avoids fetching the rows in that case.
     let counts = texts(connection, format!("SELECT COUNT(*) {from}; SELECT COUNT(*) {from} {PROBE}")).await?;
     if counts.first() == counts.last() {
         return Ok(Vec::new());
@@ -231,8 +237,9 @@ async fn locked_paths(connection: &mut MySqlConnection, condition: &str) -> sqlx
     Ok(all.iter().filter(|path| !free.contains(*path)).filter_map(|path| LockPath::new(path).ok()).collect())
 }
 
-/// Returns the holders of the transaction locks on `paths`. For a holder with a label, `number` is
-/// its connection id and `owner` is the label. Otherwise they are 0 and the fence row's `writer`.
+/// Returns the transactions that hold the locks on `paths`. If the holder has inserted a label row
+/// that names it, the entry's `number` is its connection id and `owner` is that label. Otherwise
+/// `number` is 0, and `owner` is the `writer` column of the path's fence row.
 async fn holders(
     connection: &mut MySqlConnection,
     paths: &[LockPath],
@@ -259,7 +266,8 @@ async fn holders(
             Hex(path.as_str().as_bytes())
         );
         let writer = match texts(connection, text).await {
-            // A role that may read only the lock tables still sees that the path is locked.
+            // The fence table is missing, or this role may not read it. Still report the path as
+            // locked, but without identifying the holder.
             Err(error) if matches!(error_number(&error), Some(1142 | 1146)) => String::new(),
             writer => writer?.concat(),
         };

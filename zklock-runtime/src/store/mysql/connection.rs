@@ -20,10 +20,12 @@ use crate::{
     token::Ensemble,
 };
 
-/// How long a table or the row of `zklock_server` must stay missing before a reconnect creates it.
+/// How long a reconnect waits before it recreates a missing table or the row of `zklock_server`. A
+/// dump may be in the middle of being restored, and would fail if zklock created them first.
 const RESTORE_PAUSE: Duration = Duration::from_millis(250);
 
-/// The dedicated connection, and the ensemble that the database had when it was opened.
+/// The lock store's own connection, and the store's id (its ensemble) at the time when the
+/// connection was opened.
 pub(super) struct Connection {
     pub(super) inner: MySqlConnection,
     pub(super) ensemble: Ensemble,
@@ -56,18 +58,19 @@ pub(super) async fn run(connection: &mut MySqlConnection, text: String) -> sqlx:
     ran
 }
 
-/// Returns the ensemble that issues the tokens. Starts a new run if the server has restarted or
-/// failed over since the last run began.
+/// Returns the lock store's id (its ensemble). If the server has restarted or failed over, this
+/// also starts a new run, which raises the high-order part of all later fencing tokens.
 ///
-/// Fails if a table or a privilege is missing. If the database has no ensemble, this generates one
-/// if `may_create` is set, and otherwise fails with `RowNotFound`.
+/// Fails if a table or a privilege is missing. If the database has no id yet, this generates one if
+/// `may_create` is set, and otherwise fails with `RowNotFound`.
 pub(super) async fn begin_run(connection: &mut MySqlConnection, may_create: bool) -> sqlx::Result<Ensemble> {
     let mut tries = 0;
     let rows = loop {
         let mut text = statements::begin() + statements::CHECK_TABLES;
         statements::begin_run(&mut text, may_create.then(Uuid::new_v4));
         match run(connection, text).await {
-            // Processes that start the very first run at the same time can deadlock, so retry.
+            // Error 1213 is a deadlock. It can occur when several processes initialize empty lock
+            // tables at the same time, so retry.
             Err(error) if error_number(&error) == Some(1213) && tries < 20 => tries += 1,
             rows => break rows?,
         }
@@ -88,7 +91,8 @@ pub(super) async fn unlocked(
 }
 
 impl MySql {
-    /// Opens a connection with the connection options alone. `asked` is when the attempt began.
+    /// Opens a connection without running the pool's `after_connect` hook. `asked` is the time when
+    /// the attempt began, and is used in the error.
     pub(super) async fn log_in(&self, asked: Tick) -> Result<MySqlConnection, Error> {
         self.options.now().connect().await.map_err(|error| match error_number(&error) {
             // The codes mean: no access to the database, wrong password, unknown database, host not
@@ -168,7 +172,8 @@ impl MySql {
                 return Err(Error::Unavailable { servers: self.address(), waited: Duration::ZERO, source });
             }
             if is_missing && !may_create {
-                // The message names the missing table.
+                // The error message names the missing table. The same message twice in a row means
+                // that no restore is making progress, so zklock may create what is missing.
                 let missing = error.to_string();
                 may_create = last_missing.as_ref() == Some(&missing);
                 if !may_create {

@@ -59,8 +59,9 @@ impl MySql {
         Ok(Connection { inner: hooked, ensemble })
     }
 
-    /// Returns a connection on which the pool's hook has run, if the locks belong there and not where
-    /// `login` looks for them.
+    /// Decides which connection the lock store should use. `login` is a connection that was opened
+    /// without the pool's `after_connect` hook. Returns `None` if the locks belong in its database.
+    /// Otherwise returns a new connection on which the hook has run.
     pub(super) async fn follow_pool(
         &self,
         login: &mut MySqlConnection,
@@ -98,8 +99,8 @@ impl MySql {
         if may_move { self.options.connect_like_pool().await.ok()? } else { None }
     }
 
-    /// Logs a warning if the pool's connections use another database than `login`, which has the
-    /// lock tables.
+    /// Logs a warning if the pool's connections use another database than the one with the lock
+    /// tables. `login` is a connection to the database with the lock tables.
     async fn warn_if_pool_differs(&self, login: &mut MySqlConnection) -> sqlx::Result<()> {
         let of_pool = async {
             let mut hooked = self.options.connect_like_pool().await.ok()??;

@@ -126,8 +126,9 @@ impl Server for MySql {
             }
             rows => rows?,
         };
-        // Find the paths that a transaction lock holds: their rows exist, but the `SKIP LOCKED`
-        // query did not return them.
+        // Find the paths that a transaction holds directly, without a queue entry. Such a path has
+        // a locked row in `zklock_path`, so the plain query returned the row and the `SKIP LOCKED`
+        // query did not.
         let mut taken: HashSet<&[u8]> = HashSet::new();
         for row in &rows {
             match row.try_get::<i64, _>(0)? {
@@ -155,8 +156,9 @@ impl Server for MySql {
             }
         }
         if tokens.are_missing && !reply.is_expired {
-            // The run is no longer valid, because the server restarted or another server took over
-            // the address. Start a new run.
+            // No fencing token could be issued, because the server has restarted or another server
+            // has taken over the address. Start a new run of tokens. If the lock store's id has
+            // changed too, the session has expired.
             reply.is_expired |= begin_run(connection, false).await? != ensemble;
         }
         let tries = kinds::tries(&batch.joins);
@@ -167,9 +169,9 @@ impl Server for MySql {
         };
         let behind: Vec<i64> = reply.statuses.iter().filter(is_refused).map(|status| status.entry).collect();
         if !behind.is_empty() {
-            // Delete the rejected entries before their callers get the error. This needs a separate
-            // transaction, because a DELETE that examined the other entries in the queue would wait
-            // for their row locks.
+            // Some new requests were rejected instead of waiting, so delete their rows before their
+            // callers get the error. The batch could not do that itself, because a DELETE that
+            // examined the rest of the queue would wait for other sessions' row locks.
             let mut text = statements::begin();
             statements::leave(&mut text, session, &behind);
             run(connection, text).await?;
@@ -302,8 +304,9 @@ fn uuid(row: &MySqlRow) -> sqlx::Result<Uuid> {
     Uuid::from_slice(row.try_get(1)?).map_err(|error| sqlx::Error::Decode(error.into()))
 }
 
-/// Converts a `UUID_SHORT()` value to a token. Returns `None` if the run belongs to another start
-/// of the server.
+/// Converts `id`, a `UUID_SHORT()` value, to a fencing token. `run` is the token's high-order part,
+/// and is valid only for the server start that `started` identifies. Returns `None` if `id` comes
+/// from another start of the server.
 pub(crate) fn token(run: i64, started: Option<u64>, id: u64) -> sqlx::Result<Option<Token>> {
     Tokens { run: started.map(|started| (run, started)), ..Tokens::default() }.token(id)
 }
@@ -311,15 +314,18 @@ pub(crate) fn token(run: i64, started: Option<u64>, id: u64) -> sqlx::Result<Opt
 /// Converts the `UUID_SHORT()` values in one reply to tokens.
 #[derive(Default)]
 struct Tokens {
-    /// The current run, and the start of the server to which it belongs.
+    /// The run (the high-order part of each token), and a number that identifies the server start
+    /// for which that run is valid.
     run: Option<(i64, u64)>,
-    /// Whether a token could not be issued because there is no valid run.
+    /// Whether a token could not be issued, because the server has restarted or changed since the
+    /// stored run began.
     are_missing: bool,
 }
 
 impl Tokens {
-    /// Converts a `UUID_SHORT()` value to a token. Returns `None` if the run belongs to another
-    /// start of the server.
+    /// Converts `id`, a `UUID_SHORT()` value, to a fencing token. Returns `None` if the server has
+    /// restarted or changed since the stored run began, because the token might then be lower than
+    /// earlier ones.
     fn token(&mut self, id: u64) -> sqlx::Result<Option<Token>> {
         match self.run {
             Some((run, started)) if id >> 24 == started => {
@@ -348,7 +354,8 @@ async fn name_holders(
     }
     let paths: Vec<_> = taken.values().copied().collect::<HashSet<_>>().into_iter().collect();
     let labels = match label::labels(connection, &paths).await {
-        // The batch has been committed, so it must not be reported as rejected for lack of a name.
+        // The holder's name is only for error messages. The batch has already been committed, so a
+        // failure to read the name must not fail the batch.
         Err(sqlx::Error::Database(_)) => return Ok(()),
         labels => labels?,
     };

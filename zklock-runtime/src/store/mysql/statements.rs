@@ -34,9 +34,9 @@ pub(super) const UNFINISHED: i64 = 21;
 /// An expression that identifies the server. Its value changes after a failover.
 pub(crate) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)";
 
-/// A SET statement that overrides the session variables on which zklock's SQL depends. An operator
-/// may have changed their defaults, globally or with `init_connect`. It is only for connections that
-/// never run a body.
+/// A SET statement that overrides the session variables on which zklock's SQL depends, because an
+/// operator may have changed their defaults. The old values are not restored, so never use it on a
+/// connection that later runs a user's function.
 ///
 /// Most importantly, `sql_select_limit` would truncate results, and a missing row would make a held
 /// path look free.
@@ -58,8 +58,9 @@ pub(super) fn begin() -> String {
     )
 }
 
-/// Statements that change nothing, but fail if a table or a privilege that every lock needs is
-/// missing. A user who may add entries but not delete them would otherwise block paths for everyone.
+/// Statements that change nothing, but fail if a required table or privilege is missing. Without
+/// this check, a user who may insert lock requests but not delete them could never release a lock,
+/// and would block its path for everyone.
 pub(super) const CHECK_TABLES: &str = "\
     INSERT INTO zklock_session (id, beat, lease, identity) SELECT id, beat, lease, identity FROM zklock_session LIMIT 0; \
     UPDATE zklock_session SET beat = beat LIMIT 0; \
@@ -68,13 +69,15 @@ pub(super) const CHECK_TABLES: &str = "\
     INSERT INTO zklock_ticket (bucket, last) SELECT bucket, last FROM zklock_ticket LIMIT 0; \
     UPDATE zklock_ticket SET last = last LIMIT 0; ";
 
-/// Starts a new run if there is no valid one, and selects the ensemble's id. If the database has no
-/// id, it gets the id `new`, or no row is selected if that is `None`. A row lock lets only
-/// one process do this at a time. The new run is higher than the stored one and at least the
-/// current Unix time. If the clocks are right, it is therefore also higher than any run that the
-/// server has lost.
+/// Writes the SQL that starts a new run if the server has restarted or changed. The run is the
+/// high-order part of all fencing tokens. The SQL also selects the lock store's id (its ensemble).
+/// If the database has no id, it gets the id `new`. If `new` is `None` too, no row is selected.
 ///
-/// The message first waits until the second in which the server started is over, because a restart
+/// A row lock lets only one process do this at a time. The new run is higher than the stored one
+/// and at least the current Unix time. If the clocks are right, it is therefore also higher than
+/// any run that the server has lost.
+///
+/// The SQL first waits until the second in which the server started is over, because a restart
 /// within that second would repeat the `UUID_SHORT()` values. The `SKIP LOCKED` query is there only
 /// to fail on servers that are too old to support it.
 pub(super) fn begin_run(text: &mut String, new: Option<Uuid>) {
@@ -106,11 +109,11 @@ pub(super) fn open(text: &mut String, session: &Session) {
     );
 }
 
-/// Writes the statements of a batch. It removes `leaves` instead of the batch's own list, so that a
-/// retry can omit entries whose rows are locked.
+/// Writes the SQL for one batch of requests. The queue entries to remove come from the `leaves`
+/// argument instead of from `batch`, so that a retry can omit entries whose rows are locked.
 ///
-/// The session counts as expired if the database no longer has the id `ensemble`, because its tokens
-/// and fence rows would carry an id that other processes do not know.
+/// `ensemble` is the lock store's id when the session began. If the database now has another id,
+/// the session counts as expired, because other processes would not accept its fencing tokens.
 pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch: &Batch, leaves: &[i64]) {
     let Batch { heartbeat, joins, checks, reconcile, acknowledged, watch, .. } = batch;
     let id = Hex(session.as_bytes());
@@ -160,24 +163,28 @@ pub(super) fn batch(text: &mut String, session: Uuid, ensemble: Ensemble, batch:
     }
 }
 
-/// A locking clause that skips the paths held by transaction locks. It takes shared locks, so that
-/// concurrent status queries do not mistake each other for transaction locks. MariaDB and MySQL
-/// each execute only the versioned comment with their own syntax.
+/// A locking clause for reading `zklock_path`. It skips the rows that are locked, which are the
+/// paths that a transaction currently holds. The clause takes shared locks, so that two such reads
+/// do not skip each other's rows. MariaDB and MySQL each execute only the versioned comment with
+/// their own syntax.
 pub(super) const PROBE: &str = "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */ SKIP LOCKED";
 
-/// An expression for the ticket directly before the entry `l`, or NULL if `l` is the first.
+/// An SQL expression for the ticket (the number that orders a queue) of the request directly ahead
+/// of row `l`. It is NULL if `l` is the first in its queue.
 ///
-/// In a subquery, the servers use only `path` to position an index scan, so the last alternative
-/// reads every entry behind `l`. The first two cover the usual cases with one lookup each. Without
-/// `path` in ORDER BY, MySQL would read and sort the whole queue.
+/// The general query, which comes last, is slow. In a subquery, the servers use only `path` to
+/// position an index scan, so it reads every request behind `l`. Two single lookups therefore come
+/// first: whether `l` is at the front, and whether the ticket one lower exists. Without `path` in
+/// ORDER BY, MySQL would read and sort the whole queue.
 const PREDECESSOR: &str = "CASE WHEN l.ticket > \
     (SELECT a.ticket FROM zklock_line a FORCE INDEX (PRIMARY) WHERE a.path = l.path ORDER BY a.path, a.ticket LIMIT 1) \
     THEN COALESCE((SELECT a.ticket FROM zklock_line a WHERE a.path = l.path AND a.ticket = l.ticket - 1), \
     (SELECT a.ticket FROM zklock_line a FORCE INDEX (PRIMARY) WHERE a.path = l.path AND a.ticket < l.ticket \
     ORDER BY a.path DESC, a.ticket DESC LIMIT 1)) END";
 
-/// Forces a lookup by entry id. The optimizer would otherwise scan a small table in full and wait
-/// for rows that other sessions have locked.
+/// The queue table, with a hint to use the index on the session and the request's id (`place`). The
+/// optimizer would otherwise scan a small table in full and wait for rows that other sessions have
+/// locked.
 const ENTRIES: &str = "zklock_line l FORCE INDEX (place)";
 
 pub(super) fn leave(text: &mut String, session: Uuid, entries: &[i64]) {
@@ -194,15 +201,19 @@ pub(super) fn unlocked(text: &mut String, session: Uuid, entries: &[i64]) {
     );
 }
 
-/// Inserts the new entries. Transactions that join the same path update the same row of
-/// `zklock_ticket`, which serializes them so that tickets are committed in order. On a
-/// multi-primary cluster, one of two such transactions fails at COMMIT instead.
+/// Writes the SQL that adds new lock requests to their queues.
 ///
-/// Many paths share one row, so no row has to be created and deleted per path. Every process
-/// updates the rows in sorted order, which prevents deadlocks.
+/// Each request gets a ticket, the number that orders the queue, from a counter row in
+/// `zklock_ticket`. Requests for one path use the same row, whose lock makes their transactions
+/// commit in ticket order. On a multi-primary cluster, one of two such transactions fails at COMMIT
+/// instead.
 ///
-/// A restore can leave the counters below the tickets in the queues, so that a new entry would be
-/// placed ahead of the holder. Once the rows are locked, they are therefore raised above those tickets.
+/// Many paths share one counter, so no row has to be created and deleted per path. Every process
+/// updates the counters in sorted order, which prevents deadlocks.
+///
+/// A restore can leave a counter below the tickets in a queue, which would place a new request
+/// ahead of the holder. The counters are therefore raised above those tickets after they have been
+/// locked.
 fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
     let mut buckets: Vec<u16> = joins.iter().map(|join| bucket(&join.path)).collect();
     buckets.sort_unstable();
@@ -215,7 +226,8 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
         "INSERT INTO zklock_ticket (bucket, last) VALUES {} ON DUPLICATE KEY UPDATE last =",
         list(&buckets, |text, bucket| write!(text, "({bucket}, {count})"))
     );
-    // The tickets are read by a SELECT of their own, because a subquery in a write would lock them.
+    // Read the highest existing ticket with a separate SELECT. As a subquery of the INSERT, that
+    // read would lock the queue rows of other sessions.
     let _ = write!(
         text,
         "{counters} last + {count}; SELECT GREATEST(0, {}) INTO @zklock_highest; \
@@ -247,9 +259,10 @@ fn join(text: &mut String, session: Uuid, heartbeat: i64, joins: &[Join]) {
     text.push_str("; ");
 }
 
-/// Queries the status of entries. An entry with no conflicting entry ahead is granted if no
-/// transaction lock holds its path. A named lock keeps transactions from taking the path until this
-/// one has ended, and after that they see the entry in the queue.
+/// Writes the SQL that finds out whether the lock requests in `checked` are granted. A request is
+/// granted if no conflicting request is ahead of it, and no transaction holds the path directly. A
+/// named lock stops transactions from taking the path during this check. Afterwards they see the
+/// request in the queue, and do not take the path.
 ///
 /// Tokens come from `UUID_SHORT()`, which keeps increasing while the server runs and is not
 /// affected by rollbacks. Its low 24 bits are the token's number, and its high bits identify the
@@ -273,7 +286,8 @@ fn check(text: &mut String, session: Uuid, checked: &[(i64, &LockPath)], rule: &
     );
 }
 
-/// Selects the server's time and the sessions, each with the id of one of its entries.
+/// Selects the server's time and the sessions of all processes. Each session comes with the id of
+/// one of its lock requests, or NULL if it has none.
 pub(super) fn survey(text: &mut String) {
     let _ = write!(
         text,
@@ -284,9 +298,11 @@ pub(super) fn survey(text: &mut String) {
     );
 }
 
-/// Ends a session and deletes some of its entries. Adding an entry requires a heartbeat, which locks
-/// the session's row, so the later statements see every entry that the session will ever have. The
-/// entries are deleted explicitly, because the foreign key may have been dropped or disabled.
+/// Marks a session as ended, and deletes up to `MAX_REMOVED` of its lock requests. The requests are
+/// deleted explicitly, because the foreign key may have been dropped or disabled.
+///
+/// No new request can slip in. A process adds requests only together with a heartbeat, which must
+/// update the session row that is locked here.
 pub(super) fn end_session(text: &mut String, session: Uuid, heartbeat: Option<i64>) {
     let id = Hex(session.as_bytes());
     let condition = heartbeat.map_or_else(
@@ -306,8 +322,8 @@ pub(super) fn end_session(text: &mut String, session: Uuid, heartbeat: Option<i6
     );
 }
 
-/// Deletes the first entry on the path that has no session. The entry is selected first, because a
-/// subquery in the DELETE would lock the rows of live sessions.
+/// Deletes the first lock request on `path` whose session no longer exists. A separate SELECT finds
+/// the request, because a subquery in the DELETE would lock the rows of live sessions.
 pub(super) fn remove_orphans(text: &mut String, path: &LockPath) {
     let _ = write!(
         text,
@@ -350,10 +366,12 @@ pub(super) fn inspect(text: &mut String, path: &LockPath) {
     );
 }
 
-/// Returns an expression for the named lock that serializes decisions about a path, both grants to
-/// queue entries and attempts at a transaction lock. A named lock belongs to the connection, not
-/// the transaction. Its name includes the ensemble, because all databases of a server share one
-/// namespace.
+/// Returns an SQL expression for the name of a path's `GET_LOCK` lock. A process holds this named
+/// lock briefly whenever it grants the path, either through the queue or inside a transaction, so
+/// that both cannot happen at once.
+///
+/// A named lock belongs to the connection, not the transaction. The name includes the lock store's
+/// id (`ensemble`), because all databases of a server share one namespace.
 pub(crate) fn deciding(ensemble: &dyn Display, path: &dyn Display) -> String {
     format!("SHA2(CONCAT({ensemble}, {path}), 256)")
 }

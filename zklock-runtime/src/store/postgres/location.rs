@@ -73,7 +73,8 @@ pub(super) struct Inventory {
     may_create: bool,
     /// Whether this role may delete sessions.
     may_expire: bool,
-    /// Whether `zklock_server` has its primary key. A restore adds keys after it has loaded all rows.
+    /// Whether `zklock_server` has its primary key. A missing key suggests that a dump is being
+    /// restored, because a restore adds the keys last.
     pub(super) has_index: bool,
     /// The other schemas that have lock tables.
     other_schemas: Option<String>,
@@ -111,7 +112,9 @@ impl Connection {
 }
 
 impl Postgres {
-    /// Points a new connection at the lock tables, or at the place where they should be created.
+    /// Chooses the role and search path with which a new connection finds the lock tables, or
+    /// creates them if they are missing. The settings of the pool's `after_connect` hook are used
+    /// only if the connection's defaults do not lead to usable tables.
     pub(super) async fn locate(&self, connection: &mut Connection) -> sqlx::Result<()> {
         match self.choice.get() {
             None => self.choose(connection).await,

@@ -70,14 +70,16 @@ const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 struct Postgres {
     options: Options<Db>,
     migrate: bool,
-    /// Whether the last connection found transactions to be read-only by default.
+    /// Whether the last connection found transactions to be read-only by default, which suggests
+    /// that the database is about to move to another server.
     may_be_retired: Arc<AtomicBool>,
     choice: Arc<OnceLock<location::Choice>>,
 }
 
-/// The lifetime of a connection to a server whose transactions are read-only by default. Operators
-/// set that default on the old server before they move a database, and the lock connection overrides
-/// it, so only a new connection shows that the address now leads elsewhere.
+/// How soon the lock store's connection is replaced if the server's transactions are read-only by
+/// default. Operators set that default on the old server before they move a database. The lock
+/// store overrides the default and so gets no error, and only a new connection shows that the
+/// address now leads to another server.
 const RETIRED_LIFETIME: Duration = Duration::from_secs(2);
 
 impl Postgres {
@@ -125,7 +127,8 @@ impl Server for Postgres {
             return Err(self.unavailable(asked.elapsed(), Cause::read_only("the server is a standby")));
         }
         self.may_be_retired.store(connection.inventory.is_read_only_by_default, Ordering::Relaxed);
-        // A batch has two statements that can be slow, and both must end within the driver's limit.
+        // A batch has two statements that can be slow. Give each 40 % of the request's time limit,
+        // so that the server aborts the batch before this process stops waiting for it.
         connection.statement_timeout = connecting.request_timeout * 2 / 5;
         self.prepare_tables(&mut connection, connecting.purpose).await?;
         // A dump brings its own ensemble, which a new one would displace. An idle process therefore
@@ -192,9 +195,10 @@ impl Server for Postgres {
                 statements::ALIVE => reply.is_expired = false,
                 statements::STATUS => reply.statuses.push(status(&row, batch, &mut has_run)?),
                 statements::REMOVED => {
-                    // The batch deleted this entry for disagreeing on the number of permits. If the
-                    // stored number changed between the two statements, the status query may have
-                    // granted the entry. Discard that grant, because the entry no longer has a row.
+                    // The batch deleted this semaphore request because it declares a different
+                    // number of permits. The earlier status query can still have granted it, if the
+                    // stored number changed in between. Discard that grant, because the request no
+                    // longer has a row.
                     let entry: i64 = row.try_get(1)?;
                     reply
                         .statuses
@@ -205,9 +209,10 @@ impl Server for Postgres {
                 _ => {}
             }
         }
-        // Start a new run if the current one is no longer valid. Behind a pooler, the server can
-        // restart or change while this connection stays open. If the database now has another
-        // ensemble, this session's tokens are worthless, so the driver must open a new session.
+        // If the run (the high-order part of the fencing tokens) is no longer valid, start a new
+        // one. Behind a pooler, the server can restart or change while this connection stays open.
+        // If the lock store's id has changed too, report the session as expired, because other
+        // processes would not accept its tokens.
         if !has_run && connection.begin_run().await? != Some(connection.ensemble) {
             return Ok(Reply { is_expired: true, ..Reply::default() });
         }
@@ -327,8 +332,9 @@ impl Server for Postgres {
         // The codes mean: read-only transaction, READ WRITE on a standby, shutdown, crash shutdown,
         // and still starting.
         let codes = ["25006", "0A000", "57P01", "57P02", "57P03"];
-        // A new connection creates a missing table or waits for a restore. It does not insist on
-        // `zklock_permits`, so only the call that needs that table fails.
+        // A missing table (42P01) also counts as an outage, because reconnecting creates the table
+        // or waits for a restore. The exception is `zklock_permits`, which is optional. If it is
+        // missing, only the call that needs it fails.
         code(error).is_some_and(|code| {
             codes.contains(&&*code) || code == "42P01" && !error.to_string().contains("zklock_permits")
         })
@@ -372,7 +378,8 @@ pub(crate) fn token(run: i64, number: i64) -> sqlx::Result<Token> {
 pub(crate) struct Keys {
     /// The lock that a transaction holds while it adds an entry to the path's queue.
     joining: i64,
-    /// The lock that serves as the path's transaction lock.
+    /// The advisory lock that a transaction holds when it takes the path directly, without a queue
+    /// entry.
     pub(crate) held: i64,
 }
 
