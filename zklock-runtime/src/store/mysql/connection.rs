@@ -146,12 +146,13 @@ impl MySql {
         }
     }
 
-    /// Runs [`begin_run`] on a new connection, and creates what is missing if that is allowed. The
-    /// outer error says that the tables could not be created.
+    /// Runs [`begin_run`] on a new connection, and creates missing tables or rows if that is
+    /// allowed. Returns `Err` if they were not created, and otherwise `Ok` with the result of
+    /// `begin_run`.
     ///
-    /// A dump drops, creates and fills one table after the other, and aborts if a table or a row is
-    /// already there. A reconnect therefore creates nothing unless a call is waiting, and then only
-    /// what is still missing after a pause.
+    /// Something may be missing because a dump is being restored, and the restore aborts if it
+    /// finds a table or a row already there. A reconnect therefore creates nothing unless a call is
+    /// waiting. Even then it pauses, and creates only what is still missing afterwards.
     async fn prepare(
         &self,
         connection: &mut MySqlConnection,

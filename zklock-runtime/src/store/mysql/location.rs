@@ -1,10 +1,12 @@
 //! Decides which database of the server holds the lock tables.
 //!
 //! The connection options name the **login database**. A pool's `after_connect` hook can switch to
-//! another database with `USE`, or gain privileges with `SET ROLE`. Version 5800c38 and processes
-//! that connect by URL do not run that hook, so they share their locks with this process only in the
-//! login database. The store therefore follows the hook only if the tables exist only in the hook's
-//! database, or if the login can neither use nor create them.
+//! another database with `USE`, or gain privileges with `SET ROLE`.
+//!
+//! Earlier releases and processes that connect by URL do not run that hook, so they can share locks
+//! with this process only in the login database. The store therefore uses the hook in just two
+//! cases: the tables exist only in the hook's database, or a connection without the hook can
+//! neither use nor create them.
 
 use std::time::Duration;
 
@@ -35,8 +37,9 @@ pub(super) enum Location {
 }
 
 impl MySql {
-    /// Opens the dedicated connection to the database of the lock tables. The first success decides
-    /// the location for all later connections.
+    /// Opens the lock store's own connection to the database that has the lock tables. The first
+    /// successful call decides whether this and all later connections run the pool's
+    /// `after_connect` hook.
     pub(super) async fn connect_to_tables(&self, connecting: Connecting) -> Result<Connection, Error> {
         let asked = Tick::now();
         let unavailable = |error| self.unavailable(asked, error);
@@ -76,8 +79,9 @@ impl MySql {
             Tables::Inaccessible => self.options.connect_like_pool().await,
             Tables::Missing => {
                 let Some(mut hooked) = self.options.connect_like_pool().await? else { return Ok(None) };
-                // Check the login database again, because both connections may use the same
-                // database, in which another process has just created the tables.
+                // Use the hook's database only if the tables are still missing without the hook.
+                // Both connections may lead to the same database, in which another process has just
+                // created the tables.
                 if find_tables(&mut hooked).await? == Tables::Found
                     && find_tables(login).await? == Tables::Missing
                 {
@@ -89,8 +93,9 @@ impl MySql {
         }
     }
 
-    /// Returns a connection on which the pool's hook has run, if the first connect failed with
-    /// `error` because `login` may not create the lock tables.
+    /// Handles `error`, with which the first attempt to connect has failed. If the cause is that
+    /// the `login` connection may not create the lock tables, this returns a new connection on
+    /// which the pool's `after_connect` hook has run. Otherwise it returns `None`.
     async fn fall_back_to_pool(&self, login: &mut MySqlConnection, error: &Error) -> Option<MySqlConnection> {
         let may_move = self.migrate
             && self.location.get().is_none()

@@ -71,8 +71,9 @@ const TABLES: &str = include_str!("tables.sql").trim_ascii_end();
 struct MySql {
     options: Options<Db>,
     migrate: bool,
-    /// Where this process first found or created the lock tables. It stays with them, even while a
-    /// restore has dropped them or after another set has appeared elsewhere.
+    /// Where this process first found or created the lock tables. The process keeps using that
+    /// location, even while a restore has dropped the tables or after a second set has appeared
+    /// elsewhere.
     location: Arc<OnceLock<Location>>,
 }
 

@@ -1,9 +1,10 @@
 //! Finds the lock tables, checks the privileges on them, and creates those that are missing.
 //!
-//! An `after_connect` hook can change where the pool's connections look for tables, by setting a role
-//! or a `search_path`. Version 5800c38 ignores that hook, and old and new processes must share their
-//! locks. The hook is therefore followed only if the login finds no tables that it may use, and new
-//! tables are created in the hook's schema only if the login may not create them in its own.
+//! An `after_connect` hook can change where the pool's connections look for tables, by setting a
+//! role or a `search_path`. Earlier releases ignore that hook, and old and new processes must share
+//! their locks. The hook is therefore used only if a connection without it finds no usable tables.
+//! New tables are created in the hook's schema only if a connection without the hook may not create
+//! them.
 
 use std::time::Duration;
 
@@ -36,11 +37,12 @@ const PLACE: &str = "SELECT format('SET LOCAL ROLE %I; SET LOCAL search_path = %
 /// The time limit for a connection that is opened only to decide whether to log a warning.
 const WARNING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The lock tables that the first connection chose. Later connections keep this choice, because
-/// processes that moved to other tables one by one would grant the same path twice.
+/// Where the first connection of this process found the lock tables. Later connections use the same
+/// tables. If processes switched to other tables one by one, two of them could hold the same lock.
 #[derive(Debug)]
 pub(super) enum Choice {
-    /// The tables that the login finds with its default role and search path, as in version 5800c38.
+    /// The tables that a connection finds with its default role and search path. Earlier releases
+    /// always use these.
     Login,
     /// The tables in this quoted schema, accessed with the role that the pool's hook sets.
     Hook { schema: String },
@@ -159,7 +161,9 @@ impl Postgres {
                 });
             }
         } else {
-            // Version 5800c38 would create the tables in the login's schema, and miss them anywhere else.
+            // The pool's hook leads to no lock tables, so use the connection's default role and
+            // schema. Earlier releases create the tables there, and would not find them anywhere
+            // else.
             connection.place.clear();
             connection.inventory = of_login;
         }

@@ -131,8 +131,10 @@ impl Server for Postgres {
         // so that the server aborts the batch before this process stops waiting for it.
         connection.statement_timeout = connecting.request_timeout * 2 / 5;
         self.prepare_tables(&mut connection, connecting.purpose).await?;
-        // A dump brings its own ensemble, which a new one would displace. An idle process therefore
-        // never generates one, and a call does not while a dump has yet to add the primary key.
+        // Decide whether to generate an id for the lock store if the database has none. A dump that
+        // is being restored contains the real id, and a new one would take its place. A reconnect
+        // therefore generates an id only if a call is waiting and the table has its primary key,
+        // which a restore adds last.
         connection.may_create_ensemble = match connecting.purpose {
             Purpose::Start => true,
             Purpose::Call => connection.inventory.has_index,

@@ -1,8 +1,9 @@
 //! Remembers which pools connect to the database that stores the locks.
 //!
-//! After a TRUNCATE or a restore, that database has another ensemble, and a new fence row of the
-//! old ensemble would reject every later holder. On such a pool, a fence row is therefore created
-//! only while `zklock_server` still has the row's ensemble.
+//! The lock store has an id (its ensemble) in the `zklock_server` table, and each fence row records
+//! that id. A TRUNCATE or a restore changes the id. A new fence row with the old id would then
+//! reject every later holder. On such a pool, a fence row is therefore created only while
+//! `zklock_server` still has the row's id.
 
 use std::{
     any::TypeId,
@@ -17,11 +18,12 @@ use sqlx::{Pool, pool::CloseEvent};
 
 use crate::transaction::{database::Database, tables::pool_id};
 
-/// The number of ensembles that are remembered for each pool. The latest one is not enough, because
-/// a call may still hold a lock of an earlier ensemble.
+/// The number of lock store ids (ensembles) that are remembered for each pool. The latest id is not
+/// enough, because a call may still hold a lock that it acquired before the id changed.
 const REMEMBERED: usize = 16;
 
-/// A cache of the `zklock_server` table in which each pool has found each ensemble.
+/// Caches, for each pool and lock store id (ensemble), whether the pool's database contains that
+/// store, and in which `zklock_server` table.
 #[derive(Default)]
 pub(crate) struct LocalLocks {
     /// The sqlx database type of the lock store, if the store is PostgreSQL or MySQL.
@@ -29,7 +31,8 @@ pub(crate) struct LocalLocks {
     pools: Mutex<HashMap<usize, Searches>>,
 }
 
-/// An ensemble that was searched for, and the table that had it.
+/// The id of a lock store that was searched for, and the name of the table in which it was found,
+/// if any.
 type Search = ([u8; 16], Option<Arc<str>>);
 
 struct Searches {
@@ -46,8 +49,9 @@ impl LocalLocks {
         self.store.get_or_init(|| database);
     }
 
-    /// Searches the pool's database for `ensemble`, unless that has been done before or the lock
-    /// store is of another type.
+    /// Checks whether the pool's database contains the lock store with the id `ensemble`, and
+    /// caches the result. Nothing is done if a result is already cached, or if the locks are stored
+    /// in another type of database.
     pub(crate) async fn search_once<DB: Database>(
         &self,
         connection: &mut DB::Connection,
@@ -56,7 +60,8 @@ impl LocalLocks {
     ) -> sqlx::Result<()> {
         if self.store.get() == Some(&TypeId::of::<DB>()) && self.result(pool, ensemble).is_none() {
             match self.confirm(connection, pool, ensemble).await {
-                // The call does not need the lock tables, so it goes on if the server rejects the query.
+                // Ignore an error reply from the server. The call's transaction does not need
+                // access to the lock tables, so it can continue without the result.
                 Ok(_) | Err(sqlx::Error::Database(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -82,7 +87,8 @@ impl LocalLocks {
         let first = || Searches { results: Vec::new(), end: pool.close_event() };
         let results = &mut pools.entry(pool_id(pool)).or_insert_with(first).results;
         if let Some((_, known)) = results.iter_mut().find(|(searched, _)| *searched == ensemble) {
-            // A concurrent search may have found the ensemble just before it was deleted.
+            // Never replace a positive result with a negative one. A concurrent search may have
+            // found the lock store's id just before that id was deleted.
             *known = known.take().or(table);
         } else {
             if results.len() == REMEMBERED {
@@ -93,7 +99,8 @@ impl LocalLocks {
         Ok(is_local)
     }
 
-    /// Returns the qualified name of the table in which the pool has found `ensemble`.
+    /// Returns the qualified name of the `zklock_server` table in which an earlier search on this
+    /// pool found the lock store id `ensemble`.
     pub(crate) fn server_table<DB: Database>(&self, pool: &Pool<DB>, ensemble: [u8; 16]) -> Option<Arc<str>> {
         self.result(pool, ensemble)?.1
     }
@@ -101,8 +108,9 @@ impl LocalLocks {
     fn result<DB: Database>(&self, pool: &Pool<DB>, ensemble: [u8; 16]) -> Option<Search> {
         let mut pools = self.lock();
         let searches = pools.get_mut(&pool_id(pool))?;
-        // If this pool itself is closed, its entry is still valid, because transactions keep running
-        // while their pool closes.
+        // If the entry's pool has been closed or dropped, a new pool may have the same id, so
+        // ignore the entry. The exception is when `pool` itself is the closed pool, because its
+        // transactions keep running while it closes.
         if !pool.is_closed() && searches.poll_closed() {
             return None;
         }

@@ -252,8 +252,9 @@ async fn attempt<DB: Database>(
     if DB::read_row(connection, &row.table, &row.key).await?.is_some() {
         return Ok(true);
     }
-    // Inside the caller's transaction, the insert does not read `zklock_server`. MySQL would lock
-    // that table's row until the transaction ends, and no process could connect meanwhile.
+    // Do not pass `server_table` to the insert if it runs inside the caller's transaction. The
+    // insert would read the row of `zklock_server`, and MySQL would keep that row locked until the
+    // transaction ends. No process could connect to the lock store during that time.
     if DB::create_row(connection, row, server_table.filter(|_| within != CreateIn::Outer)).await?
         || DB::read_row(connection, &row.table, &row.key).await?.is_some()
     {

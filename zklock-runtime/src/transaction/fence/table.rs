@@ -32,8 +32,9 @@ pub trait FenceTable: Driver {
         server_table: Option<&str>,
     ) -> impl Future<Output = sqlx::Result<bool>> + Send;
 
-    /// Returns the qualified name of the `zklock_server` table that has `ensemble`, if this database
-    /// has such a table and the connection may read it.
+    /// Searches this database for the lock store with the id `ensemble`. Returns the qualified name
+    /// of the `zklock_server` table that contains that id, or `None` if the connection can read no
+    /// such table.
     fn find_ensemble(
         connection: &mut Self::Connection,
         ensemble: &[u8],
@@ -42,7 +43,8 @@ pub trait FenceTable: Driver {
         async { Ok(None) }
     }
 
-    /// Returns whether `server_table`, which `find_ensemble` has returned, still has `ensemble`.
+    /// Returns whether the table named `server_table` still contains the lock store id `ensemble`.
+    /// The name comes from `find_ensemble`.
     fn has_ensemble(
         connection: &mut Self::Connection,
         server_table: &str,

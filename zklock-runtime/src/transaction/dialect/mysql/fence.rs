@@ -69,7 +69,8 @@ impl FenceTable for MySql {
         };
         let Some(row) = rows.first() else { return Ok(None) };
         Ok(Some(match String::from_utf8(row.try_get_unchecked(0)?) {
-            // Other names would be misread on a connection whose character set is not UTF-8.
+            // Qualify the table only with an ASCII database name. Any other name would be misread
+            // on a connection whose character set is not UTF-8.
             Ok(name) if name.is_ascii() => format!("`{}`.zklock_server", name.replace('`', "``")),
             _ => "zklock_server".to_owned(),
         }))
@@ -80,7 +81,8 @@ impl FenceTable for MySql {
         table: &str,
         ensemble: &[u8],
     ) -> sqlx::Result<bool> {
-        // The LIMIT overrides `sql_select_limit`.
+        // The explicit LIMIT overrides the session's `sql_select_limit`, which could otherwise hide
+        // the row.
         let text = format!(
             "SELECT /* zklock */ 1 FROM {table} WHERE only_row = 1 AND ensemble = {} LIMIT 1",
             Hex(ensemble)

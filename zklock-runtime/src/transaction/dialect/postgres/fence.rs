@@ -168,7 +168,8 @@ impl FenceTable for Postgres {
     }
 }
 
-/// Returns the SQL condition that `server_table` has `ensemble`.
+/// Returns an SQL condition that is true if the table `server_table` contains the lock store id
+/// `ensemble`.
 fn stores(server_table: &str, ensemble: &[u8]) -> String {
     format!("EXISTS (SELECT FROM {server_table} WHERE uuid_send(ensemble) = {})", Bytes(ensemble))
 }
