@@ -31,9 +31,11 @@ pub(super) const UNFINISHED: i32 = 21;
 /// servers that can be behind one address.
 const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
 
-/// A number that changes when the database is copied or the sequence is recreated or restarted.
-const STORAGE: &str = "(((SELECT oid FROM pg_database WHERE datname = current_database())::int8 << 32) \
-     | pg_relation_filenode('zklock_ticket')::int8)";
+/// A number that changes when the database is copied or the sequence is recreated or restarted. It is
+/// hashed because it is stored XORed with a transaction id. A restore raises both by small amounts,
+/// which could otherwise cancel out and leave the restore unnoticed.
+const STORAGE: &str = "hashtextextended((((SELECT oid FROM pg_database WHERE datname = current_database())::int8 << 32) \
+     | pg_relation_filenode('zklock_ticket')::int8)::text, 0)";
 
 /// Returns a subquery for the current run, which is the high-order part of all fencing tokens. The
 /// result is NULL if token numbers may have been lost since the run began, so that a new run is
