@@ -66,7 +66,7 @@ struct Body {
     /// Set if a nested call ran a separate transaction that may have been committed. A rollback of
     /// the enclosing call then cannot undo everything that the user's function wrote.
     #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
-    may_stand: AtomicBool,
+    may_have_committed: AtomicBool,
     /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
     /// small.
     transaction: Mutex<Option<Box<OpenTransaction>>>,
@@ -90,7 +90,7 @@ pub(crate) struct OpenTransaction {
 
 /// Tells the enclosing locked calls that a nested call's transaction may have been committed.
 ///
-/// Dropping this value sets the `may_stand` flag of every enclosing call, so that none of them
+/// Dropping this value sets the `may_have_committed` flag of every enclosing call, so that none of them
 /// reports `rolled_back: true` later. The flag is not set if `undone` has confirmed a rollback.
 /// Using `Drop` covers every way in which the nested call can end.
 #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
@@ -241,7 +241,7 @@ impl Body {
             locks,
             hold,
             just_granted: AtomicBool::new(just_granted),
-            may_stand: AtomicBool::new(false),
+            may_have_committed: AtomicBool::new(false),
             transaction: Mutex::new(None),
         }
     }
@@ -262,7 +262,7 @@ impl Frame {
     /// Records that the call will await something, such as BEGIN, before the user's function
     /// starts. The lock may time out during that wait, so its deadline must be checked before the
     /// function is first polled.
-    pub(crate) fn takes_time(&self) {
+    pub(crate) fn clear_just_granted(&self) {
         if let Some(body) = self.as_body() {
             body.just_granted.store(false, Ordering::Relaxed);
         }
@@ -308,8 +308,8 @@ impl Frame {
 
     /// Returns `true` if a call nested in this body had its own transaction that may have been
     /// committed.
-    pub(crate) fn may_stand(&self) -> bool {
-        self.bodies().next().is_some_and(|body| body.may_stand.load(Ordering::Acquire))
+    pub(crate) fn may_have_committed(&self) -> bool {
+        self.bodies().next().is_some_and(|body| body.may_have_committed.load(Ordering::Acquire))
     }
 }
 
@@ -333,7 +333,7 @@ impl Drop for Inside {
         // that enclose it now.
         let here = current().filter(|_| !is_current(self.outer.as_ref()));
         for body in self.outer.iter().chain(&here).flat_map(|outer| outer.bodies()) {
-            body.may_stand.store(true, Ordering::Release);
+            body.may_have_committed.store(true, Ordering::Release);
         }
     }
 }

@@ -92,7 +92,7 @@ impl Error {
     /// call's transaction and may have been committed. A nested call with its own transaction is
     /// one such case.
     #[cfg(feature = "sqlx")]
-    pub(crate) fn with_more_standing(mut self) -> Self {
+    pub(crate) fn with_possible_commits(mut self) -> Self {
         if let Self::NotCommitted { rolled_back, .. } = &mut self {
             *rolled_back = false;
         }
@@ -111,7 +111,7 @@ impl Error {
 
     /// Returns `true` if this error guarantees that all writes of the transaction were rolled back.
     #[cfg(feature = "sqlx")]
-    pub(crate) fn says_undone(&self) -> bool {
+    pub(crate) fn is_rolled_back(&self) -> bool {
         matches!(
             self,
             Self::Overrun { rolled_back: true, .. }

@@ -314,7 +314,7 @@ impl Locks {
     /// Waits until the store has released `hold`, a lock that the caller has finished with or lost.
     /// The wait is limited to twice the grace period. The release has been requested by then, and
     /// an unreachable store must not delay the caller's result any further.
-    pub(crate) async fn let_go_of(&self, hold: &Hold) {
+    pub(crate) async fn wait_for_release(&self, hold: &Hold) {
         tokio::select! {
             () = hold.released() => {}
             () = self.0.background.sleep_until(self.clock().now() + self.grace().saturating_mul(2)) => {}

@@ -129,7 +129,7 @@ impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
             let connection = transaction::connection_id::<sqlx::MySql>(self.0);
             let outer = call.frame.with_transaction_on(connection, |_, open| open.running.clone());
             let Some(outer) = outer.as_ref().and_then(|outer| outer.downcast_ref()) else { return Ok(()) };
-            call.frame.takes_time();
+            call.frame.clear_just_granted();
             let (hold, fence) = (call.guard.hold(), call.guard.locks().databases().fence());
             let watched = transaction::watch_snapshot::<sqlx::MySql>(self.0, hold, outer, fence).await;
             watched.map_err(super::transaction::before_the_body)

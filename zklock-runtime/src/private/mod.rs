@@ -382,7 +382,7 @@ async fn end(call: Call, error: Error) -> Error {
     let locks = call.guard.locks().clone();
     observe::outcome(call.guard.span(), error.kind());
     drop(call);
-    locks.let_go_of(&hold).await;
+    locks.wait_for_release(&hold).await;
     error
 }
 

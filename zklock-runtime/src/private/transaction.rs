@@ -55,7 +55,7 @@ where
 {
     // BEGIN waits for the database, and the lock may time out during that wait. Record this, so
     // that the lock is checked again before the user's function starts.
-    call.frame.takes_time();
+    call.frame.clear_just_granted();
     let origin = origin(call, spec, source);
     Box::pin(async move {
         let origin = origin?;
@@ -348,7 +348,7 @@ pub async fn finish<R, DB: Database>(
 /// Releases the lock of a failed call, and returns its error. If nested calls may have committed
 /// transactions of their own, the error's `rolled_back` field is set to `false`.
 async fn failed(call: Call, error: Error) -> Error {
-    let error = if call.frame.may_stand() { error.with_more_standing() } else { error };
+    let error = if call.frame.may_have_committed() { error.with_possible_commits() } else { error };
     end(call, error).await
 }
 
@@ -402,7 +402,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
         return Ok(());
     };
     if let Some(open) = open
-        && error.says_undone()
+        && error.is_rolled_back()
     {
         open.inside.undone();
     }

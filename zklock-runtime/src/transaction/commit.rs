@@ -291,7 +291,11 @@ pub(crate) fn not_committed(
 /// are known to be undone. On MySQL, writes to non-transactional tables persist without a commit,
 /// so there an unconfirmed rollback also clears the field of a `NotCommitted` error.
 pub(crate) fn after_rollback<DB: Database>(error: Error, is_undone: bool) -> Error {
-    if is_undone || DB::UNDOES_ALL { error.with_rolled_back(is_undone) } else { error.with_more_standing() }
+    if is_undone || DB::UNDOES_ALL {
+        error.with_rolled_back(is_undone)
+    } else {
+        error.with_possible_commits()
+    }
 }
 
 /// Builds the [`not_committed`] error after the writes of the user's function have been rolled back
@@ -305,7 +309,7 @@ pub(crate) async fn undone<DB: Database>(
     let error = not_committed(hold, source);
     match DB::has_undone_all(connection).await {
         Ok(true) => error,
-        Ok(false) | Err(_) => error.with_more_standing(),
+        Ok(false) | Err(_) => error.with_possible_commits(),
     }
 }
 

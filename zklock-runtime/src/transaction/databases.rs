@@ -28,12 +28,12 @@ impl Databases {
         self.pools.insert(TypeId::of::<DB>(), Arc::new(pool));
     }
 
-    pub(crate) fn add_lent<DB: Database>(&mut self, test_transaction: WeakTestTransaction<DB>) {
+    pub(crate) fn add_test_transaction<DB: Database>(&mut self, test_transaction: WeakTestTransaction<DB>) {
         self.add(test_transaction.pool.clone());
         self.test_transaction.push(Arc::new(test_transaction));
     }
 
-    pub(crate) fn has_lent(&self) -> bool {
+    pub(crate) fn has_test_transaction(&self) -> bool {
         !self.test_transaction.is_empty()
     }
 

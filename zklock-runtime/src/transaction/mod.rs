@@ -55,9 +55,9 @@ mod tests;
 mod writer_queue;
 
 #[cfg(feature = "mysql")]
-pub(crate) use self::join::watch_snapshot;
+pub(crate) use self::join::snapshot::watch_snapshot;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) use self::own_lock::take_first;
+pub(crate) use self::own_lock::try_own_lock;
 pub(crate) use self::{
     abort::Running,
     commit::{after_rollback, not_stored, reconnected},

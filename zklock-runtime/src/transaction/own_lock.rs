@@ -104,7 +104,7 @@ type Granted = BoxFuture<Result<Arc<Hold>, Error>>;
 
 /// Tries to acquire the lock as a transaction lock on the installed pool. Falls back to `queued`,
 /// the normal queued acquisition, if the store does not support that or the lock is busy.
-pub(crate) fn take_first(
+pub(crate) fn try_own_lock(
     store: &dyn Store,
     databases: &Databases,
     grace: Duration,
@@ -194,7 +194,7 @@ impl<DB: OwnLock> Try<DB> {
             Ok(true) => {}
             Err(error) if !DB::is_permanent(&error) => return None,
             Ok(false) | Err(_) => {
-                reservation.mark_unfit();
+                reservation.mark_unsupported();
                 return None;
             }
         }
@@ -237,7 +237,7 @@ impl<DB: OwnLock> Try<DB> {
             }
             Ok(TakeOutcome::Busy) => open.roll_back().await,
             Ok(TakeOutcome::Unsupported) => {
-                reservation.mark_unfit();
+                reservation.mark_unsupported();
                 open.roll_back().await;
             }
             Err(error) => {
@@ -250,7 +250,7 @@ impl<DB: OwnLock> Try<DB> {
                 if error.as_database_error().is_some_and(|error| !is_recoverable(error.message()))
                     && DB::is_permanent(&error)
                 {
-                    reservation.mark_unfit();
+                    reservation.mark_unsupported();
                 }
                 tracing::debug!(target: "zklock", %error, "could not acquire the lock inside the \
                                                            transaction; waiting in the queue instead");
@@ -342,7 +342,7 @@ impl<DB: OwnLock> Contender for TransactionLock<DB> {
 
 impl<DB: OwnLock> std::fmt::Debug for TransactionLock<DB> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Inside").field("path", &self.reservation.path).finish_non_exhaustive()
+        f.debug_struct("TransactionLock").field("path", &self.reservation.path).finish_non_exhaustive()
     }
 }
 

@@ -121,7 +121,7 @@ impl LocksBuilder {
             return Err(only_in_memory("test_clock"));
         }
         #[cfg(feature = "sqlx")]
-        if self.databases.has_lent() {
+        if self.databases.has_test_transaction() {
             return Err(only_in_memory("test_transaction"));
         }
         Ok(())

@@ -231,7 +231,7 @@ impl LocksBuilder {
         mut self,
         transaction: &crate::transaction::TestTransaction<DB>,
     ) -> Self {
-        self.databases.add_lent(transaction.lend());
+        self.databases.add_test_transaction(transaction.lend());
         self
     }
 

@@ -368,7 +368,7 @@ async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
         done = guard.run(CatchPanic { work: async { work(term).await } }) => done,
     };
     drop(guard);
-    locks.let_go_of(&hold).await;
+    locks.wait_for_release(&hold).await;
     done
 }
 

@@ -163,7 +163,7 @@ fn first_attempt(
     let grant = if let Via::Transaction(once) = via
         && Chain::of(frame.as_ref()).enclosing_holds().is_empty()
     {
-        crate::transaction::take_first(
+        crate::transaction::try_own_lock(
             locks.store(),
             locks.databases(),
             locks.grace(),

@@ -97,7 +97,7 @@ fn g03_a_body_that_comes_after_the_begin_asks_the_clock() {
     };
     assert!(matches!(poll(frame()), Poll::Ready(Ok(()))));
     let later = frame();
-    later.takes_time();
+    later.clear_just_granted();
     assert!(matches!(
         poll(later),
         Poll::Ready(Err(Interrupted { reason: LostReason::Overrun, has_run: false }))

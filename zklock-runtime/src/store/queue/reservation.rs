@@ -49,8 +49,8 @@ impl Reservation {
 
     /// Stops calls from taking locks inside their transactions for the rest of this session. They
     /// use the queue instead.
-    pub(crate) fn mark_unfit(&self) {
-        self.shared.mark_unfit(self.expected.session);
+    pub(crate) fn mark_unsupported(&self) {
+        self.shared.mark_unsupported(self.expected.session);
     }
 }
 
@@ -126,7 +126,7 @@ impl Shared {
     /// replaced. A transaction calls this when it cannot confirm that its database stores the
     /// locks. The lock store then opens a new connection, because the pool may have moved to
     /// another server.
-    pub(crate) fn mark_unfit(&self, session: Uuid) {
+    pub(crate) fn mark_unsupported(&self, session: Uuid) {
         let mut state = self.lock();
         state.is_unfit |= state.session == session;
         self.work.notify_one();

@@ -295,7 +295,7 @@ impl Identity {
 
 impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Mark").field("stopped", &self.stopped).finish_non_exhaustive()
+        f.debug_struct("Identity").field("stopped", &self.stopped).finish_non_exhaustive()
     }
 }
 

@@ -1,4 +1,10 @@
 //! Runs a call in a savepoint of the caller's transaction.
+//!
+//! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction
+//! (G2). On MySQL, `snapshot` also protects calls that only borrow the outer connection.
+
+#[cfg(feature = "mysql")]
+pub(super) mod snapshot;
 
 use std::{sync::Arc, time::Duration};
 
@@ -329,7 +335,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         }
         if let Some(error) = self.stale_read_error().await {
             let is_undone = self.undo().await;
-            return Err(if is_undone { error } else { error.with_more_standing() });
+            return Err(if is_undone { error } else { error.with_possible_commits() });
         }
         let released = tokio::select! {
             biased;
@@ -425,41 +431,6 @@ impl<'a, DB: Database> Joined<'a, DB> {
         self.open &= levels > 0;
         Ok(levels)
     }
-}
-
-/// Prepares to detect outdated reads by a locked call that is not `transactional` but receives the
-/// connection of the transaction `outer` as an argument.
-///
-/// Advancing the call's fence rows shows whether the snapshot of `outer` is older than the call's
-/// lock. If it is, the connection's read counters are stored in `outer`, which checks for later
-/// reads before it ends. The call cannot check that itself, because it passes the connection on to
-/// the user's function.
-#[cfg(feature = "mysql")]
-pub(crate) async fn watch_snapshot<DB: Database>(
-    connection: &mut DB::Connection,
-    hold: &Arc<Hold>,
-    outer: &super::Running<DB>,
-    fence: &Fence,
-) -> Result<(), Error> {
-    const FENCED: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
-    let Some(Row { table, .. }) = outer.row.as_ref().filter(|_| !hold.kind().is_shared()) else {
-        return Ok(());
-    };
-    // Create the rows first. Updating a missing row takes a gap lock, which would block calls on
-    // other new paths.
-    let rows: Vec<_> = hold.parts().iter().map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
-    let rows: Vec<_> = rows.iter().collect();
-    match fence::create_all::<DB>(connection, &rows, CreateIn::Outer).await {
-        Err(NotReady::Failed(error)) if DB::is_conflict(&error) => return Err(ended(hold, error)),
-        created => created.map_err(|error| not_ready::<DB>(hold, error))?,
-    }
-    let outer_owner = OuterOwner::Ours(outer.pool().clone());
-    let mut joined =
-        Joined::<DB>::begin(Outer::Given(connection), hold, FENCED, fence, outer_owner, None).await?;
-    if let Some(since) = joined.stale_since.take() {
-        outer.stale_since.get_or_init(|| since);
-    }
-    joined.commit().await
 }
 
 /// Queues the rollback to the savepoint, so that it runs before the outer transaction's next
