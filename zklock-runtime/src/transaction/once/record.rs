@@ -126,6 +126,10 @@ pub struct Record {
 impl Record {
     /// Decodes a row with the columns `function_name, parameters, path, answer`, followed by a
     /// boolean for `is_expired`.
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "sqlite")),
+        expect(dead_code, reason = "MySQL reads these columns as bytes")
+    )]
     pub(crate) fn read<R>(row: &R) -> sqlx::Result<Self>
     where
         R: sqlx::Row,
