@@ -140,7 +140,11 @@ impl Admin {
         // the store. A waiter whose entry had been removed could therefore still get the lock,
         // while the store grants it to another process.
         if holder.held_path.is_none() {
-            let reason = format!("{} waits for the lock; only a holder can be broken", holder.name);
+            let reason = format!(
+                "{} waits for the lock and does not hold the lock yet; only a holder can \
+                be broken",
+                holder.name
+            );
             return Err(Error::Config { reason });
         }
         let store = self.store()?;

@@ -75,8 +75,8 @@ impl Guard {
             (Some(id), Kind::Ttl(millis)) => Ok(ResumeToken { id, millis, path }),
             _ => Err(Error::Config {
                 reason: format!(
-                    "lock \"{path}\" cannot be detached or resumed; use the outermost guard of a single path that was \
-                     locked with a `ttl`, which only ZooKeeper supports"
+                    "lock \"{path}\" cannot be detached or resumed. Only the outermost guard of a single \
+                     path with a `ttl` can be, and only ZooKeeper supports a `ttl`"
                 ),
             }),
         }

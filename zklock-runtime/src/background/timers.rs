@@ -81,7 +81,8 @@ fn wake(all: impl IntoIterator<Item = Waker>) {
     for waker in all {
         // A waker is foreign code. If one panics, the remaining wakers must still run.
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| waker.wake())).is_err() {
-            tracing::error!(target: "zklock", "a waker panicked");
+            tracing::error!(target: "zklock", "a waker panicked; this is a bug in the async runtime or in \
+                a custom future");
         }
     }
 }

@@ -35,22 +35,23 @@ impl fmt::Display for Error {
             Self::Lost { path, reason, rolled_back } => lost(f, path, *reason, *rolled_back),
             Self::Fenced { path } => write!(
                 f,
-                "a newer holder of lock \"{path}\" has already written, so this transaction was rolled back; \
-                 {RETRY}"
+                "a newer holder of lock \"{path}\" has already written to the database, so this \
+                 transaction was rolled back; {RETRY}"
             ),
             Self::ForeignFence { path, theirs, ours } => write!(
                 f,
-                "the fence row of lock \"{path}\" belongs to another lock store (ensemble {theirs}, but this \
-                 process uses {ours}); connect to the same store as the other processes, or call \
-                 `Locks::adopt_fence` if the locks have moved permanently"
+                "lock \"{path}\" belongs to another lock store (the table `zklock_fence` records store \
+                 {theirs}, but this process uses {ours}). Two stores do not exclude each other, so the \
+                 transaction did not run; connect to the same store as the other processes, or call \
+                 `Locks::adopt_fence` if all users of the locks have moved permanently"
             ),
             Self::NotCommitted { path, rolled_back, source } => not_committed(f, path, *rolled_back, source),
             Self::CommitUnknown { path, source } => commit_unknown(f, path, source),
             Self::TransactionEnded { path, source } => write!(
                 f,
-                "the transaction under lock \"{path}\" ended before zklock could commit it ({source}); some \
-                 writes may have been committed, so {CHECK_FIRST}, and make sure that the body does not run \
-                 COMMIT, ROLLBACK or DDL, or continue after a database error"
+                "the transaction under lock \"{path}\" ended before zklock could commit it ({source}); \
+                 some writes may have been committed, so {CHECK_FIRST}. Make sure that the body does not \
+                 run COMMIT, ROLLBACK or DDL, and does not continue after a database error"
             ),
             Self::InvalidPath { path, argument: Some(argument), reason } => {
                 write!(f, "the value {path:?} of `{argument}` cannot be used in a lock path: {reason}")
@@ -133,14 +134,15 @@ fn lost(f: &mut fmt::Formatter<'_>, path: &LockPath, reason: LostReason, rolled_
         LostReason::Expired => {
             return write!(
                 f,
-                "lock \"{path}\" cannot be resumed because {reason}; other processes may have held it since, so \
-                 acquire it again"
+                "lock \"{path}\" cannot be resumed because {reason}; other processes may have held the \
+                 lock in the meantime, so acquire it again"
             );
         }
         LostReason::Disconnected => write!(
             f,
-            "the transaction under lock \"{path}\" was not committed, because the lock store was unreachable from \
-             the end of the body until the lock's `timeout`"
+            "the transaction under lock \"{path}\" was not committed, because the lock store was \
+             unreachable. zklock waited for the store from the end of the body, and gave up when the \
+             `timeout` elapsed"
         )?,
         _ => write!(f, "lock \"{path}\" was lost ({reason}){}", consequence(rolled_back))?,
     }
@@ -240,7 +242,7 @@ impl fmt::Display for LostReason {
             Self::Disconnected => "the lock store was unreachable when the transaction was ready to commit",
             Self::SessionExpired => "the lock store expired the session of this process",
             Self::NodeGone => "the holder's entry was deleted from the lock store by another client",
-            Self::Overrun => "its `timeout` elapsed",
+            Self::Overrun => "the lock's `timeout` elapsed",
             Self::Closed => "`Locks::close` was called",
             Self::Released => "it was released",
             Self::Expired => "its TTL expired or it was released",

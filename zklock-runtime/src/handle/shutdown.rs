@@ -51,7 +51,8 @@ impl Locks {
             tell(|| {
                 tracing::warn!(
                     target: "zklock", remaining, ?limit,
-                    "some calls did not finish within the limit for the shutdown, so they are stopped"
+                    "some calls did not finish within the limit for the shutdown, so they are stopped; \
+                     allow a longer shutdown if such calls must finish"
                 );
             });
         }

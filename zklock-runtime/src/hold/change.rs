@@ -29,7 +29,8 @@ impl Hold {
             // A waker is foreign code. Catch its panic, so that our caller still finishes ending or
             // releasing the lock.
             if panic::catch_unwind(AssertUnwindSafe(|| changed.notify_waiters())).is_err() {
-                error!(target: "zklock", path = %self.path, "a waker panicked");
+                error!(target: "zklock", path = %self.path, "a waker panicked; this is a bug in the async \
+                    runtime or in a custom future");
             }
         }
     }

@@ -39,8 +39,8 @@ impl Hold {
         if self.slot().has_transactions() {
             return Err(Error::Config {
                 reason: format!(
-                    "cannot extend lock \"{}\" while a transaction is open, because the database's time limits \
-                     are already set; give the attribute a longer `timeout` instead",
+                    "cannot extend lock \"{}\" while a transaction is open. The database's time limits are \
+                     already set; give the attribute a longer `timeout` instead",
                     self.path()
                 ),
             });
@@ -50,8 +50,9 @@ impl Hold {
             if let Some(outer) = part.parents().iter().find(|outer| outer.deadline() < deadline) {
                 return Err(Error::Config {
                     reason: format!(
-                        "cannot extend lock \"{}\" beyond the outer call `{}`, which holds it for another {:.1?}; \
-                         extend the outer call's lock first, or give that call a longer `timeout`",
+                        "cannot extend lock \"{}\" beyond the outer call `{}`, which holds the lock for \
+                         another {:.1?}; extend the outer call's lock first, or give that call a longer \
+                         `timeout`",
                         part.path(),
                         outer.function(),
                         outer.remaining().unwrap_or(Duration::MAX)

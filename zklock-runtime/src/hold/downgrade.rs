@@ -40,11 +40,11 @@ impl Hold {
 
     fn why_not_downgraded(&self) -> Option<String> {
         if self.kind() != Kind::Write {
-            Some(format!("it is {}; take it with `Locks::write`", self.kind()))
+            Some(format!("the lock is {}; acquire the lock with `Locks::write` instead", self.kind()))
         } else if self.is_nested() {
-            Some("an outer call still holds it as a writer".to_owned())
+            Some("an outer call still holds the lock as a writer".to_owned())
         } else if self.slot().has_transactions() {
-            Some("a transaction under it is still open".to_owned())
+            Some("a transaction under the lock is still open".to_owned())
         } else {
             None
         }

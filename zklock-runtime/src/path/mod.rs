@@ -287,7 +287,8 @@ fn find_violation(path: &str) -> Option<String> {
             ));
         }
         return Some(format!(
-            "the character {c:?} is not allowed; use `LockPath::from_segments`, which escapes it"
+            "the character {c:?} is not allowed; use `LockPath::from_segments`, which escapes such \
+             characters"
         ));
     }
     // Splitting on an array of characters is faster here than splitting on `'/'`, whose searcher
@@ -306,7 +307,7 @@ fn find_violation(path: &str) -> Option<String> {
             } else {
                 format!(
                     "`{reserved}` in `{segment}` is reserved for the queue entries of contenders; use \
-                     `LockPath::from_segments`, which escapes it"
+                     `LockPath::from_segments`, which escapes reserved text"
                 )
             });
         }

@@ -190,8 +190,8 @@ fn stored_result<R, DB: Database>(once: &Once, record: &Record, answers: &Answer
     let reused = |reason| Error::KeyReused { path: path.clone(), key: key.to_owned(), reason };
     if record.function != once.function {
         return Err(reused(format!(
-            "`{}` has used it, and this is `{}` (if the function was renamed, set its `name` to {:?}, or \
-             run: UPDATE zklock_once SET function_name = '{}' WHERE function_name = '{}')",
+            "the key belongs to `{}`, and this is `{}` (if the function was renamed, set its `name` to \
+             {:?}, or run: UPDATE zklock_once SET function_name = '{}' WHERE function_name = '{}')",
             record.function,
             once.function,
             record.function,
@@ -207,16 +207,17 @@ fn stored_result<R, DB: Database>(once: &Once, record: &Record, answers: &Answer
     if !once.has_path(&record.path) {
         tracing::warn!(
             target: "zklock", path = %once.path, first = record.path, key = once.key, function = once.function,
-            "a `once` key that was first used under another path is returning its stored result; if these \
-             are meant to be separate calls, add the value that distinguishes them to the key"
+            "this call's `once` key was first used under another path. The call is skipped and returns the \
+             stored result of the first call; if the two calls are different requests, add the value that \
+             distinguishes them to the key"
         );
     }
     if DB::COMMITS_BY_DDL && record.answer.is_none() {
         return Err(Error::TransactionEnded {
             path: path.clone(),
             source: Cause::new(format!(
-                "the first call with the `once` key {key:?} was partly committed and did not finish; repair \
-                 its data, then delete its row from `zklock_once`"
+                "the first call with the `once` key {key:?} was partly committed and did not finish; \
+                 repair its data, then delete the key's row from `zklock_once`"
             )),
         });
     }
@@ -232,8 +233,8 @@ fn stored_result<R, DB: Database>(once: &Once, record: &Record, answers: &Answer
 fn nested(once: &Once) -> Error {
     Error::Config {
         reason: format!(
-            "`{}` was called inside of itself under lock \"{}\" with the same `once` key {:?}; the outer \
-             call has no result to repeat yet, so give the inner call another key",
+            "`{}` was called inside of itself under lock \"{}\" with the same `once` key {:?}. The outer \
+             call has no result to repeat yet; give the inner call another key",
             once.function,
             once.first_path,
             once.shown_key()

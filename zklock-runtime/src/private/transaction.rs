@@ -176,9 +176,9 @@ pub(super) fn before_the_body(error: Error) -> Error {
         Error::Overrun { path, held, .. } => Error::Database {
             path,
             source: Cause::new(format!(
-                "the transaction did not start within the {held:.1?} that the lock may be held: the pool \
-                 had no free connection, BEGIN got no reply, or an older transaction on the same path was \
-                 still open; enlarge the pool or allow a longer `timeout`"
+                "the transaction did not start within the {held:.1?} that the lock may be held. Possible \
+                 causes: the pool had no free connection, BEGIN got no reply, or an older transaction on \
+                 the same path was still open; enlarge the pool or allow a longer `timeout`"
             )),
         },
         error => error.with_rolled_back(true),

@@ -128,9 +128,10 @@ impl Shared {
     /// Stores the error for waiting calls. It is logged unless the last error was of the same kind.
     fn record_failure(&self, error: Error) {
         if self.progress.borrow().last_error.as_ref().map(Error::kind) != Some(error.kind()) {
-            tell(
-                || tracing::warn!(target: "zklock", %error, "cannot connect to the lock store yet; retrying"),
-            );
+            tell(|| {
+                tracing::warn!(target: "zklock", %error, "cannot connect to the lock store yet; zklock \
+                    keeps retrying in the background")
+            });
         }
         self.progress.send_modify(|progress| progress.last_error = Some(error));
     }

@@ -197,7 +197,9 @@ impl<DB: Database> Running<DB> {
                 if !std::mem::replace(&mut running.lock().is_reported, true) {
                     tracing::warn!(
                         target: "zklock", path = %running.path, %source,
-                        "a transaction could not be ended from outside its own connection"
+                        "a transaction could not be ended from outside (zklock tried to abort it over a \
+                         separate connection). The transaction may keep its row locks until the database \
+                         times it out; check that zklock can connect to the database"
                     );
                 }
                 Error::Database { path: running.path.clone(), source }

@@ -274,8 +274,8 @@ impl<DB: Database> Begin<DB> {
                     let pause = pause(conflicts);
                     tracing::warn!(
                         target: "zklock", path = %self.hold.path(), %error, conflicts, ?pause,
-                        "another transaction conflicted on the fence row or the `once` record; retrying \
-                         BEGIN"
+                        "another transaction conflicted with this one on `zklock_fence` or on the `once` \
+                         record; zklock is retrying BEGIN, and no action is needed"
                     );
                     tokio::time::sleep(pause).await;
                 }
@@ -401,9 +401,8 @@ pub(crate) fn refused(
     match stored {
         None if is_last_try => Err(failed(
             hold,
-            "the fence row was deleted repeatedly while the \
-                                                 transaction was beginning; check what else deletes from \
-                                                 `zklock_fence`",
+            "the lock's row was deleted repeatedly while the transaction was beginning; check what else \
+             deletes from `zklock_fence`",
         )),
         None => Ok(()),
         Some(stored) if stored.ensemble != row.ensemble => Err(Error::ForeignFence {

@@ -333,8 +333,8 @@ impl fmt::Display for IgnoredFailure {
         match self {
             Self::Error(error) => write!(
                 f,
-                "a statement failed and the body ignored its error, so the database rejects the rest of \
-                 the transaction; return such errors from the body ({error})"
+                "a statement failed and the body ignored its error. The database rejects the rest of the \
+                 transaction; return such errors from the body ({error})"
             ),
             Self::Depth => f.write_str(
                 "the body began a nested transaction that was neither committed nor \

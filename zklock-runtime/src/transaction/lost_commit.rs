@@ -36,7 +36,9 @@ async fn query_outcome<DB: Database>(running: &Arc<Running<DB>>) -> Option<Verdi
         match tokio::time::timeout(QUERY_TIMEOUT, verdict).await {
             Ok(Ok(verdict)) => verdict,
             Ok(Err(error)) => {
-                tracing::warn!(target: "zklock", key = row.key, %error, "could not look up whether a COMMIT with a lost reply succeeded");
+                tracing::warn!(target: "zklock", key = row.key, %error, "the reply to a COMMIT was lost, \
+                    and zklock could not look up whether the COMMIT succeeded; if a call fails with \
+                    `Error::CommitUnknown`, check the data before you retry");
                 None
             }
             Err(_) => None,

@@ -162,8 +162,8 @@ impl<DB: Database> Drop for Session<DB> {
                         target: "zklock",
                         path = %hold.path(),
                         %error,
-                        "could not confirm that a transaction has ended; if it is still open, the database's \
-                         own timeouts will end it"
+                        "could not confirm that a transaction has ended; if the transaction is still open, \
+                         the database's own timeouts will end it"
                     );
                     break;
                 }

@@ -156,7 +156,7 @@ pub(super) fn advice(url: &str) -> Option<String> {
     let is_file = [".db", ".sqlite", ".sqlite3"].iter().any(|extension| lower.ends_with(extension))
         || ["./", "../"].iter().any(|start| url.starts_with(start));
     Some(if url.is_empty() {
-        "it is empty, so check the variable or the setting that supplies it".to_owned()
+        "it is empty; check the variable or the setting that supplies the URL".to_owned()
     } else if url.starts_with(QUOTES) {
         "remove the quotes around it".to_owned()
     } else if scheme == "jdbc" {

@@ -311,8 +311,8 @@ fn checked_session_timeout(timeout: Duration) -> Result<Duration, Error> {
     }
     Err(Error::Config {
         reason: format!(
-            "a `session_timeout` of {timeout:?} is too short, because a brief pause would make the process lose its \
-             locks; use at least {SHORTEST_SESSION:?}"
+            "a `session_timeout` of {timeout:?} is too short. A brief pause would make the process lose \
+             its locks; use at least {SHORTEST_SESSION:?}"
         ),
     })
 }

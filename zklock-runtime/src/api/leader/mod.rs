@@ -101,7 +101,8 @@ impl Locks {
                 tell(|| {
                     tracing::error!(
                         target: "zklock", function, %error,
-                        "this process cannot take part in the leader election, and will not try again"
+                        "this process cannot take part in the leader election, and will not try again; \
+                         correct the error and restart the election"
                     );
                 });
             }
@@ -323,9 +324,10 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
             return Err(error);
         }
         if logged.replace(error.kind()) != Some(error.kind()) {
-            tell(
-                || tracing::warn!(target: "zklock", %path, %error, "could not join the leader election; retrying"),
-            );
+            tell(|| {
+                tracing::warn!(target: "zklock", %path, %error, "could not join the leader election; \
+                    zklock retries automatically")
+            });
         }
         // A short pause is enough while the lock store is unreachable. The store's client limits
         // its own attempts to reconnect, so these retries cause no extra traffic.

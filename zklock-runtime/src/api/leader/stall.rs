@@ -67,13 +67,18 @@ impl Watchdog {
             if log_after < limit {
                 self.log(
                     log_after,
-                    "this process remains the leader for now; `leader_stall_limit` sets when such a term ends",
+                    "this process remains the leader for now; set `leader_stall_limit` to limit how long a \
+                     term may stall",
                 );
                 if timeout(limit.saturating_sub(log_after), reply).await.is_ok() {
                     continue;
                 }
             }
-            self.log(limit, "ending its term, so that another instance can lead");
+            self.log(
+                limit,
+                "zklock ends this term so that another instance can lead; check the work for \
+                blocking calls",
+            );
             // `end` fails while a nested call is committing, and a hung task never finishes that
             // commit. In that case, start the grace period directly, so that the lock is still
             // released when the period is over.
@@ -88,7 +93,8 @@ impl Watchdog {
         tell(|| {
             tracing::error!(
                 target: "zklock", path = %self.hold.path(), token = %self.hold.token(), ?stalled,
-                "the leader's task is not being polled (its runtime hangs, or its work blocks the thread); {consequence}"
+                "the leader's task is not being polled (the runtime hangs, or the work blocks the thread); \
+                 {consequence}"
             );
         });
     }

@@ -223,7 +223,7 @@ impl Reaper {
                             path = %hold.path(),
                             token = %hold.token(),
                             held = ?hold.held_for(),
-                            "lock held past its timeout{then}"
+                            "the lock was held past its timeout{then}; do less work, or increase `timeout`"
                         );
                     });
                 } else if hold.state() == State::Held {
@@ -236,7 +236,8 @@ impl Reaper {
                             target: "zklock",
                             function = hold.function(),
                             path = %hold.path(),
-                            "the timeout passed while COMMIT is in flight; waiting for the reply"
+                            "the lock's timeout passed while COMMIT is in flight; zklock keeps the lock \
+                             and is waiting for the database's reply"
                         );
                     });
                 }
@@ -262,14 +263,16 @@ impl Reaper {
         let transaction = hold.transaction();
         let has_body = hold.has_body();
         let what = if has_body {
-            "the body does not yield (it blocks its thread, or its future is not polled); aborting its \
-             transaction and releasing the lock, so its COMMIT will be refused"
+            "the locked function does not yield (the body blocks its thread, or its future is not polled). \
+             zklock is aborting the transaction and releasing the lock, so the function's COMMIT will be \
+             refused; check the function for blocking calls"
         } else if transaction.is_some() {
-            "no body is running, but the database has not confirmed the end of the transaction; aborting \
-             the transaction and releasing the lock"
+            "the database has not confirmed the end of a transaction, although the body has stopped. \
+             zklock is aborting the transaction and releasing the lock; check that the database responds"
         } else {
-            "the lock has ended, but its guard is still kept; releasing the lock, although the code that owns \
-             the guard keeps running (run it in `Guard::run` to have it stopped)"
+            "a `Guard` was kept after its lock had ended. zklock is releasing the lock, so the code that \
+             owns the guard keeps running without protection; run such code in `Guard::run` to stop the \
+             code in time"
         };
         tell(|| {
             tracing::error!(
@@ -297,7 +300,9 @@ impl Reaper {
                                 function = hold.function(),
                                 path = %hold.path(),
                                 %error,
-                                "the transaction could not be aborted from a second connection"
+                                "the transaction could not be aborted from a second connection. zklock \
+                                 releases the lock anyway; the transaction may block other writers until \
+                                 the database times it out"
                             );
                         });
                     }
@@ -327,7 +332,8 @@ fn force_release(hold: &Arc<Hold>) {
                 function = hold.function(),
                 path = %hold.path(),
                 token = %hold.token(),
-                "lock released by force; its holder may still be running"
+                "lock released by force; the previous holder may still be running, so check its work \
+                 outside the database"
             );
         });
     }
@@ -376,7 +382,8 @@ async fn run(reaper: Arc<Reaper>) {
             // Reaping calls foreign wakers. If one panics, the reaper must keep running.
             if panic::catch_unwind(AssertUnwindSafe(|| reaper.reap(entry))).is_err() {
                 tell(|| {
-                    tracing::error!(target: "zklock", path = %entry.hold.path(), "a waker panicked");
+                    tracing::error!(target: "zklock", path = %entry.hold.path(), "a waker panicked; this \
+                        is a bug in the async runtime or in a custom future");
                 });
             }
         }

@@ -24,8 +24,8 @@ pub(super) fn check_nesting<DB: Database>(call: &Call, spec: TxSpec, pool: &Pool
         } else if DB::ONE_WRITER {
             "SQLite allows one writer at a time, so the new transaction would wait for the outer one"
         } else if outer.shares_path_with(hold) && !spec.unfenced {
-            "both lock the same path, so the new transaction would wait for the fence row that the outer \
-             one has locked"
+            "both lock the same path, so the new transaction would wait for the outer one to unlock the \
+             path's row in `zklock_fence`"
         } else {
             return None;
         };
@@ -58,8 +58,9 @@ pub(super) fn check_joining<DB: Database>(call: &Call, connection: &DB::Connecti
     let connection = transaction::connection_id::<DB>(connection);
     call.frame.with_transaction_on(connection, |_, _| ()).ok_or_else(|| Error::Config {
         reason: format!(
-            "lock \"{}\" would be released before the transaction that it joins is committed, because that \
-             transaction was not begun by `#[zk_lock]`; remove `unfenced`",
+            "lock \"{}\" would be released before the outer transaction is committed. The call joins a \
+             transaction that was not begun by `#[zk_lock]`, so zklock cannot wait for the commit; remove \
+             `unfenced`",
             call.guard.path()
         ),
     })

@@ -119,10 +119,11 @@ impl MySql {
             tell(|| {
                 tracing::warn!(
                     target: "zklock",
-                    "the pool's `after_connect` hook switches to another database than the one with the lock \
-                     tables, which stay in the URL's database because processes without the hook look for them \
-                     there; to change that, stop all services, move the tables with `RENAME TABLE`, and name \
-                     the hook's database in the URL"
+                    "the pool's `after_connect` hook switches to another database. The lock tables stay in \
+                     the URL's database, where processes without the hook also find them, so the locks \
+                     still work. If you want the tables in the one that the hook selects, stop all \
+                     services, move the tables with `RENAME TABLE`, and name that database in the URL; no \
+                     change is required otherwise"
                 );
             });
         }

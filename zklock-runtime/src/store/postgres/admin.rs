@@ -139,8 +139,8 @@ impl Postgres {
             None | Some(Some(false)) => return Ok(false),
             Some(Some(true)) => {}
             Some(None) => {
-                let why = "the lock was not broken, because its holder has committed and waits for a \
-                           synchronous standby; repair the standby";
+                let why = "the lock was not broken. The holder has committed and waits for a synchronous \
+                    standby; repair the standby";
                 return Err(Error::Backend {
                     path: LockPath::new(holder.path()).ok(),
                     source: Cause::new(why),

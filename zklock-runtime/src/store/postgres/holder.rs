@@ -126,9 +126,10 @@ impl Connection {
             // This role may not be allowed to terminate the holder's backend. Only log the error,
             // so that it does not fail the lock requests that are being processed.
             Err(error @ sqlx::Error::Database(_)) => {
-                tell(
-                    || debug!(target: "zklock", %error, "could not end the transaction of an expired session"),
-                );
+                tell(|| {
+                    debug!(target: "zklock", %error, "could not end the transaction of an expired \
+                        session; the transaction keeps its lock for now")
+                });
                 return Ok(false);
             }
             rows => rows?,
@@ -136,9 +137,11 @@ impl Connection {
         for row in &rows {
             if row.try_get(0)? {
                 let holder: &str = row.try_get(1)?;
-                tell(
-                    || warn!(target: "zklock", holder, "ended a transaction that held a lock after its session had expired"),
-                );
+                tell(|| {
+                    warn!(target: "zklock", holder, "zklock ended a transaction that held a lock after \
+                        its session had expired; the lock is released, but check why the holder's process \
+                        stopped responding")
+                });
             }
         }
         Ok(!rows.is_empty())

@@ -154,8 +154,9 @@ impl Postgres {
                 tell(|| {
                     warn!(
                         target: "zklock", schema,
-                        "only the pool's `after_connect` hook leads to the lock tables in this schema, so an older \
-                         version or a process without the hook would create a second set and not share its locks; \
+                        "the pool's `after_connect` hook selects the schema in which the lock tables are \
+                         stored. A process without the hook, or an older version of zklock, would create a \
+                         second set of tables and not share the locks. That leads to unprotected writes; \
                          set the `search_path` in the URL or with `ALTER ROLE`"
                     );
                 });
@@ -237,9 +238,9 @@ impl Postgres {
             tell(|| {
                 warn!(
                     target: "zklock", schema, other_schemas,
-                    "other schemas of this database have their own lock tables, and processes that use them do \
-                     not share locks with this one; if they write the same data, stop them and give all roles \
-                     the same `search_path`"
+                    "other schemas of this database have their own lock tables. Services that use those \
+                     tables do not share locks with this process. If both write the same data, stop all \
+                     processes, and give all roles the same `search_path`"
                 );
             });
         }
@@ -247,7 +248,8 @@ impl Postgres {
             tell(|| {
                 warn!(
                     target: "zklock", schema,
-                    "this role cannot free the locks of dead processes; grant it DELETE on `zklock_session`"
+                    "this role cannot free the locks of dead processes, so those locks may stay taken; \
+                     grant the role DELETE on `zklock_session`"
                 );
             });
         }
@@ -258,9 +260,10 @@ impl Postgres {
             tell(|| {
                 warn!(
                     target: "zklock", schema,
-                    "the pool's `after_connect` hook hides the lock tables in this schema, but they stay in use \
-                     because older versions use them; add the schema to the hook's `search_path`, or stop all \
-                     services and move the tables with `ALTER .. SET SCHEMA`"
+                    "the pool's `after_connect` hook hides the lock tables in this schema from the pool. \
+                     zklock still uses these tables, because older versions do; add the schema to the \
+                     hook's `search_path`, or stop all services and move the tables with `ALTER .. SET \
+                     SCHEMA`"
                 );
             });
         }

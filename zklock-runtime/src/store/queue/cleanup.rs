@@ -83,7 +83,10 @@ impl<S: Server> Driver<S> {
             Some(Ok(_)) => {}
             Some(Err(error)) if S::is_transient(&error) => {}
             Some(Err(error)) if error.is_server_reply() => {
-                tell(|| warn!(target: "zklock", %error, "cannot remove the queue entries of a dead process"));
+                tell(|| {
+                    warn!(target: "zklock", %error, "cannot remove the queue entries of a dead \
+                    process, so its locks may stay taken; correct the error that the lock store returned")
+                });
             }
             Some(Err(error)) => return Err(End::Broken(convert_error(error, &*self.server))),
             None => return Err(End::Broken(self.unavailable(asked))),

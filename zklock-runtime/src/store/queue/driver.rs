@@ -129,14 +129,16 @@ impl<S: Server> Driver<S> {
                     End::Closed => break,
                     End::Expired => {
                         self.abandon(&session);
-                        tell(
-                            || warn!(target: "zklock", "the session has expired in the lock store; opening a new one"),
-                        );
+                        tell(|| {
+                            warn!(target: "zklock", "the session has expired in the lock store, so this \
+                                process has lost any locks that it held; zklock is opening a new one")
+                        });
                     }
                     End::Broken(error) => {
-                        tell(
-                            || warn!(target: "zklock", %error, "lost the connection to the lock store; reconnecting"),
-                        );
+                        tell(|| {
+                            warn!(target: "zklock", %error, "lost the connection to the lock store; \
+                                zklock is reconnecting automatically")
+                        });
                         self.shared.on_no_reply();
                         self.shared.on_disconnect(error);
                     }
@@ -321,9 +323,10 @@ impl<S: Server> Driver<S> {
             self.last_heartbeat = sent;
             self.dead = self.liveness.observe(reply.heartbeats.clone(), session.id, sent, replied).into();
             if !self.dead.is_empty() {
-                tell(
-                    || info!(target: "zklock", sessions = self.dead.len(), "expiring the sessions of dead processes and releasing their locks"),
-                );
+                tell(|| {
+                    info!(target: "zklock", sessions = self.dead.len(), "zklock is expiring the \
+                        sessions of dead processes and releasing their locks; no action is needed")
+                });
             }
         }
         // If the reply shows a queue entry whose session no longer exists, remove that entry before
@@ -340,9 +343,10 @@ impl<S: Server> Driver<S> {
     async fn on_error(&mut self, batch: &Batch, error: S::Error) -> Result<(), End> {
         if S::is_transient(&error) || S::is_full(&error) {
             if self.retry_delay == RETRY_DELAY[0] || S::is_transient(&error) {
-                tell(
-                    || info!(target: "zklock", %error, "retrying a request to the lock store after a transient error"),
-                );
+                tell(|| {
+                    info!(target: "zklock", %error, "zklock is retrying a request to the lock store \
+                        after a transient error; no action is needed")
+                });
             }
             if S::is_full(&error) {
                 self.shared.lock().full = Some(convert_error(error, &*self.server));

@@ -85,10 +85,15 @@ impl<S: Server> Driver<S> {
         match timeout(limit, attempt).await.unwrap_or_else(|_| Err(self.unavailable(asked))) {
             Ok(()) if session.id == id => {}
             Ok(()) => tell(|| {
-                warn!(target: "zklock", "the address of the lock store now leads to other data; opened a new session there");
+                warn!(target: "zklock", "the address of the lock store now leads to other data, for \
+                    example after a restore. zklock opened a new session there, and this process has lost \
+                    any locks that it held");
             }),
             Err(error) => {
-                tell(|| debug!(target: "zklock", %error, "cannot renew the connection to the lock store"));
+                tell(|| {
+                    debug!(target: "zklock", %error, "cannot renew the connection to the lock store; \
+                    zklock keeps the old connection and tries again")
+                });
                 self.renewal.due = Tick::now() + self.session_timeout;
             }
         }

@@ -40,13 +40,16 @@ pub(super) async fn expire_dead<S: Server>(
         survey.sessions.iter().filter(overdue).partition(|session| session.heartbeat.lease <= longest);
     if !too_long.is_empty() {
         tell(|| {
-            warn!(target: "zklock", sessions = too_long.len(), "other processes may have died while holding locks; to free \
-                those locks while connecting, set `connect_timeout` to at least their `session_timeout`");
+            warn!(target: "zklock", sessions = too_long.len(), "other processes may have died while \
+                holding locks. The first calls for those locks may have to wait; to free such locks while \
+                connecting, set `connect_timeout` to at least the `session_timeout` of those processes");
         });
     }
     if suspects.iter().any(|session| !session.heartbeat.lease.is_zero()) {
         tell(|| {
-            info!(target: "zklock", sessions = suspects.len(), "watching the heartbeats of processes that may be dead");
+            info!(target: "zklock", sessions = suspects.len(), "zklock is watching the heartbeats of \
+                processes that may be dead, and frees their locks if no heartbeat arrives; no action is \
+                needed");
         });
     }
     let mut suspects: HashMap<_, _> =

@@ -289,8 +289,9 @@ impl Redis {
                 return Ok(());
             }
             let reason = format!(
-                "the server was just started, promoted or flushed and may have forgotten lock holders; it grants no \
-                 locks for another {left:.1?}, until their leases have run out"
+                "the server was just started, promoted or flushed and may have forgotten lock holders; the \
+                 server grants no locks for another {left:.1?}, until the leases of those holders have run \
+                 out"
             );
             if !is_first || left >= self.connect_until.remaining() {
                 return Err(self.unavailable(Cause::answered(reason)));

@@ -307,8 +307,9 @@ impl<'a> Tree<'a> {
             }
         }
         let why = format!(
-            "the lock was not broken, because other locks below \"{directory}\" are taken so often that the \
-             delete could hit a later holder; try again, or stop the holder's process"
+            "the lock was not broken. Too many other locks below \"{directory}\" are changing, so zklock \
+             cannot delete this holder without the risk of deleting a later one; try again, or stop the \
+             holder's process"
         );
         Err(Error::Backend { path: LockPath::new(path).ok(), source: Cause::new(why) })
     }

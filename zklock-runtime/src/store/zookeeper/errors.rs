@@ -68,8 +68,8 @@ pub(crate) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: z
         zk::Error::NoAuth => Error::Refused {
             path: path.cloned(),
             reason: format!(
-                "the {right} permission on node \"{node}\" is missing; grant it, or connect with credentials \
-                 (`auth`) that have it"
+                "the {right} permission on node \"{node}\" is missing; grant the permission, or connect \
+                 with credentials (`auth`) that have it"
             ),
         },
         zk::Error::InvalidAcl => Error::Refused {

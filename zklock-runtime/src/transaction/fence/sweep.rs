@@ -53,11 +53,13 @@ impl Fence {
         let sweep = async move {
             let Some(in_use) = in_use.await else { return };
             match sweep(&pool, &table, &in_use).await {
-                Ok(rows) => tracing::debug!(target: "zklock", rows, "old fence rows were deleted"),
+                Ok(rows) => tracing::debug!(target: "zklock", rows, "unused rows were deleted from \
+                    `zklock_fence`"),
                 // Log only at debug level. A common cause is a user without the DELETE privilege,
                 // which only the sweep needs.
                 Err(error) => {
-                    tracing::debug!(target: "zklock", %error, "could not delete old fence rows; the next sweep will try again");
+                    tracing::debug!(target: "zklock", %error, "could not delete unused rows from \
+                        `zklock_fence`; the next sweep will try again");
                 }
             }
         };

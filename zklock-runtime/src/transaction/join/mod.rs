@@ -82,8 +82,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
         if outer_depth == 0 {
             return Err(failed(
                 hold,
-                "the connection to join is in no transaction; begin a transaction on it first, or pass a \
-                 pool instead",
+                "the connection to join is in no transaction; begin a transaction on the connection first, \
+                 or pass a pool instead",
             ));
         }
         hold.check().map_err(|reason| hold.error(reason))?;

@@ -159,7 +159,7 @@ fn blank(key: String, argument: &str) -> Error {
     Error::InvalidKey {
         key,
         argument: Some(argument.to_owned()),
-        reason: "it is empty or blank, so all callers that omit it would share one key".to_owned(),
+        reason: "it is empty or blank, so all callers without a key would share one stored result".to_owned(),
     }
 }
 

@@ -84,8 +84,8 @@ pub(crate) const NOTHING: &str = "null";
 pub(crate) fn keep<R: Replay>(answer: &R) -> Result<String, NotStorable> {
     let Some(kept) = answer.kept() else {
         return Err(NotStorable(
-            "the call is set to commit, but its result is an `Err` or a value for which `Replay::kept` \
-             returns `None`"
+            "the call is set to commit, but there is no result to store: the function returned an `Err`, \
+             or a value for which `Replay::kept` returns `None`"
                 .to_owned(),
         ));
     };

@@ -43,8 +43,9 @@ impl Address {
         };
         if taken_for.is_some_and(|chroot| meant.is_none_or(|meant| meant.chroot != chroot)) {
             message.push_str(
-                ". Earlier releases accepted this address but used a different path. If services run with it, all \
-                 of them must be stopped before you correct it, because old and new ones would not exclude each other",
+                ". Earlier releases accepted this address but used a different path. If services run with \
+                 this address, all of them must be stopped before you correct it. Otherwise old and new \
+                 processes would not exclude each other",
             );
         }
         Err(message)

@@ -143,8 +143,9 @@ impl Job {
                         tell(|| {
                             error!(
                                 target: "zklock", node = &*self.node.path(), %reason,
-                                "a lock node cannot be deleted, so other processes cannot acquire the lock until \
-                                 the session ends; grant the DELETE permission on the parent node"
+                                "a lock node cannot be deleted, so other processes cannot acquire the lock \
+                                 until this process's session ends; grant the DELETE permission on the \
+                                 parent node"
                             );
                         });
                     }
@@ -164,9 +165,10 @@ impl Job {
                 }
                 Outcome::NotDone => self.pause(&mut backoff).await,
                 Outcome::Unknown => {
-                    tell(
-                        || debug!(target: "zklock", node = &*self.node.path(), "the reply to a delete request was lost"),
-                    );
+                    tell(|| {
+                        debug!(target: "zklock", node = &*self.node.path(), "the reply to a delete \
+                            request was lost; zklock keeps trying to remove the node")
+                    });
                     self.pause(&mut backoff).await;
                 }
             }

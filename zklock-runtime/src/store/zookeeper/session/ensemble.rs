@@ -73,14 +73,15 @@ fn failed(config: &Config, node: &str, error: zk::Error) -> Error {
         zk::Error::NoAuth => Error::Refused {
             path: None,
             reason: format!(
-                "node \"{node}\", which stores the ensemble id, can neither be read nor created; grant CREATE on \
-                 \"/\" and READ on \"{NODE}\", or create that node once with a UUID as its data"
+                "the ensemble id in node \"{node}\" can neither be read nor created; grant CREATE on \"/\" \
+                 and READ on \"{NODE}\", or create that node once with a UUID as its data"
             ),
         },
         zk::Error::BadArguments(_) => Error::Backend {
             path: None,
             source: Cause::new(format!(
-                "node \"{node}\" does not contain a valid ensemble id; delete it if nothing else uses it"
+                "node \"{node}\" does not contain a valid ensemble id; delete the node if no other \
+                 application uses it"
             )),
         },
         error if kind(&error) == Kind::Refusal => refused(None, "CREATE", node, error),

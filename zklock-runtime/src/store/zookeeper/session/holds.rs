@@ -75,9 +75,10 @@ impl Session {
         node.mark_gone();
         let hold = self.nodes().live.get(&node.key()).and_then(Live::hold);
         if let Some(hold) = hold.filter(|hold| hold.end(LostReason::NodeGone)) {
-            tell(
-                || warn!(target: "zklock", path = %hold.path(), "another client deleted the node of a held lock"),
-            );
+            tell(|| {
+                warn!(target: "zklock", path = %hold.path(), "another client deleted the node of a held \
+                    lock, so this process has lost the lock; check who broke the lock")
+            });
         }
     }
 

@@ -327,7 +327,7 @@ impl Session {
         let ended = holds.iter().filter(|hold| hold.end(reason)).count();
         if ended > 0 {
             tell(
-                || warn!(target: "zklock", session = %format_args!("{:#x}", self.id()), holds = ended, %reason, "locks lost"),
+                || warn!(target: "zklock", session = %format_args!("{:#x}", self.id()), holds = ended, %reason, "locks lost; other processes may now acquire them"),
             );
         }
         ended > 0

@@ -65,7 +65,8 @@ async fn keep(
         let reason = tokio::select! {
             reason = Monitor::new(&session).run(&mut states) => reason,
             error = ensemble_check::differ(&session) => {
-                tell(|| warn!(target: "zklock", %error, "abandoning the session"));
+                tell(|| warn!(target: "zklock", %error, "zklock is abandoning the session, because the \
+                    ZooKeeper servers belong to different ensembles; correct the server list"));
                 split = Some(error);
                 LostReason::SessionExpired
             }
@@ -78,15 +79,18 @@ async fn keep(
             session.end(reason);
             let closed = async { while !states.changed().await.is_terminated() {} };
             if timeout(CLOSING, closed).await.is_err() {
-                tell(
-                    || debug!(target: "zklock", "the session was not closed in time; the server ends it when it times out"),
-                );
+                tell(|| {
+                    debug!(target: "zklock", "the session was not closed in time; the server ends it \
+                        when it times out, so no action is needed")
+                });
             }
             return;
         }
-        tell(
-            || warn!(target: "zklock", session = %format_args!("{:#x}", session.id()), %reason, "the session has ended; opening a new one"),
-        );
+        tell(|| {
+            warn!(target: "zklock", session = %format_args!("{:#x}", session.id()), %reason, "the \
+                session has ended, so this process has lost any locks that it held; zklock is opening a \
+                new one")
+        });
         current.send_replace(Current::None(split));
         if !session.lease.is_connected() {
             // Suspend the ZooKeeper client of the old session. Although we get no replies, its
@@ -106,7 +110,9 @@ async fn keep(
         // it closes that session.
         session.pause_switch.resume();
         (session, states) = next;
-        tell(|| info!(target: "zklock", session = %format_args!("{:#x}", session.id()), "new session"));
+        tell(
+            || info!(target: "zklock", session = %format_args!("{:#x}", session.id()), "opened a new session"),
+        );
     }
 }
 
@@ -133,7 +139,10 @@ async fn reopen(
             Ok(Err(error)) => error,
             Err(_) => config.unavailable(None),
         };
-        tell(|| warn!(target: "zklock", %error, "cannot open a new session; retrying"));
+        tell(|| {
+            warn!(target: "zklock", %error, "cannot open a new session with ZooKeeper; zklock keeps \
+            retrying, and calls cannot acquire locks until it succeeds")
+        });
         current.send_replace(Current::None(Some(error)));
     }
 }
@@ -256,7 +265,8 @@ impl<'a> Monitor<'a> {
                         Outcome::Proven { .. } | Outcome::Answered { .. } => {}
                         Outcome::Failed => self.wrote = None,
                         Outcome::Changed => {
-                            tell(|| warn!(target: "zklock", "the session could not be verified after a reconnect"));
+                            tell(|| warn!(target: "zklock", "the session could not be verified after a \
+                                reconnect; zklock gives up the session's locks and opens a new session"));
                             return LostReason::SessionExpired;
                         }
                     }
@@ -281,7 +291,9 @@ impl<'a> Monitor<'a> {
                     // timeouts without a reply. In case the client hangs, give up ourselves after
                     // two timeouts.
                     if session.last_confirmed().elapsed() > 2 * session.timeout {
-                        tell(|| warn!(target: "zklock", "no heartbeat answered for two session timeouts"));
+                        tell(|| warn!(target: "zklock", "no heartbeat answered for two session timeouts; \
+                            zklock gives up the session and its locks, so check the connection to \
+                            ZooKeeper"));
                         return LostReason::SessionExpired;
                     }
                     self.heartbeat();
@@ -304,7 +316,10 @@ impl<'a> Monitor<'a> {
             self.next_heartbeat.min(Instant::now() + Heartbeats::pause(self.session.timeout));
         if self.has_lost && self.session.lease.verdict(Tick::now()).is_none() {
             self.has_lost = false;
-            tell(|| info!(target: "zklock", "session confirmed again"));
+            tell(|| {
+                info!(target: "zklock", "session confirmed again; ZooKeeper answers heartbeats, so no \
+                action is needed")
+            });
         }
     }
 

@@ -56,6 +56,9 @@ impl std::error::Error for Full {}
 
 impl fmt::Display for Full {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the session has reached the size limit for its ephemeral nodes")
+        f.write_str(
+            "the session has reached the size limit for its ephemeral nodes; hold fewer locks at a \
+            time, or use shorter paths",
+        )
     }
 }

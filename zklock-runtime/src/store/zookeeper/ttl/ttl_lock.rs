@@ -116,9 +116,10 @@ impl Nodes {
         let stays = !matches!(is_kept, Ok(false));
         let ended = if stays { is_kept } else { self.write(None).await };
         if let Err(error) = &ended {
-            tell(
-                || warn!(target: "zklock", path = %self.pair.path, %error, "cannot release or detach the lock; it stays taken until its TTL expires"),
-            );
+            tell(|| {
+                warn!(target: "zklock", path = %self.pair.path, %error, "cannot release or detach the \
+                    lock; the lock stays taken until its TTL expires")
+            });
         }
         if detach { Ok(stays) } else { ended.map(|_| false) }
     }

@@ -226,7 +226,7 @@ async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str
     let limit: u64 = limit.try_get_unchecked(0)?;
     if answer.len() as u64 + PACKET_RESERVE > limit {
         let reason = format!(
-            "its result has {} bytes as JSON, which does not fit into the server's `max_allowed_packet` of \
+            "its result has {} bytes as JSON and does not fit into the server's `max_allowed_packet` of \
              {limit} bytes; return a smaller value, or raise that limit",
             answer.len()
         );

@@ -245,7 +245,8 @@ fn send_create(
             Kind::SessionOver => then(Err(AttemptError::SessionOver)),
             Kind::Refusal => then(Ok(CreateOutcome::Refused(step, error))),
             Kind::Unknown => {
-                debug!(target: "zklock", directory = &**presence.path(), %error, "the reply to a create request was lost");
+                debug!(target: "zklock", directory = &**presence.path(), %error, "the reply to a create \
+                    request was lost; zklock checks whether the node exists");
                 asking.tasks.clone().spawn(async move {
                     let prefix = names::prefix_in(presence.path(), uuid);
                     then(match find(&asking, presence.path(), &prefix, slot).await {

@@ -62,7 +62,8 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
         if queue_up(attempt, &parked).await? {
             return Ok(());
         }
-        debug!(target: "zklock", path = %attempt.path(), "another client deleted a waiter's node; queueing again");
+        debug!(target: "zklock", path = %attempt.path(), "another client deleted a waiter's node; the \
+            waiter joins the queue again");
     }
 }
 

@@ -377,7 +377,8 @@ impl<T: FnOnce(Tried) + Send + Sync + 'static> Pending<T> {
             Kind::SessionOver => self.finish(Err(AttemptError::SessionOver)),
             Kind::Refusal => self.finish(Ok(CreateOutcome::Refused(error))),
             Kind::Unknown => {
-                debug!(target: "zklock", node = &*self.path, %error, "the reply to a create request was lost");
+                debug!(target: "zklock", node = &*self.path, %error, "the reply to a create request was \
+                    lost; zklock checks whether the node exists");
                 self.session.tasks.clone().spawn(async move {
                     match find(&self.session, &self.path, self.uuid).await {
                         Ok(Some(stat)) => {
