@@ -20,9 +20,10 @@ impl Hold {
     /// notifier of the outermost call, so their tasks also wake when the outer call loses the lock.
     pub(super) fn notify(&self) {
         let root = self.root();
-        // Skip the notification if no task has ever waited. This cannot lose a wake-up: our caller
-        // has changed the state, and a waiting task sets `is_watched`, both with `SeqCst` ordering.
-        // So either that task sees the new state, or this load sees the flag.
+        // Skip the notification if no task has ever waited. This cannot lose a wake-up. A waiter
+        // sets `is_watched` and then reads the state, while this thread has changed the state and
+        // now reads `is_watched`. All four accesses are `SeqCst`, so at least one side sees the
+        // other's write.
         if root.life.load().is_watched
             && let Some(changed) = root.changed.get()
         {

@@ -36,18 +36,20 @@ impl Hold {
         self.enter_commit(Requires::Held)
     }
 
-    /// Like `start_commit`, but for the lock of an inner call that wrote in an outer call's
-    /// transaction. If the inner call re-entered this lock, its first holder may already have
-    /// released it. That is allowed, because the lock stays taken until the transaction ends.
+    /// Like `start_commit`, but for the lock of a nested call that wrote in the transaction that is
+    /// about to commit.
+    ///
+    /// The nested call may have re-entered a lock whose original holder has since released it. This
+    /// method accepts that, because the lock stays in the store until the transaction ends.
     pub(crate) fn start_joined_commit(self: &Arc<Self>) -> Result<(), LostReason> {
         self.loss().map_or(Ok(()), Err)?;
         self.require_connection()?;
         self.enter_commit(Requires::HeldOrKept)
     }
 
-    /// Marks this lock as committing. First it increments the count of in-flight COMMITs in each
-    /// enclosing `Hold`, so that none of those can end during the COMMIT. If any step fails, the
-    /// increments are undone.
+    /// Marks this lock as committing. If this call has re-entered a lock, the `Hold` of each outer
+    /// call is marked first, so that the outer calls cannot be cancelled during the COMMIT. If any
+    /// step fails, all marks are removed again.
     fn enter_commit(self: &Arc<Self>, requires: Requires) -> Result<(), LostReason> {
         let mut counted = Vec::new();
         let count = |outer| {

@@ -56,8 +56,9 @@ pub(super) struct Life {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requires {
     Held,
-    /// Besides `Held`, two more states are allowed. The lock may be `Released` but still taken for
-    /// an open transaction, or it may be `Committing` as part of that same transaction.
+    /// The lock may be `Held`. It may also be `Released`, if an open transaction still keeps it
+    /// from being removed from the store, or `Committing`, if that transaction is the one that
+    /// commits.
     HeldOrKept,
 }
 

@@ -31,16 +31,16 @@ impl Stop for Unstoppable {
 /// The open transactions that keep one lock from being released.
 #[derive(Default)]
 pub(super) struct Work {
-    /// The transactions that this call and its reentrant inner calls have begun, and any outer
-    /// transactions that these calls wrote in. The lock is not released before all of them have
-    /// ended.
+    /// The open transactions that use this lock. They were begun by the holder or by nested calls
+    /// that re-entered the lock. The list also has any transaction of an outer call in which those
+    /// calls wrote. The lock is not released until all of them have ended.
     pub(super) transactions: Vec<OpenTransaction>,
     /// The locks of inner calls that wrote in one of the `transactions`, each paired with that
     /// transaction's id.
     pub(super) joined: Vec<(u64, Arc<Hold>)>,
     pub(super) release_wanted: bool,
-    /// The reason why the store could not remove the queue entry. It is stored here because it is
-    /// rare, and would otherwise enlarge every hold.
+    /// The error from removing the lock from the store, if that failed. The field is in this lazily
+    /// allocated struct because errors are rare, and it would otherwise enlarge every `Hold`.
     pub(super) release_error: Option<Box<Error>>,
 }
 
@@ -159,8 +159,10 @@ pub(crate) struct Attached {
 }
 
 impl Attached {
-    /// Records that no task waits for the reply to COMMIT any more. The lock stays taken, but outer
-    /// calls that lose their lock can now be stopped again.
+    /// Records that the COMMIT is no longer in flight. This does not release the lock.
+    ///
+    /// While a nested call commits, zklock does not cancel the outer calls that hold the same lock,
+    /// even if the lock is lost or times out. This method ends that protection.
     pub(crate) fn commit_is_over(&self) {
         for hold in self.hold.under_commit() {
             hold.commit_is_over();

@@ -38,10 +38,9 @@ pub(crate) struct Running<DB: Database> {
     pub(crate) row: Option<Row>,
     /// The fence rows of the remaining paths, if the call locks several.
     others: Vec<Row>,
-    /// Set if a nested call on this connection acquired a lock whose previous holder committed
-    /// after this transaction took its snapshot. Later reads from the snapshot could return
-    /// outdated data. The value is the connection's read counters, which are compared later to
-    /// detect such reads.
+    /// Set if this transaction's snapshot is too old for a lock that a nested call has acquired, so
+    /// that reads could return outdated data. The value is the connection's read counters at that
+    /// moment. If they have grown by the end of the transaction, such a read has happened.
     pub(crate) stale_since: OnceLock<ReadCounters>,
     end: Mutex<End>,
     ended: Notify,

@@ -245,10 +245,9 @@ impl<DB: Database> Begin<DB> {
                     let stored = stored.map_err(|error| failed(&self.hold, error))?;
                     refused(hold, row, stored.as_ref(), changed > 3)?;
                     if stored.is_none() {
-                        // A cleanup of old fence rows has deleted this row, and probably the rows
-                        // of this call's other paths too, so remove all of them from the cache.
-                        // Then recreate this row with `prepare`, which can also recreate a missing
-                        // floor row.
+                        // The fence row is missing, because the periodic cleanup has deleted it.
+                        // The rows of this call's other paths are probably gone too, so remove all
+                        // of them from the cache of existing rows. Then create this row again.
                         running.rows().for_each(|row| self.fence.forget(&self.pool, row));
                         let ready = self.fence.prepare(session.connection()?, &self.pool, row).await;
                         ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
@@ -335,9 +334,9 @@ impl<DB: Database> Begin<DB> {
 
     /// Rolls back, and keeps the connection for the next attempt.
     async fn undo(&self, session: &mut Session<DB>) -> Result<(), Error> {
-        // The rollback removes the record of the idempotency key, so also stop marking the key as
-        // running on this connection. Otherwise, if the next attempt found another call's record,
-        // it would wrongly conclude that it is nested inside that call.
+        // The rollback removes the record of the idempotency key, so drop the claim too. The claim
+        // marks the key as in use on this connection. With a leftover mark, the next attempt could
+        // mistake itself for a nested call with the same key.
         session.claim = None;
         let running = session.running().clone();
         let connection = session.connection()?;

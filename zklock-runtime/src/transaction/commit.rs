@@ -97,9 +97,9 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             if verdict.is_some() {
                 session.conclude();
             }
-            // Drop the session before replying, which removes the lock's mark that a COMMIT is in
-            // progress. While that mark is set, a timeout cannot stop the code that the caller runs
-            // next under the same lock.
+            // Drop the session before sending the error to the caller. Until the session is
+            // dropped, the lock counts as committing, and its timeout is suspended. If the caller
+            // continued in that state, the timeout could not stop its code.
             drop(session);
             let _ = reply.send(Err(error));
             return;
@@ -211,9 +211,11 @@ pub(crate) fn not_stored(hold: &Hold, error: sqlx::Error) -> Error {
 }
 
 /// Releases the savepoint that was set after BEGIN, which proves that zklock's transaction is still
-/// open. Also stores `pending_result`, the return value of a `once` call, if there is one. Returns
-/// `Err` if the transaction must not commit, and otherwise `Ok` with the outcome of storing that
-/// value.
+/// open. If the call has an idempotency key, this also stores the function's return value,
+/// `pending_result`.
+///
+/// The outer `Result` is `Err` if the transaction must not commit. The inner one says whether the
+/// return value was stored.
 async fn release<DB: Database>(
     connection: &mut DB::Connection,
     identity: &DB::Identity,
@@ -287,9 +289,12 @@ pub(crate) fn not_committed(
     Error::NotCommitted { path: hold.path().clone(), rolled_back: true, source: Cause::new(source) }
 }
 
-/// Updates the `rolled_back` field of `error` after a rollback. `is_undone` says whether all writes
-/// are known to be undone. On MySQL, writes to non-transactional tables persist without a commit,
-/// so there an unconfirmed rollback also clears the field of a `NotCommitted` error.
+/// Sets the `rolled_back` field of `error` after a rollback. `is_undone` says whether all writes
+/// are known to be undone.
+///
+/// A `NotCommitted` error normally keeps `rolled_back: true`. MySQL is the exception, because
+/// writes to its non-transactional tables persist without a commit. There, the field becomes
+/// `false` unless `is_undone` is set.
 pub(crate) fn after_rollback<DB: Database>(error: Error, is_undone: bool) -> Error {
     if is_undone || DB::UNDOES_ALL {
         error.with_rolled_back(is_undone)

@@ -158,11 +158,11 @@ pub trait Driver: sqlx::Database {
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
     /// Releases the savepoint that was set right after BEGIN, as the last step before COMMIT. This
-    /// fails if the open transaction is not the one that zklock began.
+    /// fails if the user's function has ended the transaction, because the savepoint is then gone.
     ///
-    /// COMMIT must be sent in a separate round trip. If both were in one message and the reply were
-    /// lost, zklock could not tell its own COMMIT from one that the user's function had issued
-    /// earlier.
+    /// COMMIT must be sent only after the reply to this check has arrived. Otherwise, if the
+    /// connection broke, zklock could not tell whether it had committed the transaction itself or
+    /// the user's function had committed it earlier.
     fn release_guard(
         connection: &mut Self::Connection,
         identity: &Self::Identity,
@@ -245,11 +245,11 @@ pub trait Driver: sqlx::Database {
     /// Releases sqlx's innermost savepoint, named `savepoint`, which merges its work into the
     /// enclosing transaction.
     ///
-    /// If the caller is dropped during the release, sqlx queues a rollback to that savepoint. With
-    /// the savepoint gone, the rollback would fail the next statement, or hit an older savepoint of
-    /// the same name. So this method also sets a new, empty savepoint with the same name, which
-    /// [`pop_savepoint`](Self::pop_savepoint) removes. SQLite does not need that, because its
-    /// driver handles this case.
+    /// This method also sets a new, empty savepoint with the same name, which
+    /// [`pop_savepoint`](Self::pop_savepoint) later removes. The reason is that sqlx rolls back to
+    /// that name if the caller is dropped during the release. Without the new savepoint, that
+    /// rollback would fail the next statement, or hit an older savepoint of the same name. On
+    /// SQLite, sqlx handles this case itself, so no new savepoint is needed.
     fn release(
         connection: &mut Self::Connection,
         savepoint: &str,

@@ -48,8 +48,9 @@ async fn query_outcome<DB: Database>(running: &Arc<Running<DB>>) -> Option<Verdi
 }
 
 impl Row {
-    /// Infers the outcome of the transaction that wrote `self` from the fence row's current
-    /// contents. `stored` must have been read after that transaction ended.
+    /// Decides whether a transaction committed, by checking whether its write to the fence row is
+    /// still there. `self` has the values that the transaction wrote. `stored` is the same row as
+    /// read from the database after the transaction ended.
     pub(crate) fn verdict(&self, stored: &Stored) -> Verdict {
         if stored.writer == self.writer {
             Verdict::Committed

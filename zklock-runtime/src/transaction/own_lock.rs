@@ -144,9 +144,9 @@ fn take_on<DB: OwnLock>(
         reservation.keep_turn(&standby);
     }
     let fence = databases.fence().clone();
-    // The database ends an idle transaction after `timeout` plus the grace period, counted from the
-    // grant. This process starts counting `timeout` up to `MAX_GRANT_AGE` later. The grace period
-    // must cover that difference, or the database could release the lock first.
+    // The database has its own timer, which releases the lock `timeout + grace` after granting it.
+    // This process starts its `timeout` only when it reads the reply, up to `MAX_GRANT_AGE` later.
+    // Make `grace` at least that long, so that the database's timer never fires first.
     let grace = grace.max(MAX_GRANT_AGE);
     let limits = Limits { remaining: options.timeout, grace, isolation: None, fenced: true };
     let time_limit = options
@@ -226,10 +226,10 @@ impl<DB: OwnLock> Try<DB> {
                 let (runtime, shared) = (open.runtime.clone(), reservation.shared.clone());
                 let parked = open.park(attempt);
                 let hold = Hold::new(grant, Box::new(TransactionLock { parked, reservation }));
-                // Use the lock only if it was granted recently. Check that after `Hold::new`, which
-                // starts the lock's `timeout`. In the other order, the process could be paused
-                // after the check, and start the `timeout` when the database has already released
-                // the lock.
+                // Use the lock only if the database granted it recently. This check must come after
+                // `Hold::new`, which starts the lock's `timeout`. If the check came first, the
+                // process could be paused between the two steps. It would then start a full
+                // `timeout` on a lock that the database has already released.
                 if shared.watch(&hold) && sent.elapsed() < MAX_GRANT_AGE {
                     return Some(hold);
                 }
@@ -241,10 +241,10 @@ impl<DB: OwnLock> Try<DB> {
                 open.roll_back().await;
             }
             Err(error) => {
-                // A permanent error, such as a missing privilege, disables locking inside
-                // transactions. Errors about the fence table or the `once` table do not. The call
-                // falls back to the queue, and `begin` then creates the table or reports the
-                // problem.
+                // After a permanent error, such as a missing privilege, later calls skip this fast
+                // path and always wait in the lock's queue. Do not treat an error about
+                // `zklock_fence` or `zklock_once` as permanent. The table may just be missing, and
+                // the slow path creates it or reports the problem.
                 let is_recoverable =
                     |text: &str| text.contains("zklock_fence") || text.contains("zklock_once");
                 if error.as_database_error().is_some_and(|error| !is_recoverable(error.message()))

@@ -159,10 +159,10 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                     Err(undone::<DB>(&mut transaction, &hold, IgnoredFailure::Error(error)).await)
                 }
                 SavepointState::Gone => Err(ended(&hold, error)),
-                // The connection is probably broken. Return `Ok`, and let the commit of the
-                // enclosing transaction find out what happened. If the connection does work, that
-                // commit is refused, because the nested transaction is leaked here and still counts
-                // as open.
+                // The connection is probably broken. Return `Ok`, and let the COMMIT of the
+                // enclosing transaction report the failure. That COMMIT cannot succeed by accident:
+                // the nested transaction is leaked here, and zklock refuses to commit while a
+                // nested transaction is open.
                 SavepointState::Unknown => {
                     std::mem::forget(transaction);
                     Ok(())

@@ -95,9 +95,9 @@ impl<DB: Database> Session<DB> {
     async fn undo(&mut self, time_limit: Duration, verify: bool) -> Undone {
         let Some(connection) = self.connection.as_deref_mut() else { return Undone::Failed };
         let phase = &mut self.phase;
-        // `Phase::Certain` normally means that the rollback undoes everything. But the check before
-        // COMMIT sets that phase without looking for writes to MySQL's non-transactional tables, so
-        // look for such writes after the rollback.
+        // On MySQL, a rollback does not undo writes to non-transactional tables, and the server
+        // reports them in a warning. The check that set `Phase::Certain` did not look for such
+        // writes, so read the warnings after the rollback.
         let needs_warning_check = verify && *phase == Phase::Certain && !DB::UNDOES_ALL;
         let undo = async {
             DB::clear_interrupt(connection).await?;

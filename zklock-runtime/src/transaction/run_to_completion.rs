@@ -59,10 +59,10 @@ impl<T> Future for RunToCompletion<T> {
             }
         }
         if this.work.is_some() {
-            // The work is pending and has registered this task's waker, so check for the reply
-            // without registering the waker again. Otherwise the work would wake this task from
-            // inside its own poll by sending the reply, and Tokio would schedule the task again for
-            // nothing.
+            // Use `try_recv` instead of polling the receiver, because the pending work has already
+            // registered this task's waker. If the channel had the waker too, sending the reply
+            // would wake this task while it is already running, and Tokio would poll it once more
+            // for nothing.
             match this.reply.try_recv() {
                 Ok(reply) => return Poll::Ready(Some(reply)),
                 Err(TryRecvError::Empty) => return Poll::Pending,

@@ -18,9 +18,10 @@ use crate::{
 
 /// The time limit for restoring a connection's settings before it returns to the pool.
 pub(crate) const RESTORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a background task keeps trying to abort a transaction whose `Session` was dropped. The
-/// lock does not stay held for that long, and is released after the grace period. The next holder's
-/// transaction then waits for the fence row, which the old transaction still has locked.
+/// How long a background task keeps trying to abort a transaction whose `Session` was dropped.
+///
+/// The distributed lock is released earlier, after its grace period. That is safe because the old
+/// transaction still has the fence row locked, so the next holder's transaction waits for it.
 const ABORT_RETRY_PERIOD: Duration = Duration::from_mins(1);
 
 /// Owns a transaction's connection from before BEGIN until the transaction has certainly ended.

@@ -243,10 +243,10 @@ impl Reaper {
                 }
             }
             Phase::Kept => {
-                // This lock stays taken for an outer call's transaction. Start its grace period
-                // once that transaction is over or the lock's deadline has passed. Also start it if
-                // the reaper is closed, because the transaction may belong to another `Locks` that
-                // stays open, and `close` must not wait for it.
+                // The holder has released this lock, but it stays in the store until an outer
+                // call's transaction ends. Start the countdown to a forced release once that
+                // transaction has ended or the lock has timed out. Also start it on shutdown, which
+                // must not wait for a transaction that may belong to another `Locks`.
                 let is_closed = self.table().is_closed;
                 if is_closed || !hold.is_kept() || self.clock.now() >= hold.deadline() {
                     self.step(hold, Phase::Kept, self.clock.now() + self.grace, Phase::Grace);

@@ -26,16 +26,17 @@ pub(crate) async fn adopt<DB: Database>(
     let key = fence_key.map(super::key);
     DB::create_floor(connection, TABLE, &floor, &ensemble).await?;
     if let Some(own) = DB::read_row(connection, TABLE, &floor).await? {
-        // If the locks moved away from this store earlier, its rows may have the `CLOSED` token,
-        // which rejects all holders. Restore the saved token. The update runs twice, because
-        // another process may copy `CLOSED` into a new row while the first update is running.
+        // If this lock store was replaced by another one earlier, its fence rows may have the
+        // `CLOSED` token, which rejects all holders. Restore the token that was saved at that time.
+        // Run the update twice, because another process may create a row with `CLOSED` during the
+        // first run.
         for _ in 0..2 {
             DB::update_fence(connection, REOPEN, [&own.attempt, &ensemble, &CLOSED]).await?;
         }
     }
-    // Adopt the rows first, and close the other stores' floor rows afterwards. Adoption raises each
-    // floor row to the highest token of its store, and closing saves that token in case the locks
-    // move back.
+    // The order of the next two steps matters. `adopt` records the highest token of each previous
+    // lock store in that store's floor row. `CLOSE` then saves a copy of that token, which is
+    // needed if the locks ever move back to that store.
     let mut adopted = DB::adopt(connection, &floor, &ensemble, key.as_deref()).await?;
     if key.is_none() {
         DB::update_fence(connection, CLOSE, [&CLOSED, &ensemble, &CLOSED]).await?;

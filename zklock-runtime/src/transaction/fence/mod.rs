@@ -84,10 +84,11 @@ pub struct Row {
     /// The id of the transaction. If the reply to COMMIT is lost, finding this id in the row proves
     /// that the transaction committed.
     pub(crate) writer: [u8; 16],
-    /// The qualified name of `zklock_server`, if the locks are known to be stored in the same
-    /// database as the fence table. The row is then created only if that table still has the same
-    /// lock store id (`ensemble`). A TRUNCATE or a restore changes that id, and a row with the old
-    /// id would reject every later holder.
+    /// The qualified name of the `zklock_server` table, which stores the lock store's id. This is
+    /// `Some` only if that table is known to be in the same database as the fence table.
+    ///
+    /// The fence row is then created only if the stored id still equals `ensemble`. A TRUNCATE or a
+    /// restore changes the id, and a fence row with the old id would reject every later holder.
     pub(crate) server_table: Option<Arc<str>>,
 }
 
@@ -175,8 +176,9 @@ impl Fence {
         self.known().remove(self.name(pool, row));
     }
 
-    /// Returns the cache key of a row. Hash collisions and entries of dropped pools are harmless:
-    /// if a cached row does not exist, advancing it fails and the row is then created.
+    /// Returns the hash under which the cache records that a fence row exists. A wrong cache hit,
+    /// from a hash collision or a dropped pool, is harmless. The later UPDATE then finds no row,
+    /// and the row is created at that point.
     fn name<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> u64 {
         self.hasher.hash_one((DB::NAME, pool_id(pool), &row.key))
     }
@@ -227,7 +229,8 @@ pub(crate) async fn create<DB: Database>(
                 }
             }
             Err(error) if DB::is_conflict(&error) && within != CreateIn::Outer => error,
-            // A borrower may have switched the connection to a role that cannot read the lock tables.
+            // The connection may not read `zklock_server`, for example because an earlier user of
+            // it switched roles. Try again without checking that table.
             Err(error) if DB::is_forbidden(&error) && server_table.is_some() && within != CreateIn::Outer => {
                 server_table = None;
                 error
@@ -270,9 +273,9 @@ async fn attempt<DB: Database>(
     // missing. Create only the floor row now, and let the caller retry. A concurrent cleanup of old
     // rows must be able to see the floor row in order to raise its token.
     let is_new = DB::create_floor(connection, &row.table, &row.floor, &row.ensemble).await?;
-    // If the floor row already existed, the insert above can only have been skipped because the
-    // fence row exists. The reads missed it, for example because a proxy sent them to a replica.
-    // Report success, and let the later UPDATE of the row confirm it.
+    // The floor row was not missing, so the only other reason for the insert to do nothing is that
+    // the fence row exists. The reads above can miss that row if a proxy sends them to a replica.
+    // Report success, because the later UPDATE fails if the row is really missing.
     Ok(!is_new)
 }
 
@@ -393,18 +396,19 @@ pub(super) fn key(path: &str) -> String {
 
 pub(crate) const FLOOR: &str = "floor:";
 
-/// A token that is higher than every real token, so a fence row that has it rejects all holders.
-/// When the locks move to another store, the old store's floor row gets this token. New rows copy
-/// their token from the floor row, so holders in the old store can no longer commit.
+/// The highest possible token. A fence row that contains it rejects every lock holder.
+///
+/// This token shuts out the old lock store after the locks have moved to a new one. It becomes the
+/// initial token of every fence row that the old store's holders create, so they cannot commit.
 pub(super) const CLOSED: [u8; FencingToken::LENGTH] = [0xff; FencingToken::LENGTH];
 
 pub(super) fn floor(ensemble: Ensemble) -> String {
     format!("{FLOOR}{}", Uuid::from_bytes(ensemble.to_bytes()).simple())
 }
 
-/// A bounded set of the fence rows that are known to exist. New entries go into the `young` set.
-/// When that set is full, it replaces the `old` set, which evicts the oldest entries without
-/// scanning.
+/// A bounded set of the fence rows that are known to exist. New entries go into `young`. When
+/// `young` is full, `old` is discarded and `young` takes its place. This evicts the oldest entries
+/// without scanning.
 #[derive(Debug, Default)]
 struct Known {
     young: HashSet<u64>,

@@ -54,13 +54,15 @@ pub(crate) struct Joined<'a, DB: Database> {
     server_table: Option<Arc<str>>,
 }
 
-/// Who began the transaction that a call joins. This decides how zklock's tables are located.
+/// Says who began the outer transaction in which a call runs. This decides how zklock finds the
+/// schema of its tables.
 pub(crate) enum OuterOwner<DB: Database> {
-    /// An outer `#[zk_lock]` call began it, on a connection from this pool.
+    /// An outer `#[zk_lock]` call began the transaction, on a connection from this pool.
     Ours(Pool<DB>),
-    /// It is a `TestTransaction`, whose connection resolves the unqualified table names.
+    /// The transaction is a `TestTransaction`. The table names are used without a schema.
     Test,
-    /// The application began it. The field is the installed pool, if there is one.
+    /// The application began the transaction itself, outside zklock. The field is the default pool
+    /// that was passed to the `Locks` builder, if there is one.
     Manual(Option<Pool<DB>>),
 }
 
@@ -118,7 +120,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
             names = names => names.map_err(|error| failed(hold, error))?,
             reason = session::over(hold) => return Err(hold.error(reason)),
         };
-        // The application's own transaction may be on any database, so nothing is known about it.
+        // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
+        // transaction that the application began may be on a different database.
         if let OuterOwner::Ours(pool) = &outer_owner {
             joined.server_table = fence.local.server_table(pool, hold.token().ensemble().to_bytes());
         }
@@ -162,9 +165,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
                     return Err(once::no_table::<DB>(&self.hold, None));
                 }
                 self.return_to_savepoint().await?;
-                // If this call had just created the fence table, the rollback above has removed it.
-                // Create it again before the `zklock_once` table. Finding it missing later would
-                // need another rollback, which would remove `zklock_once`.
+                // The rollback above also removes the fence table, if this call had just created
+                // it. Create that table again now, before `zklock_once`. Otherwise the retry would
+                // fail on the missing fence table and roll back once more, which would remove
+                // `zklock_once`.
                 if let Some(table) = fence_table
                     && let Err(sqlx::Error::Database(_)) = DB::create_table(&mut self.connection, table).await
                 {
@@ -209,10 +213,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
             }
         }
         if let Some(part) = stale_since.filter(|_| hold.parts().len() > 1) {
-            // The snapshot is outdated for this path, so later reads by the user's function must be
-            // detected through the connection's read counters. Advancing the row again records the
-            // current counters. Otherwise zklock's own statements for the other paths would count
-            // as such reads.
+            // The transaction's snapshot is older than the last commit under this path's lock.
+            // zklock detects reads from that snapshot by comparing the connection's read counters
+            // before and after the user's function. Call `advance_one` again to take the "before"
+            // value now, so that zklock's own reads for the other paths are not counted.
             self.advance_one(fence, part, table).await?;
         }
         Ok(())

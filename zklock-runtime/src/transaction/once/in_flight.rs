@@ -8,9 +8,10 @@ use super::Once;
 /// with the id of the connection that its transaction uses.
 static IN_FLIGHT: Mutex<Vec<(usize, Arc<Once>)>> = Mutex::new(Vec::new());
 
-/// Marks an idempotency key as belonging to a running call, until this value is dropped. A later
-/// call in the same transaction sees the key's uncommitted record, and needs this mark to tell
-/// whether the first call is still running or has finished.
+/// Marks an idempotency key as in use by a running call, until this value is dropped.
+///
+/// A second call in the same transaction finds the key's record whether or not the first call has
+/// finished. This mark tells the second call that the first one is still running.
 #[derive(Debug)]
 pub(crate) struct InFlight(u64);
 

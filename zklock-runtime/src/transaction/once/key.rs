@@ -17,7 +17,7 @@ use crate::{
 /// commits.
 #[derive(Debug)]
 pub struct Once {
-    /// A number that is unique within this process.
+    /// A number that distinguishes this call from all other `once` calls in this process.
     pub(crate) number: u64,
     /// The path template without its values, such as `/accounts/{}`, or the path itself if there is
     /// no template.
@@ -29,9 +29,10 @@ pub struct Once {
     /// The text of the `same` option with the call's values filled in. A later call with the same
     /// key must have the same text.
     pub(crate) parameters: Option<String>,
-    /// The value for the record's `path` column: the locked path, or the name of the whole list.
+    /// The locked path, as it is stored in the `zklock_once` table. If the call locks several
+    /// paths, this is one string that identifies all of them.
     pub(crate) path: String,
-    /// The locked path, or the first path of a list.
+    /// The first path that the call locks. Most calls lock only one.
     pub(crate) first_path: LockPath,
     /// How long the record is kept. `None` means forever.
     pub(crate) keep: Option<Duration>,
@@ -40,8 +41,9 @@ pub struct Once {
 /// The `once` options of an attribute, which the macro emits as a constant.
 #[derive(Debug)]
 pub struct OnceSpec {
-    /// Returns the type name of an item declared inside the function. Unlike `module_path!`, that
-    /// name includes a method's type and trait.
+    /// Returns a string that contains the full name of the user's function. The macro gets it by
+    /// calling `type_name` on a helper item that it declares inside that function. `module_path!`
+    /// would not do, because it omits the type and trait of a method.
     pub function: fn() -> &'static str,
     /// The path template with `{}` for each value, or `None` if the path is not a template.
     pub template: Option<&'static str>,
@@ -61,8 +63,9 @@ impl Once {
         key: &[&dyn Display],
         same: &[&dyn Display],
     ) -> Result<Self, Error> {
-        // With `once` and no key, the function runs once per path. Use the complete path instead of
-        // the path template in that case, so that different paths get different records.
+        // A key is normally unique per path template, such as `/orders/{}`. If the attribute has
+        // `once` without a key, the function must instead run once for each path. In that case, use
+        // the actual path, such as `/orders/7`, in place of the template.
         let template =
             spec.template.filter(|_| !spec.key.is_empty()).map_or_else(|| paths.name(), str::to_owned);
         let key = fill(spec.key, key);

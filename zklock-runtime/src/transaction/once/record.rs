@@ -21,9 +21,10 @@ pub trait Records: Driver {
     /// The SQL that creates the `zklock_once` table.
     const ONCE_TABLE: &'static str;
 
-    /// Whether DDL in the user's function implicitly commits the transaction. The record of an
-    /// idempotency key can then be committed although its call never finished. To tell the two
-    /// cases apart, every finished call stores a result, even an empty one.
+    /// Whether a DDL statement, such as `CREATE TABLE`, implicitly commits the open transaction.
+    /// DDL in the user's function can then commit the record of an idempotency key before the
+    /// function has finished. On such a database, every finished call stores a result, even an
+    /// empty one, so that a record without a result marks an unfinished call.
     const COMMITS_BY_DDL: bool = false;
 
     /// Advances the fence row, if there is one, and inserts the record, as the transaction's first
@@ -43,9 +44,11 @@ pub trait Records: Driver {
         once: &Once,
     ) -> impl Future<Output = sqlx::Result<Option<Record>>> + Send;
 
-    /// Writes the serialized result `answer` to the record of the idempotency key. If the
-    /// transaction has already ended or failed, this must not overwrite another call's result. It
-    /// still returns `Ok` in that case, because the check before COMMIT reports the problem.
+    /// Writes the serialized result `answer` to the record of the idempotency key.
+    ///
+    /// If the transaction has already ended or failed, this method must not overwrite another
+    /// call's result. It should return `Ok` in that case, because a separate check before COMMIT
+    /// reports the problem.
     fn store_result(
         connection: &mut Self::Connection,
         table: &str,
@@ -227,8 +230,8 @@ pub(crate) async fn claim<DB: Database>(
             Claimed::Repeat if InFlight::is_around(on, once) => State::Nested,
             Claimed::Repeat => match DB::read_record(connection, table, once).await? {
                 Some(record) if !record.is_expired => State::Repeats(record),
-                // The record has expired or was just deleted. The next claim either inserts it or
-                // finds another call's new record.
+                // The key's record has expired, or another connection has just deleted it. Delete
+                // it if necessary, and try the insert again.
                 record => {
                     if record.is_some() {
                         DB::expire(connection, table, once).await?;

@@ -181,10 +181,11 @@ impl FenceTable for MySql {
                 "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION; SET @zklock_taken = 0; ",
             );
             for key in keys {
-                // Adopt one row at a time, because for a list of keys the server scans the whole
-                // table and waits for locked rows. The statements copy the row's token to the floor
-                // row of its previous lock store, and then overwrite the token. The row is locked
-                // first, so that its token cannot change between these steps.
+                // For each row, the statements below lock the row, save its token in the floor row
+                // of its previous lock store, and then assign the row to the new store. The lock
+                // keeps the token from changing in between. Each key gets its own statements,
+                // because for a list of keys the server scans the whole table and waits for locked
+                // rows.
                 let taken = format!("{foreign} AND f.path = {}", Hex(key));
                 let _ = write!(
                     text,

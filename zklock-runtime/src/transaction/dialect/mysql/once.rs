@@ -37,15 +37,17 @@ impl Records for MySql {
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
-        // Query the connection id only if the call has its own transaction. `identity` is `None` if
-        // the call has joined its caller's transaction, which zklock never kills. There, the SELECT
-        // would also be mistaken for a stale read by the user's function.
+        // Query the connection id, which is needed to kill the transaction later. Skip the query if
+        // this call runs inside its caller's transaction (`identity` is `None`). zklock never kills
+        // such a transaction, and its check for stale reads would mistake the SELECT for one by the
+        // user.
         let mut text = identity.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
         // Writing to a `String` cannot fail.
         if let Some(row) = row {
-            // The INSERT below must know whether the fence row was updated. Pass `ROW_COUNT()` to
-            // it through a user variable, because statement-based replication copies such variables
-            // to the replicas.
+            // The INSERT that follows must run only if this UPDATE matched the fence row. Save the
+            // number of matched rows in a user variable, which the INSERT tests. The INSERT does
+            // not call `ROW_COUNT()` itself, because a replica that replays it could get a
+            // different value. User variables are replicated with the statement.
             let _ = write!(text, "{}; SET @zklock_raised = ROW_COUNT(); ", super::update(row));
         }
         // If the call has joined its caller's transaction, set a savepoint. `store_result` later

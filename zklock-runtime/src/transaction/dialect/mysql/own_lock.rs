@@ -162,12 +162,12 @@ async fn lock(
         [] => String::new(),
         leaving => format!(" AND (session <> {session} OR place NOT IN ({}))", numbers(leaving)),
     };
-    // With `autocommit = 0`, a statement can begin a transaction implicitly, so the text has two
-    // COMMITs. Without the second COMMIT, MySQL would carry READ COMMITTED over to the user's
-    // transaction.
+    // The second COMMIT below is needed with `autocommit = 0`, where the first SELECT implicitly
+    // begins a transaction. Without that COMMIT, MySQL would carry READ COMMITTED over to the
+    // user's transaction.
     //
-    // If the path has no row in `zklock_path`, the locking read is skipped. It would take a gap
-    // lock, which would block the rows that other holders insert to name themselves.
+    // The `FOR UPDATE` read is skipped if the path has no row in `zklock_path`. It would take a gap
+    // lock there, which would block other lock holders from inserting into that table.
     let text = format!(
         "{set} @zklock_free = 0, @zklock_decides = GET_LOCK({deciding}, 0); COMMIT; \
          SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \

@@ -50,9 +50,10 @@ pub(super) async fn advance(
         }
         None => None,
     };
-    // An earlier call in this transaction may have found the snapshot outdated for this path. That
-    // call's update makes both reads agree now, so it recorded the path in the session variable
-    // `@zklock_behind`.
+    // The two reads can agree even though the snapshot is outdated. That happens if an earlier call
+    // in this transaction has already updated this fence row. Such a call adds the path to the
+    // session variable `@zklock_behind` when it finds the snapshot outdated, so check that variable
+    // too.
     let may_be_behind = noted.as_ref().is_some_and(|noted| noted.contains(&key));
     if is_shown && !may_be_behind {
         return Ok(Some(Visibility::Current));

@@ -18,14 +18,13 @@ pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
 /// microseconds.
 const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
 
-/// An SQL condition that detects whether processes may be using different lock tables by accident.
-/// It is true if several schemas have lock tables and the search path depends on the name of the
-/// role.
+/// An SQL condition that is true if several schemas have lock tables and the search path depends on
+/// the name of the role.
 ///
-/// Processes with different roles then do not see each other's queues or fence rows, although they
-/// may write the same data. Their fenced transactions therefore also wait for
-/// [`lock_across_schemas`]. The condition is false for tenants that choose their schema with an
-/// explicit `search_path`.
+/// In that setup, processes with different roles use different lock tables by accident, although
+/// they may write the same data. To exclude each other anyway, their transactions also take the
+/// advisory lock from [`lock_across_schemas`]. The condition is false for tenants that choose their
+/// schema with an explicit `search_path`.
 pub(super) const IS_SPLIT: &str = "EXISTS (SELECT FROM pg_class WHERE relname = 'zklock_server' OFFSET 1) \
      AND (strpos(current_setting('search_path'), '$user') > 0 OR current_schema() = current_user)";
 
@@ -161,9 +160,10 @@ pub(super) fn default_may_be_serializable() -> bool {
     DEFAULT.load(Ordering::Relaxed) != LESS
 }
 
-/// Updates the guess about the default isolation level from one transaction. `by_index` is `true`
-/// if zklock expected the transaction to be SERIALIZABLE, and `is_serializable` says whether it
-/// was. If the two differ, the default level is the cause.
+/// Updates this process's guess about whether the database's default isolation level is
+/// SERIALIZABLE. `by_index` says whether zklock expected a transaction to have that level, and
+/// `is_serializable` says whether it did. An explicitly requested level is always predicted
+/// correctly, so a mismatch reveals the default.
 fn record_default(by_index: bool, is_serializable: bool) {
     match (by_index, is_serializable) {
         (false, true) => DEFAULT.store(SERIALIZABLE, Ordering::Relaxed),

@@ -99,8 +99,9 @@ impl PendingLimits {
         text
     }
 
-    /// Returns the range of `NAMES` whose timeouts are set in the cheap way: all at once, and only
-    /// if none of them is configured yet. If one is, `confirm` sets them in a second statement.
+    /// Returns the range of `NAMES` whose timeouts are set without comparing them with their
+    /// current values. This shortcut takes effect only if all of them are currently zero. Otherwise
+    /// `confirm` sets them in a second statement.
     ///
     /// The range never includes the idle timeout. That timeout must be set by the statement that
     /// locks the fence row, in case the process is paused before it can send a second statement.

@@ -202,9 +202,10 @@ impl Driver for Postgres {
         _: &Identity,
         _: Option<Duration>,
     ) -> sqlx::Result<()> {
-        // The SHOW checks that this reply belongs to this request, which an unfinished COPY can
-        // break. No earlier statement returns a column named `max_index_keys`, so this is as
-        // reliable as `run_checked` here, and cheaper.
+        // If the user's function left a COPY unfinished, sqlx returns the previous request's reply
+        // for each later request. To detect that, append a SHOW and check that the reply has its
+        // column, `max_index_keys`. No earlier statement returns that column, so the more expensive
+        // `run_checked` is not needed here.
         let answer =
             raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW max_index_keys").fetch_all(connection).await?;
         match &answer[..] {
@@ -315,10 +316,10 @@ impl Driver for Postgres {
 
     fn is_refusal(error: &sqlx::Error) -> bool {
         let Some(error) = error.as_database_error() else { return false };
-        // A fatal error can occur before or after the commit takes effect. A pooler that loses its
-        // server reports an ordinary error of class 08 (connection), 57P (operator), 58 (system) or
-        // XX (internal). 40003 means "statement completion unknown". None of these proves a
-        // rollback.
+        // Only an ordinary error proves that COMMIT failed, because a fatal error can also occur
+        // after the commit has taken effect. Some ordinary errors prove nothing either. A pooler
+        // that loses its server reports class 08 (connection), 57P (operator), 58 (system) or XX
+        // (internal), and code 40003 means "statement completion unknown".
         let is_connection_error =
             |code: &str| ["08", "57P", "58", "XX", "40003"].iter().any(|class| code.starts_with(class));
         error
