@@ -68,8 +68,8 @@ pub(super) struct Driver<S: Server> {
     last_page: Tick,
     pub(super) last_check: Tick,
     last_reply: Tick,
-    /// The time since which an entry at the front of its queue has been waiting for a transaction
-    /// lock.
+    /// When the first waiter in a queue was first found to be blocked by a transaction that holds
+    /// the lock directly. The polling interval grows with the time since then.
     blocked_since: Option<Tick>,
     /// Whether the server's notifications that a lock is free are actually arriving. A pooler can
     /// drop them, in which case waiters must poll more often.
@@ -170,8 +170,8 @@ impl<S: Server> Driver<S> {
     /// Sends batches and applies their replies until the store is closed or the session or
     /// connection is lost.
     async fn serve(&mut self, session: &mut Session<S>) -> Result<std::convert::Infallible, End> {
-        // Start each connection with a heartbeat. Its higher number makes the server ignore any
-        // older batch that is still in flight on the previous connection.
+        // Start each connection with a heartbeat. Heartbeats are numbered, so this makes the server
+        // ignore any delayed request from the previous connection, which has a lower number.
         let mut heartbeat_due = true;
         loop {
             if std::mem::take(&mut self.had_transient_error) {
@@ -329,9 +329,10 @@ impl<S: Server> Driver<S> {
                 });
             }
         }
-        // If the reply shows a queue entry whose session no longer exists, remove that entry before
-        // passing the reply to the callers. A program that tries the lock only once may exit as
-        // soon as it has the reply, and the entry would block its next run too.
+        // The lock may be blocked by a leftover request whose process no longer has a session.
+        // Delete that request now, before the waiting calls see the reply. A short-lived program
+        // may exit as soon as it learns that the lock is busy. The cleanup would then never run,
+        // and the lock would stay blocked.
         self.remove_orphans(session, &batch, &reply).await?;
         if self.shared.on_reply(&batch, reply) && !was_woken {
             self.gets_wakeups = false;

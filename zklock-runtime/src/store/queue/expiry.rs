@@ -60,9 +60,11 @@ impl Liveness {
         dead
     }
 
-    /// Returns how many other sessions this process should watch for missing heartbeats. Each
-    /// process normally watches the next `WATCHED` sessions. A dead process leaves its share
-    /// unwatched, so the number grows by that much for each session that is overdue.
+    /// Returns how many other sessions this process should watch for missing heartbeats.
+    ///
+    /// The sessions form a ring, in which each process normally watches the next `WATCHED`
+    /// sessions. If one of those looks dead, this process also takes over the `WATCHED` sessions
+    /// that the dead process was watching.
     pub(super) fn window(&self) -> usize {
         (WATCHED * (1 + self.overdue)).min(MAX_WATCHED)
     }

@@ -38,9 +38,9 @@ impl<S: Server> Driver<S> {
         let (mut limit, mut purpose) = (shortest, Purpose::Call);
         loop {
             let shared = self.shared.clone();
-            // End the pause early if the last attempt ran without a waiting caller and one has
-            // arrived since. Only an attempt on behalf of a caller may create missing tables, so it
-            // can succeed where the last one failed.
+            // Skip the rest of the pause if a call has started to wait for a lock since the last
+            // attempt. An attempt may create missing tables only while a call is waiting, so the
+            // next one may succeed where the last one failed.
             let is_needed = || shared.is_closed() || purpose == Purpose::Background && shared.has_callers();
             let pause = self.backoff.next_pause();
             if !pause.is_zero() {
@@ -108,9 +108,9 @@ impl<S: Server> Driver<S> {
         ensemble: Ensemble,
     ) -> Result<(), Error> {
         if !session.lease.has_ended() {
-            // Send a heartbeat to find out whether the server still has the session. Its higher
-            // number also makes the server ignore any older batch that is still in flight on the
-            // previous connection.
+            // Send a heartbeat to find out whether the server still has the session. Heartbeats are
+            // numbered, so this also makes the server ignore any delayed request from the previous
+            // connection, which has a lower number.
             let mut probe = Batch::default();
             session.counter.stamp(&mut probe, Tick::now());
             let reply = self.server.send_batch(&mut connection, session.id, &probe).await;
@@ -185,8 +185,9 @@ impl Backoff {
 /// Opens the next connection in a separate task, so that heartbeats continue on the current one.
 pub(super) struct Renewal<S: Server> {
     due: Tick,
-    /// The id of the last session for which a new connection was opened because a transaction could
-    /// not find that session in its database. This is done only once per session.
+    /// The last session for which the connection was replaced early. That happens when a user's
+    /// transaction cannot find the session's row, which suggests that the database has moved. The
+    /// id is kept so that this is tried only once per session.
     requested_for: Option<uuid::Uuid>,
     /// The attempt in progress, if any. Dropping the set aborts it.
     attempt: JoinSet<Connected<S>>,

@@ -34,10 +34,12 @@ impl Reservation {
         Some(Self { shared: shared.clone(), path: path.clone(), expected })
     }
 
-    /// Keeps later calls from overtaking this caller while it tries to lock the path inside its
-    /// transaction. `standby` is the caller's fallback request for the queue. If another task of
-    /// this process starts to wait for the path, it puts that request into the queue before its
-    /// own.
+    /// Reserves this caller's position in the queue while it tries to take the lock inside its
+    /// transaction.
+    ///
+    /// `standby` is the queue request that the caller sends if that attempt fails. If another task
+    /// of this process starts to wait for the same path first, that task sends `standby` ahead of
+    /// its own request.
     pub(crate) fn keep_turn(&self, standby: &Arc<Standby>) {
         self.shared.keep_turn(&self.path, standby);
     }
@@ -67,8 +69,8 @@ pub(super) struct Reserved {
     pub(super) holder: Option<Holder>,
 }
 
-/// The values with which a transaction verifies that its database is the one that stores this
-/// process's locks, and that the path's queue is empty.
+/// The values that a transaction checks before it takes a lock directly. `session` and `ensemble`
+/// must exist in the transaction's database, which proves that this database stores the locks.
 #[derive(Debug)]
 pub(crate) struct Expected {
     pub(crate) session: Uuid,

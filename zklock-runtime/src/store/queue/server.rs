@@ -263,20 +263,20 @@ pub(crate) fn valid_for(lease: Duration) -> Duration {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Batch {
     /// The new value of the session's heartbeat counter, or `None` if the batch has no heartbeat. A
-    /// batch that adds entries always has one.
+    /// batch that adds lock requests always has one.
     ///
-    /// The server must ignore the whole batch if the session is missing. It must also do so if the
-    /// stored counter is not lower than this value, because the batch was then delayed on a broken
+    /// The server must ignore the whole batch if the session is missing, or if the stored counter
+    /// has already reached this value. In the second case, the batch was delayed on a broken
     /// connection and a later batch has overtaken it.
     pub(crate) heartbeat: Option<i64>,
     /// The number of the last heartbeat that the server acknowledged. If the stored counter is
     /// lower, the server has lost data, for example in a restore, and must report the session as
     /// expired.
     pub(crate) acknowledged: i64,
-    /// The ids of the queue entries to remove, some of which may already be gone. The server may
-    /// skip an entry whose row is locked. This process finds that entry again when it next compares
-    /// its entries with the server's. If the server can send notifications, it notifies the waiter
-    /// behind each removed entry.
+    /// The ids of the lock requests to remove from their queues. Some of them may already be gone.
+    /// The server may skip a request whose row is locked, because this process regularly looks for
+    /// leftover rows. If the server supports notifications, it notifies the next waiter in each
+    /// queue.
     pub(crate) leaves: Vec<i64>,
     /// The lock requests to add to their queues, in order. Each gets a ticket, the number that
     /// orders the queue, higher than all earlier tickets of its path.
@@ -409,12 +409,11 @@ impl Kind {
     }
 }
 
-/// The part of a fencing token that the server issues. It orders grants even across restarts and
-/// failovers.
+/// The part of a fencing token that the server issues. Tokens are compared by `run` first and then
+/// by `number`.
 ///
-/// The `number` field is taken from a counter while the lock is held, and a rollback does not reset
-/// that counter. A restart or failover can lose the latest numbers. The `run` field, which ranks
-/// higher, is therefore increased and committed before the server issues another number.
+/// `number` comes from a counter that a restart or failover can set back. After such an event, the
+/// server increases `run` before it issues another token, so tokens still never decrease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) run: u32,

@@ -29,8 +29,10 @@ use crate::{
     token::Ensemble,
 };
 
-/// How long a call that tries only once waits for the server's reply. A waiter that times out after
-/// the server has been silent this long gets `Unavailable` instead of `Busy`.
+/// How long a try-lock call waits for the server's reply.
+///
+/// This also decides which error any other call gets when its wait times out. If the server has not
+/// replied for at least this long, the error is `Unavailable`. Otherwise it is `Busy`.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -60,8 +62,8 @@ pub(super) struct State {
     /// The paths on which a transaction of this process holds or attempts a transaction lock.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(super) reservations: HashMap<LockPath, Reserved>,
-    /// Whether calls have stopped taking locks inside their transactions for the current session,
-    /// because an attempt showed that this cannot work.
+    /// Set after an attempt to take a lock inside a user's transaction has shown that this database
+    /// does not support it. For the rest of the session, all calls wait in the queue instead.
     pub(super) is_unfit: bool,
     /// Set when a transaction of this process has released a path for which other local tasks wait.
     /// The server sends no notification for that, so their status must be checked now.
@@ -161,8 +163,8 @@ impl Shared {
         self.lock().queues.is_blocked()
     }
 
-    /// Returns whether a transaction lock with local waiters has ended since the last call, and
-    /// clears that flag.
+    /// Returns and clears the `has_freed` flag. The flag means that a transaction of this process
+    /// has released a lock for which other tasks are waiting.
     pub(super) fn take_freed(&self) -> bool {
         std::mem::take(&mut self.lock().has_freed)
     }
@@ -202,7 +204,7 @@ impl Shared {
         state.queues.has_waiters() || state.admin_requests.iter().any(|request| !request.reply.is_closed())
     }
 
-    /// See [`QueueState::next_batch`].
+    /// Builds the next batch of requests for the server. See [`QueueState::next_batch`].
     pub(super) fn next_batch(&self, joins: usize, checks: bool, reconcile: bool) -> Batch {
         self.lock().queues.next_batch(joins, checks, reconcile)
     }

@@ -142,8 +142,9 @@ impl Waiting {
         if let Ok(received) = turn.try_recv() {
             return (Some(received), Error::Closed);
         }
-        // Choose between `Busy` and `Unavailable`. A call that does not wait learns of a busy lock
-        // from the server's reply, so if it times out here, the server has not replied.
+        // Decide whether to report `Busy` or `Unavailable`. A try-lock call (`once`) normally gets
+        // `Busy` from the server's reply, before its timeout. If such a call reaches this point,
+        // the server has not replied.
         let is_silent = self.once || state.last_reply < self.asked && waited >= REPLY_TIMEOUT;
         let is_queued = state.queues.is_queued(self.id);
         let error =

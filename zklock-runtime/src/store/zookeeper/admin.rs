@@ -133,8 +133,9 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Walks the tree in the order of the paths. Every child sorts after its parent, so all paths
-    /// below the lowest pending one have been visited.
+    /// Lists the locks in `range` by walking the tree in sorted order. A child always sorts after
+    /// its parent. So every path that sorts before the lowest unvisited node has already been
+    /// found.
     async fn list(&self, range: PathRange<'_>) -> Result<LockPage, Error> {
         let mut pending = BTreeSet::from([parent(range.prefix).to_owned()]);
         let (mut found, mut visits) = (BTreeMap::<String, Queue>::new(), 0);
@@ -230,7 +231,8 @@ impl<'a> Tree<'a> {
             let replies: Vec<_> = nodes.iter().map(|node| self.client.get_data(node)).collect();
             for ((node, entry), reply) in nodes.iter().zip(entries).zip(replies) {
                 let reply = match reply.await {
-                    // Another program created this contender, with an ACL that excludes us.
+                    // Another program created this queue node, with an ACL that does not let us
+                    // read it.
                     Err(zk::Error::NoAuth) => continue,
                     reply => self.answer(node, "READ", reply)?,
                 };
@@ -249,8 +251,8 @@ impl<'a> Tree<'a> {
             .collect())
     }
 
-    /// Deletes a contender's node together with its marker. The names contain a random id, so they
-    /// cannot belong to a later holder.
+    /// Deletes the queue node of `holder`, and the marker node that shows its kind of lock. Their
+    /// names contain a random id, so they cannot belong to a later holder.
     async fn break_queued(&self, holder: &LockEntry) -> Result<bool, Error> {
         let path = holder.path();
         loop {
@@ -277,10 +279,10 @@ impl<'a> Tree<'a> {
 
     /// Deletes the node of an unfair lock, unless a later holder has created the node again.
     ///
-    /// A delete can check only a node's version, which is the same for all holders. The parent,
-    /// however, counts the children that were ever created, and gives that count to the next
-    /// sequential child. The transaction therefore also creates such a child and deletes it by its
-    /// expected name, which fails if any child was created since we read the holder's node.
+    /// A conditional delete is not enough, because the new node could have the same version.
+    /// Instead, the multi request also creates a sequential sibling node, and deletes it under the
+    /// name that we expect it to get. If any node has been created in the parent since we read it,
+    /// the sibling gets a different name and the whole request fails.
     async fn break_unfair(&self, holder: &LockEntry) -> Result<bool, Error> {
         let (path, directory) = (holder.path(), parent(holder.path()));
         let probe = join(directory, "_c_break");

@@ -160,8 +160,8 @@ impl Store for ZooKeeper {
         }
     }
 
-    /// An idle session writes nothing and lets its lease run out, so the lease alone would report a
-    /// healthy session as disconnected.
+    /// Reports the health from the connection and the heartbeats, and not from the lease's expiry
+    /// time. Only writes extend the lease, so the lease of a healthy but idle session runs out.
     fn health(&self) -> Health {
         match &*self.common.current.borrow() {
             Current::Live(session) if session.lease.is_connected() && session.may_ask() => Health::Ready,

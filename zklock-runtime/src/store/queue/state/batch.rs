@@ -137,8 +137,8 @@ impl<W, H, D> QueueState<W, H, D> {
         self.to_check = if in_turn.len() < MAX_CHECKS { 0 } else { self.to_check - in_turn.len() };
         self.last_checked = in_turn.last().copied().cloned().or(self.last_checked.take());
         let mut paths = mem::take(&mut self.admitting);
-        // Also check the paths from which this batch removes an entry, because the next entry may
-        // now get the lock.
+        // Also check each path on which this batch releases a lock or cancels a request, because
+        // the next waiter may now get the lock.
         let left = leaving.filter_map(|leaving| leaving.path.as_ref());
         for path in left.filter(|path| self.behind.contains(path)).chain(in_turn) {
             paths.entry(path.clone()).or_insert(1);
@@ -251,8 +251,9 @@ impl<W, H, D> QueueState<W, H, D> {
         }
         missing.extend(page.expected.iter().filter(|entry_id| !there.contains(entry_id)));
         if self.next_page.is_none() {
-            // This was the first page of the comparison. Every entry that the server has in this
-            // range is now known locally, so the next comparison can start at the lowest known id.
+            // This was the first page of the comparison between the server's entries and ours. The
+            // server has no entry below our lowest id, so record that id as the starting point for
+            // the next comparison.
             let first = self.entries.keys().next().into_iter().chain(self.leaving.keys().next()).min();
             self.oldest = first.copied().unwrap_or(self.last_entry).min(page.until);
         }

@@ -20,12 +20,12 @@ pub(super) const BACKLOG: usize = 4;
 const MAX_GATHERED: usize = 64;
 
 impl<W, H, D> QueueState<W, H, D> {
-    /// Releases the lock that the queue entry `entry_id` holds. If `may_pass` is set, the next
-    /// waiter in this process may get the lock without a round trip to the server.
+    /// Releases the lock that the request `entry_id` holds. If `may_pass` is set, the next waiter
+    /// in this process may get the lock without a round trip to the server.
     ///
-    /// Dropping `done` tells the releasing task that the release is complete. If it is already
-    /// complete, this method returns `done`. Otherwise it keeps `done` until the server has removed
-    /// the entry.
+    /// The task that releases the lock waits until `done` is dropped. If the server must confirm
+    /// the release first, this method stores `done` and returns `None`. Otherwise it returns `done`
+    /// for the caller to drop.
     #[must_use = "drop the value only after unlocking the state mutex"]
     pub(crate) fn released(
         &mut self,
@@ -38,10 +38,10 @@ impl<W, H, D> QueueState<W, H, D> {
         let Some(entry) = self.entries.get(&entry_id) else { return Some(done) };
         let Stage::Held { ticket, grant: last, first, .. } = entry.stage else { return Some(done) };
         let next = Granted { handover: last.handover.saturating_add(1), ..last };
-        // Only an exclusive lock can pass directly to the next local waiter. A read lock or a
-        // semaphore may have other holders that only the server knows about. Each pass also
-        // increments a counter in the fencing token, so when that counter is exhausted, the server
-        // must issue a new token.
+        // Only an exclusive lock can pass directly to the next waiter in this process. A read lock
+        // or a semaphore may have other holders that only the server knows about. The `handover`
+        // counter must also not have saturated, because it makes each holder's fencing token
+        // unique.
         let may_pass = may_pass && !entry.kind.is_shared() && next.handover > last.handover;
         let may_stay = may_pass
             && entry.kind == Kind::Unfair
@@ -127,8 +127,10 @@ impl<W, H, D> QueueState<W, H, D> {
     }
 
     /// Grants the lock to the first task that still waits on the queue entry `entry_id`, and
-    /// returns whether there was such a task. Unfair waiters share one entry, and `first` is the
-    /// time when the first of them got the lock.
+    /// returns whether there was such a task.
+    ///
+    /// With an unfair lock, several tasks share one entry and take turns. `first` is the time when
+    /// the first of these turns began.
     pub(super) fn pass_to(
         &mut self,
         entry_id: i64,

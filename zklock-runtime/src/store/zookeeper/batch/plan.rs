@@ -50,8 +50,9 @@ pub(super) enum Op {
 impl Plan {
     pub(super) fn of(writes: &[&Write]) -> Self {
         let mut plan = Self::default();
-        // Collect the directories from which this batch deletes one of our nodes. If such a delete
-        // succeeds, the directory was never empty, so it cannot have been deleted and recreated.
+        // Find the lock directories in which this batch deletes one of our nodes, and the creation
+        // zxid that we remember for each. That node has kept its directory from being deleted, so
+        // the remembered zxid is still correct. The batch then need not ask the server for it.
         let left: HashMap<&str, i64> = writes.iter().filter_map(|write| write.leaves()).collect();
         let mut known: HashMap<&str, usize> = HashMap::new();
         let mut creates = Vec::new();
@@ -94,9 +95,9 @@ impl Plan {
             }
         }
         plan.ops.append(&mut creates);
-        // Write to each directory whose identity is unknown, to learn its creation zxid and its
-        // number of children. If there is no data write at all, add one anyway, because only the
-        // result of a data write contains the zxid of this multi.
+        // Add a data write to each directory whose creation zxid we do not know. Its reply contains
+        // that zxid and the number of children. The batch needs at least one data write in any
+        // case, because no other reply contains the zxid of the multi itself.
         let counted =
             |(number, entered): (usize, &Entered)| entered.made_in.is_none().then_some(Op::Count(number));
         plan.ops.extend(plan.directories.iter().enumerate().filter_map(counted));

@@ -7,8 +7,9 @@ use zookeeper_client as zk;
 use super::write::{Created, Failure, Step, Way, Write, Written};
 use crate::store::zookeeper::config::Acl;
 
-/// Sends a lone write that needs no plan, which is the common case under light load. Returns `None`
-/// if the write does need a plan. `client` is `None` once the session has ended.
+/// Sends a batch that consists of one simple write, which is the common case under light load.
+/// Returns `None` if the write is too complex, so that the caller must build a `Plan` for it.
+/// `client` is `None` once the session has ended.
 pub(super) async fn ask(
     client: Option<Arc<zk::Client>>,
     acl: Acl,

@@ -31,7 +31,7 @@ pub(crate) enum Write {
 /// Whether the lock's directory must be created together with a new queue node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// The directory is created together with the contender.
+    /// The directory is created in the same request as the queue node.
     Founds,
     /// The directory already exists.
     Joins,
@@ -43,7 +43,7 @@ pub(crate) enum Written {
     Contender {
         path: String,
         created: Created,
-        /// The transaction that created the directory.
+        /// The zxid at which the directory was created.
         directory: i64,
         /// The number of children in the directory including this one, if the batch counted them.
         children: Option<i32>,

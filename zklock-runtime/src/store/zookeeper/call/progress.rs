@@ -20,7 +20,7 @@ pub(crate) struct Progress {
 pub(crate) enum Stage {
     /// The call waits for a reply from the server.
     Asking,
-    /// The call waits for the contenders ahead of it.
+    /// The call waits for the callers ahead of it in the lock's queue.
     Queueing,
     /// The call waits for the server to remove an empty directory at the path of an unfair lock.
     BeforeDirectory,

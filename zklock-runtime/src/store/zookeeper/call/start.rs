@@ -59,8 +59,10 @@ impl Call {
             Current::None(_) | Current::Closed => None,
         };
         let Some(session) = session else { return self.spawn_task(None) };
-        // Set the timer before sending any request. A fast reply may move the call into a task,
-        // which cancels this timer, and a timer that was set after that would keep running.
+        // Start the call's timer before sending the first request. If the reply needs more work,
+        // its handler spawns a background task for the call and cancels the timer. The reply can
+        // arrive at any moment, so a timer that was started after the request might never be
+        // cancelled.
         self.set_timer(self.until().min(self.started + UNATTENDED));
         match self.request.options.kind {
             Kind::Fair => start_fair(self, &session),
@@ -69,7 +71,8 @@ impl Call {
         }
     }
 
-    /// Parks the call, so that it waits in its queue without a task.
+    /// Stores the call's queue handle, so that the call can wait for the lock without a background
+    /// task. A task is spawned later if the call's position in the queue changes.
     fn park(self: &Arc<Self>, session: &Arc<Session>, parked: Parked) {
         let notifier = parked.notifier();
         {
@@ -92,9 +95,9 @@ impl Call {
         let mut timer = self.common.background.timers().sleep_until(at);
         let waker = Waker::from(self.clone());
         {
-            // Lock `idle` before the first poll starts the timer. Otherwise the timer could fire at
-            // once and store a new timer, which we would then overwrite with this expired one. The
-            // call would never time out.
+            // Lock the `idle` mutex before the first poll starts the timer. Otherwise the timer
+            // could fire on another thread, whose handler stores the next timer in `idle`. We would
+            // then overwrite that timer with this expired one, and the call would never time out.
             let mut idle = self.idle();
             if Pin::new(&mut timer).poll(&mut Context::from_waker(&waker)).is_pending() {
                 // Do not store the timer if the caller was cancelled. The timer's waker owns the
@@ -113,8 +116,9 @@ impl Call {
         }
     }
 
-    /// Handles the expiry of the call's timer. If the call is waiting in a queue, it gets a task.
-    /// Otherwise it sets a new timer, or fails if its deadline has passed.
+    /// Runs when the call's timer fires. If the call is waiting in the lock's queue, this spawns a
+    /// background task to continue it. Otherwise this sets a new timer, or fails the call if its
+    /// deadline has passed.
     pub(crate) fn on_timer(self: &Arc<Self>) {
         if let Some((session, parked)) = self.unpark() {
             return self.spawn_task(Some((session, parked.into())));

@@ -21,7 +21,8 @@ use crate::{
     },
 };
 
-/// The progress that a call made before it got a task.
+/// The state that a call passes to its background task, if it started to acquire the lock on the
+/// caller's thread.
 pub(crate) enum First {
     Fair(fair::First),
     Unfair(unfair::First),
@@ -154,10 +155,10 @@ impl Call {
                 let node = format!("{}{}", config.address.chroot(), self.request.path);
                 unfair::a_directory(&self.request.path, &node)
             }
-            // Report `Busy` if the call was waiting behind other callers. If it was waiting for a
-            // reply instead, the server still counts as available in two cases: the request is less
-            // than a second old, or a later heartbeat was answered. The second case occurs when
-            // thousands of calls want one path.
+            // Report `Busy` if the call was waiting behind other callers. Also report it if the
+            // call was waiting for a reply but the server seems healthy. The server seems healthy
+            // if the request is less than a second old, or if it has answered a heartbeat since.
+            // Replies can be that slow when thousands of calls want one path.
             stage
                 if stage == Stage::Queueing
                     || !is_try && (asked_for < ONE_TRY || answered.elapsed() < asked_for) =>

@@ -91,9 +91,9 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
         Err(error) if kind(&error) == Kind::Refusal => return Some(true),
         Err(_) => return None,
     }
-    // The server has a different ensemble id, or none. That may only mean that our id node was
-    // deleted. Recreate our node and read the id from both servers again, because only two
-    // different ids at the same time prove that there are two ensembles.
+    // This server has a different ensemble id than ours, or none. That does not prove a second
+    // ensemble yet, because someone may have deleted the node that stores the id. Recreate that
+    // node through our own session, and then read the id from both servers again.
     let ours = (*session.client().ok()?).clone().chroot("/").ok()?;
     // Ignore errors, because the read below shows whether our id node exists.
     let _ = ensemble::restore(&ours, &session.config, id_node).await;

@@ -38,8 +38,9 @@ impl Session {
         self.nodes().live.remove(&node.key());
     }
 
-    /// Grants the lock that `node` stands for, if the lease is valid now and the node is not known
-    /// to be deleted. Otherwise returns `own`, the node's owner.
+    /// Grants the lock for which `node` was created. This fails if the session may have expired or
+    /// the node is known to be deleted. In that case `own`, the guard that deletes the node, is
+    /// returned to the caller.
     pub(crate) fn grant<C: Contender + 'static>(
         &self,
         node: Arc<Node>,

@@ -25,14 +25,15 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Returns the node name that shows the contender's kind, which is the marker if there is one.
+    /// Returns the name of the node that shows which kind of lock was requested. This is the marker
+    /// node if there is one.
     pub(crate) fn telling_name(&self) -> &str {
         self.marker.as_ref().unwrap_or(&self.name)
     }
 }
 
-/// Returns the contenders among `children`, sorted by sequence number. Overflowed numbers come
-/// last.
+/// Returns the holders and waiters that the node names in `children` represent, sorted by sequence
+/// number. Overflowed numbers come last.
 pub(crate) fn read(children: &[String]) -> Vec<Entry> {
     let mut markers: HashMap<_, _> =
         children.iter().filter_map(|name| read_marker(name)).map(|entry| (entry.uuid, entry)).collect();

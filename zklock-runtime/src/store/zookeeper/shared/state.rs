@@ -1,4 +1,4 @@
-//! The state that is shared by the contenders of read-write locks, semaphores and TTL locks.
+//! The state that all callers of read-write locks, semaphores and TTL locks share.
 
 use std::{
     collections::HashMap,

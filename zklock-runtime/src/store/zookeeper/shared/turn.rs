@@ -1,4 +1,4 @@
-//! Waits until a contender may hold the lock.
+//! Waits until a caller has reached a position in the queue at which it may hold the lock.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 

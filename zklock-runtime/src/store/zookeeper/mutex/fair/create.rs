@@ -84,10 +84,9 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
         };
         match tried? {
             CreateOutcome::Created(contender) => return Ok(contender),
-            // An earlier request may have left a node with our UUID in another session. Retry with
-            // a new UUID, or a search after a lost reply could find that stray node instead of the
-            // new one. In a recreated directory, the new node could even get the same name, and be
-            // deleted in the stray node's place.
+            // The lost request may have left a node with our UUID that belongs to another session.
+            // Use a new UUID for the retry. Otherwise we could confuse the two nodes, and either
+            // adopt the leftover node or delete the new one by mistake.
             CreateOutcome::Stray => uuid = crate::store::attempt::attempt(),
             CreateOutcome::NotMade | CreateOutcome::Refused(_, zk::Error::Throttled) => backoff.pause().await,
             CreateOutcome::Refused(Step::Directory, error @ (zk::Error::NodeExists | zk::Error::NoAuth)) => {
@@ -169,11 +168,11 @@ pub(crate) struct Contender {
     pub(crate) is_alone: bool,
 }
 
-/// What the server reported about a new contender node.
+/// What the server reported about a node that we have just added to the lock's queue.
 struct NewNode {
     path: String,
     created: Created,
-    /// The transaction that created the directory, if known.
+    /// The zxid at which the lock's directory was created, if known.
     directory: Option<i64>,
     is_alone: bool,
 }
@@ -288,7 +287,8 @@ fn send_create(
     }
 }
 
-/// Creates a contender without writing to its directory.
+/// Creates a node in the lock's queue with a plain create request, which does not write to the
+/// directory's data.
 async fn create(session: &Session, prefix: &str, tag: &[u8]) -> Result<NewNode, Failure> {
     let failed = |error| Failure { step: Step::Node, error, slot: 0 };
     let client = session.client().map_err(|_| failed(zk::Error::SessionExpired))?;

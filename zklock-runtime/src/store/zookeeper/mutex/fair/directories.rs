@@ -9,7 +9,8 @@ use super::queue::FairQueue;
 use crate::store::zookeeper::call::claim::Claimant;
 
 /// A session's cache of the directories of fair locks. With it, a typical acquire takes one round
-/// trip, and a directory that the session created is deleted together with its last contender.
+/// trip. It also lets the session delete a directory that it created, together with the last node
+/// in it.
 ///
 /// Other clients also create and delete directories, so any entry may be stale. The cache only
 /// chooses which request to try first.
@@ -79,7 +80,7 @@ enum Use {
     Again,
 }
 
-/// How to create a contender's node.
+/// How to create a caller's node in the directory of a fair lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     /// Create the directory and the node together.
@@ -168,7 +169,7 @@ impl Presence {
         self.with(|directory| directory.exists)
     }
 
-    /// Chooses how to create a contender in this directory.
+    /// Chooses how to create a new queue node in this directory, based on what the cache knows.
     pub(crate) fn way(&self) -> Way {
         self.with(|directory| match (directory.unwritten, directory.exists) {
             (Some(_), _) => Way::Bare,
@@ -198,7 +199,11 @@ impl Presence {
         });
     }
 
-    /// Returns the queue of our contenders in the directory that transaction `czxid` created.
+    /// Returns the in-memory queue of this session's callers that wait for the lock.
+    ///
+    /// A lock's directory can be deleted and recreated, which restarts its sequence numbers. Each
+    /// version of the directory therefore has its own queue, identified by its creation zxid
+    /// `czxid`.
     pub(crate) fn queue(&self, czxid: i64) -> Arc<FairQueue<Claimant>> {
         let queue = self.with(|directory| directory.queue(czxid).cloned());
         queue.unwrap_or_else(|| Arc::new(FairQueue::of(Some(czxid))))

@@ -38,15 +38,16 @@ use crate::{
     },
 };
 
-/// The progress that a call made before it got a task.
+/// The state that a call passes to its background task, if it started to acquire the lock on the
+/// caller's thread.
 pub(crate) enum First {
     Parked(FairWaiter),
     /// The result of the first create request.
     Tried(create::Tried),
 }
 
-/// Waits in the queue of a fair lock until the lock is granted through the call's reply slot.
-/// Dropping the future withdraws the contender and deletes its node, even if the create request is
+/// Waits in the queue of a fair lock until the lock has been sent to the caller. Dropping the
+/// future removes the caller from the queue and deletes its node, even if the create request is
 /// still in flight.
 pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Result<(), AttemptError> {
     let (mut parked, mut tried) = match first {
@@ -121,9 +122,10 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
             Before::Ours(_) => {
                 attempt.must_wait(None)?;
                 attempt.set_stage(Stage::Queueing);
-                // The node ahead of us is now our own session's, so drop the watches on other
-                // nodes. A watch that is still queued for a share of the session's watch limit
-                // would block other waiters, even if we never poll it again.
+                // The node ahead of us now belongs to our own session, so drop the watches on other
+                // nodes. The number of watches per session is limited by a semaphore. A watch that
+                // still waits for its permit would block other waiters, even if we never poll it
+                // again.
                 (ahead, next) = Default::default();
                 tokio::select! {
                     () = handle.changed() => {}
@@ -158,9 +160,10 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
                 }
                 attempt.set_stage(Stage::Queueing);
                 tokio::select! {
-                    // If several deletions arrive together, handle them in the order of the
-                    // branches below. Handling our predecessor's deletion before that of the node
-                    // ahead of it would force another listing.
+                    // If several nodes are deleted together, handle them in the order of the
+                    // branches below. In particular, handle the node two places ahead before our
+                    // direct predecessor. We then know that the predecessor was first, and need not
+                    // list the directory again.
                     biased;
                     is_gone = own_node_deleted(&mut own, gone.as_mut()) => if is_gone {
                         return Ok(withdraw_deleted(attempt, handle, node).await);
@@ -290,8 +293,8 @@ async fn locate_by_listing(
     Ok(false)
 }
 
-/// Returns each contender's name with the transaction that created it, omitting nodes that have
-/// been deleted since the listing.
+/// Returns the name and creation zxid of each queue node in `children`. Nodes that have been
+/// deleted since the listing are omitted.
 async fn transactions(
     session: &Session,
     directory: &str,

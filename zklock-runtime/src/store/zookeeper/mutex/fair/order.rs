@@ -9,7 +9,7 @@ use super::{names, position};
 /// on its decisions, and the model checker explores its states.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Order<W> {
-    /// The highest sequence number admitted so far.
+    /// The highest sequence number of any node that has been added to this queue.
     taken: Option<i32>,
     /// All nodes with this sequence number or a lower one have released the lock or left the queue.
     done: Option<i32>,
@@ -88,7 +88,7 @@ impl Theirs {
         self.ahead == Ahead::Nobody
     }
 
-    /// Returns the name of the contender directly ahead of this one, if known.
+    /// Returns the name of the node directly ahead of this one in the queue, if known.
     pub(crate) fn ahead(&self) -> Option<&Arc<str>> {
         match &self.ahead {
             Ahead::Next { name, .. } => Some(name),
@@ -159,16 +159,16 @@ impl<W: Waits> Order<W> {
         let done = self.done?;
         let next = done.wrapping_add(1);
         let (&sequence, waiter) = self.waiting.get_key_value(&next).or_else(|| {
-            // No waiter has the very next number. The following waiter is still next if its
-            // predecessor has finished, even if another caller of this session held the lock in
-            // between.
+            // None of our waiters has the number `done + 1`, so look at the one with the next
+            // higher number. It gets the lock if the node directly ahead of it is known to have
+            // finished.
             let is_next =
                 |waiter: &Waiter<W>| matches!(waiter.before, Before::Ours(before) if before <= done);
             self.waiting.range(next..).next().filter(|(_, waiter)| is_next(waiter))
         })?;
-        // Do not grant the lock if the waiter's node was missing from a listing, or has not been
-        // checked since the lease was invalid. The node may be gone, and another session could then
-        // take the lock at the same time.
+        // Do not grant the lock if the waiter's node may no longer exist. That is the case if it
+        // was missing from a directory listing, or if the session may have expired since the last
+        // listing. Another session could then take the lock at the same time.
         if matches!(waiter.before, Before::Unconfirmed | Before::Missing) {
             return None;
         }
@@ -225,10 +225,12 @@ impl<W: Waits> Order<W> {
         }
     }
 
-    /// Records that the node two places ahead of the waiter with number `sequence` was deleted.
-    /// `theirs` is the node directly ahead of the waiter. If all earlier nodes have finished too,
-    /// that node is now first. Knowing this saves a directory listing each time the lock moves
-    /// between processes.
+    /// Handles the deletion of the node two places ahead of a waiter. `sequence` identifies the
+    /// waiter, and `theirs` describes the node directly ahead of it.
+    ///
+    /// If no other node is left ahead of `theirs`, this records that `theirs` is now first in the
+    /// queue. The waiter can then take the lock as soon as `theirs` is deleted, without listing the
+    /// directory again.
     pub(crate) fn moves_up(&mut self, sequence: i32, theirs: Theirs) {
         let before = match theirs.ahead {
             Ahead::Next { last, .. } if last <= self.done => {
@@ -392,9 +394,9 @@ impl<W: Waits> Order<W> {
         }
     }
 
-    /// Checks whether the waiter behind node number `sequence` can wait in memory, without a watch.
-    /// If so, returns the number to wait for. Returns `None` if the node belongs to another session
-    /// and may still be in the queue.
+    /// Returns the sequence number that a waiter must wait for if the node ahead of it has the
+    /// number `sequence`. Returns `None` if that node belongs to another session and may still
+    /// exist. The waiter then needs a watch on the server.
     fn ours(&self, sequence: i32) -> Option<i32> {
         if let Some(done) = self.done.filter(|done| is_in_order(sequence) && sequence <= *done) {
             return Some(done);

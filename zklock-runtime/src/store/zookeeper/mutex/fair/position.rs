@@ -1,4 +1,4 @@
-//! Finds a contender's position in a directory listing.
+//! Finds a node's position in the queue of a fair lock, from a directory listing.
 
 use super::names;
 
@@ -7,7 +7,7 @@ use super::names;
 pub(crate) enum Position<'a> {
     /// No node is ahead, so this one holds the lock.
     First,
-    /// The name of the predecessor, which the contender must watch.
+    /// The name of the node directly ahead, which the waiter must watch.
     Behind(&'a str),
     /// The node is not in the listing.
     Missing,
@@ -15,15 +15,15 @@ pub(crate) enum Position<'a> {
     Unclear,
 }
 
-/// Finds the position of contender `own` among the children of its directory.
+/// Finds the queue position of the node named `own` among the children of the lock's directory.
 ///
-/// Children that are not contenders are ignored. Sequence numbers are compared with wrapping
+/// Children that are not queue nodes are ignored. Sequence numbers are compared with wrapping
 /// arithmetic, which is correct while the queue is shorter than 2^31.
 ///
 /// The server's counter is unreliable from 2,147,483,647 on. It overflows, but
-/// `DataTree.createNode` keeps the larger of the old and new values. Every new contender then gets
+/// `DataTree.createNode` keeps the larger of the old and new values. Every new node then gets
 /// 2147483647 again, or -2147483648 if the previous create was still in progress (seen on 3.8.0).
-/// Two contenders could both appear to be first, so an overflowed or duplicate number gives
+/// Two nodes could both appear to be first, so an overflowed or duplicate number gives
 /// [`Position::Unclear`].
 pub(crate) fn locate<'a>(children: &'a [String], own: &str) -> Position<'a> {
     let Some(own_sequence) = names::sequence(own) else { return Position::Missing };
@@ -52,10 +52,10 @@ pub(crate) fn locate<'a>(children: &'a [String], own: &str) -> Position<'a> {
     }
 }
 
-/// Finds the position of `own` from the transactions that created the nodes. `contenders` holds the
-/// name and czxid of each node that still exists.
+/// Finds the queue position of the node named `own` by comparing creation zxids instead of sequence
+/// numbers. `contenders` has the name and creation zxid of each queue node that still exists.
 ///
-/// Contenders from the same transaction are ordered by sequence number.
+/// Nodes with the same zxid are ordered by sequence number.
 pub(crate) fn by_transaction<'a>(contenders: &'a [(String, i64)], own: &str) -> Position<'a> {
     let Some((own, own_czxid)) = contenders.iter().find(|(name, _)| name == own) else {
         return Position::Missing;
@@ -82,7 +82,7 @@ pub(crate) fn has_foreign(children: &[String]) -> bool {
     children.iter().any(|child| names::sequence(child).is_none())
 }
 
-/// Returns the names of the contenders, sorted by sequence number.
+/// Returns the names of the queue nodes among `children`, sorted by sequence number.
 pub(crate) fn in_order(children: &[String]) -> Vec<&str> {
     let mut contenders: Vec<_> =
         children.iter().filter_map(|child| Some((names::sequence(child)?, child.as_str()))).collect();

@@ -14,19 +14,18 @@ use crate::store::zookeeper::{
     nodes::node::Node,
 };
 
-/// This session's contenders in one directory, ordered by sequence number, so that the lock can be
-/// handed over in memory.
+/// The callers of this session that wait for one fair lock, ordered by the sequence numbers of
+/// their nodes. This queue lets the lock pass between them in memory.
 ///
-/// The server assigns consecutive sequence numbers in a directory. No contender can appear between
-/// two consecutive numbers, or ahead of one that has been first. So when our holder releases the
-/// lock and the next number is also ours, we grant the lock at once and delete the old node
-/// afterwards. A contender behind another session's node watches that node on the server. The order
-/// among all processes is still the order of the nodes.
+/// The server assigns consecutive sequence numbers, so no node can be inserted ahead of an existing
+/// one. If our holder releases the lock and the next number is also ours, we grant the lock at once
+/// and delete the old node afterwards. A caller behind another session's node watches that node on
+/// the server. The order among all processes is still the order of the nodes.
 ///
 /// Every grant first checks the session's lease (`Session::grant`). While the lease is valid, the
 /// server has all our nodes, so no other process can have acquired the lock in between.
 pub(crate) struct FairQueue<C: Candidate> {
-    /// The transaction that created the directory, if known.
+    /// The zxid at which the lock's directory was created, if known.
     made_in: Option<i64>,
     state: Mutex<State<C>>,
 }
@@ -36,29 +35,29 @@ struct State<C: Candidate> {
     /// A thread is running `advance`, the loop that grants the lock. Other threads only update the
     /// state, and that loop then makes any grants that result.
     is_advancing: bool,
-    /// Our last listing showed contenders of other sessions.
+    /// Whether our last listing of the directory showed queue nodes of other sessions.
     has_others: bool,
     /// Allows only one listing of the directory at a time. It is created on first use, because most
     /// queues have a single caller and never list.
     turn: Option<Arc<tokio::sync::Mutex<()>>>,
 }
 
-/// A waiting contender.
+/// A caller that waits for the lock, and the signal through which it is woken.
 struct Entrant<C: Candidate> {
     candidate: C,
     signal: Arc<Signal<C>>,
 }
 
-/// A contender that can be granted the lock.
+/// A waiting caller to which the lock can be granted.
 pub(crate) trait Candidate: Sized {
-    /// The type of a waiting call. While the call has no task, it is registered directly with its
-    /// `Notifier`.
+    /// The type that represents the waiting call. A call that has no background task is stored in
+    /// its `Notifier`, so that a notification can spawn one.
     type Call;
 
     fn node(&self) -> &Arc<Node>;
 
-    /// Grants the lock to this contender. Returns the contender if its session's lease is not valid
-    /// now.
+    /// Grants the lock to this caller. Fails and returns `self` if the ZooKeeper session may have
+    /// expired.
     fn grant(self) -> Result<(), Self>;
 }
 
@@ -106,13 +105,14 @@ impl<C: Candidate> Signal<C> {
 }
 
 impl<C: Candidate> FairQueue<C> {
-    /// Creates an empty queue for the directory that transaction `made_in` created.
+    /// Creates an empty queue for a lock directory. `made_in` is the zxid at which that directory
+    /// was created.
     pub(crate) fn of(made_in: Option<i64>) -> Self {
         let state = State { order: Order::default(), is_advancing: false, has_others: false, turn: None };
         Self { made_in, state: Mutex::new(state) }
     }
 
-    /// Returns the transaction that created the directory, if known.
+    /// Returns the zxid at which the lock's directory was created, if known.
     pub(crate) fn made_in(&self) -> Option<i64> {
         self.made_in
     }
@@ -124,8 +124,8 @@ impl<C: Candidate> FairQueue<C> {
         self.state().order.takes(sequence)
     }
 
-    /// Adds the contender with number `sequence`. `is_first` means that the directory had no other
-    /// children when its node was created.
+    /// Adds a waiter whose node has the number `sequence`. `is_first` means that the directory had
+    /// no other children when that node was created.
     pub(crate) fn enter(self: &Arc<Self>, sequence: i32, is_first: bool, candidate: C) -> QueueHandle<C> {
         let signal = Arc::new(Signal::new());
         let entrant = Entrant { candidate, signal: signal.clone() };
@@ -199,7 +199,7 @@ impl<C: Candidate> FairQueue<C> {
         self.state()
     }
 
-    /// Applies `change` to the order, then grants the lock if a contender's turn has come.
+    /// Applies `change` to the queue, and then grants the lock if a waiter has reached the front.
     fn change<T>(self: &Arc<Self>, change: impl FnOnce(&mut Order<Entrant<C>>) -> T) -> T {
         let changed = change(&mut self.state().order);
         self.advance();
@@ -243,18 +243,18 @@ impl<C: Candidate> FairQueue<C> {
     }
 }
 
-/// A contender's handle in its queue. Dropping it withdraws the contender, unless the lock was
-/// granted.
+/// A waiter's handle to its position in the queue. Dropping it removes the waiter, unless the lock
+/// was granted.
 pub(crate) struct QueueHandle<C: Candidate> {
     queue: Arc<FairQueue<C>>,
     sequence: i32,
     signal: Arc<Signal<C>>,
 }
 
-/// The status of a contender in a fair queue.
+/// The status of a waiter in the queue of a fair lock.
 pub(crate) enum Status {
     Granted,
-    /// The contender's node was deleted.
+    /// The waiter's node was deleted.
     Gone,
     Behind(Before),
 }
@@ -290,24 +290,25 @@ impl<C: Candidate> QueueHandle<C> {
         self.signal.notifier.clone()
     }
 
-    /// Records that no contender is ahead of this one.
+    /// Records that no node is ahead of this waiter in the queue.
     pub(crate) fn mark_first(&self) {
         self.queue.change(|order| order.mark_first(self.sequence));
     }
 
-    /// Records what is now known about this contender's predecessor.
+    /// Records what is now known about the node directly ahead of this waiter.
     pub(crate) fn set_before(&self, before: Before) {
         self.queue.state().order.set_before(self.sequence, before);
     }
 
-    /// Records that the node two places ahead of this waiter was deleted. `theirs` is the node
-    /// directly ahead of this waiter.
+    /// Tells the queue that this waiter has moved up by one place, because a node further ahead was
+    /// deleted. The waiter's direct predecessor, `theirs`, is unchanged, but may now be first in
+    /// the queue.
     pub(crate) fn moves_up(&self, theirs: Theirs) {
         self.queue.state().order.moves_up(self.sequence, theirs);
     }
 
-    /// Withdraws the contender because its node was deleted. Returns `false` if the lock had
-    /// already been granted to it.
+    /// Removes this waiter from the queue because its node was deleted. Returns `false` if the
+    /// waiter had already been granted the lock.
     pub(crate) async fn on_node_deleted(&self) -> bool {
         loop {
             if self.queue.change(|order| order.withdraw(self.sequence, true)).is_some() {
@@ -316,7 +317,7 @@ impl<C: Candidate> QueueHandle<C> {
             match self.status() {
                 Status::Granted => return false,
                 Status::Gone => return true,
-                // Another thread is granting the lock to this contender. Wait to see whether that
+                // Another thread is granting the lock to this waiter. Wait to see whether that
                 // succeeds.
                 Status::Behind(_) => self.changed().await,
             }

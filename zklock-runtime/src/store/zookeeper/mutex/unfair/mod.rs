@@ -43,7 +43,8 @@ use crate::{
     },
 };
 
-/// The progress that a call made before it got a task.
+/// The state that a call passes to its background task, if it started to acquire the lock on the
+/// caller's thread.
 pub(crate) struct First {
     pub(crate) handle: LocalHandle,
     pub(crate) tried: Option<Tried>,

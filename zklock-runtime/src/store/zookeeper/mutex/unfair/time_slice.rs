@@ -25,9 +25,11 @@ pub(crate) struct Limit {
     pub(crate) most: u32,
 }
 
-/// Letting other processes go first takes three round trips, or about a millisecond with a nearby
-/// server. Doing so every 20 ms costs 5%, and users do not notice a wait of that length. The limit
-/// of 1024 grants matters only for very short locks: at 10 µs each, it is reached after 10 ms.
+/// By default, a process may pass an unfair lock among its own tasks for 20 ms or 1024 times,
+/// whichever comes first. It must then let other processes try.
+///
+/// That pause takes about 1 ms with a nearby server, so it costs about 5% of the throughput. The
+/// limit of 1024 is reached first only if each task holds the lock very briefly.
 impl Default for Limit {
     fn default() -> Self {
         Self { longest: Duration::from_millis(20), most: 1024 }

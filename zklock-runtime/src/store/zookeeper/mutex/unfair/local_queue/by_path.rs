@@ -17,8 +17,8 @@ pub(crate) struct LocalQueues {
     pub(super) limit: Limit,
     all: Mutex<HashMap<Arc<str>, Weak<LocalQueue>>>,
     /// For each recently dropped queue, how long this process had kept the lock and when the queue
-    /// was dropped. If a new call arrives at once, the count continues. Otherwise a process could
-    /// keep the lock forever by releasing and reacquiring it.
+    /// was dropped. A new queue for the same path continues from that value. Otherwise a process
+    /// could reset its time limit, and keep the lock forever, by releasing and reacquiring it.
     left: Mutex<HashMap<Arc<str>, (TimeSlice, Tick)>>,
 }
 

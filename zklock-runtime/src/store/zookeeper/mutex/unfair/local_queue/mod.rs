@@ -46,9 +46,9 @@ pub(crate) struct LocalQueue {
 
 #[derive(Default)]
 struct State {
-    /// The waiters, keyed by a number that increases in arrival order. A call with no wait time
-    /// gets a negative number, which puts it first. It is added only after its own create request
-    /// has succeeded.
+    /// The waiters, keyed by a number that increases in arrival order. A try-lock call gets a
+    /// negative number, which puts it first. Such a call is added only after it has created the
+    /// lock's node itself.
     waiting: BTreeMap<i64, Waiter>,
     /// Our lock node while no call holds it. It must next be granted or deleted. Dropping the
     /// `Done` value tells the previous holder that its release has finished.
@@ -107,8 +107,9 @@ impl LocalQueue {
         (handle, arrived)
     }
 
-    /// Returns a handle for a call with no wait time. The call joins the queue, at the front, only
-    /// once its own node has been created.
+    /// Returns a handle for a try-lock call, which does not wait in the queue. If the call manages
+    /// to create the lock's node, it is inserted at the front of the queue so that it gets the
+    /// lock.
     pub(crate) fn bypass(self: &Arc<Self>) -> LocalHandle {
         self.handle(|ticket| -ticket)
     }
@@ -318,12 +319,14 @@ impl Signal {
     }
 }
 
-/// What a new call found in the queue.
+/// Tells a call that has just joined the in-memory queue what to do next.
 pub(crate) enum Arrived {
-    /// The queue was idle, so this call sends the create request.
+    /// No other call of this process holds or wants the lock, so this call creates the lock's node
+    /// on the server.
     First(Asking),
-    /// The queue was idle, but this process has kept the lock for too long, so other processes go
-    /// first.
+    /// No other call of this process holds or wants the lock. However, this process has recently
+    /// had the lock for its maximum time. The call must let other processes try first, before it
+    /// creates the lock's node.
     Late,
     Behind,
 }
