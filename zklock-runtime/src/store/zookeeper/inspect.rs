@@ -82,7 +82,7 @@ async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Ve
     let line = entries::read(&children);
     let clear = position::names_decide(&position::in_order(&children));
     let most = if clear { most } else { MOST };
-    // Each entry is paired with the transaction that created its node.
+    // Each entry is paired with the creation zxid of its node.
     let mut entries: Vec<(i64, Kind, QueueEntry)> = Vec::new();
     for contenders in line[..line.len().min(most)].chunks(100) {
         let answers = session

@@ -1,4 +1,4 @@
-//! Checks whether a node exists and who owns it, even without permission to read it.
+//! Checks whether a node exists and which session owns it, even without permission to read it.
 
 use zookeeper_client as zk;
 

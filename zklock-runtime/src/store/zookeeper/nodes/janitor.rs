@@ -53,8 +53,8 @@ impl Janitor {
 /// How to delete a node, which depends on the kind of lock.
 #[derive(Debug)]
 pub(crate) enum Removal {
-    /// A contender node, whose name no other client can reuse. If `directory` is set, it is deleted
-    /// too if it becomes empty. `made_in` is the transaction that created the directory.
+    /// A node in a lock's queue, whose name no other client can reuse. If `directory` is set, that
+    /// directory is deleted too if it becomes empty. `made_in` is the directory's creation zxid.
     /// `is_awaited` means that another session may be waiting for this delete.
     Fair { directory: Option<Arc<str>>, made_in: Option<i64>, is_awaited: bool },
     /// An unfair lock node, whose path the next holder reuses. Dropping `going` notifies the local
@@ -76,11 +76,12 @@ pub(crate) fn take_away(session: &Arc<Session>, node: Arc<Node>, removal: Remova
     Job { session: session.clone(), node, removal, is_certain: true, done }.start();
 }
 
-/// The age from which we check that an unfair lock node is still ours before we delete it.
+/// If the node of an unfair lock is at least this old, we check that it is still ours before we
+/// delete it.
 ///
-/// An operator may delete a held node by hand. Its holder would then delete the next holder's node,
-/// that holder would delete the following one, and so on. Two processes would hold the lock for as
-/// long as there are waiters.
+/// An operator may have deleted our node by hand, so that another process now has a node at the
+/// same path. Without the check, we would delete that node, its holder would delete the following
+/// one, and so on. Two processes would hold the lock for as long as there are waiters.
 ///
 /// For a node of this age the extra round trip costs little. A younger node is protected by its
 /// version, because a waiter gives its new node a different version from the last one it saw.

@@ -1,4 +1,4 @@
-//! Formats and parses the names of contender nodes.
+//! Formats and parses the names of the nodes in a lock's queue.
 
 use std::fmt::{self, Write as _};
 
@@ -21,7 +21,8 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    /// Parses a child's name. Returns `None` if the child is not a contender.
+    /// Parses the name of a child of a lock's directory. Returns `None` if the child is not a queue
+    /// node.
     ///
     /// The server formats the number with Java's `%010d`, which gives ten digits, or a sign and
     /// nine or ten digits.
@@ -36,7 +37,7 @@ impl Name {
         Some(Self { uuid, sequence: sequence.parse().ok()? })
     }
 
-    /// Returns the path of this contender in `directory`.
+    /// Returns the path of the node with this name in `directory`.
     pub(crate) fn path_in(&self, directory: &str) -> String {
         let mut path = prefix_in(directory, self.uuid);
         // Writing to a `String` cannot fail.
@@ -51,12 +52,13 @@ impl fmt::Display for Name {
     }
 }
 
-/// Returns a contender's name without the sequence number.
+/// Returns the name of a queue node, without the sequence number that the server appends.
 pub(crate) fn prefix(uuid: Uuid) -> String {
     starting_with(&[], uuid)
 }
 
-/// Returns a contender's path in `directory`, without the sequence number.
+/// Returns the path of a queue node in `directory`, without the sequence number that the server
+/// appends.
 pub(crate) fn prefix_in(directory: &str, uuid: Uuid) -> String {
     starting_with(&[directory, "/"], uuid)
 }
@@ -72,7 +74,7 @@ fn starting_with(start: &[&str], uuid: Uuid) -> String {
     text
 }
 
-/// Returns the sequence number in a child's name, or `None` if the child is not a contender.
+/// Returns the sequence number in a child's name, or `None` if the child is not a queue node.
 pub(crate) fn sequence(name: &str) -> Option<i32> {
     Name::read(name).map(|name| name.sequence)
 }

@@ -17,10 +17,12 @@ pub(crate) struct Node {
     /// The node's path relative to the chroot. If `name` is set, this is the path of the parent
     /// directory instead.
     path: Arc<str>,
-    /// The contender's name within `path`, or `None` if `path` is the node itself.
+    /// For a node in a fair lock's queue, its name within the directory `path`. For any other node
+    /// this is `None`, and `path` is the node's own path.
     name: Option<Name>,
     pub(crate) czxid: i64,
-    /// The node's index among the nodes that its transaction created.
+    /// The node's index among the nodes that the same multi request created. They all share one
+    /// zxid, so the index keeps their fencing tokens distinct.
     pub(crate) slot: u16,
     /// The node's data version. We never write to the node after creating it, so the version stays
     /// the same.
@@ -77,7 +79,7 @@ impl Node {
         &self.path
     }
 
-    /// Returns the node's name if it is a contender.
+    /// Returns the node's name if it is in the queue of a fair lock.
     pub(crate) fn name(&self) -> Option<Name> {
         self.name
     }

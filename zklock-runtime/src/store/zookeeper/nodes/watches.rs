@@ -1,4 +1,4 @@
-//! Watches nodes for deletion, and polls them when the watch budget is exhausted.
+//! Watches nodes for deletion, or polls them if the session already has too many watches.
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
@@ -36,8 +36,8 @@ pub(crate) enum Turn {
 }
 
 impl Watched {
-    /// Watches contender `name`, replacing any watch on another node. Returns `false` if the
-    /// contender is gone.
+    /// Watches the queue node `name`, replacing any watch on another node. Returns `false` if the
+    /// node no longer exists.
     pub(crate) async fn ensure_watch(
         &mut self,
         attempt: &Attempt<'_>,
@@ -212,8 +212,9 @@ async fn watch_later(session: Arc<Session>, node: String, turn: Turn) -> zk::Eve
     }
 }
 
-/// Waits for a permit from `quota`, polling the node in the meantime. Returns `None` if the node is
-/// deleted first, or if `czxid` shows that it was replaced.
+/// Waits until `quota` has room for another watch, and polls the node at `path` in the meantime.
+/// Returns `None` if the node is deleted first, or is replaced by one whose creation zxid differs
+/// from `czxid`.
 pub(crate) async fn wait_for_permit(
     session: &Session,
     quota: &Quota,
@@ -231,8 +232,8 @@ pub(crate) async fn wait_for_permit(
     }
 }
 
-/// Returns whether the node exists. If `czxid` is given, the node must also have been created in
-/// that transaction.
+/// Returns whether the node exists. If `czxid` is given, the node must also have that creation
+/// zxid.
 pub(crate) async fn stands(session: &Session, path: &str, czxid: Option<i64>) -> Result<bool, AttemptError> {
     let _turn = session.read_limiter.node_permit().await;
     // Box the request, so that the many tasks that wait between polls do not each reserve space for
@@ -240,9 +241,9 @@ pub(crate) async fn stands(session: &Session, path: &str, czxid: Option<i64>) ->
     let asked = Box::pin(session.ask(|client| async move {
         match client.check_stat(path).await {
             Ok(stat) => Ok(stat.is_some_and(|stat| czxid.is_none_or(|czxid| stat.czxid == czxid))),
-            // A node exists, but we may not read it. If `czxid` is given, we could read the
-            // expected node earlier, so this is probably a replacement. It still counts as the same
-            // node if our session owns it, because then only its ACL has changed.
+            // A node exists, but we may not read it, so we cannot compare its creation zxid. The
+            // expected node was readable, so assume that it has been replaced. The exception is a
+            // node that our session owns, where only the ACL can have changed.
             Err(zk::Error::NoAuth) => Ok(czxid.is_none() || exists::is_own(&client, path).await?),
             Err(error) => Err(error),
         }

@@ -17,8 +17,9 @@ pub(crate) struct Heartbeats {
     /// The answered heartbeats, starting with the last one that has certainly been reported to the
     /// leader.
     beats: VecDeque<Heartbeat>,
-    /// The first element of `beats` is the connect request instead of a real heartbeat. The leader
-    /// saw that request directly, so no later report from a follower extends the session for it.
+    /// Whether the first element of `beats` is the connect request instead of a real heartbeat. The
+    /// difference matters because followers report heartbeats to the leader with a delay, whereas
+    /// the leader handles a connect request at once.
     is_new: bool,
     until: Tick,
 }
@@ -31,9 +32,11 @@ pub(crate) struct Heartbeat {
 }
 
 impl Heartbeats {
-    /// Starts to track a session after a connect or reconnect. `since` is a time before the leader
-    /// handled that request. The deadline is bounded by that time, because the reply may have been
-    /// delayed long after the leader started the session's timeout.
+    /// Starts to track a session after a connect or reconnect. `since` must be a time before the
+    /// request was sent or handled.
+    ///
+    /// The leader starts the session's timeout when it handles that request, and its reply may
+    /// arrive much later. The deadline is therefore never later than `since` plus the timeout.
     pub(crate) fn anew(since: Tick, timeout: Duration) -> Self {
         Self::between(since, Tick::now(), timeout)
     }
@@ -65,9 +68,9 @@ impl Heartbeats {
 
     /// Returns whether further heartbeats can extend the deadline before it is reached.
     pub(crate) fn lasts(&self) -> bool {
-        // The deadline cannot move until the second heartbeat in the list has certainly been
-        // reported to the leader. Allow a third of the timeout for that, and check that the
-        // deadline is later.
+        // The deadline moves next when the second heartbeat in the list has certainly reached the
+        // leader, which followers inform with a delay. Assume that this takes a third of the
+        // timeout, and check that the deadline does not pass first.
         let next = self.beats.get(1).or(self.beats.front());
         next.is_some_and(|next| next.answered + self.timeout / 3 < self.until)
     }

@@ -215,9 +215,10 @@ impl Session {
     /// was sent, and `is_write` means that a quorum committed it. The caller must have verified
     /// that the connection still belongs to this session.
     pub(crate) fn confirm(&self, sent: Tick, heartbeats: &Heartbeats, is_write: bool) {
-        // If the heartbeat deadline has not passed, always extend it, so that current holders keep
-        // their locks. If it has passed, renew it only if later heartbeats can extend it again in
-        // time. Otherwise we would grant locks that are lost at once.
+        // Extend the time until which the session's locks are trusted. If that time has not passed
+        // yet, always extend it, so that current holders keep their locks. If it has passed, extend
+        // it only if the following heartbeats can keep it in the future. Otherwise we would grant
+        // new locks and lose them at once.
         if heartbeats.lasts() || Tick::now() < self.deadlines.heard() {
             self.lease.confirm(self.deadlines.heard_until(heartbeats.until()));
         }
@@ -257,15 +258,18 @@ impl Session {
         *self.confirmed.borrow()
     }
 
-    /// Returns whether we could grant a lock if we created its node now. This is true if the lease
-    /// is valid. It is also true if the lease has lapsed only for lack of recent writes, as in an
-    /// idle session, because the create is a write and renews it.
+    /// Returns whether it makes sense to create a lock node now, which requires that we could then
+    /// grant the lock.
+    ///
+    /// That is so if the session's lease is valid. It is also so if the lease has expired only
+    /// because the session was idle and wrote nothing, since the create request is a write and
+    /// renews the lease.
     pub(crate) fn may_ask(&self) -> bool {
         let now = Tick::now();
         self.lease.verdict(now).is_none() || (self.lease.is_connected() && now < self.deadlines.heard())
     }
 
-    /// Waits until [`Self::may_ask`] is true.
+    /// Waits until the session is healthy enough to create a lock node. See [`Self::may_ask`].
     pub(crate) async fn answers(&self) -> Result<(), AttemptError> {
         self.once(|| self.may_ask()).await
     }
@@ -333,7 +337,7 @@ impl Session {
         ended > 0
     }
 
-    /// Ends the session, together with all its holds and pending requests.
+    /// Ends the session. All its locks are marked as lost, and all its pending requests fail.
     pub(crate) fn end(&self, reason: LostReason) {
         self.nodes().over = true;
         self.lease.connected(false);
@@ -347,7 +351,8 @@ impl Session {
         // Wake the tasks that wait for a heartbeat or for the end of the session.
         self.confirmed.send_modify(|_| {});
         self.ended.notify_waiters();
-        // Wake the calls that are parked without a task.
+        // Wake the calls that wait in the in-memory queues. They have no task of their own, so the
+        // notifications above do not reach them.
         self.directories.queues().iter().for_each(|queue| queue.notify());
         self.local.notify();
     }

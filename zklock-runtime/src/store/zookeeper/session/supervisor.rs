@@ -34,8 +34,8 @@ use crate::{
 /// How long to wait for a session to close. A reachable server replies within about a millisecond.
 const CLOSING: Duration = Duration::from_secs(2);
 
-/// Keeps a session alive with heartbeats, ends its holds when it may be lost, and opens the next
-/// session. Runs until the store closes.
+/// Keeps a session alive with heartbeats. If the session may have expired, this marks its locks as
+/// lost and opens a new session. Runs until the store closes.
 pub(crate) async fn supervise(
     config: Arc<Config>,
     first: (Arc<Session>, zk::StateWatcher),
@@ -159,8 +159,9 @@ fn bounds(negotiated: Duration) -> (Duration, Duration) {
 struct Monitor<'a> {
     session: &'a Arc<Session>,
     state: ConnectionState,
-    /// The last time at which the connection was known to be up. A reconnect can only have reached
-    /// the leader after this time, so the lease after a reconnect is counted from here.
+    /// The last time at which the connection was known to be up. A reconnect restarts the session's
+    /// timeout on the server at an unknown moment, but certainly after this time. We therefore
+    /// count the new timeout from here.
     stood: Tick,
     heartbeats: Heartbeats,
     /// The lease deadline whose expiry has already been handled.
@@ -336,9 +337,9 @@ impl<'a> Monitor<'a> {
         tell(|| debug!(target: "zklock", "connected again"));
         self.state = ConnectionState::Unproven;
         self.connection += 1;
-        // A reconnect restarts the session's timeout on the leader, so start a new heartbeat
-        // history. The lease is extended from it only after we have verified that the connection
-        // belongs to the same session.
+        // A reconnect restarts the session's timeout on the leader, so discard the old heartbeats.
+        // Locks are not trusted for longer yet. That happens only after the next heartbeat has
+        // verified that the new connection belongs to the same session.
         self.heartbeats = Heartbeats::anew(self.stood, self.session.timeout);
         self.session.lease.connected(false);
         self.wrote = None;

@@ -35,13 +35,14 @@ pub(crate) struct Quota {
     pace: Mutex<()>,
 }
 
-/// The budget for one watch. Keep it as long as the watch exists.
+/// The right to set one watch, within the session's size limit for watches. Keep it as long as the
+/// watch exists.
 #[derive(Debug)]
 pub(crate) struct WatchPermit {
     _bytes: OwnedSemaphorePermit,
 }
 
-/// A queued request for watch budget.
+/// A queued request for the right to set a watch, made when the session has too many watches.
 pub(crate) struct Waiting<'a> {
     quota: &'a Quota,
     bytes: BoxFuture<Result<OwnedSemaphorePermit, AcquireError>>,

@@ -53,12 +53,14 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
     Ok(None)
 }
 
-/// Owns the two nodes of one holder or waiter, and deletes them when dropped. A running downgrade
-/// keeps a reference to this value, so the delete cannot overtake the downgrade.
+/// Owns the two nodes of one holder or waiter, and deletes them when dropped. A downgrade from
+/// writer to reader keeps this value alive while it runs, so the nodes are deleted only after it
+/// has finished.
 struct Own {
     common: Arc<Common>,
     session: Arc<Session>,
-    /// The nodes as they were created. After a downgrade, the current marker is in `state`.
+    /// The paths of the two nodes as they were created. A downgrade replaces the `marker` node, so
+    /// its current path is in `state`.
     pair: Pair,
     lock: Arc<Node>,
     state: Mutex<State>,

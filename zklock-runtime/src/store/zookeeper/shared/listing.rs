@@ -1,4 +1,4 @@
-//! Lists a directory once for all contenders of a session that ask at the same time.
+//! Shares one directory listing among all waiters of a session that need it at the same time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,7 +40,8 @@ pub(crate) async fn list(session: &Arc<Session>, lister: &Lister) -> Result<Arc<
 }
 
 async fn children_change(session: Arc<Session>, path: LockPath, pzxid: i64) {
-    /// The polling interval while the watch budget is exhausted.
+    /// How often the directory is polled if the session already has too many watches to set
+    /// another.
     const POLL: Duration = Duration::from_millis(500);
 
     let path = path.as_str();

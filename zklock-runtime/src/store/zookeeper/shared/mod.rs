@@ -27,8 +27,8 @@ use super::{
 };
 use crate::{hold::Hold, kind::Kind};
 
-/// Waits in the queue until the lock is granted, and sends the hold to the caller. Dropping the
-/// future withdraws the call.
+/// Waits in the lock's queue, and sends the granted lock to the caller. Dropping the future removes
+/// the call from the queue.
 pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
     let call = attempt.call;
     let hold: Arc<Hold> = loop {

@@ -1,4 +1,4 @@
-//! Creates and deletes the two nodes of a contender.
+//! Creates and deletes the two nodes that represent one holder or waiter.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Obtains the id and time of a transaction, using a node that exists only within that transaction.
+//! Obtains the zxid and the server's time for a multi request. To do so, the request creates a
+//! temporary node, writes to it and deletes it again.
 //!
 //! In a multi, a create returns neither value (ZOOKEEPER-4026), but a data write returns both.
 
@@ -17,8 +18,8 @@ pub(crate) fn add(
     writer.add_delete(&node, None)
 }
 
-/// Reads the result of a probe that was added last. Its `mzxid` and `mtime` are the transaction's
-/// id and time.
+/// Returns the metadata of the temporary node that `add` appended to a multi request. Its `mzxid`
+/// and `mtime` are the zxid and the server's time of that request.
 pub(crate) fn read(results: &[zk::MultiWriteResult]) -> Result<zk::Stat, zk::Error> {
     match results {
         [.., zk::MultiWriteResult::SetData { stat }, _] => Ok(*stat),

@@ -1,4 +1,4 @@
-//! Grants a lock with a TTL, and renews it until the hold ends.
+//! Grants a lock with a TTL, and renews it until it is released or lost.
 
 use std::sync::{Arc, Weak};
 
@@ -50,8 +50,8 @@ pub(super) async fn grant(mut ttl_lock: TtlLock, ensemble: Ensemble) -> Result<O
     Ok(Some(hold))
 }
 
-/// Renews the lock until the hold ends. Renewal stops before `ttl_lock` is dropped, so no renewal
-/// can follow the release.
+/// Renews the lock until it is released. Dropping `ttl_lock` at the end performs the release on the
+/// server, so no renewal can come after it.
 async fn keep(
     mut ttl_lock: TtlLock,
     lease: Arc<Lease>,

@@ -32,9 +32,10 @@ const ONE_TRY: Duration = Duration::from_secs(1);
 /// The interval at which we check whether a live holder has detached.
 const POLL: Duration = Duration::from_millis(250);
 
-/// Resumes the lock with id `uuid`. Until the caller changes that setting, releasing the returned
-/// lock detaches it: the lock stays on the server and can be resumed again. This makes the future
-/// cancel-safe, because a cancelled caller does not delete the lock.
+/// Takes over the existing TTL lock with id `uuid`.
+///
+/// By default, releasing the returned lock leaves it on the server, where it can be resumed again.
+/// This makes the future cancel-safe, because a cancelled caller does not delete the lock.
 pub(crate) async fn resume(common: Arc<Common>, request: Request, uuid: Uuid) -> Result<Arc<Hold>, Error> {
     let (common, request, started) = (&common, &request, Tick::now());
     loop {

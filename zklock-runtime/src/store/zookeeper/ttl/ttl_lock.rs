@@ -68,8 +68,8 @@ impl Drop for TtlLock {
 const UNCONFIRMED_RELEASE: &str = "the release of a lock with a `ttl` was not confirmed; zklock keeps trying, but if \
      this process exits first, the lock stays taken until its TTL expires";
 
-/// The owner's view of a TTL lock's nodes. Every write checks the marker's version, so it cannot
-/// affect a later owner's lock.
+/// The two nodes of a TTL lock, as their owner knows them. Every write is conditional on the
+/// version of the `marker` node, so it fails if another process has taken the lock over.
 #[derive(Clone)]
 pub(super) struct Nodes {
     pub(super) common: Arc<Common>,
@@ -109,8 +109,9 @@ impl Nodes {
         Ok(is_renewed)
     }
 
-    /// Detaches or deletes the nodes. Returns whether they remain detached, as far as we know, or
-    /// the error that prevented a release.
+    /// Deletes the lock's nodes, or with `detach` leaves them on the server for another process to
+    /// resume. Returns whether the nodes were left on the server, as far as we know. An error is
+    /// returned only for a failed delete.
     async fn end(&mut self, detach: bool) -> Result<bool, Error> {
         let is_kept = if detach { self.renew(State::Detached).await } else { Ok(false) };
         let stays = !matches!(is_kept, Ok(false));
