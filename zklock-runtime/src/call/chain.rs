@@ -143,9 +143,10 @@ impl Frame {
         Arc::new(Self { outer: Outer::Known(current()), step: Step::Body(body) })
     }
 
-    /// Links this frame to the frame in which it is being polled. If the future has moved since its
-    /// last poll, for example to another task, the existing link is out of date. `self` is then
-    /// replaced with a `Step::Moved` frame that has the new link.
+    /// Makes sure that this frame points to the locked call that encloses it now. If the future has
+    /// moved since its last poll, for example to another task, the frame still points to the old
+    /// enclosing call. `self` is then replaced with a `Step::Moved` frame that points to the new
+    /// one.
     fn follow(self: &mut Arc<Self>) {
         if let Outer::AtFirstPoll(outer) = &self.outer {
             outer.get_or_init(current);
@@ -176,8 +177,10 @@ impl Frame {
     }
 
     /// Returns the lock on `path` if this call or an enclosing call already holds it. Only locks
-    /// from the `Locks` whose id is `locks` count. The search includes locks that finished nested
-    /// calls have left with a transaction that is still open.
+    /// from the `Locks` whose id is `locks` count.
+    ///
+    /// A nested call that wrote in an enclosing call's transaction keeps its lock until that
+    /// transaction ends. Such locks are found too.
     pub(crate) fn hold_of(&self, locks: u64, path: &LockPath) -> Option<Arc<Hold>> {
         self.bodies().find_map(|body| {
             let on_path = |hold: &Arc<Hold>| hold.parts().iter().find(|part| part.path() == path).cloned();
@@ -198,8 +201,9 @@ impl Frame {
         enclosing
     }
 
-    /// Calls `visit` for each lock that this call or an enclosing call holds. This includes locks
-    /// that finished nested calls have left with a transaction that is still open.
+    /// Calls `visit` for each lock that this call or an enclosing call holds. This includes the
+    /// locks of nested calls that have returned, but whose locks stay held until an enclosing
+    /// call's transaction ends.
     pub(crate) fn each_hold(&self, mut visit: impl FnMut(&Hold)) {
         let mut each = |hold: &Arc<Hold>| hold.parts().iter().for_each(|part| visit(part));
         for body in self.bodies() {
@@ -259,9 +263,9 @@ impl Frame {
         }
     }
 
-    /// Records that the call will await something, such as BEGIN, before the user's function
-    /// starts. The lock may time out during that wait, so its deadline must be checked before the
-    /// function is first polled.
+    /// Clears the flag that lets the user's function start without a check of the lock's deadline.
+    /// Call this before awaiting anything, such as BEGIN, between the grant and the start of the
+    /// function. The lock may time out during that wait.
     pub(crate) fn clear_just_granted(&self) {
         if let Some(body) = self.as_body() {
             body.just_granted.store(false, Ordering::Relaxed);

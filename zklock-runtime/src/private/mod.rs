@@ -231,9 +231,11 @@ pub async fn enter_as(
     Ok(Call::new(guard, just_granted))
 }
 
-/// Gives every future the methods `within` and `within_once`, which do nothing here. The generated
-/// code calls these methods on [`Enter`], which has its own versions only with PostgreSQL or MySQL.
-/// This trait lets that code compile in other builds, and in tests that substitute another future.
+/// Gives every future the methods `within` and `within_once`, as no-ops.
+///
+/// The generated code always calls these methods on the future that acquires the lock. [`Enter`]
+/// has real implementations only with the PostgreSQL or MySQL feature. This trait lets the code
+/// compile without those features, and in tests that substitute another future.
 #[cfg(feature = "sqlx")]
 pub trait Entrance: Future + Sized {
     /// Does nothing. `Enter::within` takes precedence where it exists.

@@ -150,8 +150,10 @@ fn is_test_transaction<DB: Database>(call: &Call, connection: &DB::Connection) -
 }
 
 /// Determines whether zklock or the user began the transaction that this call is about to join.
-/// `outer` is the id of that transaction's connection. If the user began it on MySQL, this function
-/// also creates the fence table, using a separate connection.
+/// `outer` is the id of that transaction's connection.
+///
+/// For a MySQL transaction that the user began, this function also creates the fence table if it is
+/// missing.
 async fn outer_owner<DB: Database>(call: &Call, outer: usize) -> OuterOwner<DB> {
     let databases = call.guard.locks().databases();
     let own = call.frame.with_transaction_on(outer, |_, open| {
@@ -299,10 +301,10 @@ pub async fn finish<R, DB: Database>(
             None => (Ok(value), "rolled back"),
         },
         Ok(Verdict { value, end: End::Repeat }) => {
-            // This call only read the stored result of an earlier call, and that read is always
-            // current. The check for outdated reads therefore cannot matter, and its result is
-            // ignored. It must still run, because it also turns MySQL's statement profiling off
-            // again.
+            // The user's function did not run, because the call returns an earlier call's stored
+            // result. It cannot have read outdated data, so ignore the result of that check. The
+            // check must still run, because it also turns off the MySQL profiling that it relies
+            // on.
             drop(tx.stale_read_error().await);
             (Ok(value), "repeated")
         }
@@ -433,8 +435,8 @@ impl Drop for Joining {
                 open.joined.push(guard);
             }
         });
-        // If zklock did not begin the outer transaction, the closure above has not run, and the
-        // lock is released here. That is safe because the open transaction has locked the path's
+        // If the application began the outer transaction itself, zklock cannot tell when it ends,
+        // so the lock is released here. That is safe because the transaction has locked the path's
         // row in the fence table, so the next holder's transaction waits for it.
         drop(guard);
     }

@@ -56,8 +56,8 @@ pub(crate) enum Via {
     Transaction(Option<Arc<crate::transaction::Once>>),
 }
 
-/// Details of how the caller wrote the lock request. `LockOptions` has the defaults already filled
-/// in, so it does not contain these details.
+/// Information about a lock request as it appears in the user's source code. It is separate from
+/// `LockOptions`, in which the defaults have already been filled in.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Written {
     /// `true` if the call specified no `wait`, so the default of the `Locks` applies.
@@ -247,9 +247,9 @@ fn reenter(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc
     }
     outer.check().map_err(|reason| outer.error(reason))?;
     let hold = Hold::nested(outer, options);
-    // Register the re-entered lock with `watch`, not with the faster `watch_new`. The outer lock
-    // may have ended just now, in which case the reaper (the task that enforces timeouts) has
-    // already stopped tracking it.
+    // Register the re-entered lock with the reaper, the task that enforces timeouts. Use `watch`
+    // and not the faster `watch_new`, because the outer lock may have ended just now, and only
+    // `watch` handles a lock that has already ended.
     locks.reaper().watch(&hold);
     Ok(hold)
 }

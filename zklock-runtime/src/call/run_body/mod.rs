@@ -82,9 +82,11 @@ pin_project! {
     }
 }
 
-/// Records that user code is running under a lock, for as long as this value exists. If the lock is
-/// not released in time, the record decides which warning is logged: that the code does not yield,
-/// or that a guard was kept for too long.
+/// Marks a lock as having user code running under it, for as long as this value exists.
+///
+/// The mark selects the log message for a lock that is not released in time. With the mark, the
+/// message says that the code does not yield. Without it, the message says that a guard was kept
+/// for too long.
 struct BodyMarker<'a>(&'a Guard);
 
 impl<'a> BodyMarker<'a> {

@@ -12,7 +12,8 @@ use crate::{
 
 pub(super) struct MemoryAdmin {
     pub(super) shared: Arc<Shared>,
-    /// The queues have only the ids of their holds, so a hold is looked up in the reaper.
+    /// The reaper, which has a list of all granted locks. The store keeps only the id of each
+    /// holder, so breaking a lock looks up the `Hold` there.
     pub(super) reaper: Arc<Reaper>,
 }
 
@@ -47,7 +48,8 @@ impl AdminStore for MemoryAdmin {
             if !self.shared.lock().queues.get(&path).is_some_and(holds) {
                 return Ok(false);
             }
-            // End the hold before the next waiter is granted, so that the two never overlap.
+            // Mark the lock as lost for its current holder before granting it to the next waiter,
+            // so that the two never hold it at the same time.
             if let Some(hold) = self.reaper.holds().into_iter().find(|hold| hold.id() == id) {
                 hold.end(LostReason::NodeGone);
             }

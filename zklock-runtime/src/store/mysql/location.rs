@@ -79,9 +79,9 @@ impl MySql {
             Tables::Inaccessible => self.options.connect_like_pool().await,
             Tables::Missing => {
                 let Some(mut hooked) = self.options.connect_like_pool().await? else { return Ok(None) };
-                // Use the hook's database only if the tables are still missing without the hook.
-                // Both connections may lead to the same database, in which another process has just
-                // created the tables.
+                // Check the connection without the hook a second time. Both connections may lead to
+                // the same database, in which another process has just created the tables. In that
+                // case the hook is not needed.
                 if find_tables(&mut hooked).await? == Tables::Found
                     && find_tables(login).await? == Tables::Missing
                 {

@@ -305,9 +305,10 @@ fn uuid(row: &MySqlRow) -> sqlx::Result<Uuid> {
     Uuid::from_slice(row.try_get(1)?).map_err(|error| sqlx::Error::Decode(error.into()))
 }
 
-/// Converts `id`, a `UUID_SHORT()` value, to a fencing token. `run` is the token's high-order part,
-/// and is valid only for the server start that `started` identifies. Returns `None` if `id` comes
-/// from another start of the server.
+/// Builds a fencing token from `id`, a `UUID_SHORT()` value, and the run number `run`, which forms
+/// the token's high-order part. A run is valid only until the server restarts, and `started`
+/// identifies the server start to which `run` belongs. Returns `None` if the server has restarted
+/// since.
 pub(crate) fn token(run: i64, started: Option<u64>, id: u64) -> sqlx::Result<Option<Token>> {
     Tokens { run: started.map(|started| (run, started)), ..Tokens::default() }.token(id)
 }

@@ -172,10 +172,10 @@ pub(super) const PROBE: &str = "/*M! LOCK IN SHARE MODE */ /*!80000 FOR SHARE */
 /// An SQL expression for the ticket (the number that orders a queue) of the request directly ahead
 /// of row `l`. It is NULL if `l` is the first in its queue.
 ///
-/// The general query, which comes last, is slow. In a subquery, the servers use only `path` to
-/// position an index scan, so it reads every request behind `l`. Two single lookups therefore come
-/// first: whether `l` is at the front, and whether the ticket one lower exists. Without `path` in
-/// ORDER BY, MySQL would read and sort the whole queue.
+/// The expression tries two cheap lookups first: whether `l` is at the front, and whether `ticket -
+/// 1` exists. Only then does it search for the next lower ticket, which is slow because the server
+/// reads every request behind `l`. Each ORDER BY includes `path`, or MySQL would read and sort the
+/// whole queue.
 const PREDECESSOR: &str = "CASE WHEN l.ticket > \
     (SELECT a.ticket FROM zklock_line a FORCE INDEX (PRIMARY) WHERE a.path = l.path ORDER BY a.path, a.ticket LIMIT 1) \
     THEN COALESCE((SELECT a.ticket FROM zklock_line a WHERE a.path = l.path AND a.ticket = l.ticket - 1), \

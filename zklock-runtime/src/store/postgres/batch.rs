@@ -154,10 +154,12 @@ fn check(session: &str, checked: &[(i64, &LockPath)], rule: &Rule, connection: &
     }
 }
 
-/// Extends the status query `check` so that it deletes the requests in `tries` unless it grants
-/// them. Their callers do not want to wait. The rows must be deleted before they are committed.
-/// Otherwise a transaction that tries to take the path could see them and give up too, and neither
-/// caller would get the lock.
+/// Extends the status query `check` so that it deletes each try-lock request in `tries` that did
+/// not get its lock.
+///
+/// The row must be deleted in the transaction that inserted it, so that no other connection ever
+/// sees it. Otherwise a competing caller could see the row and give up too, and neither caller
+/// would get the lock.
 fn without_tries(mut check: Statement, tries: Vec<i64>) -> Statement {
     if !tries.is_empty() {
         check.text = format!(

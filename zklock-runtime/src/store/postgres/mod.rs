@@ -76,10 +76,11 @@ struct Postgres {
     choice: Arc<OnceLock<location::Choice>>,
 }
 
-/// How soon the lock store's connection is replaced if the server's transactions are read-only by
-/// default. Operators set that default on the old server before they move a database. The lock
-/// store overrides the default and so gets no error, and only a new connection shows that the
-/// address now leads to another server.
+/// How often the lock store reconnects if the server's transactions are read-only by default.
+///
+/// Operators set that default on the old server before they move a database. The lock store
+/// overrides the default, so its writes keep succeeding on the old server. It must reconnect to
+/// notice that the address now leads to a new server.
 const RETIRED_LIFETIME: Duration = Duration::from_secs(2);
 
 impl Postgres {
@@ -197,10 +198,10 @@ impl Server for Postgres {
                 statements::ALIVE => reply.is_expired = false,
                 statements::STATUS => reply.statuses.push(status(&row, batch, &mut has_run)?),
                 statements::REMOVED => {
-                    // The batch deleted this semaphore request because it declares a different
-                    // number of permits. The earlier status query can still have granted it, if the
-                    // stored number changed in between. Discard that grant, because the request no
-                    // longer has a row.
+                    // This semaphore request was deleted, because it declares a different number of
+                    // permits than the others in its queue. An earlier statement of the batch may
+                    // still have reported it as granted, if `set_permits` ran in between. Discard
+                    // that grant, because the request no longer has a row.
                     let entry: i64 = row.try_get(1)?;
                     reply
                         .statuses
@@ -211,10 +212,10 @@ impl Server for Postgres {
                 _ => {}
             }
         }
-        // If the run (the high-order part of the fencing tokens) is no longer valid, start a new
-        // one. Behind a pooler, the server can restart or change while this connection stays open.
-        // If the lock store's id has changed too, report the session as expired, because other
-        // processes would not accept its tokens.
+        // Fencing tokens start with a run number, which must increase after a server restart.
+        // Behind a pooler, a restart does not close this connection, so start a new run here if the
+        // old one is no longer valid. If the lock store's id has changed too, report the session as
+        // expired, because other processes would not accept its tokens.
         if !has_run && connection.begin_run().await? != Some(connection.ensemble) {
             return Ok(Reply { is_expired: true, ..Reply::default() });
         }

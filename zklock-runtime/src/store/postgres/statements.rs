@@ -31,9 +31,11 @@ pub(super) const UNFINISHED: i32 = 21;
 /// servers that can be behind one address.
 const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
 
-/// A number that changes when the database is copied or the sequence is recreated or restarted. It is
-/// hashed because it is stored XORed with a transaction id. A restore raises both by small amounts,
-/// which could otherwise cancel out and leave the restore unnoticed.
+/// An SQL expression for a number that changes when the database is copied, or when the token
+/// sequence is recreated or restarted.
+///
+/// The number is later XORed with a transaction id and stored. It is hashed first, because a
+/// restore changes both values only slightly, and the two changes could otherwise cancel out.
 const STORAGE: &str = "hashtextextended((((SELECT oid FROM pg_database WHERE datname = current_database())::int8 << 32) \
      | pg_relation_filenode('zklock_ticket')::int8)::text, 0)";
 

@@ -24,9 +24,10 @@ pub(in crate::store) struct Rule {
     /// Evaluates to NULL if the request in row `l` may hold the lock. Otherwise it evaluates to the
     /// ticket (the number that orders the queue) of the request directly ahead.
     pub(in crate::store) waits_for: String,
-    /// Detects a semaphore request (row `l`) that declares another number of permits than the first
-    /// semaphore request in its queue, and evaluates to that first number. It is NULL if the two
-    /// agree, or if `set_permits` has stored a number for the path.
+    /// An SQL expression that checks whether the semaphore request in row `l` declares the same
+    /// number of permits as the first such request in its queue. If the numbers differ, it
+    /// evaluates to the first request's number. It is NULL if they agree, or if `set_permits` has
+    /// stored a number for the path.
     pub(in crate::store) disagrees: String,
 }
 
@@ -44,9 +45,10 @@ impl Rule {
         let Some(permits) = kinds.filter(|kind| kind.is_shared()).map(Kind::code).max() else {
             return Self { waits_for: before.to_owned(), disagrees: "NULL".to_owned() };
         };
-        // `far` is at least the largest number of permits in this batch. A request with that many
-        // others ahead of it must wait, so the query need not count them all. Rounding up to a
-        // power of two keeps the number of distinct prepared statements small.
+        // To see whether a semaphore is full, the query need not count the whole queue. A request
+        // with at least `far` requests ahead of it must wait, because no semaphore in this batch
+        // has more permits. `far` is rounded up to a power of two, so that only a few different
+        // statements have to be prepared.
         let far = permits.unsigned_abs().max(32).next_power_of_two();
         Self {
             waits_for: format!(
@@ -62,9 +64,9 @@ impl Rule {
     }
 }
 
-/// Returns `Turn::Disagrees` if a new semaphore request declares another number of permits than its
-/// queue. `entry` is the request's id, and `theirs` is the queue's number if it differs. Only
-/// requests that `batch` has just added are rejected.
+/// Returns `Turn::Disagrees` if the semaphore request `entry` must be rejected because other
+/// requests for its path use a different number of permits. `theirs` is that number, or `None` if
+/// there is no conflict. Only a request that `batch` has just added is rejected.
 pub(in crate::store) fn disagreement(batch: &Batch, entry: i64, theirs: Option<i64>) -> Option<Turn> {
     let theirs = u32::try_from(theirs?).ok()?;
     batch.joins.iter().any(|join| join.entry == entry).then_some(Turn::Disagrees(theirs))
