@@ -77,7 +77,7 @@ impl ReplySlot {
 
 impl fmt::Debug for ReplySlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Outlet").field("is_open", &self.is_open()).finish()
+        f.debug_struct("ReplySlot").field("is_open", &self.is_open()).finish()
     }
 }
 

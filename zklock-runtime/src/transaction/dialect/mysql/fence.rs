@@ -1,8 +1,11 @@
 //! The MySQL statements that maintain the fence table.
+//!
+//! None of them is prepared. A joined call may be dropped at any await while its outer transaction
+//! keeps using the connection, and sqlx loses track of the replies if it is dropped during a PREPARE.
 
 use std::fmt::Write;
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, query, raw_sql};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
 
 use super::Hex;
 use crate::store::mysql::SETTINGS;
@@ -22,14 +25,12 @@ impl FenceTable for MySql {
         floor: &str,
         ensemble: &[u8],
     ) -> sqlx::Result<bool> {
-        query(
-            "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES (?, ?, '', '', '')",
-        )
-        .bind(floor.as_bytes())
-        .bind(ensemble)
-        .execute(connection)
-        .await
-        .map(|done| done.rows_affected() == 1)
+        let text = format!(
+            "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ({}, {}, '', '', '')",
+            Hex(floor.as_bytes()),
+            Hex(ensemble),
+        );
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
     async fn create_row(
@@ -42,16 +43,14 @@ impl FenceTable for MySql {
         let guard = server_table.map_or_else(String::new, |table| {
             format!("JOIN {table} s ON s.only_row = 1 AND s.ensemble = floor.ensemble")
         });
-        query(AssertSqlSafe(format!(
+        let text = format!(
             "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT ?, ?, floor.token, '', '' FROM zklock_fence floor {guard} WHERE floor.path = ? LOCK IN SHARE MODE",
-        )))
-        .bind(row.key.as_bytes())
-        .bind(&row.ensemble[..])
-        .bind(row.floor.as_bytes())
-        .execute(connection)
-        .await
-        .map(|done| done.rows_affected() == 1)
+             SELECT {}, {}, floor.token, '', '' FROM zklock_fence floor {guard} WHERE floor.path = {} LOCK IN SHARE MODE",
+            Hex(row.key.as_bytes()),
+            Hex(&row.ensemble),
+            Hex(row.floor.as_bytes()),
+        );
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
     async fn find_ensemble(
@@ -93,13 +92,11 @@ impl FenceTable for MySql {
     async fn read_row(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
         // The `/* zklock */` marker tells the check for stale reads that this SELECT does not come
         // from the user's function.
-        query("SELECT /* zklock */ ensemble, token, attempt, writer FROM zklock_fence WHERE path = ?")
-            .bind(key.as_bytes())
-            .fetch_optional(connection)
-            .await?
-            .as_ref()
-            .map(Stored::read)
-            .transpose()
+        let text = format!(
+            "SELECT /* zklock */ ensemble, token, attempt, writer FROM zklock_fence WHERE path = {}",
+            Hex(key.as_bytes())
+        );
+        raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.first().map(Stored::read).transpose()
     }
 
     async fn old_rows(

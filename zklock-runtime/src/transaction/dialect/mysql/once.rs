@@ -72,16 +72,16 @@ impl Records for MySql {
     ) -> sqlx::Result<Option<Record>> {
         // Read all text as bytes. The server would convert text to the connection's character set,
         // which may lack some of its characters.
-        let row = query(
+        let text = format!(
             "SELECT function_name, parameters, path, CAST(answer AS BINARY), \
              COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE) \
-             FROM zklock_once WHERE template = ? AND once_key = ? LOCK IN SHARE MODE",
-        )
-        .bind(once.template.as_bytes())
-        .bind(once.key.as_bytes())
-        .fetch_optional(connection)
-        .await?;
-        let Some(row) = row else { return Ok(None) };
+             FROM zklock_once WHERE template = {} AND once_key = {} LOCK IN SHARE MODE",
+            Hex(once.template.as_bytes()),
+            Hex(once.key.as_bytes()),
+        );
+        let Some(row) = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.pop() else {
+            return Ok(None);
+        };
         Ok(Some(Record {
             function: row.try_get_unchecked(0)?,
             parameters: row.try_get_unchecked(1)?,
@@ -118,12 +118,12 @@ impl Records for MySql {
     }
 
     async fn expire(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<()> {
-        query("DELETE FROM zklock_once WHERE template = ? AND once_key = ? AND expires_at <= UTC_TIMESTAMP()")
-            .bind(once.template.as_bytes())
-            .bind(once.key.as_bytes())
-            .execute(connection)
-            .await
-            .map(drop)
+        let text = format!(
+            "DELETE FROM zklock_once WHERE template = {} AND once_key = {} AND expires_at <= UTC_TIMESTAMP()",
+            Hex(once.template.as_bytes()),
+            Hex(once.key.as_bytes()),
+        );
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
     async fn clean_up_records(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<u64> {
