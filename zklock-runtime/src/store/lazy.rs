@@ -130,7 +130,7 @@ impl Shared {
         if self.progress.borrow().last_error.as_ref().map(Error::kind) != Some(error.kind()) {
             tell(|| {
                 tracing::warn!(target: "zklock", %error, "cannot connect to the lock store yet; zklock \
-                    keeps retrying in the background")
+                    keeps retrying in the background");
             });
         }
         self.progress.send_modify(|progress| progress.last_error = Some(error));

@@ -49,7 +49,7 @@ pub(super) async fn execute(_: &Args, context: &Context) -> Result<ExitCode, Fai
         Err(error) if !is_reachable => report.unreachable(error),
         Err(_) if has_reported("tables") || has_reported("connection") => {}
         Err(error) => {
-            report.add(Level::Warning, "list", format_args!("the locks cannot be listed: {error}"), "")
+            report.add(Level::Warning, "list", format_args!("the locks cannot be listed: {error}"), "");
         }
     }
     report.findings.sort_by_key(|finding| finding.level);

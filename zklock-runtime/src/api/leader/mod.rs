@@ -326,7 +326,7 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
         if logged.replace(error.kind()) != Some(error.kind()) {
             tell(|| {
                 tracing::warn!(target: "zklock", %path, %error, "could not join the leader election; \
-                    zklock retries automatically")
+                    zklock retries automatically");
             });
         }
         // A short pause is enough while the lock store is unreachable. The store's client limits

@@ -207,7 +207,7 @@ impl MySql {
         tokio::select! {
             // The waiting query succeeded, so the holder released the row before it could be
             // identified.
-            waited = rows(&mut waiter, wait) => waited.map(|_| None),
+            result = rows(&mut waiter, wait) => result.map(|_| None),
             found = find => found,
         }
     }

@@ -128,7 +128,7 @@ impl Connection {
             Err(error @ sqlx::Error::Database(_)) => {
                 tell(|| {
                     debug!(target: "zklock", %error, "could not end the transaction of an expired \
-                        session; the transaction keeps its lock for now")
+                        session; the transaction keeps its lock for now");
                 });
                 return Ok(false);
             }
@@ -140,7 +140,7 @@ impl Connection {
                 tell(|| {
                     warn!(target: "zklock", holder, "zklock ended a transaction that held a lock after \
                         its session had expired; the lock is released, but check why the holder's process \
-                        stopped responding")
+                        stopped responding");
                 });
             }
         }

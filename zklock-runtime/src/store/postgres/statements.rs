@@ -34,7 +34,7 @@ const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000
 /// An SQL expression for a number that changes when the database is copied, or when the token
 /// sequence is recreated or restarted.
 ///
-/// The number is later XORed with a transaction id and stored. It is hashed first, because a
+/// The number is later combined with a transaction id by XOR. It is hashed first, because a
 /// restore changes both values only slightly, and the two changes could otherwise cancel out.
 const STORAGE: &str = "hashtextextended((((SELECT oid FROM pg_database WHERE datname = current_database())::int8 << 32) \
      | pg_relation_filenode('zklock_ticket')::int8)::text, 0)";

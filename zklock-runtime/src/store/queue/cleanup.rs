@@ -85,7 +85,7 @@ impl<S: Server> Driver<S> {
             Some(Err(error)) if error.is_server_reply() => {
                 tell(|| {
                     warn!(target: "zklock", %error, "cannot remove the queue entries of a dead \
-                    process, so its locks may stay taken; correct the error that the lock store returned")
+                    process, so its locks may stay taken; correct the error that the lock store returned");
                 });
             }
             Some(Err(error)) => return Err(End::Broken(convert_error(error, &*self.server))),

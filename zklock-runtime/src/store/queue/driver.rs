@@ -131,13 +131,13 @@ impl<S: Server> Driver<S> {
                         self.abandon(&session);
                         tell(|| {
                             warn!(target: "zklock", "the session has expired in the lock store, so this \
-                                process has lost any locks that it held; zklock is opening a new one")
+                                process has lost any locks that it held; zklock is opening a new one");
                         });
                     }
                     End::Broken(error) => {
                         tell(|| {
                             warn!(target: "zklock", %error, "lost the connection to the lock store; \
-                                zklock is reconnecting automatically")
+                                zklock is reconnecting automatically");
                         });
                         self.shared.on_no_reply();
                         self.shared.on_disconnect(error);
@@ -325,7 +325,7 @@ impl<S: Server> Driver<S> {
             if !self.dead.is_empty() {
                 tell(|| {
                     info!(target: "zklock", sessions = self.dead.len(), "zklock is expiring the \
-                        sessions of dead processes and releasing their locks; no action is needed")
+                        sessions of dead processes and releasing their locks; no action is needed");
                 });
             }
         }
@@ -346,7 +346,7 @@ impl<S: Server> Driver<S> {
             if self.retry_delay == RETRY_DELAY[0] || S::is_transient(&error) {
                 tell(|| {
                     info!(target: "zklock", %error, "zklock is retrying a request to the lock store \
-                        after a transient error; no action is needed")
+                        after a transient error; no action is needed");
                 });
             }
             if S::is_full(&error) {

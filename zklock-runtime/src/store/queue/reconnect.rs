@@ -92,7 +92,7 @@ impl<S: Server> Driver<S> {
             Err(error) => {
                 tell(|| {
                     debug!(target: "zklock", %error, "cannot renew the connection to the lock store; \
-                    zklock keeps the old connection and tries again")
+                    zklock keeps the old connection and tries again");
                 });
                 self.renewal.due = Tick::now() + self.session_timeout;
             }

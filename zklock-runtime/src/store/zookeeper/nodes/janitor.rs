@@ -168,7 +168,7 @@ impl Job {
                 Outcome::Unknown => {
                     tell(|| {
                         debug!(target: "zklock", node = &*self.node.path(), "the reply to a delete \
-                            request was lost; zklock keeps trying to remove the node")
+                            request was lost; zklock keeps trying to remove the node");
                     });
                     self.pause(&mut backoff).await;
                 }

@@ -78,7 +78,7 @@ impl Session {
         if let Some(hold) = hold.filter(|hold| hold.end(LostReason::NodeGone)) {
             tell(|| {
                 warn!(target: "zklock", path = %hold.path(), "another client deleted the node of a held \
-                    lock, so this process has lost the lock; check who broke the lock")
+                    lock, so this process has lost the lock; check who broke the lock");
             });
         }
     }

@@ -81,7 +81,7 @@ async fn keep(
             if timeout(CLOSING, closed).await.is_err() {
                 tell(|| {
                     debug!(target: "zklock", "the session was not closed in time; the server ends it \
-                        when it times out, so no action is needed")
+                        when it times out, so no action is needed");
                 });
             }
             return;
@@ -89,7 +89,7 @@ async fn keep(
         tell(|| {
             warn!(target: "zklock", session = %format_args!("{:#x}", session.id()), %reason, "the \
                 session has ended, so this process has lost any locks that it held; zklock is opening a \
-                new one")
+                new one");
         });
         current.send_replace(Current::None(split));
         if !session.lease.is_connected() {
@@ -141,7 +141,7 @@ async fn reopen(
         };
         tell(|| {
             warn!(target: "zklock", %error, "cannot open a new session with ZooKeeper; zklock keeps \
-            retrying, and calls cannot acquire locks until it succeeds")
+            retrying, and calls cannot acquire locks until it succeeds");
         });
         current.send_replace(Current::None(Some(error)));
     }
@@ -319,7 +319,7 @@ impl<'a> Monitor<'a> {
             self.has_lost = false;
             tell(|| {
                 info!(target: "zklock", "session confirmed again; ZooKeeper answers heartbeats, so no \
-                action is needed")
+                action is needed");
             });
         }
     }

@@ -119,7 +119,7 @@ impl Nodes {
         if let Err(error) = &ended {
             tell(|| {
                 warn!(target: "zklock", path = %self.pair.path, %error, "cannot release or detach the \
-                    lock; the lock stays taken until its TTL expires")
+                    lock; the lock stays taken until its TTL expires");
             });
         }
         if detach { Ok(stays) } else { ended.map(|_| false) }
