@@ -18,8 +18,8 @@ use crate::{
 pub struct OnceCall {
     lock: Lock,
     name: String,
-    /// The function name to store with the idempotency key. If this is `None`, the `name` field is
-    /// stored.
+    /// The function name to store with the idempotency key. If this is `None`, the value of the
+    /// `name` field is stored instead.
     function: Option<String>,
     key: String,
     same: Option<String>,

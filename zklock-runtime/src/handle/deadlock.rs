@@ -23,9 +23,9 @@ pub(crate) struct WaitGraph {
 struct Graph {
     /// The waiting calls, keyed by the id of their `Registration`.
     waiting: HashMap<u64, Waiting>,
-    /// The exclusive holder of each path, as the id of its `Hold`. The weak reference shows whether
-    /// that `Hold` has been dropped. This map is used only if the store does not track holders
-    /// itself.
+    /// Maps each path to the id of the `Hold` that has it exclusively. The weak reference shows
+    /// whether that `Hold` has been dropped. The map is used only if the store does not track
+    /// holders itself.
     holders: HashMap<LockPath, (u64, Weak<Hold>)>,
     /// When the `holders` map reaches this size, the entries whose `Hold` has been dropped are
     /// removed.

@@ -69,9 +69,9 @@ impl Locks {
         });
     }
 
-    /// Sends `Event::SessionLost` to the observer if the session seen at the previous check has
-    /// ended. The `last` argument holds the lease of that session, and is updated to the lease of
-    /// the current session, if there is one.
+    /// Sends `Event::SessionLost` to the observer if the session has ended since the previous
+    /// check. `last` is the session's lease from that check. This method replaces it with the
+    /// current lease, if there is one.
     fn report_lost_session(&self, last: &mut Option<Arc<Lease>>) {
         if last.take_if(|lease| lease.has_ended()).is_some() && !self.is_closed() {
             self.notify(&Event::SessionLost);

@@ -311,9 +311,9 @@ impl Locks {
         &self.0.databases
     }
 
-    /// Waits until the store has released `hold`, a lock that the caller has finished with or lost.
-    /// The wait is limited to twice the grace period. The release has been requested by then, and
-    /// an unreachable store must not delay the caller's result any further.
+    /// Waits until the store has released the lock `hold`, for at most twice the grace period. The
+    /// limit keeps an unreachable store from delaying the caller's result. The release stays
+    /// requested even if this wait times out.
     pub(crate) async fn wait_for_release(&self, hold: &Hold) {
         tokio::select! {
             () = hold.released() => {}

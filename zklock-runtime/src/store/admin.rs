@@ -59,8 +59,8 @@ pub struct LockPage {
 }
 
 impl LockPage {
-    /// Builds a page from sorted `locks`. The store has not searched the paths from `unread` on, so
-    /// the page must end before them.
+    /// Builds a page from the sorted `locks`. `unread` is the first path that the store has not
+    /// searched, so the page ends before that path.
     pub(crate) fn new(mut locks: Vec<LockStatus>, unread: Option<String>, limit: usize) -> Self {
         locks.retain(|lock| unread.as_ref().is_none_or(|unread| lock.path < *unread));
         let next = locks.get(limit).map(|lock| lock.path.clone()).or(unread);
@@ -138,8 +138,9 @@ pub struct LockEntry {
     /// The path that the entry holds, or `None` for a waiter.
     #[serde(skip)]
     pub(crate) held_path: Option<String>,
-    /// Together with `owner`, this identifies the entry in its store. It is the ticket of a queue
-    /// entry, and each store defines it for other holders.
+    /// A number that, together with `owner`, identifies this entry in its store. For a queued
+    /// request, it is the ticket that orders the queue. For other holders, its meaning depends on
+    /// the store.
     #[serde(skip)]
     pub(crate) number: i64,
     /// The session, transaction or node of the entry, in the store's own format.

@@ -36,7 +36,7 @@ pub(crate) struct Lazy(Arc<Shared>);
 
 struct Shared {
     store: OnceLock<Arc<dyn Store>>,
-    /// Also notifies its receivers when `store` is set.
+    /// The state of the connection attempts. Receivers are also notified when `store` is set.
     progress: watch::Sender<Progress>,
     timers: Arc<Timers>,
     settings: LazySettings,
@@ -87,7 +87,8 @@ impl Lazy {
                 tokio::time::sleep(backoff).await;
                 backoff = (backoff * 2).min(MAX_BACKOFF);
             };
-            // `close` runs on this thread too, so it cannot happen between the check and the update.
+            // The call to `close` runs on this thread too. The store therefore cannot be closed
+            // between this check and the line that sets `shared.store`.
             if shared.progress.borrow().is_closed {
                 return store.close().await;
             }
@@ -186,7 +187,8 @@ impl Store for Lazy {
         self.forward(wait_until, move |store| store.ensemble(wait_until))
     }
 
-    /// Callers await `ensemble` first, so the real store exists by the time they need a key.
+    /// Returns the key of the fence row for `path`. The real store is connected by now, because
+    /// callers await `ensemble` before they call this.
     #[cfg(feature = "sqlx")]
     fn fence_key(&self, path: &LockPath) -> String {
         self.0.store.get().map_or_else(|| path.to_string(), |store| store.fence_key(path))

@@ -128,8 +128,8 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// Returns the queue of a path as the server sees it, starting with the holder.
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>>;
 
-    /// Returns the operator's view of the store, or `None` if the store has not connected yet.
-    /// `reaper` has the holds of this process.
+    /// Returns the interface for listing and breaking locks, or `None` if the store has not
+    /// connected yet. `reaper` tracks the locks that this process holds.
     fn admin(&self, _reaper: &Arc<Reaper>) -> Option<Arc<dyn admin::AdminStore>> {
         None
     }

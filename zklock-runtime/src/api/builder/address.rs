@@ -41,9 +41,9 @@ pub(super) fn normalize(url: &str) -> String {
     format!("{scheme}:{rest}")
 }
 
-/// Returns `true` if `url` names an existing SQLite database or lock file when its trailing blanks
-/// are kept. Earlier releases kept the blanks in the file name, and processes that run those
-/// releases may still hold locks in that file.
+/// Returns `true` if a SQLite database or lock file exists under the name in `url`, including any
+/// trailing blanks. Earlier releases did not trim those blanks, so their processes may still hold
+/// locks in that file.
 #[cfg(feature = "sqlite")]
 fn is_existing_sqlite_file(url: &str) -> bool {
     let Ok(options) = url.parse::<sqlx::sqlite::SqliteConnectOptions>() else { return false };

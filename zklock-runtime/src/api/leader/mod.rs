@@ -310,8 +310,9 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
     }
 }
 
-/// Waits until this process is elected, and retries after errors. A configuration error is returned
-/// instead if this process has never been the leader. `Error::Closed` is always returned.
+/// Waits until this process is elected, and retries after most errors. Returns `Error::Closed`
+/// without retrying. If this process has never been the leader, it also returns configuration
+/// errors.
 async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<Guard, Error> {
     let mut logged = None;
     loop {

@@ -79,9 +79,9 @@ impl Watchdog {
                 "zklock ends this term so that another instance can lead; check the work for \
                 blocking calls",
             );
-            // `end` fails while a nested call is committing, and a hung task never finishes that
-            // commit. In that case, start the grace period directly, so that the lock is still
-            // released when the period is over.
+            // The call to `end` fails while a nested call is committing, and a hung task never
+            // finishes that commit. Start the grace period directly in that case, so that the lock
+            // is still released.
             if !self.hold.end(LostReason::Overrun) {
                 self.reaper.ending(&self.hold);
             }

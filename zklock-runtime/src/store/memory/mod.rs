@@ -333,7 +333,7 @@ impl Waiting {
         let received = turn.try_recv().ok();
         if received.is_none() {
             // Remove the waiter through `change`, which also grants the lock to other waiters. If
-            // we were a writer, the readers behind us may now be able to hold it.
+            // this waiter is a writer, the readers behind it may now get the lock.
             self.shared.change(state, &self.request.path, |queue| queue.leave(self.id));
         }
         received

@@ -19,8 +19,8 @@ pub(super) struct Queue {
 enum Holders {
     /// An exclusive holder, stored inline so that a mutex needs no allocation.
     Sole(Holder),
-    /// Any number of readers or semaphore holders, by id. The `Kind` is the one that the most
-    /// recent of them requested.
+    /// The readers or semaphore holders that share the lock, by id. The `Kind` is that of the
+    /// newest holder.
     Shared(Kind, BTreeMap<u64, Holder>),
 }
 

@@ -108,7 +108,7 @@ impl MySql {
         })
     }
 
-    /// Makes a new connection ready for a session, and returns the ensemble that issues the tokens.
+    /// Prepares the lock tables on a new connection, and returns the id of the lock store.
     pub(super) async fn start(
         &self,
         connection: &mut MySqlConnection,

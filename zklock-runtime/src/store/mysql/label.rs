@@ -115,7 +115,8 @@ pub(super) fn hash(path: &LockPath) -> String {
     })
 }
 
-/// Truncates `text` to at most `length` bytes, and replaces the separator.
+/// Truncates `text` to at most `length` bytes. Tabs become spaces, because tabs separate the fields
+/// of a label.
 fn field(text: &str, length: usize) -> String {
     text[..text.floor_char_boundary(length)].replace('\t', " ")
 }

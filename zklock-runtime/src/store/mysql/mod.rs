@@ -170,9 +170,9 @@ impl Server for MySql {
         };
         let behind: Vec<i64> = reply.statuses.iter().filter(is_refused).map(|status| status.entry).collect();
         if !behind.is_empty() {
-            // Some new requests were rejected instead of waiting, so delete their rows before their
-            // callers get the error. The batch could not do that itself, because a DELETE that
-            // examined the rest of the queue would wait for other sessions' row locks.
+            // Delete the rows of the rejected requests before their callers get the error. This
+            // needs a separate transaction. Within the batch, the DELETE would have had to examine
+            // the whole queue, and would wait for other sessions' row locks.
             let mut text = statements::begin();
             statements::leave(&mut text, session, &behind);
             run(connection, text).await?;
@@ -342,10 +342,12 @@ impl Tokens {
     }
 }
 
-/// The ids and paths of the entries whose path is held by a transaction lock.
+/// The lock requests whose path another transaction holds directly. Maps each request's id to its
+/// path.
 type Taken<'a> = HashMap<i64, &'a LockPath>;
 
-/// Adds the holder's name to the statuses of the entries that wait for a transaction lock.
+/// Adds the holder's name to the status of each request that waits for a transaction to release its
+/// path.
 async fn name_holders(
     connection: &mut MySqlConnection,
     taken: &Taken<'_>,

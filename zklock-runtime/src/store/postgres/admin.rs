@@ -47,7 +47,8 @@ impl AdminServer for Postgres {
     }
 
     async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> sqlx::Result<Vec<Row>> {
-        // The statistics of the table are often stale, so forbid the plan that sorts all rows.
+        // Disable sorting, so that the query uses the index. With stale table statistics, the
+        // planner might otherwise sort all rows.
         let text = format!(
             "{BEGIN} SET LOCAL enable_sort = off; \
              SELECT l.path, l.ticket, l.session::text, {KIND}, \
@@ -183,7 +184,8 @@ async fn holders(connection: &mut Connection, condition: &str) -> sqlx::Result<V
 /// Returns the paths in `range` whose fence rows an open transaction has updated. The result is
 /// empty if the fence table is missing or this role may not read it.
 async fn written_paths(connection: &mut Connection, range: PathRange<'_>) -> sqlx::Result<Vec<LockPath>> {
-    // The previous version of an updated row names the updating transaction in `xmax`.
+    // When a transaction updates a row, PostgreSQL writes its id to `xmax` in the old row version.
+    // Select the rows whose `xmax` is a transaction that is still open.
     let text = format!(
         "{BEGIN} SELECT path FROM zklock_fence WHERE path >= {} AND starts_with(path, {}) AND xmax::text IN \
          (SELECT transactionid::text FROM pg_locks WHERE locktype = 'transactionid' AND granted); ",

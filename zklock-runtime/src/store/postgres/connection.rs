@@ -24,13 +24,14 @@ pub(super) struct Connection {
     pub(super) listener: PgListener,
     /// The session on whose channel the connection listens.
     pub(super) listens_for: Option<Uuid>,
-    /// Whether this role may read the activity of other backends, which names the holders of
-    /// transaction locks.
+    /// Whether this role may read the activity of other backends. That is needed to find out whose
+    /// transaction holds a lock.
     pub(super) sees_holders: bool,
     /// The earliest time at which `terminate_expired_holders` runs its query again.
     pub(super) next_termination: Tick,
-    /// The commands that set the pool's role and search path, or an empty string if the defaults of
-    /// the login apply. Every transaction repeats them, because a pooler may switch backends.
+    /// The SQL commands that set the pool's role and search path. The string is empty if the
+    /// defaults apply. Every transaction repeats the commands, because a pooler may switch
+    /// backends.
     pub(super) place: String,
     pub(super) inventory: Inventory,
     /// The id of the lock store (its ensemble) that the database contained when this connection was

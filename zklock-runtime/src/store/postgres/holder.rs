@@ -52,8 +52,8 @@ const TERMINATE_QUEUED: &str = include_str!("terminate_queued.sql").trim_ascii_e
 /// How often a process that waits for a transaction lock runs [`TERMINATE`].
 const TERMINATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The number of bytes that the identity and the function share. PostgreSQL truncates
-/// `application_name` to 63 bytes, of which the prefix and the separators take 13.
+/// The number of bytes in a label for the process identity and the function name together.
+/// PostgreSQL truncates `application_name` to 63 bytes, and the prefix and separators take 13.
 const ROOM: usize = 50;
 
 /// The number of bytes in the label that the function name may always use, however long the process

@@ -231,7 +231,7 @@ impl Postgres {
         })
     }
 
-    /// Logs the problems of a setup that works, but probably not as its operator expects.
+    /// Logs warnings about a database setup that works, but is probably a mistake.
     pub(super) async fn warn_about_setup(&self, connection: &Connection) {
         let Inventory { schema, other_schemas, may_expire, .. } = &connection.inventory;
         if let Some(other_schemas) = other_schemas {

@@ -132,10 +132,10 @@ impl Server for Postgres {
         // so that the server aborts the batch before this process stops waiting for it.
         connection.statement_timeout = connecting.request_timeout * 2 / 5;
         self.prepare_tables(&mut connection, connecting.purpose).await?;
-        // Decide whether to generate an id for the lock store if the database has none. A dump that
-        // is being restored contains the real id, and a new one would take its place. A reconnect
-        // therefore generates an id only if a call is waiting and the table has its primary key,
-        // which a restore adds last.
+        // Decide whether this connection may generate a missing id for the lock store. The id may
+        // be missing only because a dump is still being restored, and a new id would displace the
+        // real one. A restore adds primary keys last. A reconnect therefore generates an id only if
+        // the table has its primary key and a call is waiting.
         connection.may_create_ensemble = match connecting.purpose {
             Purpose::Start => true,
             Purpose::Call => connection.inventory.has_index,

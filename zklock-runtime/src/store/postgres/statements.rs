@@ -87,7 +87,7 @@ pub(super) fn create(text: &mut String, schema: Option<&str>, tables: &str) {
     let _ = write!(text, "SELECT {NOTHING}, pg_advisory_xact_lock(7811041735130238); {tables} ");
 }
 
-/// Stores the ensemble id `new`, unless the database already has one.
+/// Stores `new` as the id of the lock store, unless the database already has an id.
 pub(super) fn create_ensemble(text: &mut String, new: Uuid) {
     let _ = write!(
         text,

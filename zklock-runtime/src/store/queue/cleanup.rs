@@ -64,8 +64,8 @@ impl<S: Server> Driver<S> {
         let number = heartbeat.as_ref().map(|dead| dead.number);
         let end = self.server.end_session(&mut session.connection, id, number);
         let ended = timeout(request_timeout(self.session_timeout), end).await.ok();
-        // Keep the session on its list only if the removal succeeded in part and entries remain.
-        // After an error it is dropped from the list, because a later heartbeat check finds it dead
+        // If the session still has queue entries, keep it on the list for another request.
+        // Otherwise take it off, even after an error. A later heartbeat check finds a dead session
         // again.
         match (heartbeat, matches!(ended, Some(Ok(false)))) {
             (Some(dead), true) => self.dead.push_front(dead),

@@ -37,9 +37,9 @@ const PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// and then backs off.
 const BLOCKED_INTERVAL: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(25)];
 
-/// How long after the previous reply a batch is sent if none of its work is urgent. When a lock
-/// passes between tasks of this process, the server need not know at once. Without the delay, each
-/// such pass would cost the server a transaction.
+/// How long a batch without urgent work is delayed, counted from the previous reply. When a lock
+/// passes between tasks of this process, the server need not know at once. The delay lets one
+/// transaction report many such handovers.
 const GATHER_DELAY: Duration = Duration::from_millis(10);
 
 /// The shortest and longest pause before a batch is retried after a transient error.
@@ -68,8 +68,8 @@ pub(super) struct Driver<S: Server> {
     last_page: Tick,
     pub(super) last_check: Tick,
     last_reply: Tick,
-    /// When the first waiter in a queue was first found to be blocked by a transaction that holds
-    /// the lock directly. The polling interval grows with the time since then.
+    /// The time since which a waiter of this process has been blocked by a transaction that holds
+    /// the lock directly. The longer that lasts, the less often the waiter polls.
     blocked_since: Option<Tick>,
     /// Whether the server's notifications that a lock is free are actually arriving. A pooler can
     /// drop them, in which case waiters must poll more often.
@@ -281,8 +281,8 @@ impl<S: Server> Driver<S> {
         was_woken: bool,
     ) -> Result<(), End> {
         let (sent, limit) = (Tick::now(), request_timeout(self.session_timeout));
-        // A batch that adds entries always carries a heartbeat, which proves that the session still
-        // exists.
+        // A batch that adds lock requests always carries a heartbeat. The server's reply to the
+        // heartbeat confirms that the session still exists.
         if heartbeat_due || !batch.joins.is_empty() {
             session.counter.stamp(&mut batch, sent);
         }

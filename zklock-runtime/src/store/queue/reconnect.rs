@@ -38,9 +38,9 @@ impl<S: Server> Driver<S> {
         let (mut limit, mut purpose) = (shortest, Purpose::Call);
         loop {
             let shared = self.shared.clone();
-            // Skip the rest of the pause if a call has started to wait for a lock since the last
-            // attempt. An attempt may create missing tables only while a call is waiting, so the
-            // next one may succeed where the last one failed.
+            // End the pause early if a call has started to wait for a lock since the last
+            // connection attempt. Missing tables may be created only while a call is waiting, so
+            // the next attempt may now succeed.
             let is_needed = || shared.is_closed() || purpose == Purpose::Background && shared.has_callers();
             let pause = self.backoff.next_pause();
             if !pause.is_zero() {
@@ -185,9 +185,9 @@ impl Backoff {
 /// Opens the next connection in a separate task, so that heartbeats continue on the current one.
 pub(super) struct Renewal<S: Server> {
     due: Tick,
-    /// The last session for which the connection was replaced early. That happens when a user's
-    /// transaction cannot find the session's row, which suggests that the database has moved. The
-    /// id is kept so that this is tried only once per session.
+    /// The id of the last session that triggered an early reconnect. If a user's transaction cannot
+    /// find the session's row, the database may have moved, so this process reconnects. It does so
+    /// only once per session.
     requested_for: Option<uuid::Uuid>,
     /// The attempt in progress, if any. Dropping the set aborts it.
     attempt: JoinSet<Connected<S>>,

@@ -82,8 +82,10 @@ pub(crate) struct Expected {
 }
 
 impl Shared {
-    /// Reserves `path` for a transaction lock, unless a task of this process holds it or waits for
-    /// it. Returns the data that the transaction must find in the database.
+    /// Reserves `path`, so that the caller can try to lock it inside a transaction. Returns the
+    /// values that the transaction must verify in the database. Returns `None` if the caller must
+    /// use the queue, for example because another task of this process holds the path or waits for
+    /// it.
     pub(crate) fn reserve(&self, path: &LockPath) -> Option<Expected> {
         let mut state = self.lock();
         let may_try = !state.is_closed && !state.is_unfit && !state.queues.is_wanted(path);

@@ -104,8 +104,7 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
 
     /// Removes the entries in the queue of `path` whose session no longer exists. This is called
-    /// when a reply describes the holder of the path with an empty string, which indicates such an
-    /// entry.
+    /// when a reply names no holder for a path that is taken, which is the sign of such an entry.
     fn remove_orphans(
         &self,
         connection: &mut Self::Connection,
@@ -286,8 +285,8 @@ pub(crate) struct Batch {
     /// Asks which of this session's queue entries exist in a range of ids, so that the process can
     /// compare them with its own list.
     pub(crate) reconcile: Option<Reconcile>,
-    /// How many heartbeats of other sessions the reply should list. The server picks the sessions
-    /// that follow this one in a fixed circular order, so that every session has watchers.
+    /// How many other sessions' heartbeats the reply should list. All sessions form a ring, and the
+    /// server lists those that follow this session. Every session is thus watched by some process.
     pub(crate) watch: usize,
 }
 
@@ -365,8 +364,8 @@ pub(crate) enum Turn {
         allow(dead_code, reason = "the other stores have no transaction locks")
     )]
     BlockedBy(String),
-    /// The new entry was rejected, because other entries in the queue declare this different number
-    /// of permits.
+    /// The semaphore request was rejected, because other requests in the queue declare a different
+    /// number of permits. The value is their number.
     Disagrees(u32),
     /// The entry has to wait for entries ahead of it.
     Behind {

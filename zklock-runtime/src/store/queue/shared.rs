@@ -169,9 +169,9 @@ impl Shared {
         std::mem::take(&mut self.lock().has_freed)
     }
 
-    /// Returns when the next batch must be sent. This is never if there is no work, and immediately
-    /// if any work is urgent. Otherwise it is the time in the `gathered` argument, which lets more
-    /// work accumulate.
+    /// Returns when the next batch must be sent: never if there is no work, and at once if any work
+    /// is urgent. Work that can wait is due at the time `gathered`, so that more work can join the
+    /// batch.
     pub(super) fn next_batch_due(&self, gathered: Tick) -> Tick {
         let state = self.lock();
         let may_wait = !state.has_freed && state.admin_requests.is_empty();

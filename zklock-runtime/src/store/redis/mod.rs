@@ -259,19 +259,19 @@ impl Redis {
         is_first: bool,
     ) -> Result<(), Error> {
         let was_promoted = info.get::<i64>("second_repl_offset").is_some_and(|offset| offset >= 0);
-        // If the server has no zklock data, its uptime is taken as the time for which it has lost
-        // nothing. That is wrong after a promotion, or if this process has used the server before,
-        // so use zero in those cases. Subtract one second, because Redis computes the uptime from
-        // whole-second timestamps.
+        // Estimate how long the server has run without losing locks. The estimate is used only if
+        // the server has no zklock data. It is normally the uptime, less one second for rounding.
+        // It is zero if the server was promoted from a replica, or if this process has used the
+        // server before.
         let uptime = info
             .get::<u64>("uptime_in_seconds")
             .filter(|_| is_first && !was_promoted)
             .unwrap_or(0)
             .saturating_sub(1);
         let run = info.get::<String>("run_id").unwrap_or_default();
-        // Detect a promotion from replica to primary by the replication id, because the run id
-        // stays the same. The replication id also changes when the first replica attaches, so use
-        // it only on a server that has been promoted.
+        // Detect whether a replica was promoted to primary. A promotion changes the replication id,
+        // but not the run id. Attaching the first replica changes the replication id too, so ignore
+        // that id on a server that was never promoted.
         let promotion = info.get::<String>("master_replid").filter(|_| was_promoted).unwrap_or_default();
         let mut assumed_age = uptime.saturating_mul(1000);
         // A reconnecting process may still hold locks that the server has forgotten. It reports its
@@ -302,8 +302,8 @@ impl Redis {
                 tokio::time::sleep(until.remaining().min(KEEPALIVE_INTERVAL)).await;
                 connection.ping().await.map_err(|error| self.not_connected(error))?;
             }
-            // The script has stored data on the server by now. If that data is missing in the next
-            // iteration, the server has just been flushed, and its uptime must not count.
+            // The script above has stored data on the server. If that data is gone in the next
+            // iteration, the server was just flushed, so do not rely on its uptime again.
             assumed_age = 0;
         }
     }

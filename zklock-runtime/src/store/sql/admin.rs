@@ -35,8 +35,8 @@ pub(in crate::store) fn time(micros: Option<i64>) -> Option<SystemTime> {
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(u64::try_from(micros?).ok()?))
 }
 
-/// Builds the error for a database without lock tables. An empty list would mislead an operator who
-/// has the wrong address.
+/// Builds the error for a database without lock tables. Reporting "no locks" instead would mislead
+/// an operator who has connected to the wrong database.
 pub(in crate::store) fn no_tables(server: &str) -> Error {
     Error::Config {
         reason: format!(

@@ -77,7 +77,7 @@ pub(in crate::store) fn tries(joins: &[Join]) -> Vec<i64> {
     joins.iter().filter(|join| join.once).map(|join| join.entry).collect()
 }
 
-/// Returns the ids of the new entries that request a permit.
+/// Returns the ids of the new lock requests that are for a semaphore.
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub(in crate::store) fn permits(joins: &[Join]) -> Vec<i64> {
     joins.iter().filter(|join| matches!(join.kind, Kind::Permit(_))).map(|join| join.entry).collect()

@@ -180,9 +180,10 @@ impl Connection {
         if let Location::File(_) = self.location
             && is_new
         {
-            // The lock file is new, but the application's database may have been moved or restored
-            // without it. That database's fence table accepts only higher tokens from the same lock
-            // store, so continue with the store id and the run that it has recorded.
+            // The lock file is new, but the application's database may be older, for example after
+            // a restore. Its fence table then rejects tokens that are lower or come from another
+            // lock store. Continue with the store id and the run (the tokens' high-order part) from
+            // that table.
             last = last_fence(data).await.filter(|(ensemble, _)| ensemble.get_version_num() == OWN_VERSION);
         }
         let own = || uuid::Builder::from_custom_bytes(Uuid::new_v4().into_bytes()).into_uuid();

@@ -14,12 +14,12 @@ use std::{
 use super::address::SUFFIX;
 use crate::{error::Error, observe::tell};
 
-/// Checks whether other processes could use the same database with a different lock file than
-/// `locks`, for example through a hard link. If so, this logs a warning. If a running process is
-/// found to do that, this fails, because the two processes would not exclude each other.
+/// Checks that all processes that use this database also use the lock file `locks`. A process that
+/// opens the database through a hard link, for example, would get its own lock file. The two
+/// processes would then not exclude each other.
 ///
-/// A hard link or a mount alone is not refused, because it is harmless if only one process, or only
-/// one container, uses the database.
+/// Fails if such a process is running. If the setup merely allows one, this only logs a warning,
+/// because the setup is harmless while a single process or container uses the database.
 pub(super) fn check(locks: &Path) -> Result<(), Error> {
     const FIX: &str = "all processes must open the database under the same name in a shared folder; in \
                        a container, mount the folder instead of the file";

@@ -46,7 +46,8 @@ pub(crate) struct Outcome<W, H, D> {
 pub(crate) enum Refusal {
     /// The waiter tried only once, and the lock is taken. The text describes the holder.
     Busy(String),
-    /// Other entries in the queue declare this different number of permits.
+    /// Other requests for this semaphore declare a different number of permits. The value is their
+    /// number.
     Disagrees(u32),
 }
 
@@ -251,9 +252,9 @@ impl<W, H, D> QueueState<W, H, D> {
         }
         missing.extend(page.expected.iter().filter(|entry_id| !there.contains(entry_id)));
         if self.next_page.is_none() {
-            // This was the first page of the comparison between the server's entries and ours. The
-            // server has no entry below our lowest id, so record that id as the starting point for
-            // the next comparison.
+            // This was the first page of a comparison between the server's queue entries and the
+            // local ones. The server has no entry below the lowest local id, so the next comparison
+            // can start at that id.
             let first = self.entries.keys().next().into_iter().chain(self.leaving.keys().next()).min();
             self.oldest = first.copied().unwrap_or(self.last_entry).min(page.until);
         }

@@ -38,9 +38,9 @@ impl<W, H, D> QueueState<W, H, D> {
         let Some(entry) = self.entries.get(&entry_id) else { return Some(done) };
         let Stage::Held { ticket, grant: last, first, .. } = entry.stage else { return Some(done) };
         let next = Granted { handover: last.handover.saturating_add(1), ..last };
-        // Only an exclusive lock can pass directly to the next waiter in this process. A read lock
-        // or a semaphore may have other holders that only the server knows about. The `handover`
-        // counter must also not have saturated, because it makes each holder's fencing token
+        // Decide whether the lock can pass directly to the next waiter in this process. The lock
+        // must be exclusive, because only the server knows all holders of a shared lock. The
+        // `handover` counter must also still be able to grow, because it makes each fencing token
         // unique.
         let may_pass = may_pass && !entry.kind.is_shared() && next.handover > last.handover;
         let may_stay = may_pass

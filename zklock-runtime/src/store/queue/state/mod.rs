@@ -43,8 +43,9 @@ pub(super) struct QueueState<W, H, D> {
     to_check: usize,
     last_checked: Option<LockPath>,
     postpones_checks: bool,
-    /// The paths on which a waiting reader or semaphore request has just been granted, so that the
-    /// requests behind it may be granted too. The value is how many of those the next batch checks.
+    /// The paths on which a waiting reader or semaphore request has just got the lock. The requests
+    /// behind it may now get the lock too. Each path maps to the number of requests that the next
+    /// batch checks.
     admitting: BTreeMap<LockPath, usize>,
     /// Whether the server may have queue entries of this session that this process does not know
     /// about, for example after a lost reply. The next batch then asks for the server's list.
@@ -277,8 +278,8 @@ impl<W, H, D> QueueState<W, H, D> {
         (self.requeue(all), left)
     }
 
-    /// Removes and returns the values whose drop tells a releasing task that its release is
-    /// complete. The queue entries of those releases remain scheduled for removal.
+    /// Takes the completion signals of all pending releases. Dropping a signal tells the releasing
+    /// task to stop waiting. The queue entries are still removed from the server later.
     #[must_use = "drop the values only after unlocking the state mutex"]
     pub(super) fn take_done(&mut self) -> Vec<D> {
         self.leaving.values_mut().filter_map(|leaving| leaving.done.take()).collect()
