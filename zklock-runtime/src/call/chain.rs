@@ -99,11 +99,11 @@ pub(crate) struct Inside {
     is_undone: bool,
 }
 
-/// A locked call's own reference to its `Frame`. Dropping this value releases the locks of the
-/// nested calls that joined the call's transaction.
+/// The reference that a locked call keeps to its own `Frame`. Nested calls that joined the call's
+/// transaction keep their locks until this value is dropped.
 ///
-/// The `Frame` itself can outlive the call, because a future that the user's function created and
-/// moved elsewhere still refers to it. Such a future must not keep those locks held.
+/// The `Frame` itself can outlive the call, for example if the user's function moves a future to
+/// another task. Such a future must not keep those locks held.
 #[derive(Debug)]
 pub(crate) struct OwnedFrame(pub(crate) Arc<Frame>);
 
@@ -143,10 +143,11 @@ impl Frame {
         Arc::new(Self { outer: Outer::Known(current()), step: Step::Body(body) })
     }
 
-    /// Makes sure that this frame points to the locked call that encloses it now. If the future has
-    /// moved since its last poll, for example to another task, the frame still points to the old
-    /// enclosing call. `self` is then replaced with a `Step::Moved` frame that points to the new
-    /// one.
+    /// Links this frame to the locked call that is polling it now.
+    ///
+    /// A future can move between polls, for example to another task. Its frame then points to the
+    /// wrong enclosing call. In that case, `self` is replaced with a `Step::Moved` frame that
+    /// points to the right one.
     fn follow(self: &mut Arc<Self>) {
         if let Outer::AtFirstPoll(outer) = &self.outer {
             outer.get_or_init(current);
@@ -263,9 +264,9 @@ impl Frame {
         }
     }
 
-    /// Clears the flag that lets the user's function start without a check of the lock's deadline.
-    /// Call this before awaiting anything, such as BEGIN, between the grant and the start of the
-    /// function. The lock may time out during that wait.
+    /// Makes sure that the lock's deadline is checked before the user's function starts. That check
+    /// is normally skipped for a lock that was just granted. Call this before any await that
+    /// precedes the function, such as BEGIN, because the lock may time out there.
     pub(crate) fn clear_just_granted(&self) {
         if let Some(body) = self.as_body() {
             body.just_granted.store(false, Ordering::Relaxed);

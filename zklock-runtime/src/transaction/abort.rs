@@ -38,9 +38,9 @@ pub(crate) struct Running<DB: Database> {
     pub(crate) row: Option<Row>,
     /// The fence rows of the remaining paths, if the call locks several.
     others: Vec<Row>,
-    /// Set if this transaction's snapshot is too old for a lock that a nested call has acquired, so
-    /// that reads could return outdated data. The value is the connection's read counters at that
-    /// moment. If they have grown by the end of the transaction, such a read has happened.
+    /// Set when a nested call acquires a lock and finds this transaction's snapshot outdated. The
+    /// value is the connection's read counters at that moment. If they grow before the transaction
+    /// ends, a query may have read outdated data.
     pub(crate) stale_since: OnceLock<ReadCounters>,
     end: Mutex<End>,
     ended: Notify,

@@ -334,9 +334,9 @@ impl<DB: Database> Begin<DB> {
 
     /// Rolls back, and keeps the connection for the next attempt.
     async fn undo(&self, session: &mut Session<DB>) -> Result<(), Error> {
-        // The rollback removes the record of the idempotency key, so drop the claim too. The claim
-        // marks the key as in use on this connection. With a leftover mark, the next attempt could
-        // mistake itself for a nested call with the same key.
+        // Drop the claim on the idempotency key, because the rollback removes the key's record.
+        // Otherwise the key would stay marked as in use, and the retry could be mistaken for a
+        // nested call with the same key.
         session.claim = None;
         let running = session.running().clone();
         let connection = session.connection()?;

@@ -97,9 +97,9 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             if verdict.is_some() {
                 session.conclude();
             }
-            // Drop the session before sending the error to the caller. Until the session is
-            // dropped, the lock counts as committing, and its timeout is suspended. If the caller
-            // continued in that state, the timeout could not stop its code.
+            // Drop the session before sending the error. While the session exists, the lock's
+            // timeout is suspended for the commit. If the caller resumed first, its code could run
+            // without that timeout.
             drop(session);
             let _ = reply.send(Err(error));
             return;
@@ -292,9 +292,8 @@ pub(crate) fn not_committed(
 /// Sets the `rolled_back` field of `error` after a rollback. `is_undone` says whether all writes
 /// are known to be undone.
 ///
-/// A `NotCommitted` error normally keeps `rolled_back: true`. MySQL is the exception, because
-/// writes to its non-transactional tables persist without a commit. There, the field becomes
-/// `false` unless `is_undone` is set.
+/// A `NotCommitted` error normally keeps `rolled_back: true`. On MySQL it does so only if
+/// `is_undone` is set, because writes to non-transactional tables persist without a commit.
 pub(crate) fn after_rollback<DB: Database>(error: Error, is_undone: bool) -> Error {
     if is_undone || DB::UNDOES_ALL {
         error.with_rolled_back(is_undone)

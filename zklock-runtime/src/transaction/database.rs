@@ -242,14 +242,14 @@ pub trait Driver: sqlx::Database {
         Self::TransactionManager::begin(connection, None)
     }
 
-    /// Releases sqlx's innermost savepoint, named `savepoint`, which merges its work into the
+    /// Releases sqlx's innermost savepoint, named `savepoint`. Its work becomes part of the
     /// enclosing transaction.
     ///
-    /// This method also sets a new, empty savepoint with the same name, which
-    /// [`pop_savepoint`](Self::pop_savepoint) later removes. The reason is that sqlx rolls back to
-    /// that name if the caller is dropped during the release. Without the new savepoint, that
-    /// rollback would fail the next statement, or hit an older savepoint of the same name. On
-    /// SQLite, sqlx handles this case itself, so no new savepoint is needed.
+    /// If the caller is dropped during the release, sqlx still rolls back to that name. The
+    /// rollback would fail the next statement, or hit an older savepoint of the same name. This
+    /// method therefore sets a new, empty savepoint with that name, which
+    /// [`pop_savepoint`](Self::pop_savepoint) removes later. SQLite needs no new savepoint, because
+    /// sqlx handles the case there.
     fn release(
         connection: &mut Self::Connection,
         savepoint: &str,
@@ -366,8 +366,8 @@ fn rounded_up(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
-/// Whether an outer transaction's snapshot is recent enough for a lock that a nested call has
-/// acquired inside that transaction.
+/// Whether a transaction's snapshot includes what the previous holder of a lock committed. This
+/// matters when a nested call acquires the lock after the transaction has begun.
 #[derive(Clone, Copy, Debug)]
 pub enum Visibility {
     /// The snapshot includes everything committed under the lock, or the database itself rejects

@@ -52,11 +52,12 @@ const MAX_ATTEMPT_TIME: Duration = Duration::from_secs(1);
 /// waste connections.
 const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(100);
 
-/// A grant is used only if its reply is read within this time after the request was sent.
+/// The longest time that may pass between requesting a lock and reading the database's reply. After
+/// that, the lock is not used.
 ///
-/// The database's idle timeout starts when the database grants the lock, but `timeout` starts when
-/// this process reads the reply. A process that was paused in between could start its body under a
-/// lock that the database has already released.
+/// The database starts its timer when it grants the lock. This process starts `timeout` only when
+/// it reads the reply. After a long pause in between, the database may already have released the
+/// lock.
 const MAX_GRANT_AGE: Duration = Duration::from_millis(500);
 
 /// A database in which a transaction can acquire a lock itself.
@@ -226,10 +227,10 @@ impl<DB: OwnLock> Try<DB> {
                 let (runtime, shared) = (open.runtime.clone(), reservation.shared.clone());
                 let parked = open.park(attempt);
                 let hold = Hold::new(grant, Box::new(TransactionLock { parked, reservation }));
-                // Use the lock only if the database granted it recently. This check must come after
-                // `Hold::new`, which starts the lock's `timeout`. If the check came first, the
-                // process could be paused between the two steps. It would then start a full
-                // `timeout` on a lock that the database has already released.
+                // Use the lock only if the database granted it recently. Check this after
+                // `Hold::new` has started the lock's `timeout`. In the opposite order, a pause
+                // between the two steps could go unnoticed, and the database might already have
+                // released the lock.
                 if shared.watch(&hold) && sent.elapsed() < MAX_GRANT_AGE {
                     return Some(hold);
                 }

@@ -65,9 +65,8 @@ impl<DB: Database> Session<DB> {
         let mut undone = self.undo(time_limit, verify).await;
         if matches!(undone, Undone::Late) && verify && !DB::IN_PROCESS {
             // The rollback timed out because a statement is still running. Cancel only that
-            // statement, and try again. Aborting the whole connection is the last resort, because
-            // zklock could then no longer verify that the user's function had not committed
-            // earlier.
+            // statement, and try again. Killing the connection is the last resort, because zklock
+            // needs it to check whether the user's function has committed anything.
             self.running.cancel().await;
             undone = self.undo(TIMEOUT_AFTER_CANCEL, verify).await;
         }
@@ -95,9 +94,9 @@ impl<DB: Database> Session<DB> {
     async fn undo(&mut self, time_limit: Duration, verify: bool) -> Undone {
         let Some(connection) = self.connection.as_deref_mut() else { return Undone::Failed };
         let phase = &mut self.phase;
-        // On MySQL, a rollback does not undo writes to non-transactional tables, and the server
-        // reports them in a warning. The check that set `Phase::Certain` did not look for such
-        // writes, so read the warnings after the rollback.
+        // On MySQL, a rollback does not undo writes to non-transactional tables. The server reports
+        // such writes only in a warning. Read the warnings after the rollback, even if the
+        // transaction has passed the check before COMMIT (`Phase::Certain`).
         let needs_warning_check = verify && *phase == Phase::Certain && !DB::UNDOES_ALL;
         let undo = async {
             DB::clear_interrupt(connection).await?;

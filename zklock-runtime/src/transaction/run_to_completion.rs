@@ -59,10 +59,9 @@ impl<T> Future for RunToCompletion<T> {
             }
         }
         if this.work.is_some() {
-            // Use `try_recv` instead of polling the receiver, because the pending work has already
-            // registered this task's waker. If the channel had the waker too, sending the reply
-            // would wake this task while it is already running, and Tokio would poll it once more
-            // for nothing.
+            // Use `try_recv`, which registers no waker. The pending work has already registered
+            // this task's waker. If the channel had it too, sending the reply would wake this
+            // running task and cause a needless poll.
             match this.reply.try_recv() {
                 Ok(reply) => return Poll::Ready(Some(reply)),
                 Err(TryRecvError::Empty) => return Poll::Pending,

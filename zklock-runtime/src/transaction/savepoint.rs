@@ -2,9 +2,11 @@
 
 use super::database::Database;
 
-/// Returns whether `error` reports a missing savepoint other than `savepoint`. Such an error is
-/// left over from a rollback that sqlx queued for a dropped nested transaction. sqlx returns that
-/// error before it sends the caller's statement, so the caller should send the statement again.
+/// Returns whether `error` reports a missing savepoint other than `savepoint`. If so, the caller
+/// should send its statement again.
+///
+/// Such an error comes from an earlier rollback, which sqlx queued for a dropped nested
+/// transaction. The caller's statement has not been sent.
 pub(super) fn is_stale_reply<DB: Database>(error: &sqlx::Error, savepoint: &str) -> bool {
     DB::is_no_savepoint(error, "") && !DB::is_no_savepoint(error, savepoint)
 }

@@ -159,9 +159,9 @@ impl Tables {
     fn with<DB: Driver, T>(&self, pool: &Pool<DB>, work: impl FnOnce(&mut Known) -> T) -> Option<T> {
         let mut all = self.lock();
         let known = all.get_mut(&pool_id(pool))?;
-        // If the entry's pool has been closed or dropped, a new pool may have the same id, so
-        // ignore the entry. The exception is when `pool` itself is the closed pool, because its
-        // transactions keep running while it closes.
+        // A new pool can reuse the id of a closed or dropped pool, so ignore names that were cached
+        // for a closed pool. If `pool` itself is closed, the names are its own. Keep using them,
+        // because its transactions may still be running.
         (pool.is_closed() || !known.poll_closed()).then(|| work(known))
     }
 

@@ -38,9 +38,9 @@ async fn acquire_all(
     asked: Tick,
 ) -> Result<Arc<Hold>, Error> {
     check_timeout(paths.first(), options)?;
-    // Compute one deadline for all paths. The wait is shortened if an enclosing call holds a path
-    // that sorts after a requested one, because that order risks a deadlock. The requested paths
-    // are sorted, so it is enough to check the first.
+    // Compute one deadline for all paths. The wait is shortened if the call locks paths out of
+    // sorted order, which risks a deadlock. Only the first path needs to be compared with those of
+    // the enclosing calls, because `paths` is sorted.
     let limit = Wait { limit: options.wait, is_default: wait_is_default };
     let until = nested_wait::wait_until(limit, asked, paths.first(), chain::current().as_deref());
     let busy = |path, holder| Error::Busy { path, waited: locks.clock().now().since(asked), holder };

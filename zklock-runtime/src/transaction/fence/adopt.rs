@@ -26,10 +26,10 @@ pub(crate) async fn adopt<DB: Database>(
     let key = fence_key.map(super::key);
     DB::create_floor(connection, TABLE, &floor, &ensemble).await?;
     if let Some(own) = DB::read_row(connection, TABLE, &floor).await? {
-        // If this lock store was replaced by another one earlier, its fence rows may have the
-        // `CLOSED` token, which rejects all holders. Restore the token that was saved at that time.
-        // Run the update twice, because another process may create a row with `CLOSED` during the
-        // first run.
+        // The locks may be moving back to a store that was used before. Its fence rows may then
+        // have the `CLOSED` token, which rejects all holders. Restore the token that was saved when
+        // the locks moved away. Run the update twice, because another process may create a `CLOSED`
+        // row during the first run.
         for _ in 0..2 {
             DB::update_fence(connection, REOPEN, [&own.attempt, &ensemble, &CLOSED]).await?;
         }

@@ -104,9 +104,10 @@ async fn create_in_bulk<DB: Database>(connection: &mut DB::Connection, rows: &[&
     Ok(())
 }
 
-/// Writes the fencing tokens to the fence rows of all paths after the first, for a call that locks
-/// several paths and has its own transaction. Returns the index of the first row that is missing or
-/// rejects its token, if there is one.
+/// Writes this call's fencing tokens to `rows`, in the call's own transaction. Returns the index of
+/// the first row that is missing or rejects its token, if any.
+///
+/// A call that locks several paths uses this function for every path but the first.
 pub(crate) async fn advance_all<DB: Database>(
     connection: &mut DB::Connection,
     identity: &DB::Identity,
@@ -129,9 +130,11 @@ pub(crate) async fn advance_all<DB: Database>(
     Ok(None)
 }
 
-/// Creates and advances the fence rows of all paths after the first, for a call that locks several
-/// paths and has joined its caller's transaction. This function does only what is possible in bulk.
-/// It returns the indices of the rows that still have to be advanced one at a time.
+/// Creates the fence rows in `rows` and writes their tokens, as far as that is possible in bulk.
+/// Returns the indices of the rows that must still be written one at a time.
+///
+/// A call that runs in its caller's transaction uses this function for every locked path but the
+/// first.
 pub(crate) async fn advance_all_joined<DB: Database>(
     connection: &mut DB::Connection,
     rows: &[&Row],

@@ -108,9 +108,9 @@ impl LocalLocks {
     fn result<DB: Database>(&self, pool: &Pool<DB>, ensemble: [u8; 16]) -> Option<Search> {
         let mut pools = self.lock();
         let searches = pools.get_mut(&pool_id(pool))?;
-        // If the entry's pool has been closed or dropped, a new pool may have the same id, so
-        // ignore the entry. The exception is when `pool` itself is the closed pool, because its
-        // transactions keep running while it closes.
+        // A new pool can reuse the id of a closed or dropped pool, so ignore results that were
+        // cached for a closed pool. If `pool` itself is closed, the results are its own. Keep using
+        // them, because its transactions may still be running.
         if !pool.is_closed() && searches.poll_closed() {
             return None;
         }

@@ -273,9 +273,9 @@ async fn attempt<DB: Database>(
     // missing. Create only the floor row now, and let the caller retry. A concurrent cleanup of old
     // rows must be able to see the floor row in order to raise its token.
     let is_new = DB::create_floor(connection, &row.table, &row.floor, &row.ensemble).await?;
-    // The floor row was not missing, so the only other reason for the insert to do nothing is that
-    // the fence row exists. The reads above can miss that row if a proxy sends them to a replica.
-    // Report success, because the later UPDATE fails if the row is really missing.
+    // The insert did nothing, so either the floor row was missing or the fence row already exists.
+    // If the floor row was there, report success. The reads above can miss an existing row when a
+    // proxy sends them to a replica. If the row is really missing, the later UPDATE fails.
     Ok(!is_new)
 }
 

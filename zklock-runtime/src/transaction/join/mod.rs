@@ -145,9 +145,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
         }
     }
 
-    /// Claims the idempotency key by inserting its record. Returns `false` if the `zklock_once`
-    /// table was missing. Creating the table involves a rollback to the savepoint, which also
-    /// undoes the updates of the fence rows, so the caller must repeat both steps.
+    /// Claims the idempotency key by inserting its record.
+    ///
+    /// If the `zklock_once` table is missing, this rolls back to the savepoint, tries to create the
+    /// table, and returns `false`. The caller must then update the fence rows and claim the key
+    /// again.
     async fn claim(
         &mut self,
         once: &Arc<Once>,
@@ -165,10 +167,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
                     return Err(once::no_table::<DB>(&self.hold, None));
                 }
                 self.return_to_savepoint().await?;
-                // The rollback above also removes the fence table, if this call had just created
-                // it. Create that table again now, before `zklock_once`. Otherwise the retry would
-                // fail on the missing fence table and roll back once more, which would remove
-                // `zklock_once`.
+                // If this call had just created the fence table, the rollback above removed it.
+                // Create it again before creating `zklock_once`. A missing fence table would cause
+                // another rollback, which would remove `zklock_once` too.
                 if let Some(table) = fence_table
                     && let Err(sqlx::Error::Database(_)) = DB::create_table(&mut self.connection, table).await
                 {
@@ -213,10 +214,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
             }
         }
         if let Some(part) = stale_since.filter(|_| hold.parts().len() > 1) {
-            // The transaction's snapshot is older than the last commit under this path's lock.
-            // zklock detects reads from that snapshot by comparing the connection's read counters
-            // before and after the user's function. Call `advance_one` again to take the "before"
-            // value now, so that zklock's own reads for the other paths are not counted.
+            // The transaction's snapshot is outdated for this path. To detect reads from it, zklock
+            // compares the connection's read counters before and after the user's function. Call
+            // `advance_one` again to record the counters now. This leaves out zklock's own reads
+            // for the other paths.
             self.advance_one(fence, part, table).await?;
         }
         Ok(())
@@ -268,9 +269,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// available. Other transactions that need the table wait until the outer one ends.
     async fn create_table(&mut self, row: &Row) -> Result<(), Error> {
         let savepoint = self.savepoint();
-        // The statement that hit the missing table may have failed the transaction, so roll back to
-        // the savepoint first. A concurrent `CREATE TABLE` can fail it again; the caller's next
-        // attempt shows whether the table exists.
+        // The error about the missing table may have aborted the transaction, so roll back to the
+        // savepoint first. Creating the table can fail too, if another process creates it at the
+        // same time. The caller's retry then shows whether the table exists.
         let back = DB::return_to(&mut self.connection, &savepoint).await;
         back.map_err(|error| self.to_error(error))?;
         match DB::create_table(&mut self.connection, &row.table).await {

@@ -18,12 +18,12 @@ use crate::{
     },
 };
 
-/// Prepares to detect outdated reads by a locked call that is not `transactional` but receives the
-/// connection of the transaction `outer` as an argument.
+/// Prepares to detect outdated reads by a nested call that borrows the connection of the
+/// transaction `outer`. The call takes a lock, but is not `transactional` itself.
 ///
-/// Advancing the call's fence rows shows whether the snapshot of `outer` is older than the call's
-/// lock. If it is, the connection's read counters are stored in `outer`, which checks for later
-/// reads before it ends. The call cannot check that itself, because it passes the connection on to
+/// This function updates the call's fence rows, which shows whether the transaction's snapshot is
+/// older than the lock. If so, it saves the connection's read counters in `outer`, which checks
+/// them before it ends. The nested call cannot make that check, because it hands the connection to
 /// the user's function.
 pub(crate) async fn watch_snapshot<DB: Database>(
     connection: &mut DB::Connection,

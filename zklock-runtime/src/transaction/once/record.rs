@@ -22,9 +22,10 @@ pub trait Records: Driver {
     const ONCE_TABLE: &'static str;
 
     /// Whether a DDL statement, such as `CREATE TABLE`, implicitly commits the open transaction.
-    /// DDL in the user's function can then commit the record of an idempotency key before the
-    /// function has finished. On such a database, every finished call stores a result, even an
-    /// empty one, so that a record without a result marks an unfinished call.
+    ///
+    /// If so, the user's function can commit the record of its idempotency key too early. Every
+    /// finished call therefore stores a result, even an empty one. A record without a result then
+    /// belongs to an unfinished call.
     const COMMITS_BY_DDL: bool = false;
 
     /// Advances the fence row, if there is one, and inserts the record, as the transaction's first

@@ -125,9 +125,9 @@ async fn reach(connection: &mut MySqlConnection, origin: &Origin) -> sqlx::Resul
     if own.started() == origin.started() && own.short_id > origin.short_id {
         return Ok(Reach::Connection);
     }
-    // The server's current `UUID_SHORT()` does not continue the sequence that the transaction saw.
-    // Either the server has restarted, or the counter in the low bits has overflowed into the bits
-    // of the start time. The uptime tells which.
+    // Find out whether the server has restarted since the transaction began. `UUID_SHORT()`
+    // suggests so, because its upper bits encode the server's start time. But those bits also
+    // change when its counter overflows, so check the uptime.
     let row = raw_sql("SHOW GLOBAL STATUS LIKE 'Uptime'").fetch_one(connection).await?;
     let seconds = row.try_get::<String, _>(1)?.parse().unwrap_or(0);
     // The server has not restarted if it has been up since the transaction's first query. Require

@@ -178,11 +178,12 @@ impl FenceTable for MySql {
                 "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION; SET @zklock_taken = 0; ",
             );
             for key in keys {
-                // For each row, the statements below lock the row, save its token in the floor row
-                // of its previous lock store, and then assign the row to the new store. The lock
-                // keeps the token from changing in between. Each key gets its own statements,
-                // because for a list of keys the server scans the whole table and waits for locked
-                // rows.
+                // Move each row to the new lock store in three steps. First, lock the row so that
+                // its token cannot change. Second, save the token as the old store's minimum (its
+                // floor row). Third, assign the row to the new store.
+                //
+                // Use separate statements for each key. A list of keys would make the server scan
+                // the whole table and wait for locked rows.
                 let taken = format!("{foreign} AND f.path = {}", Hex(key));
                 let _ = write!(
                     text,

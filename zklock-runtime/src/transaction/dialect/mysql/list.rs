@@ -91,9 +91,11 @@ fn read_twice(row: &Row) -> String {
     format!("{read} FOR UPDATE; {read}")
 }
 
-/// Returns whether the transaction's snapshot includes the last commit on the path of `row`,
-/// judging by the `replies` to [`read_twice`]. The result is `false` if an earlier call in this
-/// transaction found the path outdated and recorded it in `@zklock_behind`.
+/// Returns whether the transaction's snapshot includes the last commit to `row`. `replies` are the
+/// results of [`read_twice`].
+///
+/// Returns `false` if the session variable `@zklock_behind` lists the row. An earlier call has then
+/// found the snapshot outdated.
 fn is_current(row: &Row, replies: &[Reply]) -> sqlx::Result<bool> {
     let [committed, shown] = replies else { return Ok(false) };
     let (Some(committed), Some(shown)) = (committed.rows.first(), shown.rows.first()) else {

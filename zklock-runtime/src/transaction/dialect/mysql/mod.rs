@@ -327,8 +327,10 @@ impl Origin {
 
 impl Identity {
     /// Returns the statements to run before COMMIT. They delete the temporary row that names the
-    /// lock's holder, and then release the guard savepoint. The delete comes first so that it still
-    /// runs if the user's function has committed by itself, in which case the release fails.
+    /// lock's holder, and then release the savepoint that was set after BEGIN.
+    ///
+    /// The release fails if the user's function has already committed. The delete comes first so
+    /// that it runs in that case too.
     fn closing_statements(&self) -> Vec<String> {
         let delete_label = self.delete_label().clone();
         delete_label.into_iter().chain([format!("RELEASE SAVEPOINT {GUARD}")]).collect()

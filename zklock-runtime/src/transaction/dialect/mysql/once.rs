@@ -37,17 +37,15 @@ impl Records for MySql {
         _: &str,
         once: &Once,
     ) -> sqlx::Result<Claimed> {
-        // Query the connection id, which is needed to kill the transaction later. Skip the query if
-        // this call runs inside its caller's transaction (`identity` is `None`). zklock never kills
-        // such a transaction, and its check for stale reads would mistake the SELECT for one by the
-        // user.
+        // Query the connection id, which is needed to kill the transaction later. If `identity` is
+        // `None`, the transaction belongs to the caller and is never killed. Skip the query then,
+        // because the check for stale reads would count it as a read by the user's function.
         let mut text = identity.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
         // Writing to a `String` cannot fail.
         if let Some(row) = row {
-            // The INSERT that follows must run only if this UPDATE matched the fence row. Save the
-            // number of matched rows in a user variable, which the INSERT tests. The INSERT does
-            // not call `ROW_COUNT()` itself, because a replica that replays it could get a
-            // different value. User variables are replicated with the statement.
+            // The INSERT below must run only if this UPDATE matched the fence row. Pass the row
+            // count to the INSERT in a user variable, whose value is replicated. Calling
+            // `ROW_COUNT()` inside the INSERT could give a different value on a replica.
             let _ = write!(text, "{}; SET @zklock_raised = ROW_COUNT(); ", super::update(row));
         }
         // If the call has joined its caller's transaction, set a savepoint. `store_result` later

@@ -33,12 +33,12 @@ pub(super) async fn advance(
     update: &str,
 ) -> sqlx::Result<Option<Visibility>> {
     let key = Hex(row.key.as_bytes()).to_string();
-    // Read the row's last writer twice: with a lock, which shows the committed value, and without
-    // one, which shows the snapshot. A row that was never advanced reads like a missing one.
+    // Read the row's last writer twice. The locking read shows the committed value, and the plain
+    // read shows the snapshot. A row that no holder has written looks like a missing row.
     //
-    // The locking read must come first. The plain read may take the snapshot, and must not do so
-    // while the previous holder can still commit. The update must come last, because both reads
-    // would otherwise see this transaction's own write.
+    // The order matters. The locking read waits for the previous holder to finish. Only then may
+    // the plain read take the snapshot. The update comes last, so that neither read sees this
+    // transaction's own write.
     let read =
         format!("{OURS}IF(attempt = '', '', writer), @zklock_behind FROM zklock_fence WHERE path = {key}");
     let replies = replies(connection, format!("{read} FOR UPDATE; {read}; {update}")).await?;
@@ -50,10 +50,9 @@ pub(super) async fn advance(
         }
         None => None,
     };
-    // The two reads can agree even though the snapshot is outdated. That happens if an earlier call
-    // in this transaction has already updated this fence row. Such a call adds the path to the
-    // session variable `@zklock_behind` when it finds the snapshot outdated, so check that variable
-    // too.
+    // An earlier call in this transaction may have updated this fence row. Both reads then see that
+    // update, even if the snapshot is outdated. To cover this case, a call that finds an outdated
+    // snapshot adds its path to the session variable `@zklock_behind`. Check that variable too.
     let may_be_behind = noted.as_ref().is_some_and(|noted| noted.contains(&key));
     if is_shown && !may_be_behind {
         return Ok(Some(Visibility::Current));

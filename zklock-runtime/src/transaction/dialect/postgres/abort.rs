@@ -29,17 +29,17 @@ pub(super) async fn stop(options: &PgConnectOptions, identity: &Identity) -> sql
     query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key).execute(&mut connection).await?;
     let origin = identity.origin().clone();
     if let (1.., Some(Origin { xid: Some(xid), .. })) = (found, &origin) {
-        // The terminated transaction still held its advisory lock, so the user's function had not
-        // committed it earlier. If its status is now `aborted`, all of the function's writes were
+        // The transaction was still open when it was terminated, so the user's function had not
+        // committed it. The status `aborted` then proves that all of the function's writes were
         // undone.
         let is_undone = status(&mut connection, *xid).await?.as_deref() == Some("aborted");
         identity.undone.store(is_undone, Ordering::Relaxed);
     }
     let confirmed = match origin {
         Some(Origin { server, .. }) if found == 0 => server == started(&mut connection).await?,
-        // The transaction was found and has ended, or its first statement never returned. In the
-        // second case the user's function never started, so there is nothing that could be
-        // committed.
+        // There are two cases here. Either the transaction was found and has now ended, or its
+        // first statement never returned. In the second case, the user's function never started and
+        // so wrote nothing.
         _ => true,
     };
     leave(connection).await;

@@ -18,13 +18,12 @@ pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
 /// microseconds.
 const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
 
-/// An SQL condition that is true if several schemas have lock tables and the search path depends on
-/// the name of the role.
+/// An SQL condition that detects processes that use different lock tables by accident. It is true
+/// if several schemas have lock tables and the search path depends on the role's name. It is false
+/// for tenants that choose their schema with an explicit `search_path`.
 ///
-/// In that setup, processes with different roles use different lock tables by accident, although
-/// they may write the same data. To exclude each other anyway, their transactions also take the
-/// advisory lock from [`lock_across_schemas`]. The condition is false for tenants that choose their
-/// schema with an explicit `search_path`.
+/// Such processes may write the same data. Their transactions therefore also take the advisory lock
+/// from [`lock_across_schemas`].
 pub(super) const IS_SPLIT: &str = "EXISTS (SELECT FROM pg_class WHERE relname = 'zklock_server' OFFSET 1) \
      AND (strpos(current_setting('search_path'), '$user') > 0 OR current_schema() = current_user)";
 
@@ -45,15 +44,15 @@ pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
     text
 }
 
-/// Returns the UPDATE that writes a new token to the fence row. `token` is an SQL expression, and
-/// `from` is an optional FROM clause to which it may refer. The caller can append more result
-/// columns.
+/// Returns the UPDATE that writes a new token to the fence row. `token` is an SQL expression, which
+/// may refer to the optional FROM clause `from`. The caller can append more result columns.
 ///
-/// Before the statement waits for the row, it takes the advisory lock that identifies this
-/// transaction. Another connection can then find and abort the transaction while it waits. The
-/// statement does not wait for the advisory lock, because only a connection that is aborting this
-/// transaction could hold it. Taking it in a separate SELECT would cost extra parsing and planning
-/// in every transaction.
+/// The UPDATE first takes the advisory lock that identifies this transaction. Another connection
+/// can then find and abort the transaction while it waits for the row. A separate SELECT for this
+/// lock would cost extra parsing and planning.
+///
+/// The UPDATE does not wait for the advisory lock. Only a connection that is aborting this
+/// transaction could hold it.
 pub(super) fn to(identity: Option<&Identity>, row: &Row, token: &str, from: &str) -> String {
     format!(
         "UPDATE {} SET token = {token}, attempt = $4, writer = $5, updated_at = now() {from} \
@@ -160,10 +159,11 @@ pub(super) fn default_may_be_serializable() -> bool {
     DEFAULT.load(Ordering::Relaxed) != LESS
 }
 
-/// Updates this process's guess about whether the database's default isolation level is
-/// SERIALIZABLE. `by_index` says whether zklock expected a transaction to have that level, and
-/// `is_serializable` says whether it did. An explicitly requested level is always predicted
-/// correctly, so a mismatch reveals the default.
+/// Learns from one transaction whether the default isolation level is SERIALIZABLE.
+///
+/// `by_index` is true if zklock expected that level, and `is_serializable` is true if the
+/// transaction had it. If the two differ, the transaction used the default level and zklock guessed
+/// it wrong.
 fn record_default(by_index: bool, is_serializable: bool) {
     match (by_index, is_serializable) {
         (false, true) => DEFAULT.store(SERIALIZABLE, Ordering::Relaxed),

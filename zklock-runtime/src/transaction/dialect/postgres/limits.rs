@@ -99,12 +99,11 @@ impl PendingLimits {
         text
     }
 
-    /// Returns the range of `NAMES` whose timeouts are set without comparing them with their
-    /// current values. This shortcut takes effect only if all of them are currently zero. Otherwise
-    /// `confirm` sets them in a second statement.
+    /// Returns the range of `NAMES` whose timeouts can be set by a shortcut. The shortcut sets them
+    /// all at once if none is configured yet. Otherwise `confirm` sets them in a second statement.
     ///
-    /// The range never includes the idle timeout. That timeout must be set by the statement that
-    /// locks the fence row, in case the process is paused before it can send a second statement.
+    /// The idle timeout never uses the shortcut. It must be set as soon as the fence row is locked,
+    /// because the process could be paused before the second statement.
     fn blind(&self) -> Range<usize> {
         let Range { start, end } = self.names;
         if self.compares { end..end } else { start.max(1).min(end)..end }

@@ -202,10 +202,10 @@ impl Driver for Postgres {
         _: &Identity,
         _: Option<Duration>,
     ) -> sqlx::Result<()> {
-        // If the user's function left a COPY unfinished, sqlx returns the previous request's reply
-        // for each later request. To detect that, append a SHOW and check that the reply has its
-        // column, `max_index_keys`. No earlier statement returns that column, so the more expensive
-        // `run_checked` is not needed here.
+        // Check that the reply belongs to this request. After an unfinished COPY in the user's
+        // function, sqlx's replies lag one request behind. The SHOW returns a column,
+        // `max_index_keys`, that no earlier statement returns. Looking for that column is cheaper
+        // than `run_checked`.
         let answer =
             raw_sql("RELEASE SAVEPOINT zklock_guard; SHOW max_index_keys").fetch_all(connection).await?;
         match &answer[..] {

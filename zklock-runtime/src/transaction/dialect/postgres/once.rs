@@ -112,10 +112,9 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
     }
 
     async fn expire(connection: &mut PgConnection, table: &str, once: &Once) -> sqlx::Result<()> {
-        // Delete the expired record, and turn sequential scans back on. The statement that found
-        // the record turned them off (see `PLANNER`), because the user's function is normally
-        // skipped for a known key. Now the function may run after all, and its queries need the
-        // normal setting.
+        // Delete the expired record, and turn sequential scans back on. They were turned off when
+        // the record was found (see `PLANNER`). The user's function may now run, and its queries
+        // need the normal setting.
         let text = format!(
             "WITH gone AS (DELETE FROM {table} WHERE template = $1 AND once_key = $2 AND expires_at <= now()) \
              SELECT set_config('enable_seqscan', NULL, true)"

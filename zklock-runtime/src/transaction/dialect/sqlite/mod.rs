@@ -245,11 +245,11 @@ fn bind_advance(text: &'static str, row: &Row) -> Query {
         .bind(&row.writer[..])
 }
 
-/// Queues a harmless rollback to clear a flag in sqlx's SQLite driver.
+/// Clears a flag in sqlx's SQLite driver that makes it ignore the next queued rollback. To do so,
+/// this function queues a harmless rollback.
 ///
-/// The driver sets the flag if a COMMIT or ROLLBACK future is dropped while it executes, and then
-/// ignores the next queued rollback. Without this function, the ignored rollback could belong to a
-/// later transaction, and the writes that it should undo could be committed.
+/// The driver sets the flag when a running COMMIT or ROLLBACK future is dropped. If the flag stayed
+/// set, a later transaction could miss its rollback, and its writes could be committed.
 fn reset_ignored_rollback(connection: &mut SqliteConnection) {
     if SqliteTransactionManager::get_transaction_depth(connection) == 0 {
         SqliteTransactionManager::start_rollback(connection);
