@@ -59,8 +59,8 @@ impl Hold {
 
     /// Waits until the store has removed a released lock. This future is cancel-safe.
     ///
-    /// If the lock must stay taken until an outer call's transaction ends, the future returns at
-    /// once. The outer transaction cannot end before this call returns, so waiting would deadlock.
+    /// Returns at once if an outer call's transaction still needs the lock. That transaction cannot
+    /// end before this call returns, so waiting would deadlock.
     pub(crate) async fn released(&self) {
         if !self.is_kept() {
             self.gone().await;
@@ -95,9 +95,9 @@ impl Hold {
         }
     }
 
-    /// Returns why this lock, or the lock of an outer call, has ended. This reads only the stored
-    /// state and not the clock, because only a change of the stored state wakes the futures that
-    /// call this method.
+    /// Returns why this lock, or the lock of an outer call, has ended. This reads the stored state
+    /// and ignores the clock. The futures that call this method are woken only when the stored
+    /// state changes.
     fn recorded_end(&self) -> Option<LostReason> {
         match self.state() {
             State::Held if self.is_writer_in_reader() => Some(LostReason::Released),

@@ -64,7 +64,8 @@ impl Hold {
         started
     }
 
-    /// Records that this hold's COMMIT got its reply, or that no task waits for the reply any more.
+    /// Records that the COMMIT under this lock was answered, or that no task waits for the answer
+    /// any more.
     pub(super) fn commit_is_over(&self) {
         if self.life.update(Life::finish_commit) {
             self.outer().into_iter().for_each(Self::finish_nested_commit);

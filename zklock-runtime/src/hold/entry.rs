@@ -43,8 +43,8 @@ pub(crate) trait Register: Send + Sync {
     fn downgrade(self: Arc<Self>, hold: &Hold);
 }
 
-/// The handle through which a granted lock is removed from its store: one object per lock for
-/// stores with a server, or a reference to the whole memory store.
+/// The handle that removes a granted lock from its store. A store with a server supplies one object
+/// per lock. The memory store supplies a reference to itself.
 pub(super) enum StoreEntry {
     Contender(Box<dyn Contender>),
     Registered(Arc<dyn Register>),
@@ -85,9 +85,8 @@ impl Hold {
         self.list_parts().iter().for_each(Self::release);
     }
 
-    /// Releases the lock even if a transaction is still open. The next holder stays safe, because
-    /// the fencing token stored in the database keeps the old transaction from committing after the
-    /// new holder's writes.
+    /// Releases the lock even if a transaction is still open. This is safe because of the fencing
+    /// token in the database: the old transaction cannot commit after the next holder has written.
     pub(crate) fn force_release(self: &Arc<Self>) {
         // Mark the lock as ended even if an inner call's COMMIT is in flight. Otherwise the user's
         // function would keep running after the lock was released.

@@ -56,9 +56,8 @@ pub(super) struct Life {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requires {
     Held,
-    /// The lock may be `Held`. It may also be `Released`, if an open transaction still keeps it
-    /// from being removed from the store, or `Committing`, if that transaction is the one that
-    /// commits.
+    /// The lock may be `Held`. It may be `Released` if an open transaction still keeps it in the
+    /// store. It may be `Committing` if that transaction is the one being committed.
     HeldOrKept,
 }
 
@@ -109,7 +108,7 @@ impl Life {
         was_held
     }
 
-    /// `Held | Committing -> Released`. Returns whether this call released the hold.
+    /// Changes the state from `Held` or `Committing` to `Released`, and returns whether it did.
     pub(super) fn release(&mut self) -> bool {
         let was_live = matches!(self.own, State::Held | State::Committing);
         if was_live {

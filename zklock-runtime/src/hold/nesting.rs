@@ -17,7 +17,7 @@ pub(super) enum Parents {
     None(Option<Arc<Lease>>),
     /// This is a reentrant call. The value is the lock of the outer call.
     Reentered(Arc<Hold>),
-    /// One hold for each path of a list, in the order in which the paths were locked.
+    /// This call locked several paths. The value has one lock per path, in the order of locking.
     Several(Box<Parts>),
 }
 
@@ -65,7 +65,8 @@ impl Hold {
         self.parents.as_slice()
     }
 
-    /// Returns this hold's parents, their parents and so on, from the innermost to the outermost.
+    /// Returns every lock that this lock depends on, directly or indirectly, from the innermost to
+    /// the outermost.
     pub(super) fn outer(&self) -> Vec<&Arc<Self>> {
         self.parents().iter().flat_map(|parent| std::iter::once(parent).chain(parent.outer())).collect()
     }
@@ -75,8 +76,8 @@ impl Hold {
         self.root().id
     }
 
-    /// Returns the outermost hold. For a list of paths, this is the outermost hold of the first
-    /// path.
+    /// Returns the lock that the store granted to the outermost call. If several paths are locked,
+    /// this follows the first path.
     pub(super) fn root(&self) -> &Self {
         let mut root = self;
         while let Some(parent) = root.parents().first() {
@@ -93,8 +94,8 @@ impl Hold {
         (self.is_nested() && root.state() != State::Released) || root.is_needed_outside()
     }
 
-    /// Combines the holds of a list of paths into one. `parts` must not be empty. Releasing the
-    /// result releases all parts, and its deadline is the earliest of theirs.
+    /// Combines the locks on several paths into one `Hold`. Releasing it releases them all, and it
+    /// has the earliest of their deadlines. `parts` must not be empty.
     pub(crate) fn several(parts: &[Arc<Self>]) -> Arc<Self> {
         let first = &parts[0];
         if parts.len() == 1 {
@@ -112,7 +113,8 @@ impl Hold {
         Arc::new(Self::build(grant, first.clock().now(), Tick::NEVER, slot))
     }
 
-    /// Returns one hold for each locked path. For a single path, that is this hold itself.
+    /// Returns one `Hold` for each path that this call locked. For a single path, the slice
+    /// contains only `self`.
     pub(crate) fn parts(self: &Arc<Self>) -> &[Arc<Self>] {
         if let Parents::Several(parts) = &self.parents { &parts.0 } else { slice::from_ref(self) }
     }
@@ -123,8 +125,8 @@ impl Hold {
         if let Parents::Several(parts) = &self.parents { &parts.0 } else { &[] }
     }
 
-    /// Returns `true` if the two calls share a lock, which is the case when one has re-entered at
-    /// least one path of the other.
+    /// Returns `true` if `self` and `other` share the lock on at least one path. This happens when
+    /// one call has re-entered a lock of the other.
     #[cfg(feature = "sqlx")]
     pub(crate) fn shares_path_with(self: &Arc<Self>, other: &Arc<Self>) -> bool {
         self.parts().iter().any(|part| other.parts().iter().any(|other| other.root_id() == part.root_id()))

@@ -57,7 +57,8 @@ impl Hold {
             || self.parents().iter().any(|parent| parent.is_disconnected())
     }
 
-    /// Ends the hold if [`status`](Self::status) reports an error, and returns that status.
+    /// Checks whether the lock is still held, like [`status`](Self::status). If it is not, this
+    /// also marks the lock as ended.
     pub(crate) fn check(self: &Arc<Self>) -> Result<(), LostReason> {
         self.status().inspect_err(|&reason| _ = self.end(reason))
     }
@@ -74,8 +75,8 @@ impl Hold {
         ended
     }
 
-    /// Ends the hold with `LostReason::Overrun` if its deadline has passed, and returns whether this
-    /// call did so.
+    /// Ends the lock with `LostReason::Overrun` if its deadline has passed. Returns `true` if this
+    /// call ended it.
     pub(crate) fn overrun(self: &Arc<Self>) -> bool {
         // `move_deadline` locks this same mutex. So the holder cannot extend the deadline between
         // our check of the clock and the change of state.
@@ -89,8 +90,9 @@ impl Hold {
         ended
     }
 
-    /// Reports that the lock has ended. This wakes the task that runs the user's function so that
-    /// it stops, and starts the grace period after which the reaper releases the lock by force.
+    /// Reports that the lock has ended. This wakes the task that runs the user's function, so that
+    /// the function stops. It also starts a grace period, after which the lock is released by
+    /// force.
     pub(super) fn announce_end(self: &Arc<Self>) {
         self.notify();
         if let Some(overseer) = self.overseer() {
@@ -98,7 +100,7 @@ impl Hold {
         }
     }
 
-    /// Builds the error that the caller gets when the hold ended for `reason`.
+    /// Builds the error that the caller gets when its lock ended for `reason`.
     pub(crate) fn error(&self, reason: LostReason) -> Error {
         let path = self.part_that_ended().path().clone();
         match reason {

@@ -31,9 +31,9 @@ impl Stop for Unstoppable {
 /// The open transactions that keep one lock from being released.
 #[derive(Default)]
 pub(super) struct Work {
-    /// The open transactions that use this lock. They were begun by the holder or by nested calls
-    /// that re-entered the lock. The list also has any transaction of an outer call in which those
-    /// calls wrote. The lock is not released until all of them have ended.
+    /// The open transactions that must end before this lock is released. The holder or a reentrant
+    /// inner call began them. If one of those calls wrote in an outer call's transaction, that
+    /// transaction is listed too.
     pub(super) transactions: Vec<OpenTransaction>,
     /// The locks of inner calls that wrote in one of the `transactions`, each paired with that
     /// transaction's id.
@@ -54,9 +54,9 @@ pub(super) struct OpenTransaction {
 }
 
 impl Hold {
-    /// Returns `true` if the caller has released this lock, but the lock stays taken because the
-    /// caller wrote in an outer transaction that is still open. Later calls in that transaction can
-    /// re-enter the lock.
+    /// Returns `true` if the caller has released this lock, but an open transaction still needs it.
+    /// This happens when the caller wrote in an outer call's transaction. Later calls in that
+    /// transaction can re-enter the lock.
     pub(crate) fn is_kept(&self) -> bool {
         self.state() == State::Released && self.is_needed_outside()
     }
@@ -112,7 +112,8 @@ impl Hold {
         }
     }
 
-    /// Returns a handle that aborts all transactions under this hold, or `None` if there are none.
+    /// Returns a handle that aborts all open transactions under this lock, or `None` if there are
+    /// none.
     pub(crate) fn transaction(&self) -> Option<Arc<dyn Stop>> {
         let slot = self.slot();
         match slot.transactions() {

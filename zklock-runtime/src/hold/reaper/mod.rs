@@ -47,8 +47,8 @@ pub(crate) struct Reaper {
     clock: Clock,
 }
 
-/// A lock whose time limit has passed, and the phase (such as the grace period) that the limit
-/// belonged to.
+/// A lock whose time limit has passed. `phase` says which limit that was, such as the deadline or
+/// the grace period.
 struct Due {
     hold: Arc<Hold>,
     phase: Phase,
@@ -243,10 +243,10 @@ impl Reaper {
                 }
             }
             Phase::Kept => {
-                // The holder has released this lock, but it stays in the store until an outer
-                // call's transaction ends. Start the countdown to a forced release once that
-                // transaction has ended or the lock has timed out. Also start it on shutdown, which
-                // must not wait for a transaction that may belong to another `Locks`.
+                // The holder has released this lock, but an outer call's transaction still keeps it
+                // in the store. Start the grace period once that transaction has ended or the lock
+                // has timed out. Also start it on shutdown, which must not wait for a transaction
+                // that may belong to another `Locks`.
                 let is_closed = self.table().is_closed;
                 if is_closed || !hold.is_kept() || self.clock.now() >= hold.deadline() {
                     self.step(hold, Phase::Kept, self.clock.now() + self.grace, Phase::Grace);
@@ -289,8 +289,8 @@ impl Reaper {
             Some(transaction) => {
                 let hold = hold.clone();
                 self.background.spawn(async move {
-                    // The transaction logs why an abort failed. That failure is an error only if a
-                    // body may still use the transaction.
+                    // The transaction has already logged why the abort failed. The failure is an
+                    // error only if the user's function may still use the transaction.
                     if let Err(error) = transaction.stop().await
                         && has_body
                     {
@@ -346,8 +346,8 @@ impl Overseer for Reaper {
     }
 
     fn ending(&self, hold: &Arc<Hold>) {
-        // If the lock was released but must stay taken until an outer call's transaction ends, the
-        // holder is not late. Poll for the end of that transaction instead of starting the grace
+        // A released lock may stay taken until an outer call's transaction ends. Its holder is not
+        // late in that case, so poll for the end of the transaction instead of starting the grace
         // period.
         let (phase, after) =
             if hold.is_kept() { (Phase::Kept, KEPT_POLL_INTERVAL) } else { (Phase::Grace, self.grace) };

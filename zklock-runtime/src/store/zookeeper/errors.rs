@@ -40,8 +40,8 @@ pub(crate) fn kind(error: &zk::Error) -> Kind {
         | zk::Error::MarshallingError
         | zk::Error::Unimplemented
         | zk::Error::ReconfigDisabled => Kind::Refusal,
-        // This includes `SessionMoved`. That request was not applied, but it must be retried like
-        // one whose reply was lost.
+        // This includes `SessionMoved`. The server did not apply such a request, but we must retry
+        // it as if the reply had been lost.
         _ => Kind::Unknown,
     }
 }

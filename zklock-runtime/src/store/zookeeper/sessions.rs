@@ -103,8 +103,8 @@ impl More {
         };
         tokio::select! {
             common = open => common,
-            // We may be waiting for another call that is opening the session and has a later
-            // deadline. Stop at our own deadline.
+            // Another call may be opening the session, with a later deadline than ours. Do not wait
+            // for that call beyond our own deadline.
             () = self.background.sleep_until(until) => Err(after(started, self.config.unavailable(None))),
         }
     }

@@ -182,8 +182,8 @@ impl Store for ZooKeeper {
     }
 
     fn close(&self) -> BoxFuture<()> {
-        /// How long the session stays open to delete TTL nodes, which closing it would leave
-        /// behind.
+        /// How long `close` keeps the session open to delete our TTL nodes. The server does not
+        /// delete these nodes when the session ends.
         const SETTLING: Duration = Duration::from_secs(5);
 
         if self.common.recipe.has_persistent_nodes() {
@@ -241,7 +241,7 @@ where
         let _ = gone.await;
     }));
     background.handle().spawn(async move {
-        // If the caller has gone, the result is dropped here, which releases any hold in it.
+        // If the caller has gone, the result is dropped here, which releases any lock in it.
         let _ = answer.send(task.await);
     });
     let answer = answered.await;

@@ -77,8 +77,9 @@ impl Address {
         if chroot.chars().any(|c| !is_legal(c)) {
             return Err(wrong("its path has a character that ZooKeeper does not allow"));
         }
-        // Release 0.1.0 accepted addresses with the following mistakes, so running services may
-        // still use them. Record the chroot that it used, so that the error can warn about that.
+        // Release 0.1.0 accepted the mistakes checked below, so running services may still use such
+        // an address. Record the chroot that 0.1.0 chose, so that the error can warn if the
+        // correction changes it.
         let misread = servers.iter().find_map(|server| odd_host(server)).or_else(|| odd_path(chroot));
         match misread {
             Some(reason) => Err(Fault { reason, taken_for: Some(chroot.into()) }),

@@ -82,8 +82,8 @@ impl fmt::Debug for ReplySlot {
 }
 
 /// Runs `grant`, and treats a panic in it as success. A caller's waker or a tracing subscriber may
-/// panic, and the other waiters must still get the lock later. Success is the right answer, because
-/// the lock was either delivered before the panic or released during unwinding.
+/// panic, and that must not block the other waiters. After a panic, the lock has either reached the
+/// caller or been released during unwinding.
 pub(crate) fn unless_it_panics<E>(grant: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
     panic::catch_unwind(AssertUnwindSafe(grant)).unwrap_or(Ok(()))
 }

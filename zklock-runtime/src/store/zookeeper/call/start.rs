@@ -59,10 +59,9 @@ impl Call {
             Current::None(_) | Current::Closed => None,
         };
         let Some(session) = session else { return self.spawn_task(None) };
-        // Start the call's timer before sending the first request. If the reply needs more work,
-        // its handler spawns a background task for the call and cancels the timer. The reply can
-        // arrive at any moment, so a timer that was started after the request might never be
-        // cancelled.
+        // Start the timer before sending the first request. The reply's handler may move the call
+        // to a background task and cancel the timer. If the timer were started later, the handler
+        // could run first and miss it.
         self.set_timer(self.until().min(self.started + UNATTENDED));
         match self.request.options.kind {
             Kind::Fair => start_fair(self, &session),
@@ -83,8 +82,8 @@ impl Call {
             }
             idle.parked = Some((session.clone(), parked));
         }
-        // Spawn a task for the call now in two cases: a notification arrived before we could
-        // register for it, or the session has ended and will never send one.
+        // Spawn a task for the call now if no notification will do so. Either the notification
+        // arrived before we registered, or the session has ended.
         if !notifier.register(self, Self::on_notified) || session.is_over() {
             self.on_notified();
         }
@@ -95,9 +94,9 @@ impl Call {
         let mut timer = self.common.background.timers().sleep_until(at);
         let waker = Waker::from(self.clone());
         {
-            // Lock the `idle` mutex before the first poll starts the timer. Otherwise the timer
-            // could fire on another thread, whose handler stores the next timer in `idle`. We would
-            // then overwrite that timer with this expired one, and the call would never time out.
+            // Lock the `idle` mutex before the poll below starts the timer. Otherwise the timer
+            // could fire on another thread, which would store a new timer in `idle`. We would
+            // overwrite the new timer with the expired one, and the call would never time out.
             let mut idle = self.idle();
             if Pin::new(&mut timer).poll(&mut Context::from_waker(&waker)).is_pending() {
                 // Do not store the timer if the caller was cancelled. The timer's waker owns the
@@ -195,8 +194,8 @@ pub(crate) fn start_unfair(call: &Arc<Call>, session: &Arc<Session>) {
             call.park(session, Parked::Unfair(handle));
             let (called, asked) = (call.clone(), session.clone());
             let then = move |tried| {
-                // If the queue handle is gone, the call was cancelled or a task has taken it over,
-                // so there is nothing to do here.
+                // The queue handle is gone if the call was cancelled or has moved to a background
+                // task. There is then nothing to do here.
                 let Some((_, Parked::Unfair(handle))) = called.unpark() else { return };
                 match (handle.status(false), tried) {
                     (local_queue::Status::Granted, _) => {}

@@ -21,8 +21,7 @@ use crate::{
     },
 };
 
-/// The state that a call passes to its background task, if it started to acquire the lock on the
-/// caller's thread.
+/// The progress that a call made on the caller's thread, which its background task continues from.
 pub(crate) enum First {
     Fair(fair::First),
     Unfair(unfair::First),
@@ -155,10 +154,10 @@ impl Call {
                 let node = format!("{}{}", config.address.chroot(), self.request.path);
                 unfair::a_directory(&self.request.path, &node)
             }
-            // Report `Busy` if the call was waiting behind other callers. Also report it if the
-            // call was waiting for a reply but the server seems healthy. The server seems healthy
-            // if the request is less than a second old, or if it has answered a heartbeat since.
-            // Replies can be that slow when thousands of calls want one path.
+            // Report `Busy` if the call was waiting behind other callers, or for a slow reply from
+            // a healthy server. Replies are slow when thousands of calls want one path. The server
+            // counts as healthy if the request is under a second old, or if a heartbeat was
+            // answered after the request.
             stage
                 if stage == Stage::Queueing
                     || !is_try && (asked_for < ONE_TRY || answered.elapsed() < asked_for) =>

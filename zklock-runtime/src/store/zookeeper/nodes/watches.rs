@@ -77,10 +77,9 @@ impl Watched {
 
 /// A watch on our own node while it waits behind another session's node.
 ///
-/// If our node is deleted, later waiters stop waiting for it, so we must not take the lock when our
-/// predecessor leaves. Events on one connection arrive in order. So if this watch has not fired
-/// when the predecessor's deletion arrives, our node still existed then, and we need no further
-/// request to check it.
+/// If our node is deleted, later waiters skip us, so we must not take the lock. This watch saves a
+/// request to check for that. Events on one connection arrive in order. If the predecessor's
+/// deletion arrives and this watch has not fired, our node still existed at that moment.
 #[derive(Default)]
 pub(crate) struct Own(Option<OwnWatch>);
 
@@ -128,9 +127,9 @@ impl Own {
     /// Returns whether our node still existed at the time of the last event that we received.
     pub(crate) async fn stood(&mut self, session: &Session, node: &Node) -> Result<bool, AttemptError> {
         if let Some(mut watch) = self.0.take() {
-            // A watch that has not fired proves that our node exists only if events arrived in
-            // order, and a reconnect can reorder them. The ZooKeeper client reports a reconnect
-            // before any later event, so also check that the connection state has not changed.
+            // The watch's silence proves that our node exists only if events arrived in order. A
+            // reconnect can reorder them, so also check that the connection state has not changed.
+            // The ZooKeeper client reports a reconnect before any later event.
             match (is_ready(&mut watch.event).await, is_ready(watch.states.changed()).await) {
                 (None, None) => {
                     self.0 = Some(watch);
@@ -169,7 +168,8 @@ async fn watch(
     turn: Turn,
     permit: WatchPermit,
 ) -> Result<Result<Option<BoxFuture<zk::EventType>>, zk::Error>, AttemptError> {
-    // Use a read instead of `exists`, which would leave a watch behind if the node is gone.
+    // Set the watch with a read request. An `exists` request would leave a watch on the server even
+    // if the node is gone.
     let read = session.ask(|client| async move {
         match turn {
             Turn::First => client.get_and_watch_data(node).await.map(|(_, _, watcher)| watcher),
@@ -241,9 +241,9 @@ pub(crate) async fn stands(session: &Session, path: &str, czxid: Option<i64>) ->
     let asked = Box::pin(session.ask(|client| async move {
         match client.check_stat(path).await {
             Ok(stat) => Ok(stat.is_some_and(|stat| czxid.is_none_or(|czxid| stat.czxid == czxid))),
-            // A node exists, but we may not read it, so we cannot compare its creation zxid. The
-            // expected node was readable, so assume that it has been replaced. The exception is a
-            // node that our session owns, where only the ACL can have changed.
+            // A node exists, but we may not read its creation zxid. The node that we expect was
+            // readable, so assume that another node has replaced it. But if our session owns the
+            // node, only its ACL has changed.
             Err(zk::Error::NoAuth) => Ok(czxid.is_none() || exists::is_own(&client, path).await?),
             Err(error) => Err(error),
         }
@@ -252,8 +252,8 @@ pub(crate) async fn stands(session: &Session, path: &str, czxid: Option<i64>) ->
     Ok(asked.await?.unwrap_or(true))
 }
 
-/// Waits until our node is deleted while the session is alive. The watch is set only a second after
-/// `since`, because most waits are shorter.
+/// Waits until our node is deleted while the session is alive. Most waits for a lock are short, so
+/// this sets no watch until one second after `since`.
 pub(crate) async fn gone(session: &Session, node: &Node, since: Tick) {
     tokio::time::sleep((since + Duration::from_secs(1)).remaining()).await;
     let path = node.path();
@@ -271,9 +271,9 @@ pub(crate) async fn gone(session: &Session, node: &Node, since: Tick) {
 /// Waits until our node is deleted or replaced. The caller must hold a watch permit.
 pub(crate) async fn node_gone(session: &Session, node: &Node) -> Result<(), AttemptError> {
     loop {
-        // If ten thousand locks were acquired together, they all set their watches together. Take a
-        // permit to limit the concurrent requests. Also box the request to save memory, because it
-        // is four times as large as the rest of this future.
+        // Thousands of locks may set their watches at once, so take a permit to limit concurrent
+        // requests. Box the request to save memory: it is four times as large as the rest of this
+        // future.
         let turn = session.read_limiter.node_permit().await;
         let asked = Box::pin(watch_own(session, node)).await?;
         drop(turn);

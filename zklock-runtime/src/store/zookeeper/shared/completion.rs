@@ -7,8 +7,8 @@ use crate::{
     store::zookeeper::{errors::AttemptError, session::Session},
 };
 
-/// Runs `write` to completion even if the caller is cancelled. An unclaimed result is dropped,
-/// which deletes any nodes that it owns.
+/// Runs `write` to completion even if the caller is cancelled. In that case the result is dropped,
+/// which deletes any ZooKeeper nodes that the result owns.
 pub(crate) async fn run_to_completion<T: Send + 'static>(
     session: &Session,
     write: impl Future<Output = Result<T, AttemptError>> + Send + 'static,

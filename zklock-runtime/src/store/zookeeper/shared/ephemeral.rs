@@ -53,9 +53,8 @@ pub(crate) async fn contend(attempt: &Attempt<'_>) -> Result<Option<Arc<Hold>>, 
     Ok(None)
 }
 
-/// Owns the two nodes of one holder or waiter, and deletes them when dropped. A downgrade from
-/// writer to reader keeps this value alive while it runs, so the nodes are deleted only after it
-/// has finished.
+/// Owns the two nodes of one holder or waiter, and deletes them when dropped. A running downgrade
+/// from writer to reader keeps this value alive, so the delete waits for the downgrade.
 struct Own {
     common: Arc<Common>,
     session: Arc<Session>,
@@ -84,8 +83,8 @@ impl Own {
         Ok(Arc::new(Self { common: call.common.clone(), session, pair, lock, state }))
     }
 
-    /// Replaces the writer's marker with a reader's marker that has the same sequence number. The
-    /// lock node stays.
+    /// Downgrades a write lock to a read lock. This replaces the marker node, whose name shows the
+    /// kind of lock. The new marker keeps the sequence number, and the lock node stays.
     async fn replace_marker(self: Arc<Self>) -> Result<(), AttemptError> {
         let Self { session, pair, .. } = &*self;
         let reader = &entries::downgraded(&pair.marker);

@@ -117,8 +117,8 @@ impl Pair {
         Ok(Self { path: path.clone(), uuid, lock, marker, czxid, made_directory: with_directory })
     }
 
-    /// Searches for the nodes of `uuid`. If only one is left, both paths in the result name that
-    /// node.
+    /// Searches the lock's directory for the two nodes whose names contain `uuid`. If only one node
+    /// is left, both paths in the result point to it.
     pub(crate) async fn find(
         session: &Session,
         path: &LockPath,
@@ -156,13 +156,13 @@ impl Pair {
         names::sequence(self.lock.rsplit('/').next()?)
     }
 
-    /// Deletes whichever of the nodes still exist. Fails if `version` is given and the marker has a
-    /// different one. This is idempotent.
+    /// Deletes whichever of the two nodes still exist, so it is safe to call again. If `version` is
+    /// given, the marker node must have that version, or the delete fails.
     pub(crate) async fn delete(&self, client: &zk::Client, version: Option<i32>) -> Result<(), zk::Error> {
         let mut nodes = vec![(&*self.marker, version), (&*self.lock, None)];
-        // Delete the directory only in the same multi as one of our nodes, which proves that it is
-        // still our directory. Once our nodes are gone, another client may have created an unfair
-        // lock at that path.
+        // Delete the directory only in the same multi request as one of our nodes. That node proves
+        // that the directory is still ours. Once our nodes are gone, the path may be another
+        // client's unfair lock.
         let mut with_directory = self.made_directory;
         while !nodes.is_empty() {
             let mut writer = client.new_multi_writer();

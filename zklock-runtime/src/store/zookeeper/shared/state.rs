@@ -51,8 +51,8 @@ impl Listings {
         }
         if all.len() == all.capacity() {
             all.retain(|_, lister| lister.strong_count() > 0);
-            // Reserve as much free capacity as there are live entries. The scan for dead entries
-            // above then runs rarely enough to cost constant time per insertion.
+            // Leave room for as many new entries as there are live ones. This keeps the scan above
+            // rare, so an insertion takes constant time on average.
             let left = all.len();
             all.reserve(left);
         }
@@ -73,8 +73,8 @@ pub(crate) struct Listing {
     /// The number of permits that `set_permits` stored, if any.
     pub(crate) permits: Option<u32>,
     pub(crate) asked: Tick,
-    /// One watch shared by all waiters. It is registered when first polled, and becomes `None` once
-    /// it has fired.
+    /// A watch on the directory's children, shared by all waiters. The first poll registers the
+    /// watch. This field becomes `None` once the watch has fired.
     pub(crate) change: tokio::sync::Mutex<Option<BoxFuture<()>>>,
 }
 

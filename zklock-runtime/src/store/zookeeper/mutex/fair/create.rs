@@ -84,9 +84,9 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
         };
         match tried? {
             CreateOutcome::Created(contender) => return Ok(contender),
-            // The lost request may have left a node with our UUID that belongs to another session.
-            // Use a new UUID for the retry. Otherwise we could confuse the two nodes, and either
-            // adopt the leftover node or delete the new one by mistake.
+            // The request whose reply was lost may have left a node with our UUID in another
+            // session. Retry with a new UUID, so that we cannot mistake the leftover node for the
+            // new one.
             CreateOutcome::Stray => uuid = crate::store::attempt::attempt(),
             CreateOutcome::NotMade | CreateOutcome::Refused(_, zk::Error::Throttled) => backoff.pause().await,
             CreateOutcome::Refused(Step::Directory, error @ (zk::Error::NodeExists | zk::Error::NoAuth)) => {
@@ -131,9 +131,9 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
     Err(AttemptError::SessionOver)
 }
 
-/// Checks whether a lock directory that we did not create contains data. If so, records that we
-/// must not write to the directory, because our usual write for counting its children would erase
-/// the data.
+/// Checks whether a lock directory that we did not create contains data. We normally write to a
+/// directory to learn its number of children. That would erase the data, so this records that we
+/// must not write.
 async fn check_for_data(session: &Session, presence: &Presence) -> Result<(), AttemptError> {
     let _turn = session.read_limiter.node_permit().await;
     if presence.way() != Way::Found {
@@ -200,14 +200,14 @@ impl NewNode {
         };
         let sequence = name.sequence;
         let node = Node::contender(presence.path().clone(), name, self.created);
-        // Add the node to this session's in-memory queue for the directory only if its sequence
-        // number is comparable with the others there. For that, we must know the directory's
-        // creation zxid, and the number must not have overflowed.
+        // This session's callers for one directory share an in-memory queue, ordered by sequence
+        // number. The node can join that queue only if we know the directory's creation zxid and
+        // the node's number has not overflowed.
         let queue =
             self.directory.filter(|_| is_in_order(sequence)).map(|directory| presence.queue(directory));
-        // Sequence numbers in one directory only increase. If this one did not, the directory may
-        // have been recreated without our noticing. The numbers are then not comparable, so the
-        // node gets a separate in-memory queue.
+        // Sequence numbers in one directory only increase. If the new node's number did not, the
+        // directory may have been recreated. Old and new numbers cannot be compared, so give the
+        // node its own in-memory queue.
         let is_known = queue.as_ref().is_none_or(|queue| queue.takes(sequence));
         let alone = || Arc::new(FairQueue::of(self.directory.filter(|_| is_known)));
         let queue = queue.filter(|_| is_known).unwrap_or_else(alone);
@@ -358,9 +358,9 @@ async fn find(
                     },
                 }
             };
-            // Read the directory's metadata before the node's. If the node still exists at the
-            // second read, the directory was not empty in between, so the metadata belongs to the
-            // directory that contains the node.
+            // Read the directory's metadata first, then the node's. A directory cannot be deleted
+            // while it contains the node. So if the node still exists, we have read the right
+            // directory.
             let directory = match client.check_stat(directory).await {
                 Err(zk::Error::NoAuth) => None,
                 stat => stat?,
@@ -376,8 +376,8 @@ async fn find(
             if stat.ephemeral_owner == session.id() {
                 return Ok(Found::Ours(new_node));
             }
-            // The node belongs to a session that is no longer ours. Try to delete it. If we may
-            // not, it goes when that session expires.
+            // The node belongs to a session that is no longer ours. Try to delete the node. If that
+            // is refused, the server deletes it when that session expires.
             let stray = Node::at(new_node.path.into(), created);
             drop(OwnNode::new(session.clone(), stray, Membership::nobodys()));
             Ok(Found::Stray)

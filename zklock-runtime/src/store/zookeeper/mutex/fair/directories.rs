@@ -20,9 +20,9 @@ pub(crate) struct Directories(Mutex<Known>);
 #[derive(Debug)]
 struct Known {
     all: HashMap<Arc<str>, Directory>,
-    /// The map size at which unused directories are evicted. It grows with the number of
-    /// directories in use. With a fixed limit and many locks held, every acquire would scan the
-    /// whole map and evict nothing.
+    /// Unused directories are evicted when the map reaches this size. The limit grows with the
+    /// number of directories in use. Otherwise, with many locks held, every acquire would scan the
+    /// whole map in vain.
     most: usize,
 }
 
@@ -44,9 +44,9 @@ impl Known {
 #[derive(Debug, Default)]
 struct Directory {
     exists: bool,
-    /// This session created the directory and may delete it again. The flag is cleared once we
-    /// leave the directory in place, because other clients may then rely on it. For example, kazoo
-    /// remembers that a directory exists.
+    /// This session created the directory and may delete it. The flag is cleared if the directory
+    /// outlives our last node, because other clients may then rely on it. For example, the Python
+    /// client kazoo remembers that a directory exists.
     is_ours: bool,
     /// Set if we create nodes in the directory but must not write its data.
     unwritten: Option<Unwritten>,

@@ -38,8 +38,7 @@ use crate::{
     },
 };
 
-/// The state that a call passes to its background task, if it started to acquire the lock on the
-/// caller's thread.
+/// The progress that a call made on the caller's thread, which its background task continues from.
 pub(crate) enum First {
     Parked(FairWaiter),
     /// The result of the first create request.
@@ -87,8 +86,8 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
     let mut ahead = Watched::default();
     let mut next = Watched::default();
     let mut own = Own::default();
-    // A lagging server may omit our node from a listing, so we list again after a `sync` before we
-    // believe that the node is gone.
+    // A lagging server may omit our node from a listing. This flag records that we have already
+    // listed again after a `sync`. Only then do we believe that the node is gone.
     let mut is_missed = false;
     loop {
         let before = match handle.status() {
@@ -123,9 +122,8 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
                 attempt.must_wait(None)?;
                 attempt.set_stage(Stage::Queueing);
                 // The node ahead of us now belongs to our own session, so drop the watches on other
-                // nodes. The number of watches per session is limited by a semaphore. A watch that
-                // still waits for its permit would block other waiters, even if we never poll it
-                // again.
+                // nodes. A semaphore limits the watches per session, and an unused watch that is
+                // queued for a permit would block other waiters.
                 (ahead, next) = Default::default();
                 tokio::select! {
                     () = handle.changed() => {}
@@ -145,9 +143,9 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
                     own.watch(attempt.session, node),
                 )?;
                 if own.is_watched() {
-                    // Our node now has its own watch, so the `gone` future will no longer be
-                    // polled. Replace it with a fresh one, because the old one may be queued for a
-                    // semaphore permit and would block other waiters.
+                    // Our node now has its own watch, so we stop polling the `gone` future. That
+                    // future may be queued for a semaphore permit, where it would block other
+                    // waiters. Replace it with one that has not started.
                     gone.set(watches::gone(attempt.session, node, *since));
                 }
                 if !next_stands {

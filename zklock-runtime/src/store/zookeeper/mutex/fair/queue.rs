@@ -136,9 +136,9 @@ impl<C: Candidate> FairQueue<C> {
         QueueHandle { queue: self.clone(), sequence, signal }
     }
 
-    /// Releases the lock that the node with number `sequence` holds. `passes` is `true` if that
-    /// node still exists as far as we know. Only then may the next waiter get the lock without
-    /// asking the server.
+    /// Releases the lock held by the node with number `sequence`. Set `passes` if that node still
+    /// exists as far as we know. Only then can the next waiter get the lock without asking the
+    /// server.
     pub(crate) fn leave(self: &Arc<Self>, sequence: i32, passes: bool) {
         self.change(|order| order.leave(sequence, passes));
     }
@@ -155,9 +155,11 @@ impl<C: Candidate> FairQueue<C> {
         state.has_others && !state.order.is_held()
     }
 
-    /// Grants the lock to the next waiter, if its turn has come. A cancelled waiter releases the
-    /// lock from inside `grant`, which calls this method again. That inner call returns at once and
-    /// this loop continues, so many cancelled waiters cannot overflow the stack.
+    /// Grants the lock to the next waiter, if its turn has come.
+    ///
+    /// If that waiter was cancelled, it releases the lock at once, which calls this method
+    /// recursively. The inner call returns immediately and the outer loop continues, so the stack
+    /// cannot overflow.
     fn advance(self: &Arc<Self>) {
         let mut state = self.state();
         if state.is_advancing {
@@ -180,8 +182,8 @@ impl<C: Candidate> FairQueue<C> {
                     signal.mark_gone();
                     state = self.drop_unlocked(state, candidate);
                 }
-                // The grant failed, and the waiter was cancelled while it ran. No task would retry
-                // the grant, so remove the waiter instead of putting it back into the queue.
+                // The waiter was cancelled during the grant, and the grant failed. No task is left
+                // to retry, so do not put the waiter back into the queue.
                 Err(candidate) if signal.state() == LEFT => {
                     state.order.leave(sequence, true);
                     state = self.drop_unlocked(state, candidate);
@@ -300,9 +302,8 @@ impl<C: Candidate> QueueHandle<C> {
         self.queue.state().order.set_before(self.sequence, before);
     }
 
-    /// Tells the queue that this waiter has moved up by one place, because a node further ahead was
-    /// deleted. The waiter's direct predecessor, `theirs`, is unchanged, but may now be first in
-    /// the queue.
+    /// Records that a node further ahead was deleted, so this waiter has moved up one place. The
+    /// waiter still follows the node `theirs`, which may now be first in the queue.
     pub(crate) fn moves_up(&self, theirs: Theirs) {
         self.queue.state().order.moves_up(self.sequence, theirs);
     }
