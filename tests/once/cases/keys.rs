@@ -187,8 +187,9 @@ async fn g14_methods_of_one_name_are_two_functions() -> Outcome {
     let refused = Handler::run(&bank).await;
     let Err(Problem::Lock(Error::KeyReused { reason, .. })) = refused else { panic!("{refused:?}") };
     let (here, bank) = (module_path!(), std::any::type_name::<Bank>());
-    let names =
-        format!("`{here}::Charge::run` has used it, and this is `<{bank} as {here}::Handler<u8>>::run`");
+    let names = format!(
+        "the key belongs to `{here}::Charge::run`, and this is `<{bank} as {here}::Handler<u8>>::run`"
+    );
     assert!(reason.starts_with(&names), "{reason}");
     Ok(())
 }
