@@ -24,9 +24,9 @@ const SEARCH_FOLDERS: [&str; 2] = ["/opt/mysql/bin", "/usr/local/mysql/bin"];
 /// The executables are searched for in `MYSQL_BIN`, then in `/opt/mysql/bin` and
 /// `/usr/local/mysql/bin`. One way to get them is the `mysql` package of conda-forge.
 ///
-/// The server does not offer TLS. The root user has no password, but other users need sqlx's
-/// `mysql-rsa` feature for their first login after the server starts. To avoid that, log in as the
-/// user once with [`sql`](Self::sql).
+/// The root user has no password, so it needs neither TLS nor sqlx's `mysql-rsa` feature to log in.
+/// Other users need one of the two for their first login after the server starts. To avoid that,
+/// log in as the user once with [`sql`](Self::sql).
 #[derive(Debug)]
 pub struct MySql {
     url: String,
@@ -87,8 +87,7 @@ impl MySql {
     pub async fn sql(&self, url: &str, sql: &str) -> Result<String, Error> {
         let mut args = vec!["--no-defaults".into(), "--batch".into(), "--skip-column-names".into()];
         args.extend(client_options(url)?);
-        // Without TLS, the client needs the server's RSA key to send a password.
-        args.extend(["--get-server-public-key", "--execute"].map(String::from));
+        args.push("--execute".into());
         client::ask(&self.client, args, sql).await
     }
 
@@ -154,8 +153,6 @@ fn prepare(bin: &std::path::Path) -> Result<Server, Error> {
         "--socket=server.sock",
         "--pid-file=server.pid",
         "--mysqlx=OFF",
-        // Turn TLS off. sqlx would use it by default, and a `Proxy` cannot read encrypted traffic.
-        "--tls-version=",
         "--skip-log-bin",
         "--max-connections=200",
         "--innodb-flush-log-at-trx-commit=0",

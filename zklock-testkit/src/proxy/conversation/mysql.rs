@@ -13,6 +13,8 @@ use crate::proxy::rule::{Action, Rule, Rules};
 pub(crate) struct MySql {
     requests: Frames,
     answers: Frames,
+    /// Whether the server has sent its first packet.
+    greeted: bool,
     encrypted: bool,
     asked: u64,
     answered: u64,
@@ -70,7 +72,10 @@ impl MySql {
         }
         self.answers.add(bytes);
         let mut steps = Vec::new();
-        while let Some(packet) = self.answers.next(length) {
+        while let Some(mut packet) = self.answers.next(length) {
+            if !std::mem::replace(&mut self.greeted, true) {
+                hide_tls(&mut packet);
+            }
             // In a long reply, the sequence number wraps from 255 to 0. A 1 that follows a 0
             // therefore does not start a new reply.
             let begins = packet[3] == 1 && self.last_number != 0;
@@ -140,6 +145,19 @@ fn command(packet: &[u8]) -> Option<(u8, &[u8])> {
     (packet[3] == 0).then_some((*kind, rest))
 }
 
+/// Clears the `CLIENT_SSL` flag in the server's greeting. sqlx uses TLS whenever a server offers it,
+/// and no rule could match the encrypted requests.
+fn hide_tls(greeting: &mut [u8]) {
+    // The greeting has the protocol number 10, a version that ends with NUL, a connection id (4
+    // bytes), a nonce (8) and a filler (1). The flag is in the second byte after those.
+    if let Some([10, rest @ ..]) = greeting.get_mut(HEAD..)
+        && let Some(end) = rest.iter().position(|byte| *byte == 0)
+        && let Some(flags) = rest.get_mut(end + 15)
+    {
+        *flags &= !0x08;
+    }
+}
+
 /// Returns `true` if `packet` is the client's request to switch to TLS: a 32-byte handshake
 /// response with the `CLIENT_SSL` flag.
 fn asks_for_encryption(packet: &[u8]) -> bool {
@@ -199,6 +217,13 @@ mod tests {
         assert_eq!(rule.seen(), 0);
         let steps = mysql.on_client_bytes(&packet(0, b"\x17\x07\0\0\0rest"), &rules);
         assert!(matches!(&*steps, [Step::Cut(_)]), "{steps:?}");
+    }
+
+    #[test]
+    fn hides_the_offer_of_tls() {
+        let greeting =
+            |flags| packet(0, &[b"\x0a9.6.0\0idid12345678\0\xff".as_slice(), &[flags, 0xff]].concat());
+        assert_eq!(forwarded(&MySql::default().on_server_bytes(&greeting(0xff))), greeting(0xf7));
     }
 
     #[test]
