@@ -16,8 +16,7 @@ use crate::{
 ///
 /// `all` takes up to half an hour on two otherwise idle cores. It writes the headline results to
 /// docs/benchmarks.md and the complete tables to target/benchmark-tables.md. A single workload
-/// takes a minute or two and prints its tables. For a quick run, try `paths --rounds 1 --skip
-/// kazoo`.
+/// takes a few minutes and prints its tables. For a quick run, try `paths --rounds 1 --skip kazoo`.
 #[derive(Debug, Parser)]
 #[command(name = "zklock-bench", arg_required_else_help = true)]
 pub(crate) struct Args {
@@ -25,13 +24,14 @@ pub(crate) struct Args {
     #[arg(value_enum)]
     what: What,
 
-    /// How many times each contestant runs.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
+    /// How many times each contestant runs [default: 7 for `payment`, 3 for `limits`, otherwise 5].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: Option<u32>,
 
-    /// The duration of each run, in seconds.
-    #[arg(long, default_value = "1.5", value_parser = seconds)]
-    seconds: Duration,
+    /// The duration of each run, in seconds [default: 0.25 for `payment`, 3 for `limits`, otherwise
+    /// 1.5].
+    #[arg(long, value_parser = seconds)]
+    seconds: Option<Duration>,
 
     /// A peer to skip. Can be repeated. The benchmark fails if a peer that is not skipped cannot
     /// start.
@@ -46,9 +46,20 @@ pub(crate) struct Args {
     #[arg(long)]
     fsync: Option<Fsync>,
 
-    /// The lock store for the `payment` workload. Can be repeated [default: all stores].
-    #[arg(long)]
+    /// A store for `payment` or `limits`. Can be repeated [default: the four databases for
+    /// `payment`, otherwise all stores].
+    ///
+    /// For `payment`, `zookeeper` adds a contestant on PostgreSQL that has its locks in ZooKeeper.
+    #[arg(long, value_delimiter = ',')]
     store: Vec<Store>,
+
+    /// The length of the long queue in `limits`. The short queue has a tenth of this length.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(10..))]
+    waiters: u32,
+
+    /// The number of locks that `limits` holds while it lists them.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
+    locks: u32,
 
     /// Where to write the report [default: docs/benchmarks.md and docs/payments.md for `all`,
     /// otherwise no file].
@@ -66,6 +77,11 @@ pub(crate) struct Plan {
     pub(crate) setups: Vec<Setup>,
     pub(crate) out: Option<PathBuf>,
     pub(crate) stores: Vec<Store>,
+    pub(crate) waiters: usize,
+    pub(crate) locks: usize,
+    /// The number of rounds and the duration of a run in the `payment` workload. It has many more
+    /// runs than the other workloads, so they are shorter by default, even under `all`.
+    pub(crate) payment_rounds: (usize, Duration),
     /// The output file of the `payment` workload, which has its own page.
     pub(crate) payments_out: Option<PathBuf>,
     /// Whether all workloads run. If so, setups other than `Setup::MAIN` are shortened to save
@@ -151,19 +167,32 @@ impl Args {
             What::One(Workload::Payment) => (None, self.out),
             What::One(_) => (self.out, None),
         };
+        let rounds_or = |rounds, millis| {
+            (self.rounds.unwrap_or(rounds) as usize, self.seconds.unwrap_or(Duration::from_millis(millis)))
+        };
+        let is_limits = self.what == What::One(Workload::Limits);
+        let (rounds, time) = if is_limits { rounds_or(3, 3000) } else { rounds_or(5, 1500) };
+        let stores = match self.what {
+            _ if !self.store.is_empty() => self.store,
+            What::One(Workload::Payment) => Store::DATABASES.to_vec(),
+            _ => Store::value_variants().to_vec(),
+        };
         Plan {
             workloads: match self.what {
                 What::All => Workload::ALL.to_vec(),
                 What::One(workload) => vec![workload],
             },
-            rounds: self.rounds as usize,
-            time: self.seconds,
+            rounds,
+            time,
+            payment_rounds: rounds_or(7, 250),
             skip: self.skip,
             setups: setups.collect(),
             all,
             out,
             payments_out,
-            stores: if self.store.is_empty() { Store::value_variants().to_vec() } else { self.store },
+            stores,
+            waiters: self.waiters as usize,
+            locks: self.locks as usize,
         }
     }
 }

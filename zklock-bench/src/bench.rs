@@ -52,7 +52,7 @@ async fn run(plan: &Plan) -> anyhow::Result<()> {
     let steal = CpuTime::now().zip(processors).map(|(now, then)| now.steal_since(then));
     match &plan.out {
         Some(out) => report::write(out, &results, plan, took, steal)?,
-        None if matches!(plan.workloads[..], [Workload::Payment | Workload::Redis]) => {}
+        None if matches!(plan.workloads[..], [Workload::Payment | Workload::Redis | Workload::Limits]) => {}
         None => print!("{}\n{}", report::text(&results), report::summary(&results)),
     }
     eprintln!("finished in {} s; steal time: {}", took.as_secs(), report::steal(steal));

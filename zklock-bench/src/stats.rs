@@ -8,6 +8,11 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
     Some(if sorted.len().is_multiple_of(2) { f64::midpoint(sorted[middle - 1], upper) } else { upper })
 }
 
+/// Returns the median, or NaN if there are no values.
+pub(crate) fn middle(values: impl Iterator<Item = f64>) -> f64 {
+    median(&values.collect::<Vec<_>>()).unwrap_or(f64::NAN)
+}
+
 /// Sorts `values` and returns the given percentile by the nearest-rank method, or 0 if `values` is
 /// empty.
 pub(crate) fn percentile(values: &mut [u64], percent: usize) -> u64 {

@@ -14,5 +14,5 @@ mod targets;
 pub(crate) use self::{
     machine::{hardware, steal},
     page::{summary, write, write_to_target},
-    tables::{markdown, number, text},
+    tables::{markdown, number, text, verdict},
 };

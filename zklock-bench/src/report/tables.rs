@@ -67,6 +67,11 @@ pub(crate) fn markdown(rows: &[Vec<String>]) -> String {
     text
 }
 
+/// Returns the words that say whether a target is met.
+pub(crate) fn verdict(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "**not met**" }
+}
+
 fn has_ratio(metric: Metric) -> bool {
     matches!(metric, Metric::CyclesPerSecond | Metric::IdleP50)
 }

@@ -2,12 +2,14 @@
 //!
 //! Most workloads list their contestants and pass a closure to `Bench::rounds`, which runs it for
 //! each contestant in each round and records the samples. `macros` and `transaction` measure calls
-//! inside the benchmark's own process. `payment` and `redis` also start their own servers and
-//! format their own tables.
+//! inside the benchmark's own process. `payment`, `redis` and `limits` also start their own
+//! servers and format their own tables. `store` is not a workload: it starts those servers for
+//! `payment` and `limits`.
 
 mod cold;
 mod drain;
 mod handover;
+mod limits;
 mod macros;
 mod one_path;
 mod paths;
@@ -17,13 +19,14 @@ mod redis;
 mod rss;
 mod scale;
 mod serial;
+mod store;
 mod transaction;
 
 use std::fmt;
 
 pub(crate) use self::{
     drain::WAITERS as DRAINED, handover::WAITERS as HANDOVER_WAITERS, one_path::TASKS as ONE_PATH_TASKS,
-    paths::TASKS as PATHS_TASKS, payment::Store, processes::SIZE as PROCESSES_TASKS, rss::LOCKS as KEPT,
+    paths::TASKS as PATHS_TASKS, processes::SIZE as PROCESSES_TASKS, rss::LOCKS as KEPT, store::Store,
 };
 
 use crate::bench::Bench;
@@ -44,10 +47,11 @@ pub(crate) enum Workload {
     Payment,
     Redis,
     Scale,
+    Limits,
 }
 
 impl Workload {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Serial,
         Self::Cold,
         Self::Paths,
@@ -61,6 +65,7 @@ impl Workload {
         Self::Payment,
         Self::Redis,
         Self::Scale,
+        Self::Limits,
     ];
 
     /// Returns the workload's name on the command line.
@@ -79,6 +84,7 @@ impl Workload {
             Self::Payment => "payment",
             Self::Redis => "redis",
             Self::Scale => "scale",
+            Self::Limits => "limits",
         }
     }
 
@@ -99,6 +105,7 @@ impl Workload {
             Self::Payment => "reading and updating a row, with hand-written locking and with zklock",
             Self::Redis => "zklock on Redis, compared with SET NX and the rslock crate",
             Self::Scale => "1 to 4,096 tasks, queues of 1 to 10,000, 0 to 10,000 held locks",
+            Self::Limits => "on each store, serving 10,000 waiters and listing 100,000 held locks",
         }
     }
 
@@ -108,14 +115,14 @@ impl Workload {
         match self {
             Self::Serial | Self::Cold | Self::Paths | Self::OnePath | Self::Scale => 1,
             Self::Processes | Self::Handover | Self::Drain => 4,
-            Self::Rss | Self::Macro | Self::Transaction | Self::Payment | Self::Redis => 0,
+            Self::Rss | Self::Macro | Self::Transaction | Self::Payment | Self::Redis | Self::Limits => 0,
         }
     }
 
     /// Returns `true` if the ZooKeeper servers must be warmed up before this workload. `Payment`
-    /// warms them up itself if it uses them.
+    /// warms them up itself if it uses them, and `Limits` has a short warm-up of its own.
     pub(crate) fn is_on_servers(self) -> bool {
-        !matches!(self, Self::Macro | Self::Payment | Self::Redis)
+        !matches!(self, Self::Macro | Self::Payment | Self::Redis | Self::Limits)
     }
 
     /// Returns `true` if this workload is worth repeating on setups other than the main one.
@@ -129,6 +136,7 @@ impl Workload {
                 | Self::Payment
                 | Self::Redis
                 | Self::Scale
+                | Self::Limits
         )
     }
 
@@ -147,6 +155,7 @@ impl Workload {
             Self::Payment => payment::run(bench).await,
             Self::Redis => redis::run(bench.round_count(), bench.time()).await,
             Self::Scale => scale::run(bench).await,
+            Self::Limits => limits::run(bench).await,
         }
     }
 }

@@ -10,11 +10,15 @@ use zklock::Locks;
 use zklock_testkit::Redis;
 
 use crate::{
-    report::{markdown, number},
-    stats::median,
+    report::{markdown, number, verdict},
+    stats::middle,
 };
 
 const LEASE: Duration = Duration::from_secs(30);
+
+/// The numbers of tasks, each with the fraction of `rslock`'s throughput that zklock aims for when
+/// it releases as the attribute does.
+const TARGETS: [(usize, f64); 2] = [(1, 0.75), (64, 1.0)];
 
 #[derive(Clone)]
 enum Locker {
@@ -25,6 +29,7 @@ enum Locker {
 
 pub(super) async fn run(rounds: usize, time: Duration) -> anyhow::Result<()> {
     let server = Redis::start(&[]).await?;
+    server.backdate(&server.url())?;
     let locks = Locks::connect(&server.url()).await?;
     let connection = redis::Client::open(server.url())?.get_multiplexed_async_connection().await?;
     let delete = Script::new("return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1])");
@@ -37,7 +42,8 @@ pub(super) async fn run(rounds: usize, time: Duration) -> anyhow::Result<()> {
     let mut rows =
         vec![["cycles/s", "1 task", "of rslock", "64 tasks", "of rslock"].map(String::from).to_vec()];
     rows.extend(lockers.iter().map(|(name, _)| vec![(*name).to_owned()]));
-    for tasks in [1, 64] {
+    let mut targets = vec!["target, as the attribute releases".to_owned()];
+    for (tasks, least) in TARGETS {
         let mut rates = vec![Vec::new(); lockers.len()];
         for round in 0..rounds {
             for turn in 0..lockers.len() {
@@ -45,11 +51,13 @@ pub(super) async fn run(rounds: usize, time: Duration) -> anyhow::Result<()> {
                 rates[who].push(cycles(&lockers[who].1, tasks, time).await?);
             }
         }
+        let ratio = |own: &[f64]| middle(own.iter().zip(&rates[0]).map(|(own, rslock)| own / rslock));
         for (row, own) in rows[1..].iter_mut().zip(&rates) {
-            let ratios: Vec<_> = own.iter().zip(&rates[0]).map(|(own, rslock)| own / rslock).collect();
-            row.extend([number(middle(own)), number(middle(&ratios))]);
+            row.extend([number(middle(own.iter().copied())), number(ratio(own))]);
         }
+        targets.extend([String::new(), format!("{}: {}", number(least), verdict(ratio(&rates[2]) >= least))]);
     }
+    rows.push(targets);
     println!("{}", markdown(&rows));
     Ok(())
 }
@@ -91,8 +99,4 @@ impl Locker {
         }
         Ok(())
     }
-}
-
-fn middle(values: &[f64]) -> f64 {
-    median(values).unwrap_or(f64::NAN)
 }

@@ -1,107 +1,109 @@
-use std::fmt::Write as _;
+//! Formats the results as Markdown.
 
 use super::{
-    LOADS,
+    Load,
     databases::Comparison,
-    measure::{Goal, Sample, TURNS, Variant},
+    measure::{Neighbours, Series, neighbour_rounds},
+    targets::{Target, targets},
 };
 use crate::{
     bench::Bench,
-    report::{hardware, markdown, number},
-    stats::median,
+    report::{hardware, markdown, number, verdict},
+    stats::{middle, percentile},
 };
 
-/// Formats the page with the headline results.
+/// Formats the whole page.
 pub(super) fn page(bench: &Bench<'_>, comparisons: &[Comparison]) -> String {
     let machine = hardware().into_iter().map(|(name, value)| vec![name.to_owned(), value]);
-    let machine: Vec<_> = std::iter::once(vec![String::new(); 2]).chain(machine).collect();
+    let (rounds, time) = bench.plan.payment_rounds;
+    let (neighbour_rounds, neighbour_time) = neighbour_rounds(bench);
     let method = format!(
         include_str!("method.md"),
-        turns = bench.round_count() * TURNS as usize,
-        seconds = (bench.time() / TURNS).as_secs_f64(),
+        rounds = rounds,
+        seconds = time.as_secs_f64(),
+        neighbour_rounds = neighbour_rounds,
+        neighbour_seconds = neighbour_time.as_secs_f64(),
         fsync = if bench.setup.fsync { "on" } else { "off" },
     );
     let mut page = include_str!("introduction.md").to_owned();
-    page.extend(comparisons.iter().map(headline));
-    page.extend([method, markdown(&machine)]);
+    page.extend(comparisons.iter().map(section));
+    page.extend([method, table(&["", ""], machine)]);
     page
 }
 
-/// Formats the throughputs and the targets of one database, with one column per load.
-fn headline(Comparison { database, variants }: &Comparison) -> String {
-    let head = |title| line(title, |load| LOADS[load].2.to_owned());
-    let (mut throughputs, mut targets) = (vec![head("calls/s")], vec![head("target")]);
-    for (index, variant) in variants.iter().enumerate() {
-        throughputs.push(line(variant.name, |load| {
-            let rate = median_of(variant, load, |sample| sample.per_second);
-            format!("{} ({})", number(rate), number(ratio(variant, &variants[0], load)))
-        }));
-        if !matches!(variant.goal, Goal::None) {
-            targets.push(line(variant.name, |load| target(variants, index, load)));
-        }
+/// Formats the throughputs, the targets and the crowded key of one database.
+pub(super) fn section(comparison: &Comparison) -> String {
+    let Comparison { store, series, neighbours, .. } = comparison;
+    let throughputs = by_load("calls/s", series, |one, by_hand| {
+        format!("{} ({})", number(middle(one.rates.iter().copied())), number(ratio(one, by_hand)))
+    });
+    let targets = targets(*store).into_iter().filter_map(|target| target_row(series, &target));
+    let targets = table(&["throughput of", "relative to", "target", "measured", ""], targets);
+    let mut parts = vec![heading(comparison), throughputs, targets];
+    if !neighbours.is_empty() {
+        parts.push(include_str!("neighbours.md").to_owned());
+        parts.push(table(
+            &["other keys", "calls/s", "p50, ms", "p99, ms"],
+            neighbours.iter().map(neighbour_row),
+        ));
     }
-    format!("## {database}\n\n{}\n{}\n", markdown(&throughputs), markdown(&targets))
+    parts.join("\n") + "\n"
 }
 
-/// Returns a table row with `title` followed by one cell per load.
-fn line(title: &str, cell: impl Fn(usize) -> String) -> Vec<String> {
-    std::iter::once(title.to_owned()).chain((0..LOADS.len()).map(cell)).collect()
+/// Formats the CPU time per call on each database.
+pub(super) fn processor_times(comparisons: &[Comparison]) -> String {
+    let sections = comparisons.iter().flat_map(|comparison| {
+        let cell = |one: &Series, _: &Series| number(middle(one.processor.iter().copied()));
+        [heading(comparison), by_load("CPU of client and servers, µs/call", &comparison.series, cell)]
+    });
+    sections.collect::<Vec<_>>().join("\n")
 }
 
-/// Formats the complete tables, with one row per variant and load.
-pub(super) fn tables(comparisons: &[Comparison]) -> String {
-    let mut text = String::new();
-    for Comparison { database, variants } in comparisons {
-        let head = ["", "load", "calls/s", "CPU, µs/call", "× first row", "target"];
-        let mut rows = vec![head.map(str::to_owned).to_vec()];
-        for load in 0..LOADS.len() {
-            rows.extend((0..variants.len()).map(|index| row(variants, index, load)));
-        }
-        // Writing to a `String` cannot fail.
-        let _ = writeln!(text, "## {database}\n\n{}", markdown(&rows));
-    }
-    text
+fn heading(comparison: &Comparison) -> String {
+    format!("## {} {}\n", comparison.store.name(), comparison.version)
 }
 
-fn row(variants: &[Variant], index: usize, load: usize) -> Vec<String> {
-    let variant = &variants[index];
-    vec![
-        variant.name.to_owned(),
-        LOADS[load].2.to_owned(),
-        number(median_of(variant, load, |sample| sample.per_second)),
-        number(median_of(variant, load, |sample| sample.processor)),
-        number(ratio(variant, &variants[0], load)),
-        target(variants, index, load),
-    ]
+/// Formats a table with one row per load and one column per variant. `cell` receives the series of
+/// the cell and the first series of its row, which is the hand-written baseline.
+fn by_load(title: &str, series: &[Series], cell: impl Fn(&Series, &Series) -> String) -> String {
+    let loads = || series.chunk_by(|one, next| one.load == next.load);
+    let mut head = vec![title];
+    head.extend(loads().take(1).flatten().map(|one| one.variant));
+    let rows = loads().map(|variants| {
+        let mut row = vec![variants[0].load.name().to_owned()];
+        row.extend(variants.iter().map(|one| cell(one, &variants[0])));
+        row.resize(head.len(), String::new());
+        row
+    });
+    table(&head, rows)
 }
 
-/// Describes the goal of the variant at `index` and whether it is met. Is empty if there is no goal.
-fn target(variants: &[Variant], index: usize, load: usize) -> String {
-    let variant = &variants[index];
-    let verdict = |is_met| if is_met { "met" } else { "**not met**" };
-    match variant.goal {
-        Goal::None => String::new(),
-        Goal::Throughput(least) => {
-            let is_met = ratio(variant, &variants[0], load) >= least[load];
-            format!("at least {} × first row: {}", least[load], verdict(is_met))
-        }
-        Goal::Cost(most) => {
-            let cost = ratio(&variants[index - 1], variant, load);
-            format!("takes {} × as long, limit {most}: {}", number(cost), verdict(cost <= most))
-        }
-    }
+/// Returns the row of a target, or `None` if its variant did not run.
+fn target_row(series: &[Series], target: &Target) -> Option<Vec<String>> {
+    let find = |wanted: (Load, &str)| series.iter().find(|one| (one.load, one.variant) == wanted);
+    let (measured, baseline) = (find(target.measured)?, find(target.baseline)?);
+    let ratio = ratio(measured, baseline);
+    Some(vec![
+        format!("{}: {}", measured.variant, measured.load.name()),
+        if baseline.load == measured.load { baseline.variant } else { baseline.load.name() }.to_owned(),
+        format!("at least {}", number(target.least)),
+        number(ratio),
+        verdict(ratio >= target.least).to_owned(),
+    ])
 }
 
-/// Returns the median of the per-turn ratios of the throughput of `one` to that of `other`.
-fn ratio(one: &Variant, other: &Variant, load: usize) -> f64 {
-    let turns = one.samples[load].iter().zip(&other.samples[load]);
-    middle(turns.map(|(one, other)| one.per_second / other.per_second))
+fn neighbour_row(neighbours: &Neighbours) -> Vec<String> {
+    let millis = |percent| number(percentile(&mut neighbours.micros.clone(), percent) as f64 / 1e3);
+    let rate = neighbours.micros.len() as f64 / neighbours.time.as_secs_f64();
+    vec![neighbours.variant.to_owned(), number(rate), millis(50), millis(99)]
 }
 
-fn median_of(variant: &Variant, load: usize, value: fn(&Sample) -> f64) -> f64 {
-    middle(variant.samples[load].iter().map(value))
+/// Returns the median, over the rounds, of the throughput of `one` divided by that of `other`.
+fn ratio(one: &Series, other: &Series) -> f64 {
+    middle(one.rates.iter().zip(&other.rates).map(|(one, other)| one / other))
 }
 
-fn middle(values: impl Iterator<Item = f64>) -> f64 {
-    median(&values.collect::<Vec<_>>()).unwrap_or(f64::NAN)
+fn table(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let head = head.iter().map(|&cell| cell.to_owned()).collect();
+    markdown(&std::iter::once(head).chain(rows).collect::<Vec<_>>())
 }
