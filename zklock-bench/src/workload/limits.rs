@@ -22,8 +22,8 @@ const MAX_GROWTH: f64 = 15.0;
 /// The time within which the first page of the listing must arrive.
 const MAX_PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// The number of locks on the first page. This is the most that `Admin::list` allows.
-const PAGE: usize = 1_000;
+/// The number of locks on the first page. This is the default of `zklock ls`.
+const PAGE: usize = 100;
 
 /// The time limit for each of the two measurements on one store.
 const TIME_LIMIT: Duration = Duration::from_mins(2);

@@ -2,6 +2,7 @@
 
 use std::{any::Any, fs::File};
 
+use zklock::sqlx::{Connection as _, Executor as _, MySqlConnection};
 use zklock_testkit::{Folder, MariaDb, MySql, Postgres, Redis};
 
 use crate::{bench::Bench, contestant::Contestant};
@@ -61,10 +62,13 @@ impl Store {
                     eprintln!("MySQL is skipped because it is not installed (set MYSQL_BIN)");
                     return Ok(None);
                 };
+                // Use sqlx, because some packages of the server do not include the `mysql` client.
+                let mut connection = MySqlConnection::connect(&server.url()).await?;
+                connection.execute("CREATE DATABASE shop").await?;
                 if fsync {
-                    server.sql(&server.url(), "SET GLOBAL innodb_flush_log_at_trx_commit = 1").await?;
+                    connection.execute("SET GLOBAL innodb_flush_log_at_trx_commit = 1").await?;
                 }
-                (server.create_database("shop").await?, Box::new(server))
+                (format!("{}shop", server.url().trim_end_matches("mysql")), Box::new(server))
             }
             Self::Sqlite => {
                 let folder = Folder::create("shop")?;

@@ -23,6 +23,10 @@ use super::{
 };
 use crate::{bench::Bench, warm_up};
 
+/// The time limit for waiting and for holding. It is long so that a stall of the machine does not
+/// end the benchmark.
+const LIMIT: Duration = Duration::from_mins(1);
+
 /// The measurements on one database.
 pub(super) struct Comparison {
     pub(super) store: Store,
@@ -121,7 +125,7 @@ shop!(on_sqlite, sqlx::Sqlite, sqlx::SqliteConnection, begin: "BEGIN IMMEDIATE",
 pub(super) async fn postgres(bench: &mut Bench<'_>, url: &str) -> anyhow::Result<Comparison> {
     let connect = async |options: PgConnectOptions| {
         let pool = PoolOptions::new().max_connections(TASKS).connect_with(options).await?;
-        let locks = Locks::database(pool.clone()).await?;
+        let locks = Locks::database(pool.clone()).default_timeout(LIMIT).default_wait(LIMIT).await?;
         let [by_hand, zklock, once] = on_postgres::variants(&pool, &locks);
         let in_transaction = Variant::new("`pg_advisory_xact_lock`", &pool, by_transaction_lock);
         let in_session = Variant::new("sqlx's `PgAdvisoryLock`", &pool, by_session_lock);
@@ -139,7 +143,11 @@ pub(super) async fn postgres(bench: &mut Bench<'_>, url: &str) -> anyhow::Result
         && let Some(zookeeper) = Store::Zookeeper.start(bench).await?
     {
         warm_up::run(bench).await?;
-        let locks = Locks::builder(&zookeeper.url).pool(pool.clone()).connect().await?;
+        let locks = Locks::builder(&zookeeper.url)
+            .pool(pool.clone())
+            .default_timeout(LIMIT)
+            .default_wait(LIMIT)
+            .await?;
         // A different lock store needs its own fence rows, so this variant uses different paths.
         let variant = Variant::new(ON_ZOOKEEPER, &locks, |locks, payment| {
             on_postgres::under_lock(locks, "zookeeper", payment)
@@ -182,7 +190,7 @@ async fn by_session_lock(pool: PgPool, payment: Payment) -> anyhow::Result<()> {
 pub(super) async fn mysql(bench: &Bench<'_>, store: Store, url: &str) -> anyhow::Result<Comparison> {
     let pool = PoolOptions::new().max_connections(TASKS).connect(url).await?;
     on_mysql::create(&pool, "ENGINE = InnoDB").await?;
-    let locks = Locks::database(pool.clone()).await?;
+    let locks = Locks::database(pool.clone()).default_timeout(LIMIT).default_wait(LIMIT).await?;
     let variants = on_mysql::variants(&pool, &locks);
     variants[1].visit_all().await?;
     let loads = Load::DIRECT.map(|load| (load, &variants[..]));
@@ -197,10 +205,10 @@ pub(super) async fn sqlite(bench: &Bench<'_>, url: &str) -> anyhow::Result<Compa
         .parse::<SqliteConnectOptions>()?
         .journal_mode(SqliteJournalMode::Wal)
         .synchronous(if bench.setup.fsync { SqliteSynchronous::Full } else { SqliteSynchronous::Off })
-        .busy_timeout(Duration::from_mins(1));
+        .busy_timeout(LIMIT);
     let pool = PoolOptions::new().max_connections(TASKS).connect_with(options).await?;
     on_sqlite::create(&pool, "WITHOUT ROWID").await?;
-    let locks = Locks::database(pool.clone()).await?;
+    let locks = Locks::database(pool.clone()).default_timeout(LIMIT).default_wait(LIMIT).await?;
     let variants = on_sqlite::variants(&pool, &locks);
     variants[1].visit_all().await?;
     let loads = Load::DIRECT.map(|load| (load, &variants[..]));

@@ -77,8 +77,11 @@ impl Variant {
 
     /// Makes one payment to each account, after which the paths of all accounts are known.
     pub(super) async fn visit_all(&self) -> anyhow::Result<()> {
-        for account in 0..ACCOUNTS {
-            (self.call)(Payment { key: account, account, is_slow: false }).await?;
+        let accounts: Vec<_> = (0..ACCOUNTS).collect();
+        for chunk in accounts.chunks(TASKS as usize) {
+            let pay = |&account| (self.call)(Payment { key: account, account, is_slow: false });
+            let paying: JoinSet<_> = chunk.iter().map(pay).collect();
+            paying.join_all().await.into_iter().collect::<anyhow::Result<()>>()?;
         }
         Ok(())
     }
