@@ -161,7 +161,7 @@ pub(super) async fn compare(
                     // The last call of each task ends after the deadline, so it counts towards
                     // neither the calls nor the time. On SQLite, such calls keep sleeping in the
                     // busy handler although the write lock is free.
-                    let in_time = (calls as f64 - f64::from(tasks)).max(1.0);
+                    let in_time = calls as f64 - f64::from(tasks);
                     series[index].rates.push(in_time / time.as_secs_f64());
                     series[index].processor.push(used.as_secs_f64() * 1e6 / calls as f64);
                 }
