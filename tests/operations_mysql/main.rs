@@ -3,6 +3,7 @@
 
 mod holders;
 mod location;
+mod new_paths;
 mod outage;
 mod restore;
 mod results;

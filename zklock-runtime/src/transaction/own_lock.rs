@@ -62,6 +62,9 @@ const MAX_GRANT_AGE: Duration = Duration::from_millis(500);
 
 /// A database in which a transaction can acquire a lock itself.
 pub(super) trait OwnLock: Database {
+    /// Whether [`take`](Self::take) creates a missing fence row, provided that the floor row exists.
+    const CREATES_ROW: bool = false;
+
     /// Begins a transaction and tries to acquire the lock in it. Every `Ok` outcome leaves the
     /// transaction open. After an error, the connection must be closed.
     fn take(
@@ -81,6 +84,9 @@ pub(super) struct Attempt<'a, DB: Database> {
     pub(super) reservation: &'a Reservation,
     /// The fence row to write. Its token is not known yet and is zero.
     pub(super) row: &'a Row,
+    /// Whether the fence row may be missing, because this process has not used the path recently.
+    #[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL creates rows in advance"))]
+    pub(super) is_new: bool,
     pub(super) identity: &'a DB::Identity,
     pub(super) limits: Limits,
     pub(super) once: Option<&'a Once>,
@@ -199,11 +205,17 @@ impl<DB: OwnLock> Try<DB> {
                 return None;
             }
         }
-        fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
+        let is_new = !fence.knows(&pool, &row);
+        if DB::CREATES_ROW {
+            fence.prepare_floor::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
+        } else {
+            fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
+        }
         let (once, records) = (once.as_deref(), &*names.once);
         let wanted = Attempt {
             reservation: &reservation,
             row: &row,
+            is_new,
             identity: &begun.identity,
             limits,
             once,
@@ -214,6 +226,7 @@ impl<DB: OwnLock> Try<DB> {
         match DB::take(&mut begun.connection, &wanted).await {
             Ok(TakeOutcome::Taken { token, is_claimed }) => {
                 begun.is_claimed = is_claimed;
+                fence.remember(&pool, &row);
                 // The database holds this lock for as long as the transaction is open. The lock
                 // therefore needs no heartbeats, and the call can commit even if zklock's
                 // connection to the lock store is down.

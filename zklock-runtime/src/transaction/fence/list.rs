@@ -20,7 +20,8 @@ const SHORT_LIST: usize = 3;
 pub trait FenceLists: Driver {
     /// Creates the fence rows in `rows` that do not exist yet. Each new row copies its token from
     /// the floor row, which stores the minimum token for new rows. All `rows` refer to the same
-    /// floor row. If it is missing, no row is created.
+    /// floor row. If it is missing, no row is created. The same holds if the first row names a
+    /// [`server_table`](Row::server_table) that no longer contains the lock store.
     fn create_rows(
         connection: &mut Self::Connection,
         rows: &[&Row],
@@ -47,19 +48,23 @@ pub trait FenceLists: Driver {
 }
 
 impl Fence {
-    /// Does the same as [`prepare`](Self::prepare) for each of `rows`.
+    /// Does the same as [`prepare`](Self::prepare) for each of `rows`, unless the transaction can
+    /// create its own rows.
     pub(crate) async fn prepare_all<DB: Database>(
         &self,
         connection: &mut DB::Connection,
         pool: &Pool<DB>,
         mut rows: Vec<&Row>,
     ) -> Result<(), NotReady> {
-        rows.retain(|row| !self.known().contains(self.name(pool, row)));
+        if let Some(first) = rows.first().filter(|_| DB::ADVANCE_CREATES_ROW) {
+            return self.prepare_floor(connection, pool, first).await;
+        }
+        rows.retain(|row| !self.known().contains(self.name(pool, &row.key)));
         let new: Vec<_> = rows.iter().map(|&row| self.with_server_table(pool, row)).collect();
         let within = CreateIn::NoTransaction { migrate: self.migrate };
         create_all::<DB>(connection, &Vec::from_iter(&new), within).await?;
         for row in rows {
-            self.known().insert(self.name(pool, row));
+            self.remember(pool, row);
         }
         Ok(())
     }
@@ -78,9 +83,10 @@ pub(crate) async fn create_all<DB: Database>(
     if others.len() > SHORT_LIST {
         match create_in_bulk::<DB>(connection, others).await {
             Ok(()) => return Ok(()),
-            // Another process is creating some of the same rows. Fall back to the loop below,
-            // because `create` retries after a conflict.
-            Err(error) if DB::is_conflict(&error) && within != CreateIn::Outer => {}
+            // Another process is creating some of the same rows, or the connection may not read
+            // `zklock_server`. Fall back to the loop below, because `create` handles both cases.
+            Err(error)
+                if (DB::is_conflict(&error) || DB::is_forbidden(&error)) && within != CreateIn::Outer => {}
             Err(error) => return Err(NotReady::Failed(error)),
         }
     }

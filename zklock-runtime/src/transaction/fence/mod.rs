@@ -137,7 +137,7 @@ impl Fence {
         pool: &Pool<DB>,
         row: &Row,
     ) -> Result<(), NotReady> {
-        let name = self.name(pool, row);
+        let name = self.name(pool, &row.key);
         if self.known().contains(name) {
             return Ok(());
         }
@@ -145,6 +145,34 @@ impl Fence {
         create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: self.migrate }).await?;
         self.known().insert(name);
         Ok(())
+    }
+
+    /// Prepares for a statement that creates `row` itself, and needs only the fence table and the
+    /// floor row. The first call for a pool and lock store creates `row`, which also creates those
+    /// two if they are missing. Later calls do nothing.
+    pub(crate) async fn prepare_floor<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        pool: &Pool<DB>,
+        row: &Row,
+    ) -> Result<(), NotReady> {
+        let name = self.name(pool, &row.floor);
+        if !self.known().contains(name) {
+            self.prepare(connection, pool, row).await?;
+            self.known().insert(name);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the fence row is known to exist.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn knows<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> bool {
+        self.known().contains(self.name(pool, &row.key))
+    }
+
+    /// Records that the fence row exists.
+    pub(crate) fn remember<DB: Database>(&self, pool: &Pool<DB>, row: &Row) {
+        self.known().insert(self.name(pool, &row.key));
     }
 
     fn with_server_table<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> Row {
@@ -171,16 +199,19 @@ impl Fence {
         let _ = connection.close().await;
     }
 
-    /// Removes a row from the cache after it turned out not to exist.
+    /// Removes a row from the cache after it turned out not to exist. The floor row is removed too,
+    /// because the whole table may have been emptied or dropped.
     pub(crate) fn forget<DB: Database>(&self, pool: &Pool<DB>, row: &Row) {
-        self.known().remove(self.name(pool, row));
+        for key in [&row.key, &row.floor] {
+            self.known().remove(self.name(pool, key));
+        }
     }
 
     /// Returns the hash under which the cache records that a fence row exists. A wrong cache hit,
     /// from a hash collision or a dropped pool, is harmless. The later UPDATE then finds no row,
     /// and the row is created at that point.
-    fn name<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> u64 {
-        self.hasher.hash_one((DB::NAME, pool_id(pool), &row.key))
+    fn name<DB: Database>(&self, pool: &Pool<DB>, key: &str) -> u64 {
+        self.hasher.hash_one((DB::NAME, pool_id(pool), key))
     }
 
     fn known(&self) -> std::sync::MutexGuard<'_, Known> {

@@ -8,6 +8,10 @@ use crate::transaction::database::Driver;
 /// The database-specific statements that create, read and delete fence rows. Advancing a row is
 /// part of a transaction, so it is in [`Driver`].
 pub trait FenceTable: Driver {
+    /// Whether [`Driver::advance`] inserts a missing fence row, provided that the floor row exists.
+    /// If not, the row must be created and committed before the transaction begins.
+    const ADVANCE_CREATES_ROW: bool = false;
+
     /// Creates the fence table if it does not exist.
     fn create_table(
         connection: &mut Self::Connection,

@@ -523,3 +523,33 @@ async fn no_commit_after_the_deadline_of_what_has_joined<DB: Bench>() {
         lab.assert_clean(2).await;
     }
 }
+
+/// On SQLite the transaction inserts the fence row of a new path, so a rollback leaves no row. A
+/// sweep after a commit leaves no row either, and must not be mistaken for a rollback.
+#[cfg(feature = "sqlite")]
+#[tokio::test]
+async fn g12_on_sqlite_the_floor_tells_a_rollback_from_a_swept_commit() {
+    use crate::{
+        token::Ensemble,
+        transaction::{clean_up, database::Verdict},
+    };
+
+    let lab = Lab::<sqlx::Sqlite>::new().await;
+    lab.begin(&lab.hold("/first").0).await.unwrap().commit().await.unwrap();
+    for (path, commits) in [("/undone", false), ("/committed", true)] {
+        let (hold, _) = lab.hold(path);
+        let tx = lab.begin(&hold).await.unwrap();
+        let running = tx.running().unwrap().clone();
+        let (options, row) = (running.options(), running.row.as_ref().unwrap());
+        let resolve = async || soon(sqlx::Sqlite::resolve(&options, &running.identity, row)).await.unwrap();
+        if commits {
+            tx.commit().await.unwrap();
+            assert_eq!(resolve().await, Some(Verdict::Committed));
+            soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap();
+            assert_eq!(resolve().await, Some(Verdict::Unknown));
+        } else {
+            tx.rollback().await;
+            assert_eq!(resolve().await, Some(Verdict::NotCommitted));
+        }
+    }
+}

@@ -38,18 +38,7 @@ impl FenceTable for MySql {
         row: &Row,
         server_table: Option<&str>,
     ) -> sqlx::Result<bool> {
-        // A new row copies its token from a special floor row. Lock that row during the copy, so
-        // that a cleanup of old rows cannot raise its token between the read and the insert.
-        let guard = server_table.map_or_else(String::new, |table| {
-            format!("JOIN {table} s ON s.only_row = 1 AND s.ensemble = floor.ensemble")
-        });
-        let text = format!(
-            "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT {}, {}, floor.token, '', '' FROM zklock_fence floor {guard} WHERE floor.path = {} LOCK IN SHARE MODE",
-            Hex(row.key.as_bytes()),
-            Hex(&row.ensemble),
-            Hex(row.floor.as_bytes()),
-        );
+        let text = insert_row(row, server_table, "TRUE");
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
@@ -202,6 +191,32 @@ impl FenceTable for MySql {
         }
         Ok(adopted)
     }
+}
+
+/// Returns the statement that creates the fence row if the SQL expression `condition` is true.
+///
+/// The new row copies its token from the floor row. The statement locks the floor row, so that a
+/// sweep cannot raise its token between the read and the insert. That lock lasts until COMMIT. The
+/// statement must therefore not run in a call's own transaction, where it would hold up the sweep,
+/// and every call on a new path behind the sweep, for as long as the body runs.
+pub(super) fn insert_row(row: &Row, server_table: Option<&str>, condition: &str) -> String {
+    format!(
+        "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
+         SELECT {}, {}, floor.token, '', '' FROM zklock_fence floor {} \
+         WHERE {condition} AND floor.path = {} LOCK IN SHARE MODE",
+        Hex(row.key.as_bytes()),
+        Hex(&row.ensemble),
+        join_server(server_table),
+        Hex(row.floor.as_bytes()),
+    )
+}
+
+/// Returns a JOIN that keeps the row `floor` only if `server_table` still contains the id of its
+/// lock store. See [`Row::server_table`].
+pub(super) fn join_server(server_table: Option<&str>) -> String {
+    server_table.map_or_else(String::new, |table| {
+        format!("JOIN {table} s ON s.only_row = 1 AND s.ensemble = floor.ensemble")
+    })
 }
 
 /// Begins a READ COMMITTED transaction, in which plain reads take no locks and writes take no gap

@@ -7,12 +7,12 @@ use std::collections::HashSet;
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, raw_sql};
 
-use super::{Hex, Identity, Reply, replies, update};
+use super::{Hex, Identity, Reply, fence::join_server, replies, update};
 use crate::transaction::fence::{FenceLists, Row};
 
 impl FenceLists for MySql {
     async fn create_rows(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
-        let Some(Row { floor, ensemble, .. }) = rows.first() else { return Ok(()) };
+        let Some(Row { floor, ensemble, server_table, .. }) = rows.first() else { return Ok(()) };
         // Find the existing rows first, because an INSERT of an existing row would wait for that
         // row's lock. The `/* zklock */` marker tells the check for stale reads that this SELECT
         // does not come from the user's function.
@@ -36,9 +36,10 @@ impl FenceLists for MySql {
         // that a cleanup of old rows cannot raise its token between the read and the insert.
         let text = format!(
             "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT missing.path, {}, floor.token, '', '' FROM zklock_fence floor JOIN ({}) missing \
+             SELECT missing.path, {}, floor.token, '', '' FROM zklock_fence floor {} JOIN ({}) missing \
              WHERE floor.path = {} LOCK IN SHARE MODE",
             Hex(ensemble),
+            join_server(server_table.as_deref()),
             missing.join(" UNION ALL "),
             Hex(floor.as_bytes()),
         );

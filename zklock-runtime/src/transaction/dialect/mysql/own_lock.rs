@@ -6,6 +6,10 @@
 //! locking the row, a named lock (`GET_LOCK`) stops other processes from getting the path through
 //! the queue.
 //!
+//! A new path gets its rows in `zklock_path` and `zklock_fence` from a short transaction that is
+//! sent in the same message. That commit cannot be avoided, because other processes recognize a
+//! row as locked only if the row has been committed.
+//!
 //! The transaction also inserts a [`Label`] row, which tells other processes who holds the lock.
 
 use sqlx::{
@@ -15,7 +19,7 @@ use sqlx::{
 };
 use sqlx_core::transaction::TransactionManager;
 
-use super::{Hex, IDENTIFY, Origin, number, once, set_limits, update};
+use super::{Hex, IDENTIFY, Origin, fence::insert_row, number, once, set_limits, update};
 use crate::{
     background::clock::Tick,
     store::{
@@ -32,6 +36,8 @@ use crate::{
 pub(super) static PARKED: Parked<MySql> = Parked::new();
 
 impl OwnLock for MySql {
+    const CREATES_ROW: bool = true;
+
     fn parked() -> &'static Parked<Self> {
         &PARKED
     }
@@ -40,18 +46,16 @@ impl OwnLock for MySql {
         connection: &mut MySqlConnection,
         attempt: &Attempt<'_, Self>,
     ) -> sqlx::Result<TakeOutcome> {
-        let &Attempt { reservation, row, identity, limits, once, function, .. } = attempt;
+        let &Attempt { reservation, row, is_new, identity, limits, once, function, .. } = attempt;
         let since = Tick::now();
-        let mut rows = lock(connection, &(set_limits(limits) + ","), attempt).await?;
+        let creation = if is_new { create_rows(attempt) } else { String::new() };
+        let mut rows = lock(connection, &format!("{}, {creation}", set_limits(limits)), attempt).await?;
         if let [status] = &rows[..]
             && status.try_get::<i64, _>("lacks_row")? == 1
         {
-            let path = Hex(reservation.path.as_str().as_bytes());
-            let create = format!("INSERT IGNORE INTO zklock_path (path) VALUES ({path})");
-            // The path has no row in `zklock_path` yet. Roll back, insert the row outside any
-            // transaction, and try again. Other connections can recognize the row as locked only if
-            // it has been committed.
-            rows = lock(connection, &format!("ROLLBACK; {create}; SET"), attempt).await?;
+            // This process has used the path before, but the path has no row in `zklock_path`.
+            // Either a sweep has deleted the row, or the earlier locks came from the queue.
+            rows = lock(connection, &format!("ROLLBACK; SET {}", create_rows(attempt)), attempt).await?;
         }
         let (status, fence) = match &rows[..] {
             [] => return Ok(TakeOutcome::Unsupported),
@@ -141,6 +145,28 @@ fn delete_label(label: &str, database: Option<&str>) -> String {
     let database = database.filter(|name| name.is_ascii());
     let prefix = database.map(|name| format!("`{}`.", name.replace('`', "``"))).unwrap_or_default();
     format!("DELETE FROM {prefix}zklock_path WHERE path = {label}")
+}
+
+/// Returns the statements that create and commit the path's rows in `zklock_fence` and
+/// `zklock_path`, if they are missing. The text begins and ends inside a SET statement.
+///
+/// A plain read looks for the rows first, because an INSERT of an existing row would wait for the
+/// holder of the path. If both rows exist, the transaction locks and writes nothing. Nothing is
+/// created if the database no longer contains the lock store, as during a restore.
+fn create_rows(attempt: &Attempt<'_, MySql>) -> String {
+    let Attempt { reservation, row, .. } = attempt;
+    let (path, key) = (Hex(reservation.path.as_str().as_bytes()), Hex(row.key.as_bytes()));
+    format!(
+        "@zklock_new_fence = 0, @zklock_new_path = 0; COMMIT; \
+         SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION; \
+         SELECT f.path IS NULL, p.path IS NULL INTO @zklock_new_fence, @zklock_new_path FROM zklock_server s \
+         LEFT JOIN zklock_fence f ON f.path = {key} LEFT JOIN zklock_path p ON p.path = {path} \
+         WHERE s.only_row = 1 AND s.ensemble = {}; {}; \
+         INSERT IGNORE INTO zklock_path (path) SELECT {path} FROM DUAL WHERE @zklock_new_path = 1; \
+         COMMIT; SET",
+        Hex(&row.ensemble),
+        insert_row(row, Some("zklock_server"), "@zklock_new_fence = 1"),
+    )
 }
 
 /// Begins a transaction and tries to lock the path. The result is empty if this database does not

@@ -170,7 +170,7 @@ impl FenceTable for Postgres {
 
 /// Returns an SQL condition that is true if the table `server_table` contains the lock store id
 /// `ensemble`.
-fn stores(server_table: &str, ensemble: &[u8]) -> String {
+pub(super) fn stores(server_table: &str, ensemble: &[u8]) -> String {
     format!("EXISTS (SELECT FROM {server_table} WHERE uuid_send(ensemble) = {})", Bytes(ensemble))
 }
 

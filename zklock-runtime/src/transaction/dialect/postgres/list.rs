@@ -7,14 +7,15 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, raw_sql};
 use super::{
     Identity,
     advance::{IS_SPLIT, lock_across_schemas},
-    fence::{Bytes, Text},
+    fence::{Bytes, Text, stores},
 };
 use crate::transaction::fence::{FenceLists, Row};
 
 impl FenceLists for Postgres {
     async fn create_rows(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<()> {
-        let Some(Row { table, floor, ensemble, .. }) = rows.first() else { return Ok(()) };
+        let Some(Row { table, floor, ensemble, server_table, .. }) = rows.first() else { return Ok(()) };
         let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
+        let guard = server_table.as_ref().map(|table| format!("WHERE {}", stores(table, ensemble)));
         // New rows copy their token from a special floor row. Lock that row during the copy, so
         // that a cleanup of old rows cannot raise its token between the read and the insert. If no
         // row is missing, the floor row is not locked.
@@ -23,10 +24,11 @@ impl FenceLists for Postgres {
                               WHERE NOT EXISTS (SELECT FROM {table} WHERE path = wanted)), \
              floor AS (SELECT token FROM {table} WHERE path = {} AND EXISTS (SELECT FROM missing) FOR SHARE) \
              INSERT INTO {table} (path, ensemble, token, attempt, writer) \
-             SELECT wanted, {}, token, '', '' FROM missing, floor ORDER BY wanted ON CONFLICT (path) DO NOTHING",
+             SELECT wanted, {}, token, '', '' FROM missing, floor {} ORDER BY wanted ON CONFLICT (path) DO NOTHING",
             keys.join(", "),
             Text(floor),
             Bytes(ensemble),
+            guard.unwrap_or_default(),
         );
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }

@@ -26,7 +26,13 @@ pub(super) async fn stop(options: &SqliteConnectOptions, identity: &Identity) ->
 pub(super) async fn resolve(options: &SqliteConnectOptions, row: &Row) -> sqlx::Result<Option<Verdict>> {
     let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
     raw_sql("BEGIN IMMEDIATE").execute(&mut connection).await?;
-    let stored = Sqlite::read_row(&mut connection, &row.table, &row.key).await?;
+    let mut stored = Sqlite::read_row(&mut connection, &row.table, &row.key).await?;
+    if stored.is_none() {
+        // Either the transaction inserted the row and was rolled back, or it committed and a sweep
+        // has deleted the row since. The floor row tells these cases apart, because a sweep raises
+        // the floor to the tokens that it deletes.
+        stored = Sqlite::read_row(&mut connection, &row.table, &row.floor).await?;
+    }
     let _ = connection.close().await;
     // Getting the write lock proves that the transaction has ended, even if its fence row is missing.
     Ok(Some(stored.map_or(Verdict::Unknown, |stored| row.verdict(&stored))))

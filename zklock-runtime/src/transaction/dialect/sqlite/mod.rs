@@ -4,12 +4,19 @@
 //! end it. When the distributed lock is lost or times out, a progress handler interrupts the
 //! running statement (G6, G7), and the transaction's owner rolls back.
 
-/// The UPDATE that advances a fence row. [`bind_advance`] binds its parameters.
+/// The statement that advances a fence row. [`bind_advance`] binds its parameters.
+///
+/// A missing row is inserted if the token is higher than that of the lock store's floor row. No
+/// other connection can insert the row or raise the floor meanwhile, because the transaction holds
+/// SQLite's only write lock.
 macro_rules! advance {
     () => {
-        "UPDATE zklock_fence SET token = $3, attempt = $4, writer = $5, \
+        "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) SELECT $1, $2, $3, $4, $5 \
+         WHERE EXISTS (SELECT 1 FROM zklock_fence WHERE path = $1) \
+         OR $3 > (SELECT token FROM zklock_fence WHERE path = $6) \
+         ON CONFLICT (path) DO UPDATE SET token = $3, attempt = $4, writer = $5, \
          updated_at = CAST((julianday('now') - 2440587.5) * 86400000 AS integer) \
-         WHERE path = $1 AND ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4))"
+         WHERE ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4))"
     };
 }
 
@@ -234,7 +241,7 @@ impl Driver for Sqlite {
 
 type Query = sqlx::query::Query<'static, Sqlite, SqliteArguments>;
 
-/// Builds the query for `text`, which must begin with `advance!()`, and binds its first five
+/// Builds the query for `text`, which must begin with `advance!()`, and binds its first six
 /// parameters.
 fn bind_advance(text: &'static str, row: &Row) -> Query {
     query(text)
@@ -243,6 +250,7 @@ fn bind_advance(text: &'static str, row: &Row) -> Query {
         .bind(&row.token[..])
         .bind(&row.attempt[..])
         .bind(&row.writer[..])
+        .bind(&row.floor)
 }
 
 /// Clears a flag in sqlx's SQLite driver that makes it ignore the next queued rollback. To do so,

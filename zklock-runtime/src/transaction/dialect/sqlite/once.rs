@@ -47,9 +47,9 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
                 concat!(
                     advance!(),
                     "; INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
-                    "SELECT $6, $7, $8, $9, $10, ",
+                    "SELECT $7, $8, $9, $10, $11, ",
                     now!(),
-                    " + $11 WHERE changes() = 1 ON CONFLICT DO NOTHING"
+                    " + $12 WHERE changes() = 1 ON CONFLICT DO NOTHING"
                 ),
                 row,
             ),
