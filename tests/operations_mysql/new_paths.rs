@@ -23,7 +23,7 @@ mod mariadb {
     use tokio::{task::JoinSet, time::timeout};
     use zklock::{
         Error, LockPath,
-        sqlx::{MySqlConnection, MySqlPool, query, query_as, query_scalar, raw_sql},
+        sqlx::{MySqlConnection, MySqlPool, query, query_as, query_scalar},
         zk_lock,
     };
     use zklock_testkit::{Proxy, Request};
@@ -48,15 +48,20 @@ mod mariadb {
 
     /// Returns the cost of a call, or `None` if the call did not get a transaction lock.
     async fn cost(locks: &Locks, pool: &MySqlPool, network: &Proxy, id: u32) -> Result<Option<Cost>> {
-        // The pool has one connection, which is free only when the previous call has cleaned up.
-        drop(pool.acquire().await?);
+        idle(pool).await?;
         let (all, creations) = (network.count(Request::Any), network.count("INSERT IGNORE"));
         let restores = network.count("innodb_lock_wait_timeout = @zklock_lock_wait");
         let is_transaction_lock = pay(locks, id).await?;
-        drop(pool.acquire().await?);
+        idle(pool).await?;
         // The connection's settings are restored after the call has returned.
         let cost = Cost { round_trips: all.seen() - restores.seen(), creations: creations.seen() };
         Ok(is_transaction_lock.then_some(cost))
+    }
+
+    /// Waits until the previous call has returned the only connection of `pool`.
+    async fn idle(pool: &MySqlPool) -> Result<()> {
+        drop(pool.acquire().await?);
+        eventually(async || Ok((pool.num_idle() == 1).then_some(()))).await
     }
 
     #[tokio::test]
@@ -65,12 +70,11 @@ mod mariadb {
         let network = Proxy::start(&url).await?;
         let pool = pool_with(&network.url(&url), "DO 0").await?;
         let locks = patient(Locks::builder(&url)).pool(pool.clone()).await?;
+        // The first call creates the fence table, and its floor row.
+        pay(&locks, 0).await?;
         let mut id = 0;
         let [new, known] = eventually(async || {
-            id += 2;
-            if !pay(&locks, id - 1).await? {
-                return Ok(None);
-            }
+            id += 1;
             let new = cost(&locks, &pool, &network, id).await?;
             Ok(new.zip(cost(&locks, &pool, &network, id).await?).map(<[_; 2]>::from))
         })
@@ -167,9 +171,9 @@ mod mariadb {
         Ok(())
     }
 
-    #[zk_lock(path = paths, locks = locks, transactional)]
-    async fn pay_all(locks: &Locks, paths: Vec<LockPath>, #[tx] tx: &mut MySqlConnection) -> Result<()> {
-        Ok(raw_sql("DO 0").execute(tx).await.map(drop)?)
+    #[zk_lock(path = ["/a", "/b", "/c", "/d", "/e", "/f"], locks = locks, transactional)]
+    async fn pay_all(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Result<()> {
+        Ok(())
     }
 
     /// A fence row with the id of a lock store that no longer exists would reject every later holder.
@@ -179,7 +183,6 @@ mod mariadb {
         let network = Proxy::start(&url).await?;
         let pool = MySqlPool::connect(&network.url(&url)).await?;
         let locks = patient(Locks::builder(&url)).pool(pool).await?;
-        let paths = (0..8).map(|id| LockPath::new(&format!("/orders/{id}"))).collect::<Result<_, _>>()?;
         // The first row of a list is created on its own. Pause before the remaining rows.
         let others = network.hold_request("path FROM zklock_fence FORCE INDEX", 1);
         let replace = async {
@@ -188,10 +191,10 @@ mod mariadb {
             others.release();
             anyhow::Ok(())
         };
-        let (paid, replaced) = tokio::join!(pay_all(&locks, paths), replace);
+        let (paid, replaced) = tokio::join!(pay_all(&locks), replace);
         replaced?;
         ensure!(paid.is_err(), "the call committed under a lock store that no longer exists");
-        assert_eq!(sql(&url, "SELECT path FROM zklock_fence WHERE path LIKE '/%'").await?, "/orders/0");
+        assert_eq!(sql(&url, "SELECT path FROM zklock_fence WHERE path LIKE '/%'").await?, "/a");
         Ok(())
     }
 }
