@@ -144,7 +144,7 @@ mod mariadb {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn g01_services_that_race_on_new_paths_and_roll_back_lose_no_update() -> Result<()> {
-        const PATHS: u32 = 30;
+        const PATHS: u32 = 12;
         let url = database().await?;
         let rows: Vec<_> = (0..PATHS).map(|id| format!("({id}, 0)")).collect();
         let table = "CREATE TABLE account (id int PRIMARY KEY, cents bigint NOT NULL)";

@@ -147,6 +147,30 @@ impl Fence {
         Ok(())
     }
 
+    fn with_server_table<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> Row {
+        Row { server_table: self.local.server_table(pool, row.ensemble), ..row.clone() }
+    }
+
+    /// Creates the fence table if it is missing, once per pool. This opens its own connection,
+    /// because the pool may be exhausted. Errors are ignored, since the next statement that uses
+    /// the table reports the problem.
+    pub(crate) async fn create_table<DB: Database>(&self, pool: &Pool<DB>) {
+        if !self.migrate || self.tables.knows(pool) {
+            return;
+        }
+        let Ok(mut connection) = pool.connect_options().connect().await else { return };
+        let is_there = match DB::read_row(&mut connection, TABLE, "").await {
+            Err(error) if DB::is_missing_table(&error) => {
+                DB::create_table(&mut connection, TABLE).await.is_ok()
+            }
+            looked => looked.is_ok(),
+        };
+        if is_there {
+            self.tables.remember(pool, Found::default());
+        }
+        let _ = connection.close().await;
+    }
+
     /// Prepares for a statement that creates `row` itself, and needs only the fence table and the
     /// floor row. The first call for a pool and lock store creates `row`, which also creates those
     /// two if they are missing. Later calls do nothing.
@@ -173,30 +197,6 @@ impl Fence {
     /// Records that the fence row exists.
     pub(crate) fn remember<DB: Database>(&self, pool: &Pool<DB>, row: &Row) {
         self.known().insert(self.name(pool, &row.key));
-    }
-
-    fn with_server_table<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> Row {
-        Row { server_table: self.local.server_table(pool, row.ensemble), ..row.clone() }
-    }
-
-    /// Creates the fence table if it is missing, once per pool. This opens its own connection,
-    /// because the pool may be exhausted. Errors are ignored, since the next statement that uses
-    /// the table reports the problem.
-    pub(crate) async fn create_table<DB: Database>(&self, pool: &Pool<DB>) {
-        if !self.migrate || self.tables.knows(pool) {
-            return;
-        }
-        let Ok(mut connection) = pool.connect_options().connect().await else { return };
-        let is_there = match DB::read_row(&mut connection, TABLE, "").await {
-            Err(error) if DB::is_missing_table(&error) => {
-                DB::create_table(&mut connection, TABLE).await.is_ok()
-            }
-            looked => looked.is_ok(),
-        };
-        if is_there {
-            self.tables.remember(pool, Found::default());
-        }
-        let _ = connection.close().await;
     }
 
     /// Removes a row from the cache after it turned out not to exist. The floor row is removed too,
