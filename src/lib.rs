@@ -137,6 +137,7 @@
 //! | `mysql` | locks and transactions on MySQL and MariaDB |
 //! | `sqlite` | locks and transactions on SQLite |
 //! | `redis` | locks in Redis and Valkey |
+//! | `sea-orm` | SeaORM 2 in transactions (`SeaOrmTx`), together with a database feature |
 //! | `metrics` | `MetricsObserver`, which records to the `metrics` crate |
 //! | `axum` | `IntoResponse` for [`Error`] |
 //!
@@ -165,6 +166,8 @@ pub use zklock_runtime::{
     Database, LockDatabase, OnceCall, Replay, TestTransaction, TxParam, fence_table_sql, lock_tables_sql,
     once_table_sql, track_replay,
 };
+#[cfg(all(feature = "sea-orm", feature = "sqlx"))]
+pub use zklock_runtime::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
 
 // The modules below turn the Rust examples of the README and the manual into doctests.
 
@@ -207,6 +210,10 @@ mod once {}
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/production.md")]
 mod production {}
+
+#[cfg(all(doctest, feature = "postgres", feature = "sea-orm"))]
+#[doc = include_str!("../docs/sea-orm.md")]
+mod sea_orm {}
 
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../docs/testing.md")]

@@ -25,6 +25,15 @@ const CONNECTIONS: [&str; 7] = [
 /// The sqlx traits that accept either a connection or a pool.
 const EXECUTORS: [&str; 5] = ["Acquire", "Executor", "PgExecutor", "MySqlExecutor", "SqliteExecutor"];
 
+/// The SeaORM traits that accept either a transaction or a pool.
+const ORM_TRAITS: [&str; 2] = ["ConnectionTrait", "TransactionTrait"];
+
+/// The name of zklock's SeaORM connection.
+const ORM_TX: &str = "SeaOrmTx";
+
+/// The name under which the compiler shows the warnings of this module.
+const EARLY_RELEASE: &str = "lock_may_be_free_before_the_commit";
+
 /// Reports a `transactional` function whose connection parameter lacks `#[tx]`.
 ///
 /// The missing attribute is then added to `sig`, which prevents follow-up errors in the function
@@ -42,8 +51,9 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
         FnArg::Typed(param) => {
             let name = name(param)?;
             let is_joined = transactional.joins(&name);
-            let is_candidate =
-                is_connection(&param.ty) || (name == "tx" && mutable_referent(&param.ty).is_some());
+            let is_candidate = is_connection(&param.ty)
+                || mutable_referent(&param.ty)
+                    .is_some_and(|ty| name == "tx" || last_segment(ty).is_some_and(|name| name == ORM_TX));
             (!is_joined && is_candidate).then_some((name, param))
         }
         FnArg::Receiver(_) => None,
@@ -67,6 +77,15 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
     sig.inputs.iter().filter_map(move |input| {
         let FnArg::Typed(param) = input else { return None };
         let name = name(param).filter(|name| !is_joined(name))?;
+        if hides_orm_connection(&param.ty, sig) {
+            let message = format!(
+                "a transaction on `{name}` may commit after the lock is released; change the parameter \
+                 to a `&mut` sqlx connection, which callers get from `SeaOrmTx::connection`, write \
+                 `transactional(pool = {name})`, and use a separate `#[tx]` parameter in the body. \
+                 If callers never pass a transaction, add `#[allow(deprecated)]` to the function"
+            );
+            return Some(Warning { name: EARLY_RELEASE, span: param.ty.span(), message });
+        }
         let (span, advice) =
             if let Some(connection) = mutable_referent(&param.ty).filter(|ty| is_connection(ty)) {
                 (
@@ -88,7 +107,7 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
              transaction, and use a separate `#[tx]` parameter of the same type in the body. \
              If callers never pass a transaction, add `#[allow(deprecated)]` to the function"
         );
-        Some(Warning { name: "lock_may_be_free_before_the_commit", span, message })
+        Some(Warning { name: EARLY_RELEASE, span, message })
     })
 }
 
@@ -96,29 +115,43 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
 /// Acquire`, or a type parameter with such a bound. The runtime cannot keep the lock for a
 /// transaction that is passed in these forms.
 fn hides_connection(ty: &Type, sig: &Signature) -> bool {
-    let path = match ungrouped(ty) {
-        Type::ImplTrait(opaque) => return opaque.bounds.iter().any(is_executor),
-        Type::Path(path) => &path.path,
-        _ => return false,
-    };
-    if let Some(last) = path.segments.last().filter(|last| last.ident == "Option")
+    if let Type::Path(path) = ungrouped(ty)
+        && let Some(last) = path.path.segments.last().filter(|last| last.ident == "Option")
         && let PathArguments::AngleBracketed(of) = &last.arguments
         && let Some(GenericArgument::Type(inner)) = of.args.first()
     {
         return mutable_referent(inner).is_some_and(is_connection) || hides_connection(inner, sig);
     }
+    has_bound(ty, sig, &EXECUTORS)
+}
+
+/// Returns `true` if `ty` is `&SeaOrmTx`, or a reference to a type with a bound such as
+/// `ConnectionTrait`. The runtime can keep the lock only for a `&mut SeaOrmTx`.
+fn hides_orm_connection(ty: &Type, sig: &Signature) -> bool {
+    let Type::Reference(reference) = ungrouped(ty) else { return false };
+    let is_orm_tx = last_segment(&reference.elem).is_some_and(|name| name == ORM_TX);
+    (is_orm_tx && !is_mutable(reference)) || has_bound(&reference.elem, sig, &ORM_TRAITS)
+}
+
+/// Returns `true` if `ty` is an `impl Trait` or a type parameter with one of `traits` as a bound.
+fn has_bound(ty: &Type, sig: &Signature, traits: &[&str]) -> bool {
+    let is_listed = |bound: &TypeParamBound| {
+        let TypeParamBound::Trait(bound) = bound else { return false };
+        bound.path.segments.last().is_some_and(|last| traits.iter().any(|name| last.ident == name))
+    };
+    let path = match ungrouped(ty) {
+        Type::ImplTrait(opaque) => return opaque.bounds.iter().any(is_listed),
+        Type::Paren(inner) => return has_bound(&inner.elem, sig, traits),
+        Type::Path(path) => &path.path,
+        _ => return false,
+    };
     let declared = sig.generics.type_params().filter(|param| path.is_ident(&param.ident));
     let clauses = sig.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
     let added = clauses.filter_map(|predicate| match predicate {
         WherePredicate::Type(of) if ungrouped(&of.bounded_ty) == ungrouped(ty) => Some(&of.bounds),
         _ => None,
     });
-    declared.map(|param| &param.bounds).chain(added).flatten().any(is_executor)
-}
-
-fn is_executor(bound: &TypeParamBound) -> bool {
-    let TypeParamBound::Trait(bound) = bound else { return false };
-    bound.path.segments.last().is_some_and(|last| EXECUTORS.iter().any(|name| last.ident == name))
+    declared.map(|param| &param.bounds).chain(added).flatten().any(is_listed)
 }
 
 fn name(param: &PatType) -> Option<String> {
@@ -147,5 +180,21 @@ fn last_segment(ty: &Type) -> Option<String> {
     match ungrouped(ty) {
         Type::Path(path) => path.path.segments.last().map(|last| last.ident.to_string()),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sea_orm_connection_is_reported_unless_the_runtime_can_keep_the_lock() {
+        let count = |sig: Signature| warnings(&sig, |_| false).count();
+        assert_eq!(count(parse_quote!(fn f(db: &impl ConnectionTrait))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: &(impl TransactionTrait + Send)))), 1);
+        assert_eq!(count(parse_quote!(fn f<C>(db: &C) where C: sea_orm::ConnectionTrait)), 1);
+        assert_eq!(count(parse_quote!(fn f(db: &SeaOrmTx<'_, Postgres>))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: &mut SeaOrmTx<'_, Postgres>))), 0);
+        assert_eq!(count(parse_quote!(fn f(db: &DatabaseConnection))), 0);
     }
 }

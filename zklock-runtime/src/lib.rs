@@ -68,3 +68,5 @@ pub use store::{Deletes, QueueEntry};
 pub use token::{Ensemble, FencingToken};
 #[cfg(feature = "sqlx")]
 pub use transaction::{Database, Replay, TestTransaction, TxParam, fence_table_sql, once_table_sql};
+#[cfg(all(feature = "sea-orm", feature = "sqlx"))]
+pub use transaction::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};

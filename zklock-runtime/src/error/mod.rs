@@ -9,6 +9,8 @@ mod cause;
 mod classify;
 mod http;
 pub(crate) mod message;
+#[cfg(feature = "sea-orm")]
+mod sea_orm;
 
 use std::{convert::Infallible, error::Error as StdError, time::Duration};
 

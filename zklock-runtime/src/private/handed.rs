@@ -60,6 +60,13 @@ impl<DB: Database> Connection for Argument<'_, sqlx::Transaction<'_, DB>> {
     }
 }
 
+#[cfg(feature = "sea-orm")]
+impl<DB: transaction::SeaOrmDatabase> Connection for Argument<'_, transaction::SeaOrmTx<'_, DB>> {
+    fn keep(&self, call: &Call) -> Option<Kept> {
+        keep_by_id(call, self.0.connection_id())
+    }
+}
+
 macro_rules! connection {
     ($feature:literal, $connection:ty, $database:ty) => {
         #[cfg(feature = $feature)]
@@ -76,7 +83,10 @@ connection!("mysql", sqlx::MySqlConnection, sqlx::MySql);
 connection!("sqlite", sqlx::SqliteConnection, sqlx::Sqlite);
 
 fn keep<DB: Database>(call: &Call, connection: &DB::Connection) -> Option<Kept> {
-    let connection = transaction::connection_id::<DB>(connection);
+    keep_by_id(call, transaction::connection_id::<DB>(connection))
+}
+
+fn keep_by_id(call: &Call, connection: usize) -> Option<Kept> {
     call.frame.with_transaction_on(connection, |_, _| ())?;
     let hold = call.guard.hold();
     // The call's own guard is dropped when the call returns. Re-enter the lock to get a second
@@ -142,5 +152,19 @@ impl<'a> Snapshot<'a, sqlx::MySqlTransaction<'_>> {
     /// Calls `watch` on the transaction's connection.
     pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
         Snapshot(&mut **self.0).watch(call)
+    }
+}
+
+#[cfg(all(feature = "mysql", feature = "sea-orm"))]
+impl<'a> Snapshot<'a, transaction::SeaOrmTx<'_, sqlx::MySql>> {
+    /// Calls `watch` on the underlying sqlx connection.
+    pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let connection = self.0.connection().await.map_err(|error| Error::Database {
+                path: call.guard.path().clone(),
+                source: crate::error::Cause::new(error),
+            })?;
+            Snapshot(connection).watch(call).await
+        })
     }
 }

@@ -7,7 +7,7 @@
 //!    (`once`). If the locks are stored in the same database, `own_lock` may already have done all
 //!    that while acquiring the lock. A call that is given an open transaction uses a savepoint
 //!    instead (`join`).
-//! 2. `param` lends the connection to the body.
+//! 2. `param` lends the connection to the body, and `sea_orm` wraps it for SeaORM.
 //! 3. `commit` checks that the guard savepoint still exists and that the lock is still held, and
 //!    sends COMMIT. If the reply is lost, `lost_commit` looks up the outcome.
 //! 4. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the
@@ -45,6 +45,8 @@ mod param;
 mod rollback;
 mod run_to_completion;
 mod savepoint;
+#[cfg(feature = "sea-orm")]
+mod sea_orm;
 mod session;
 mod source;
 mod stale_read;
@@ -58,6 +60,8 @@ mod writer_queue;
 pub(crate) use self::join::snapshot::watch_snapshot;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own_lock::try_own_lock;
+#[cfg(feature = "sea-orm")]
+pub use self::sea_orm::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
 pub(crate) use self::{
     abort::Running,
     commit::{after_rollback, not_stored, reconnected},
