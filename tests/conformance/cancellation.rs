@@ -5,7 +5,10 @@ use std::{
 
 use zklock::{Error, Guard, Locks};
 
-use crate::support::{DropAt, Outcome, Random, World, poll_times, queued, soon};
+use crate::{
+    support::{DropAt, Outcome, Random, World, poll_times, queued, soon},
+    tries::TryUntilAnswered as _,
+};
 
 /// More polls than any of these futures needs to complete.
 const POLLS: usize = 12;
@@ -159,7 +162,7 @@ async fn race_cancel_and_grant(world: World, fair: bool) -> Outcome {
             let guard = guard?;
             assert!(guard.is_held(), "granted and not held, round {round} of seed {}", random.seed);
             assert!(
-                holder.mutex(path(fair)).fair(fair).try_acquire().await?.is_none(),
+                holder.mutex(path(fair)).fair(fair).try_until_answered().await?.is_none(),
                 "granted and free as well"
             );
             guard.release().await?;

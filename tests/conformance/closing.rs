@@ -3,7 +3,10 @@ use std::{sync::mpsc, time::Duration};
 use tokio::sync::oneshot;
 use zklock::{Error, LostReason};
 
-use crate::support::{DropAt, Outcome, World, poll_times, queued, soon};
+use crate::{
+    support::{DropAt, Outcome, World, poll_times, queued, soon},
+    tries::TryUntilAnswered as _,
+};
 
 pub(crate) async fn closing_stops_bodies_and_waiters(world: World) -> Outcome {
     let locks = world.locks().await?;
@@ -35,7 +38,13 @@ pub(crate) async fn closing_stops_bodies_and_waiters(world: World) -> Outcome {
     if world.is_shared_by_processes() {
         let other = world.locks().await?;
         for path in ["/a", "/b"] {
-            other.mutex(path).try_acquire().await?.expect("free as soon as it is closed").release().await?;
+            other
+                .mutex(path)
+                .try_until_answered()
+                .await?
+                .expect("free as soon as it is closed")
+                .release()
+                .await?;
         }
     }
     Ok(())
@@ -97,7 +106,7 @@ pub(crate) async fn closing_may_be_cancelled_and_called_again(world: World) -> O
     if world.is_shared_by_processes() {
         // When `close` returns, the session has ended, even if an earlier, cancelled call started
         // closing it.
-        other.mutex("/a").try_acquire().await?.expect("free").release().await?;
+        other.mutex("/a").try_until_answered().await?.expect("free").release().await?;
     }
     Ok(())
 }
@@ -123,7 +132,7 @@ pub(crate) async fn closing_waits_for_a_body_that_blocks_no_longer_than_the_grac
     // The body stays blocked until after `close` has returned.
     soon("closing over a blocked body", locks.close()).await;
     if world.is_shared_by_processes() {
-        world.locks().await?.mutex("/a").try_acquire().await?.expect("free").release().await?;
+        world.locks().await?.mutex("/a").try_until_answered().await?.expect("free").release().await?;
     }
     unblock.send(())?;
     let result = soon("the blocked call", call).await?;

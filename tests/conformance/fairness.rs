@@ -2,12 +2,15 @@ use std::time::{Duration, Instant};
 
 use zklock::Error;
 
-use crate::support::{Outcome, World, queued, soon, until};
+use crate::{
+    support::{Outcome, World, queued, soon, until},
+    tries::TryUntilAnswered as _,
+};
 
 pub(crate) async fn unfair_locks_exclude_and_hand_over(world: World) -> Outcome {
     let [one, other] = [world.locks().await?, world.locks().await?];
     let guard = one.mutex("/a").fair(false).timeout(None).acquire().await?;
-    assert!(other.mutex("/a").fair(false).try_acquire().await?.is_none());
+    assert!(other.mutex("/a").fair(false).try_until_answered().await?.is_none());
     let waiting = tokio::spawn({
         let lock = other.mutex("/a").fair(false).timeout(None);
         async move { lock.acquire().await }
@@ -15,7 +18,7 @@ pub(crate) async fn unfair_locks_exclude_and_hand_over(world: World) -> Outcome 
     until("a waiter", async || !other.snapshot().waiting.is_empty()).await?;
     guard.release().await?;
     let guard = soon("the hand-over", waiting).await??;
-    assert!(one.mutex("/a").fair(false).try_acquire().await?.is_none());
+    assert!(one.mutex("/a").fair(false).try_until_answered().await?.is_none());
     guard.release().await?;
     queued(&one, "/a", 0).await
 }
@@ -93,7 +96,7 @@ pub(crate) async fn an_unfair_try_does_not_wait_for_the_waiters_beside_it(world:
     // even on a slow machine.
     let start = Instant::now();
     for _ in 0..TRIES {
-        assert!(soon("a try", other.mutex("/a").fair(false).try_acquire()).await?.is_none());
+        assert!(soon("a try", other.mutex("/a").fair(false).try_until_answered()).await?.is_none());
     }
     assert!(start.elapsed() < TRIES * Duration::from_millis(500), "{TRIES} tries took {:?}", start.elapsed());
     guard.release().await?;
@@ -110,7 +113,7 @@ pub(crate) async fn fair_and_unfair_do_not_mix_on_one_path(world: World) -> Outc
             let guard = one.mutex("/a").fair(fair).timeout(None).acquire().await?;
             let mut waiters = Vec::new();
             for (number, locks) in [&one, &other].into_iter().enumerate() {
-                assert!(locks.mutex("/a").fair(!fair).try_acquire().await?.is_none());
+                assert!(locks.mutex("/a").fair(!fair).try_until_answered().await?.is_none());
                 let lock = locks.mutex("/a").fair(!fair).timeout(None);
                 waiters.push(tokio::spawn(async move { lock.acquire().await?.release().await }));
                 queued(&other, "/a", number + 2).await?;
@@ -129,7 +132,7 @@ pub(crate) async fn fair_and_unfair_do_not_mix_on_one_path(world: World) -> Outc
             let wrong = soon("a refusal", locks.mutex("/a").fair(!fair).acquire()).await.map(drop);
             let Err(error @ Error::WrongKind { .. }) = &wrong else { panic!("{wrong:?}") };
             assert!(error.to_string().contains("\"/a\""), "{error}");
-            let wrong = locks.mutex("/a").fair(!fair).try_acquire().await.map(drop);
+            let wrong = locks.mutex("/a").fair(!fair).try_until_answered().await.map(drop);
             assert!(matches!(wrong, Err(Error::WrongKind { .. })), "{wrong:?}");
         }
         assert!(guard.is_held());

@@ -2,7 +2,10 @@ use std::{sync::Arc, time::Duration};
 
 use zklock::Error;
 
-use crate::support::{Outcome, Register, World, queued, soon};
+use crate::{
+    support::{Outcome, Register, World, queued, soon},
+    tries::TryUntilAnswered as _,
+};
 
 pub(crate) async fn g03_a_free_lock_is_granted(world: World) -> Outcome {
     let locks = world.locks().await?;
@@ -11,7 +14,7 @@ pub(crate) async fn g03_a_free_lock_is_granted(world: World) -> Outcome {
     guard.check()?;
     assert_eq!(guard.path().as_str(), "/orders/42");
     guard.release().await?;
-    let guard = locks.mutex("/orders/42").try_acquire().await?.expect("free again");
+    let guard = locks.mutex("/orders/42").try_until_answered().await?.expect("free again");
     guard.release().await?;
     Ok(())
 }
@@ -36,12 +39,12 @@ pub(crate) async fn g03_a_try_on_a_held_lock_gives_none_and_leaves_no_contender(
     for fair in [true, false] {
         let guard = holder.mutex("/a").fair(fair).timeout(None).acquire().await?;
         for _ in 0..20 {
-            assert!(other.mutex("/a").fair(fair).try_acquire().await?.is_none());
-            assert!(holder.mutex("/a").fair(fair).try_acquire().await?.is_none());
+            assert!(other.mutex("/a").fair(fair).try_until_answered().await?.is_none());
+            assert!(holder.mutex("/a").fair(fair).try_until_answered().await?.is_none());
         }
         queued(&other, "/a", 1).await?;
         guard.release().await?;
-        let guard = other.mutex("/a").fair(fair).try_acquire().await?.expect("free again");
+        let guard = other.mutex("/a").fair(fair).try_until_answered().await?.expect("free again");
         guard.release().await?;
         queued(&holder, "/a", 0).await?;
     }
@@ -94,7 +97,7 @@ pub(crate) async fn different_paths_do_not_wait_for_each_other(world: World) -> 
     let mut guards = Vec::new();
     for number in 0..50 {
         let path = format!("/orders/{number}");
-        guards.push(locks.mutex(path.as_str()).try_acquire().await?.expect("free"));
+        guards.push(locks.mutex(path.as_str()).try_until_answered().await?.expect("free"));
     }
     assert!(guards.iter().all(zklock::Guard::is_held));
     for guard in guards {

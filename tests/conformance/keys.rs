@@ -2,7 +2,10 @@ use std::collections::HashSet;
 
 use zklock::{Error, LockPath};
 
-use crate::support::{Outcome, World, queued, soon};
+use crate::{
+    support::{Outcome, World, queued, soon},
+    tries::TryUntilAnswered as _,
+};
 
 /// Returns awkward paths that could come from a template, a configuration file or an attacker.
 fn nasty_paths() -> Vec<String> {
@@ -92,7 +95,7 @@ pub(crate) async fn g11_every_path_has_one_verdict(world: World) -> Outcome {
                 if path.as_str() != text {
                     wrong.push(format!("{} became {:?}", shown(), path.as_str()));
                 }
-                if !matches!(other.mutex(text.as_str()).try_acquire().await, Ok(None)) {
+                if !matches!(other.mutex(text.as_str()).try_until_answered().await, Ok(None)) {
                     wrong.push(format!("{} is not locked", shown()));
                 }
                 if locks.inspect(text.as_str()).await?.len() != 1 {
@@ -117,7 +120,7 @@ pub(crate) async fn g11_different_paths_are_different_locks(world: World) -> Out
     assert_eq!(paths.iter().collect::<HashSet<_>>().len(), paths.len());
     let mut guards = Vec::new();
     for path in &paths {
-        let guard = locks.mutex(path.clone()).timeout(None).try_acquire().await?;
+        let guard = locks.mutex(path.clone()).timeout(None).try_until_answered().await?;
         guards.push(guard.unwrap_or_else(|| panic!("{path:.60?} met another path's lock")));
     }
     for guard in guards {

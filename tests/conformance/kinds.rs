@@ -11,7 +11,10 @@ use std::{
 use tokio::task::{JoinHandle, JoinSet};
 use zklock::{Error, Guard, Lock, Locks, lock};
 
-use crate::support::{Outcome, World, queued, soon};
+use crate::{
+    support::{Outcome, World, queued, soon},
+    tries::TryUntilAnswered as _,
+};
 
 const PATH: &str = "/prices";
 
@@ -35,7 +38,7 @@ async fn granted(waiter: Waiter) -> Outcome<Guard> {
 /// Returns whether `try_acquire` fails. The attempt has left the queue when this function returns.
 async fn is_busy(locks: &Locks, lock: Lock) -> Outcome<bool> {
     let before = locks.inspect(PATH).await?.len();
-    let is_busy = lock.try_acquire().await?.is_none();
+    let is_busy = lock.try_until_answered().await?.is_none();
     queued(locks, PATH, before).await?;
     Ok(is_busy)
 }

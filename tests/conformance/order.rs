@@ -6,7 +6,10 @@ use std::{
 use tokio::task::JoinHandle;
 use zklock::{Error, Locks};
 
-use crate::support::{Outcome, World, queued, soon};
+use crate::{
+    support::{Outcome, World, queued, soon},
+    tries::TryUntilAnswered as _,
+};
 
 /// Builds a queue of waiters, and records the order in which they get the lock.
 struct Line {
@@ -144,7 +147,7 @@ pub(crate) async fn g09_a_late_try_does_not_overtake(world: World) -> Outcome {
     // served.
     let served = line.served.clone();
     let pushing = async {
-        while handles[1].mutex("/a").try_acquire().await?.is_none() {}
+        while handles[1].mutex("/a").try_until_answered().await?.is_none() {}
         assert_eq!(served.lock().expect("no panic").len(), 6, "a try overtook");
         Ok::<_, Error>(())
     };

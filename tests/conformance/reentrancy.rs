@@ -3,7 +3,10 @@ use std::{future::Future, sync::Arc, time::Duration};
 use tokio::sync::{Barrier, oneshot};
 use zklock::{Error, Guard, Locks, LostReason};
 
-use crate::support::{Outcome, World, queued, soon};
+use crate::{
+    support::{Outcome, World, queued, soon},
+    tries::TryUntilAnswered as _,
+};
 
 pub(crate) async fn g10_the_same_chain_enters_again(world: World) -> Outcome {
     let locks = world.locks().await?;
@@ -15,7 +18,8 @@ pub(crate) async fn g10_the_same_chain_enters_again(world: World) -> Outcome {
             assert_eq!(inner.fencing_token(), token);
             inner
                 .run(async {
-                    let innermost = locks.mutex("/a").fair(fair).try_acquire().await?.expect("it is ours");
+                    let innermost =
+                        locks.mutex("/a").fair(fair).try_until_answered().await?.expect("it is ours");
                     assert!(innermost.is_held());
                     queued(&locks, "/a", 1).await?;
                     innermost.release().await?;
@@ -57,7 +61,7 @@ pub(crate) async fn g10_a_future_is_of_the_chain_that_runs_it(world: World) -> O
     soon("a lock of its own chain", a.run(made_before)).await???;
     let tried = a.run(async {
         let lock = locks.mutex("/a");
-        tokio::spawn(locks.scope(async move { lock.try_acquire().await })).await
+        tokio::spawn(locks.scope(async move { lock.try_until_answered().await })).await
     });
     assert!(soon("a refusal", tried).await???.is_none(), "another task has the same lock");
     b.release().await?;
@@ -174,7 +178,7 @@ pub(crate) async fn g10_what_is_in_the_lock_stays_in_it_for_as_long_as_it_is_hel
     a.release().await?;
     let result = soon("the end of the body", task).await?;
     assert!(matches!(result, Err(Error::Lost { reason: LostReason::Released, .. })), "{result:?}");
-    other.mutex("/a").try_acquire().await?.expect("free").release().await?;
+    other.mutex("/a").try_until_answered().await?.expect("free").release().await?;
     Ok(())
 }
 
@@ -184,9 +188,9 @@ pub(crate) async fn g10_an_inner_release_keeps_the_outer(world: World) -> Outcom
     outer.run(async { locks.mutex("/a").acquire().await?.release().await }).await??;
     outer.run(async { locks.mutex("/a").acquire().await.map(drop) }).await??;
     assert!(outer.is_held());
-    assert!(other.mutex("/a").try_acquire().await?.is_none());
+    assert!(other.mutex("/a").try_until_answered().await?.is_none());
     outer.release().await?;
-    other.mutex("/a").try_acquire().await?.expect("free").release().await?;
+    other.mutex("/a").try_until_answered().await?.expect("free").release().await?;
     Ok(())
 }
 
@@ -198,7 +202,7 @@ pub(crate) async fn g10_an_inner_guard_does_not_outlive_the_outer(world: World) 
     outer.release().await?;
     assert!(!inner.is_held(), "the lock itself is gone");
     soon("the loss", inner.lost()).await;
-    let next = other.mutex("/a").try_acquire().await?.expect("released by the outer guard");
+    let next = other.mutex("/a").try_until_answered().await?.expect("released by the outer guard");
     assert!(inner.run(async {}).await.is_err());
     drop(inner);
     assert!(next.is_held());
@@ -234,7 +238,7 @@ pub(crate) async fn g10_an_inner_limit_does_not_end_the_outer(world: World) -> O
     let result = soon("the inner overrun", outer.run(body)).await?;
     assert!(matches!(result, Err(Error::Overrun { .. })), "{result:?}");
     assert!(outer.is_held());
-    assert!(other.mutex("/a").try_acquire().await?.is_none());
+    assert!(other.mutex("/a").try_until_answered().await?.is_none());
     outer.release().await?;
     Ok(())
 }
@@ -245,13 +249,15 @@ pub(crate) async fn g10_another_task_is_not_the_same_chain(world: World) -> Outc
     let tried = outer
         .run(async {
             let child = locks.clone();
-            tokio::spawn(async move { child.mutex("/a").try_acquire().await.map(|guard| guard.is_some()) })
-                .await
+            tokio::spawn(
+                async move { child.mutex("/a").try_until_answered().await.map(|guard| guard.is_some()) },
+            )
+            .await
         })
         .await??;
     assert!(matches!(tried, Ok(false)), "{tried:?}");
     // Code in the same task, but outside `run`, cannot re-enter the lock either.
-    assert!(locks.mutex("/a").try_acquire().await?.is_none());
+    assert!(locks.mutex("/a").try_until_answered().await?.is_none());
     outer.release().await?;
     Ok(())
 }
@@ -387,7 +393,8 @@ pub(crate) async fn g10_a_try_never_deadlocks(world: World) -> Outcome {
     });
     queued(&locks, "/a", 2).await?;
     // `try_acquire` does not wait, so it cannot complete a deadlock. It just finds the lock taken.
-    let tried = a.run(async { locks.mutex("/b").try_acquire().await.map(|guard| guard.is_some()) }).await?;
+    let tried =
+        a.run(async { locks.mutex("/b").try_until_answered().await.map(|guard| guard.is_some()) }).await?;
     assert!(matches!(tried, Ok(false)), "{tried:?}");
     a.release().await?;
     soon("the other one", waiting).await??;

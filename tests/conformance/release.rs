@@ -6,7 +6,10 @@ use tokio::{
 };
 use zklock::{Error, Guard, Locks};
 
-use crate::support::{Failure, Outcome, World, queued, soon};
+use crate::{
+    support::{Failure, Outcome, World, queued, soon},
+    tries::TryUntilAnswered as _,
+};
 
 pub(crate) async fn g05_releasing_lets_the_next_one_in_at_once(world: World) -> Outcome {
     let handles = world.handles(2).await?;
@@ -14,7 +17,7 @@ pub(crate) async fn g05_releasing_lets_the_next_one_in_at_once(world: World) -> 
     // has removed its directory.
     for (path, fair) in [("/fair", true), ("/unfair", false)] {
         for round in 0..20 {
-            let guard = handles[round % 2].mutex(path).fair(fair).try_acquire().await?;
+            let guard = handles[round % 2].mutex(path).fair(fair).try_until_answered().await?;
             guard.expect("released is free, for every handle").release().await?;
         }
         queued(&handles[0], path, 0).await?;
@@ -166,7 +169,10 @@ async fn late(world: World, let_go: impl AsyncFn(Guard) -> Outcome) -> Outcome {
         let_go(late).await?;
         assert!(next.is_held());
         queued(&old, path, 1).await?;
-        assert!(old.mutex(path).fair(fair).try_acquire().await?.is_none(), "the lock is the next holder's");
+        assert!(
+            old.mutex(path).fair(fair).try_until_answered().await?.is_none(),
+            "the lock is the next holder's"
+        );
         assert!(next.is_held());
         next.release().await?;
     }
@@ -182,7 +188,7 @@ async fn under_the_lock<T>(locks: &Locks, body: impl AsyncFnOnce(&Guard) -> Outc
 async fn free_again(world: &World) -> Outcome {
     let other = world.locks().await?;
     queued(&other, "/a", 0).await?;
-    let guard = other.mutex("/a").try_acquire().await?.expect("nobody is in the queue");
+    let guard = other.mutex("/a").try_until_answered().await?.expect("nobody is in the queue");
     guard.release().await?;
     Ok(())
 }

@@ -11,7 +11,10 @@ use std::{
 use tokio::task::{JoinSet, yield_now};
 use zklock::{Error, Locks};
 
-use crate::support::{DropAt, Outcome, Random, SOON, World, poll_times, queued, soon, until};
+use crate::{
+    support::{DropAt, Outcome, Random, SOON, World, poll_times, queued, soon, until},
+    tries::TryUntilAnswered as _,
+};
 
 pub(crate) async fn several_paths_are_one_lock(world: World) -> Outcome {
     let (locks, others) = (world.locks().await?, world.locks().await?);
@@ -23,7 +26,7 @@ pub(crate) async fn several_paths_are_one_lock(world: World) -> Outcome {
         assert_eq!(paths, [one, other], "each once, and in their order");
         assert_eq!(guard.path().as_str(), one);
         for (path, token) in guard.tokens() {
-            assert!(others.mutex(path).fair(fair).try_acquire().await?.is_none(), "{path} is held");
+            assert!(others.mutex(path).fair(fair).try_until_answered().await?.is_none(), "{path} is held");
             assert!(locks.snapshot().held.iter().any(|held| held.path == *path && held.token == token));
         }
         assert_eq!(locks.snapshot().held.len(), 2);
@@ -49,7 +52,7 @@ pub(crate) async fn several_paths_are_had_by_all_or_none(world: World) -> Outcom
         queued(&others, "/b", 1).await?;
     }
     held.release().await?;
-    assert!(locks.all(["/a", "/b", "/c"]).try_acquire().await?.is_some());
+    assert!(locks.all(["/a", "/b", "/c"]).try_until_answered().await?.is_some());
     Ok(())
 }
 
@@ -173,7 +176,7 @@ pub(crate) async fn hundreds_of_paths_are_locked_at_once(world: World) -> Outcom
     let paths: Vec<_> = (0..300).map(|id| format!("/seats/{id}")).collect();
     let guard = locks.all(&paths).timeout(None).wait(None).acquire().await?;
     assert_eq!(guard.tokens().count(), paths.len());
-    assert!(others.mutex("/seats/150").try_acquire().await?.is_none());
+    assert!(others.mutex("/seats/150").try_until_answered().await?.is_none());
     guard.release().await?;
     others.all(&paths).timeout(None).wait(None).acquire().await?.release().await?;
     Ok(())
