@@ -22,7 +22,7 @@ async fn transfer(locks: &Locks, from: u64, to: u64) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/payments/{key}", once = "{key}", timeout = "1m", locks = locks, transactional)]
+#[zk_lock(path = "/payments/{key}", once = "{key}", wait = "0s", timeout = "1m", locks = locks, transactional)]
 async fn pay(locks: &Locks, key: &str, #[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
     Ok(())
 }
@@ -60,6 +60,21 @@ async fn a_replay_is_reported() {
     pay(&locks, "k").await.unwrap();
     pay(&locks, "k").await.unwrap();
     assert_eq!([events.count("held and committed"), events.count("held and repeated")], [1, 1]);
+
+    // A repeat that does not get its lock is a replay too, and only a new key is busy.
+    let _held = locks.all(["/payments/k", "/payments/new"]).timeout(None).acquire().await.unwrap();
+    let request = "requested /payments/{key}";
+    // On an overloaded machine, the lookup of the record can time out.
+    soon(async {
+        events.take();
+        while pay(&locks, "k").await.is_err() {
+            assert_eq!(events.take(), [request, "waited and busy"]);
+        }
+    })
+    .await;
+    assert_eq!(events.take(), [request, "waited and repeated"]);
+    pay(&locks, "new").await.unwrap_err();
+    assert_eq!(events.take(), [request, "waited and busy"]);
 }
 
 #[tokio::test]

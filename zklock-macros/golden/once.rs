@@ -51,16 +51,18 @@ impl Service {
                 template: "/accounts/{from}/x",
             }
         };
-        let out = match {
-            #[allow(unused_imports)]
-            use ::zklock::__private::Entrance as _;
-            ::zklock::__private::enter(
-                    spec,
-                    ::zklock::__private::core::option::Option::None,
-                    ::zklock::__private::path_of(&once),
-                )
-                .within_once(&once)
-        }
+        let mut refusal = <::zklock::__private::Refusal as ::zklock::__private::core::default::Default>::default();
+        let out = match refusal
+            .defer({
+                #[allow(unused_imports)]
+                use ::zklock::__private::Entrance as _;
+                ::zklock::__private::enter(
+                        spec,
+                        ::zklock::__private::core::option::Option::None,
+                        ::zklock::__private::path_of(&once),
+                    )
+                    .within_once(&once)
+            })
             .await
         {
             ::zklock::__private::core::result::Result::Ok(call) => {
@@ -147,18 +149,21 @@ impl Service {
             ::zklock::__private::core::result::Result::Err(
                 error,
             ) if ::zklock::__private::is_busy(&error) => {
-                ::zklock::__private::without_lock::<
-                    PgConnection,
-                    _,
-                    _,
-                >(
-                        ::zklock::__private::core::option::Option::None,
-                        ::zklock::__private::Installed,
-                        once,
-                        &answers,
-                        error,
+                refusal
+                    .finish(
+                        ::zklock::__private::without_lock::<
+                            PgConnection,
+                            _,
+                            _,
+                        >(
+                                ::zklock::__private::core::option::Option::None,
+                                ::zklock::__private::Installed,
+                                once,
+                                &answers,
+                                error,
+                            )
+                            .await,
                     )
-                    .await
             }
             ::zklock::__private::core::result::Result::Err(error) => {
                 ::zklock::__private::core::result::Result::Err(error)

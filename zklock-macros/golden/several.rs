@@ -42,10 +42,14 @@ impl Service {
                 wait: ::zklock::__private::Limit::Default,
             }
         };
-        let out = match ::zklock::__private::enter_all(
-                spec,
-                ::zklock::__private::core::option::Option::None,
-                ::zklock::__private::paths_of(&once, path),
+        let mut refusal = <::zklock::__private::Refusal as ::zklock::__private::core::default::Default>::default();
+        let out = match refusal
+            .defer(
+                ::zklock::__private::enter_all(
+                    spec,
+                    ::zklock::__private::core::option::Option::None,
+                    ::zklock::__private::paths_of(&once, path),
+                ),
             )
             .await
         {
@@ -129,18 +133,21 @@ impl Service {
             ::zklock::__private::core::result::Result::Err(
                 error,
             ) if ::zklock::__private::is_busy(&error) => {
-                ::zklock::__private::without_lock::<
-                    PgConnection,
-                    _,
-                    _,
-                >(
-                        ::zklock::__private::core::option::Option::None,
-                        ::zklock::__private::Installed,
-                        once,
-                        &answers,
-                        error,
+                refusal
+                    .finish(
+                        ::zklock::__private::without_lock::<
+                            PgConnection,
+                            _,
+                            _,
+                        >(
+                                ::zklock::__private::core::option::Option::None,
+                                ::zklock::__private::Installed,
+                                once,
+                                &answers,
+                                error,
+                            )
+                            .await,
                     )
-                    .await
             }
             ::zklock::__private::core::result::Result::Err(error) => {
                 ::zklock::__private::core::result::Result::Err(error)

@@ -165,12 +165,20 @@ impl Expansion<'_> {
             _ => enter,
         };
         let replay_if_busy = self.replay_if_busy(&given_locks);
+        let (bind_refusal, enter) = if replay_if_busy.is_some() {
+            let refusal = local("refusal");
+            let bind = quote!(let mut #refusal = <#rt::Refusal as #rt::core::default::Default>::default(););
+            (bind, quote!(#refusal.defer(#enter)))
+        } else {
+            (TokenStream::new(), enter)
+        };
         quote! {
             #warnings
             let #path = #key;
             #once
             #bind_locks
             #bind_spec
+            #bind_refusal
             let #out = match #enter.await {
                 #ok(#call) => {
                     #lend_guard

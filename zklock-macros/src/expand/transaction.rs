@@ -105,12 +105,14 @@ impl Expansion<'_> {
         if plan.once.is_none() || source.joins() {
             return None;
         }
-        let [error, once, answers] = ["error", "once", "answers"].map(local);
+        let [error, once, answers, refusal] = ["error", "once", "answers", "refusal"].map(local);
         let (source, pool) = self.source(source);
         let replay =
             quote!(#rt::without_lock::<#connection, _, _>(#locks, #source, #once, &#answers, #error).await);
         let replay = respan(&replay, pool.unwrap_or_else(|| connection.span()));
-        Some(quote!(#rt::core::result::Result::Err(#error) if #rt::is_busy(&#error) => #replay,))
+        Some(
+            quote!(#rt::core::result::Result::Err(#error) if #rt::is_busy(&#error) => #refusal.finish(#replay),),
+        )
     }
 
     /// Generates the source of the connection. Also returns the span of the `pool` expression, so

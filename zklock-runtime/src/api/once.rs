@@ -125,12 +125,13 @@ impl OnceCall {
         }
         let (once, locks) = (Arc::new(once), lock.locks().clone());
         let answers = private::answers::<Result<T, E>>();
-        let call = match lock.acquire().await {
+        let mut refusal = private::Refusal::default();
+        let call = match refusal.defer(lock.acquire()).await {
             Ok(guard) => Call::new(guard, false),
             Err(error @ Error::Busy { .. }) => {
                 let replay =
                     private::replay_without_lock(Some(&locks), source.origin(), Ok(once), &answers, error);
-                return replay.await?;
+                return refusal.finish(replay.await)?;
             }
             Err(error) => return Err(error.into()),
         };

@@ -1,6 +1,7 @@
 //! Observability. This module only reads state and never changes it.
 //!
 //! - `span` reports each call to `tracing` and to the user's `observer`.
+//! - `refusal` delays that report for a `once` call that may still return a stored result.
 //! - `metrics` is an observer for the crate of that name.
 //! - `health` has the states for a readiness probe.
 //! - This file has the snapshot types, which describe held and awaited locks.
@@ -9,6 +10,8 @@ mod health;
 #[cfg(feature = "metrics")]
 mod metrics;
 mod observer;
+#[cfg(feature = "sqlx")]
+mod refusal;
 mod span;
 
 use std::{
@@ -19,6 +22,8 @@ use std::{
 
 #[cfg(feature = "metrics")]
 pub use self::metrics::MetricsObserver;
+#[cfg(feature = "sqlx")]
+pub use self::refusal::Refusal;
 pub(crate) use self::span::{CallSpan, outcome};
 pub use self::{
     health::Health,

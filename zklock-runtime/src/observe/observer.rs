@@ -73,8 +73,7 @@ pub enum Event<'a> {
         /// How the call ended. This is one of the following:
         ///
         /// - `committed`, `rolled back`, `joined`, `released` or `unknown`, as in the call's span.
-        /// - `repeated` if a call with `once` got its lock and returned a stored result. A repeat
-        ///   that returns the stored result after failing to get its lock is reported as `busy`.
+        /// - `repeated` if a call with `once` returned a stored result, with or without its lock.
         /// - `dropped` if the call's future or its guard was dropped.
         /// - The [kind](crate::Error::kind) of the error with which the call failed.
         outcome: &'static str,

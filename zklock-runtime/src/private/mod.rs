@@ -39,6 +39,8 @@ pub use self::{
     },
 };
 
+#[cfg(feature = "sqlx")]
+pub use crate::observe::Refusal;
 pub use crate::{
     api::outcome::{Commits, FromLockError},
     call::run_body::{Interrupted, Run},

@@ -277,6 +277,8 @@ impl Trace {
             Ok(hold) => Ok(Guard::granted(hold, locks, span, asked)),
             Err(error) => {
                 span.refused(locks.clock(), asked, &error);
+                #[cfg(feature = "sqlx")]
+                crate::observe::Refusal::keep(span);
                 Err(error)
             }
         }

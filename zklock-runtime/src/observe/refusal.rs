@@ -1,0 +1,72 @@
+//! Delays the report that a `once` call was refused its lock, because the call may still return a
+//! stored result.
+
+use std::{
+    cell::Cell,
+    fmt,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use pin_project_lite::pin_project;
+
+use super::{CallSpan, outcome};
+use crate::error::Error;
+
+tokio::task_local! {
+    /// Receives the span of a refused request while a `Deferred` future polls that request.
+    static REFUSED: Cell<Option<CallSpan>>;
+}
+
+/// Keeps the span of a refused lock request open. Dropping this value reports the end of the call.
+#[derive(Default)]
+pub struct Refusal(Option<CallSpan>);
+
+impl Refusal {
+    /// Wraps `request`, a future that acquires a lock. If the request fails, its span stays open in
+    /// `self`.
+    pub fn defer<F: Future>(&mut self, request: F) -> impl Future<Output = F::Output> {
+        Deferred { request, refusal: self }
+    }
+
+    /// Reports `replay`, the result of looking for a stored result, as the outcome of the call.
+    pub fn finish<R>(self, replay: Result<R, Error>) -> Result<R, Error> {
+        if let Some(span) = &self.0 {
+            outcome(span, replay.as_ref().map_or_else(Error::kind, |_| "repeated"));
+        }
+        replay
+    }
+
+    /// Passes the span of a refused request to the enclosing [`defer`](Self::defer). If there is
+    /// none, the span is closed.
+    pub(crate) fn keep(span: CallSpan) {
+        let _ = REFUSED.try_with(|refused| refused.set(Some(span)));
+    }
+}
+
+impl fmt::Debug for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Refusal").finish_non_exhaustive()
+    }
+}
+
+pin_project! {
+    struct Deferred<'a, F> {
+        #[pin]
+        request: F,
+        refusal: &'a mut Refusal,
+    }
+}
+
+impl<F: Future> Future for Deferred<'_, F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let this = self.project();
+        REFUSED.sync_scope(Cell::new(None), || {
+            let polled = this.request.poll(context);
+            this.refusal.0 = REFUSED.with(Cell::take);
+            polled
+        })
+    }
+}
