@@ -3,6 +3,7 @@
 
 mod holders;
 mod location;
+mod outage;
 mod paused;
 mod restore;
 mod settings;

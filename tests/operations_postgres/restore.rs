@@ -122,6 +122,70 @@ async fn a_queued_call_creates_no_fence_row_after_the_tables_were_emptied() -> O
     succeeds(async || touch_queued(&locks, 2).await).await
 }
 
+/// Deletes the fence rows and the id of the lock store, makes a joined call, and reports the result as
+/// an error. Only this transaction sees the deletion, so the joined call still gets its lock under
+/// the old id, as it does just before a TRUNCATE.
+#[zk_lock(path = "/outer", locks = locks, transactional, timeout = "1m", wait = "1m")]
+async fn touch_inside(locks: &Locks, #[tx] tx: &mut PgConnection) -> Outcome {
+    sqlx::raw_sql("DELETE FROM zklock_fence; DELETE FROM zklock_server").execute(&mut *tx).await?;
+    let joined = touch_joined(locks, 2, &mut *tx).await;
+    let created = "SELECT count(*) FROM zklock_fence";
+    let created: i64 = sqlx::query_scalar(created).fetch_one(tx).await?;
+    anyhow::bail!("refused: {}, created: {created}", joined.is_err())
+}
+
+#[zk_lock(path = "/accounts/{id}", locks = locks, transactional(pool = outer), timeout = "1m", wait = "1m")]
+async fn touch_joined(
+    locks: &Locks,
+    id: u32,
+    outer: &mut PgConnection,
+    #[tx] tx: &mut PgConnection,
+) -> Outcome {
+    sqlx::raw_sql("SELECT 1").execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_joined_call_creates_no_fence_row_after_the_tables_were_emptied() -> Outcome {
+    let locks = Locks::database(PgPool::connect(&database().await?.1).await?).await?;
+    touch(&locks, 1).await?;
+    assert_eq!(touch_inside(&locks).await.unwrap_err().to_string(), "refused: true, created: 0");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_idle_service_is_ready_after_the_tables_were_emptied() -> Outcome {
+    let (server, url) = database().await?;
+    let network = Proxy::start(&url).await?;
+    let locks = Locks::database(PgPool::connect(&network.url(&url)).await?).await?;
+    touch(&locks, 1).await?;
+    let connects = network.count("zklock_server FOR UPDATE");
+    wait_until(PATIENCE, TRUNCATE, async || server.sql(&url, TRUNCATE).await.is_ok()).await?;
+    wait_until(PATIENCE, "attempts to reconnect", async || connects.seen() >= 2).await?;
+    wait_until(PATIENCE, "readiness", async || locks.health().is_ready()).await?;
+    assert_eq!(server.sql(&url, "SELECT count(*) FROM zklock_server").await?, "0");
+
+    // Missing tables are another matter, because a dump is probably about to be loaded.
+    server.sql(&url, "ALTER TABLE zklock_server RENAME TO away").await?;
+    wait_until(PATIENCE, "unreadiness", async || !locks.health().is_ready()).await?;
+    server.sql(&url, "ALTER TABLE away RENAME TO zklock_server").await?;
+    succeeds(async || touch(&locks, 1).await).await
+}
+
+#[tokio::test]
+async fn an_idle_service_is_ready_after_the_tables_of_mariadb_were_emptied() -> Outcome {
+    let server = MariaDb::shared().await?;
+    let url = server.create_database("operations").await?;
+    let network = Proxy::start(&url).await?;
+    let locks = Locks::database(MySqlPool::connect(&network.url(&url)).await?).await?;
+    let connects = network.count("UPDATE zklock_server SET run");
+    server.sql(&url, "DELETE FROM zklock_server; DELETE FROM zklock_session").await?;
+    wait_until(PATIENCE, "attempts to reconnect", async || connects.seen() >= 2).await?;
+    wait_until(PATIENCE, "readiness", async || locks.health().is_ready()).await?;
+    assert_eq!(server.sql(&url, "SELECT count(*) FROM zklock_server").await?, "0");
+    succeeds(async || touch_mariadb(&locks, 1).await).await
+}
+
 #[tokio::test]
 async fn new_paths_work_after_the_tables_were_emptied_or_dropped() -> Outcome {
     let (server, url) = database().await?;

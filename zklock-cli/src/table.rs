@@ -22,14 +22,15 @@ pub(crate) fn format<const N: usize>(rows: impl IntoIterator<Item = [String; N]>
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the kind, the identity, the function and the age of `entry`, with `-` for an unknown value.
+/// Returns the kind, the identity, the function and the time of the request of `entry`, with `-` for
+/// an unknown value.
 pub(crate) fn cells(entry: &LockEntry) -> [String; 4] {
     let known = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     [
         entry.kind.to_string(),
         known(entry.identity.clone()),
         known(entry.function.clone()),
-        known(entry.since.map(age)),
+        known(entry.since.map(|since| age(since) + " ago")),
     ]
 }
 

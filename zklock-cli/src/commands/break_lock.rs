@@ -15,7 +15,7 @@ use crate::{failure::Failure, output, table};
 /// stop the holder's process instead.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The path of the lock
+    /// The path of the lock, or the hash that `zklock ls` prints in its place
     path: String,
     /// Break only the holder with this entry, as `zklock show` prints it
     #[arg(long, value_name = "NAME")]
@@ -27,7 +27,7 @@ pub(crate) struct Args {
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
     let admin = context.store.builder()?.admin()?;
-    let lock = admin.show(&args.path).await?;
+    let lock = show::find(&admin, &args.path).await?;
     let holder = choose(&lock, args.entry.as_deref())?;
     let [_, identity, function, _] = table::cells(holder);
     let (path, owner) = (output::escape(&lock.path), output::escape(&format!("{identity} in {function}")));

@@ -72,7 +72,7 @@ async fn read(admin: &Admin, args: &Args) -> Result<LockPage, zklock::Error> {
 }
 
 fn print(page: &LockPage, context: &Context) -> Result<(), Failure> {
-    let mut rows = vec![["PATH", "KIND", "HOLDER", "FUNCTION", "AGE", "WAITING"].map(str::to_owned)];
+    let mut rows = vec![["PATH", "KIND", "HOLDER", "FUNCTION", "REQUESTED", "WAITING"].map(str::to_owned)];
     for lock in &page.locks {
         for holder in &lock.holders {
             let [kind, identity, function, age] = table::cells(holder);

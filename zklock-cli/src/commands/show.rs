@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use serde_json::json;
-use zklock::LockStatus;
+use zklock::{Admin, LockStatus};
 
 use super::Context;
 use crate::{failure::Failure, output::escape, table};
@@ -11,21 +11,33 @@ use crate::{failure::Failure, output::escape, table};
 /// Show the holders and the waiters of one lock
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The path of the lock
+    /// The path of the lock, or the hash that `zklock ls` prints in its place
     path: String,
 }
 
 pub(super) async fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
-    let lock = context.store.builder()?.admin()?.show(&args.path).await?;
+    let lock = find(&context.store.builder()?.admin()?, &args.path).await?;
     context.output.result(&text(&lock), &json!(lock))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the lock that `name` stands for, which is a path or a hash from `zklock ls`.
+pub(super) async fn find(admin: &Admin, name: &str) -> Result<LockStatus, Failure> {
+    if !name.starts_with("hash:") {
+        return Ok(admin.show(name).await?);
+    }
+    // The first page has all locks whose paths are unknown, however small its limit is.
+    let listed = admin.list("/", None, 1).await?.locks.into_iter().find(|lock| lock.path == name);
+    listed.ok_or_else(|| {
+        Failure::new("not_held", format!("no lock is listed as {name}; run `zklock ls` again"))
+    })
 }
 
 pub(super) fn text(lock: &LockStatus) -> String {
     if lock.holders.is_empty() && lock.waiting == 0 {
         return format!("{} is free", escape(&lock.path));
     }
-    let header = ["STATE", "KIND", "PROCESS", "FUNCTION", "AGE", "ENTRY"].map(str::to_owned);
+    let header = ["STATE", "KIND", "PROCESS", "FUNCTION", "REQUESTED", "ENTRY"].map(str::to_owned);
     let holders = lock.holders.iter().map(|entry| ("holds", entry));
     let rows = holders.chain(lock.waiters.iter().map(|entry| ("waits", entry))).map(|(state, entry)| {
         let [kind, identity, function, age] = table::cells(entry);

@@ -60,6 +60,7 @@ async fn ls_and_show_name_the_holder(store: Store) {
     for args in ["ls", "show /orders/1"] {
         let text = finish(site.zklock(args)).await.expect_code(0).stdout;
         assert!(text.contains(r"host-a\u{202e}") && text.lines().count() == 3, "{text}");
+        assert!(text.contains("REQUESTED") && text.contains("s ago"), "{text}");
     }
     assert_eq!(finish(site.zklock("show /orders/2")).await.expect_code(0).stdout, "/orders/2 is free\n");
 

@@ -6,6 +6,7 @@
 mod support;
 
 mod admin;
+mod broken;
 mod child;
 mod doctor;
 mod frame;

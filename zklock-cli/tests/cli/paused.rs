@@ -49,13 +49,13 @@ async fn hang_if(hangs: bool) -> Outcome {
 
 /// A service with its locks in its own database.
 #[derive(Clone)]
-struct Shop {
-    locks: Locks,
-    is_postgres: bool,
+pub(crate) struct Shop {
+    pub(crate) locks: Locks,
+    pub(crate) is_postgres: bool,
 }
 
 impl Shop {
-    async fn connect(url: &str, identity: &str) -> Self {
+    pub(crate) async fn connect(url: &str, identity: &str) -> Self {
         let is_postgres = url.starts_with("postgres");
         let builder = if is_postgres {
             Locks::database(PgPool::connect(url).await.unwrap())
@@ -104,7 +104,7 @@ async fn start_holder(site: &Site) -> (Running, i64) {
     panic!("no call took a transaction lock");
 }
 
-async fn sql(store: Store, site: &Site, text: &str) -> String {
+pub(crate) async fn sql(store: Store, site: &Site, text: &str) -> String {
     if store == Store::Postgres {
         Postgres::shared().await.unwrap().sql(&site.url, text).await.unwrap()
     } else {
@@ -146,7 +146,7 @@ async fn g01_the_lock_of_a_paused_instance_is_broken(store: Store) {
 
     instance.signal(Signal::CONT);
     let finished = instance.finish().await;
-    assert!(finished.stderr.contains("outcome: Err(Ok("), "{finished:?}");
+    assert!(finished.stderr.contains(r#"outcome: Err(Ok("lost"))"#), "{finished:?}");
     assert_eq!(
         sql(store, &site, "SELECT payer FROM payments ORDER BY payer").await,
         format!("next\n{before}")

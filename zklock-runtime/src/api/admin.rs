@@ -117,10 +117,9 @@ impl Admin {
     /// Returns `false`, and changes nothing, if that holder has already left. A later holder of the
     /// same path keeps its lock.
     ///
-    /// For a queue entry, this method removes the entry, and the holder gets [`Error::Lost`] when it
-    /// notices. For a transaction lock, it closes the holder's database connection, which rolls the
-    /// transaction back, and the holder's call fails as after any broken connection. In both cases
-    /// the next waiter proceeds immediately.
+    /// For a queue entry, this method removes the entry. For a transaction lock, it closes the
+    /// holder's database connection, which rolls the transaction back. In both cases the next waiter
+    /// proceeds immediately, and the holder gets [`Error::Lost`] when it notices.
     ///
     /// **The old holder may still be running when the next holder starts.** The fence keeps their
     /// transactions apart, but nothing protects work outside the database. A COMMIT that the old

@@ -20,6 +20,9 @@ pub struct Cause {
 pub(super) enum Reply {
     /// The server is a replica, or has been switched to read-only.
     ReadOnly,
+    /// The lock tables exist but are empty, and the next call fills them.
+    #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
+    Empty,
     Other,
 }
 
@@ -49,6 +52,18 @@ impl Cause {
     #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
     pub(crate) fn read_only(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { reply: Some(Reply::ReadOnly), ..Self::new(error) }
+    }
+
+    /// Like `answered`, for lock tables that are empty until the next call fills them.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn empty_tables() -> Self {
+        Self { reply: Some(Reply::Empty), ..Self::new("`zklock_server` is empty; the next call fills it") }
+    }
+
+    /// Returns whether this cause comes from `empty_tables`.
+    #[cfg(any(feature = "sqlx", feature = "redis"))]
+    pub(crate) fn is_empty_tables(&self) -> bool {
+        self.reply == Some(Reply::Empty)
     }
 
     /// Returns how the server declined the request, or `None` if it is not known to have responded.

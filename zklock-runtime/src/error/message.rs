@@ -221,7 +221,7 @@ fn unavailable(
             Reply::ReadOnly => {
                 "connect to the primary server, which accepts writes, or wait for a failover to finish"
             }
-            Reply::Other => "correct the cause, or try again later if it is temporary",
+            Reply::Empty | Reply::Other => "correct the cause, or try again later if it is temporary",
         };
         return write!(f, "{servers} responded, but cannot grant locks ({source}); {advice}");
     }
@@ -241,7 +241,7 @@ impl fmt::Display for LostReason {
             Self::Unconfirmed => "the lock store did not acknowledge a heartbeat in time",
             Self::Disconnected => "the lock store was unreachable when the transaction was ready to commit",
             Self::SessionExpired => "the lock store expired the session of this process",
-            Self::NodeGone => "the holder's entry was deleted from the lock store by another client",
+            Self::NodeGone => "another client broke the lock or deleted its entry from the lock store",
             Self::Overrun => "the lock's `timeout` elapsed",
             Self::Closed => "`Locks::close` was called",
             Self::Released => "it was released",

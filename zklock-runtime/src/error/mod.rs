@@ -285,7 +285,7 @@ pub enum LostReason {
     /// The lock store expired the session of this process.
     SessionExpired,
     /// The holder's entry in the lock store (a ZooKeeper node, a row or a Redis entry) was deleted
-    /// externally while its session was still alive.
+    /// externally while its session was still alive, or an operator broke its transaction lock.
     NodeGone,
     /// The lock's `timeout` elapsed, and zklock released the lock.
     Overrun,

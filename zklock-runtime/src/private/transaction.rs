@@ -288,7 +288,7 @@ pub async fn finish<R, DB: Database>(
         // that nested `once` calls may have set, because the flag must describe the outer call.
         set_replayed(matches!(verdict, Ok(Verdict { end: End::Repeat, .. })));
     }
-    let (value, outcome) = match verdict {
+    let (mut value, outcome) = match verdict {
         Ok(Verdict { value, end: End::Commit }) => return commit(call, tx).await.map(|()| value),
         Ok(Verdict { value, end: End::CommitOnce }) => {
             return commit(call, tx).await.map(|()| value).map_err(Error::of_once);
@@ -310,7 +310,21 @@ pub async fn finish<R, DB: Database>(
         }
         Err(error) => (Err(error), ""),
     };
-    let is_undone = tx.rollback().await;
+    let running = tx.running().cloned();
+    let mut is_undone = tx.rollback().await;
+    // If the connection has failed because an operator broke the lock, report that as the cause.
+    if let Some(running) = running.filter(|running| running.may_have_been_broken())
+        && call.guard.hold().check().is_ok()
+    {
+        let lookup = Box::pin(transaction::break_error(running, &call.guard, value.as_ref().err().cloned()));
+        if let Some(lost) = lookup.await {
+            is_undone |= lost.is_rolled_back() && DB::UNDOES_ALL;
+            value = Err(lost);
+            if outcome == "repeated" {
+                set_replayed(false);
+            }
+        }
+    }
     if let Some(open) = call.frame.take_transaction()
         && is_undone
     {
@@ -394,15 +408,20 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
             .map(|hold| hold.start_joined_commit().map_err(|reason| hold.error(reason)))
             .find_map(Result::err)
     });
+    let running = tx.running().cloned();
     let committed = match lost {
         None => tx.commit().await,
         Some(error) => Err(transaction::after_rollback::<DB>(error, tx.rollback().await)),
     };
-    let Err(error) = committed else {
+    let Err(mut error) = committed else {
         drop(open);
         observe::outcome(call.guard.span(), "committed");
         return Ok(());
     };
+    if let Some(running) = running {
+        let lookup = Box::pin(transaction::break_error(running, &call.guard, Some(error.clone())));
+        error = lookup.await.unwrap_or(error);
+    }
     if let Some(open) = open
         && error.is_rolled_back()
     {

@@ -27,6 +27,13 @@ pub(crate) trait AdminStore: Send + Sync {
 
     /// Removes exactly this holder. Returns `false` if it no longer exists.
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool>;
+
+    /// Returns whether `break_lock` has left a note for the transaction with the id `writer`. The
+    /// result is `false` if the note cannot be read.
+    #[cfg(feature = "sqlx")]
+    fn has_break_note(&self, _writer: [u8; 16]) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        Box::pin(async { false })
+    }
 }
 
 pub(crate) type AdminReply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
@@ -76,8 +83,8 @@ pub struct LockStatus {
     /// The path of the lock.
     ///
     /// PostgreSQL knows a transaction lock only by a hash of its path. If
-    /// [`Admin::list`](crate::Admin::list) cannot find the path in the fence table, this field is
-    /// `?`.
+    /// [`Admin::list`](crate::Admin::list) cannot find the path, this field is `hash:` followed by
+    /// that hash. [`Admin::break_lock`](crate::Admin::break_lock) accepts such a lock's holder too.
     pub path: String,
     /// The holders. There are several only if they are readers or hold permits, and there is none if
     /// the lock is free.

@@ -42,11 +42,14 @@ pub(crate) struct Running<DB: Database> {
     /// value is the connection's read counters at that moment. If they grow before the transaction
     /// ends, a query may have read outdated data.
     pub(crate) stale_since: OnceLock<ReadCounters>,
+    /// Whether the transaction has acquired its lock itself, as a transaction lock.
+    holds_own_lock: bool,
     end: Mutex<End>,
     ended: Notify,
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields record independent facts")]
 struct End {
     /// The transaction has certainly ended.
     reached: bool,
@@ -55,6 +58,9 @@ struct End {
     forced: bool,
     /// A failed abort has been logged. Aborts are retried, and only the first failure is logged.
     is_reported: bool,
+    /// The connection failed, and the server has since confirmed that the transaction is over.
+    /// zklock has not committed the transaction.
+    is_severed: bool,
 }
 
 impl<DB: Database> Running<DB> {
@@ -68,6 +74,7 @@ impl<DB: Database> Running<DB> {
         fence: Option<Arc<str>>,
         identified: Option<(Uuid, DB::Identity)>,
     ) -> Arc<Self> {
+        let holds_own_lock = identified.is_some();
         let (writer, identity) = identified.unwrap_or_else(|| {
             let (writer, hold) = (Uuid::new_v4(), hold.clone());
             (writer, DB::identity(writer, Arc::new(move || hold.loss().is_none())))
@@ -83,6 +90,7 @@ impl<DB: Database> Running<DB> {
             row: rows.next(),
             others: rows.collect(),
             stale_since: OnceLock::new(),
+            holds_own_lock,
             end: Mutex::default(),
             ended: Notify::new(),
         })
@@ -118,6 +126,17 @@ impl<DB: Database> Running<DB> {
         };
         self.ended.notify_waiters();
         !forced || DB::IN_PROCESS
+    }
+
+    /// Records that the transaction ended together with its connection, and that zklock has not
+    /// committed it.
+    pub(super) fn mark_severed(&self) {
+        self.lock().is_severed = true;
+    }
+
+    /// Returns whether the transaction has ended in the way in which a broken transaction lock does.
+    pub(crate) fn may_have_been_broken(&self) -> bool {
+        self.holds_own_lock && self.lock().is_severed
     }
 
     async fn ended(&self) {

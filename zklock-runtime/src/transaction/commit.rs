@@ -94,6 +94,9 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
                 }
                 _ => ended(&hold, source),
             };
+            if matches!(verdict, Some(Verdict::NotCommitted | Verdict::Unknown)) {
+                session.running().mark_severed();
+            }
             if verdict.is_some() {
                 session.conclude();
             }
@@ -142,7 +145,10 @@ async fn run<DB: Database>(mut session: Box<Session<DB>>, reply: oneshot::Sender
             let path = hold.path().clone();
             let outcome = match verdict {
                 Some(Verdict::Committed) => Ok(()),
-                Some(Verdict::NotCommitted) => Err(Error::NotCommitted { path, rolled_back: true, source }),
+                Some(Verdict::NotCommitted) => {
+                    session.running().mark_severed();
+                    Err(Error::NotCommitted { path, rolled_back: true, source })
+                }
                 Some(Verdict::Unknown) | None => Err(Error::CommitUnknown { path, source }),
             };
             if verdict.is_some() {

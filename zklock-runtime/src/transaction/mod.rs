@@ -12,7 +12,7 @@
 //!    sends COMMIT. If the reply is lost, `lost_commit` looks up the outcome.
 //! 4. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the
 //!    transaction from a second connection. The reaper does the same when a body overruns its
-//!    `timeout`.
+//!    `timeout`. If the connection has failed, `broken` finds out whether an operator broke the lock.
 //!
 //! BEGIN, COMMIT and ROLLBACK run to completion even if the caller is dropped. `dialect` has the
 //! SQL and error codes of each database, behind the traits that make up [`Database`].
@@ -31,6 +31,7 @@ use crate::{background::thread::Background, error::Error, hold::Hold};
 
 mod abort;
 mod begin;
+mod broken;
 mod commit;
 mod database;
 mod databases;
@@ -64,6 +65,7 @@ pub(crate) use self::own_lock::try_own_lock;
 pub use self::sea_orm::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
 pub(crate) use self::{
     abort::Running,
+    broken::break_error,
     commit::{after_rollback, not_stored, reconnected},
     databases::Databases,
     fence::{Fence, adopt, clean_up},

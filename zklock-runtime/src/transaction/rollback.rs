@@ -85,6 +85,9 @@ impl<DB: Database> Session<DB> {
             // The abort failed. Dropping `self` starts a background task that keeps retrying it.
             return false;
         }
+        if matches!(undone, Undone::Failed) {
+            self.running.mark_severed();
+        }
         self.conclude();
         self.phase == Phase::Certain || DB::is_undone(&self.running.identity)
     }

@@ -14,9 +14,10 @@ use std::{
 
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
 use tokio::time::sleep;
+use uuid::Uuid;
 
 use super::{
-    MySql,
+    MySql, break_note,
     connection::error_number,
     label::{self, Label},
     statements::{Hex, PROBE, SETTINGS},
@@ -84,9 +85,12 @@ impl AdminServer for MySql {
     async fn transactions(
         connection: &mut MySqlConnection,
         range: PathRange<'_>,
+        _: &[&str],
+        end: Option<&str>,
     ) -> sqlx::Result<Transactions> {
         // No UTF-8 text contains the byte 0xff, so this bound is above every path with the prefix.
-        let end = Hex(&[range.prefix.as_bytes(), &[0xff]].concat()).to_string();
+        let above_prefix = [range.prefix.as_bytes(), &[0xff]].concat();
+        let end = Hex(end.map_or(&above_prefix, str::as_bytes)).to_string();
         let (mut locked, mut unread) = (Vec::new(), Some(range.from.to_owned()));
         for _ in 0..PROBES_PER_PAGE {
             let Some(from) = unread.as_ref().filter(|_| locked.len() <= range.limit) else { break };
@@ -121,6 +125,24 @@ impl AdminServer for MySql {
             raw_sql(AssertSqlSafe(delete)).execute(connection).await.map(|done| done.rows_affected() > 0)
         };
         removed.map_err(|error| self.convert(error))
+    }
+
+    async fn write_break_note(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<()> {
+        match writer_of(connection, holder).await? {
+            Some(writer) => break_note::write(connection, writer).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn withdraw_break_note(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<()> {
+        match writer_of(connection, holder).await? {
+            Some(writer) => break_note::withdraw(connection, writer).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn find_break_note(connection: &mut MySqlConnection, writer: Uuid) -> sqlx::Result<bool> {
+        break_note::exists(connection, writer).await
     }
 
     fn convert(&self, error: sqlx::Error) -> Error {
@@ -211,6 +233,14 @@ impl MySql {
             found = find => found,
         }
     }
+}
+
+/// Returns the id of the transaction of `holder`, or `None` if that holder has left.
+async fn writer_of(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<Option<Uuid>> {
+    let Ok(path) = LockPath::new(holder.path()) else { return Ok(None) };
+    // Check the holder after reading the fence row, so that the id cannot be a later holder's.
+    let writer = break_note::writer(connection, path.as_str()).await?;
+    Ok(if still_holds(connection, &path, holder).await? { writer } else { None })
 }
 
 async fn still_holds(

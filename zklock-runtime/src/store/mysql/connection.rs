@@ -168,8 +168,8 @@ impl MySql {
             let lacks_table = error_number(&error) == Some(1146);
             let is_missing = lacks_table || matches!(error, sqlx::Error::RowNotFound);
             if is_missing && connecting.purpose == Purpose::Background {
-                let why = "the lock tables are missing or empty; the next call creates what is missing";
-                let source = Some(Cause::answered(why));
+                let why = "the lock tables are missing; the next call creates them";
+                let source = Some(if lacks_table { Cause::answered(why) } else { Cause::empty_tables() });
                 return Err(Error::Unavailable { servers: self.address(), waited: Duration::ZERO, source });
             }
             if is_missing && !may_create {

@@ -21,6 +21,7 @@
 
 mod address;
 mod admin;
+mod break_note;
 mod connection;
 mod label;
 mod location;
@@ -233,6 +234,8 @@ impl Server for MySql {
     }
 
     async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
+        // Only the hourly sweep of old rows calls this method, so sweep the break notes too.
+        break_note::remove_old(connection).await;
         let rows =
             run(connection, statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
         rows.iter().map(|row| String::from_utf8(row.try_get(0).ok()?).ok()).collect()

@@ -2,7 +2,7 @@
 //!
 //! A lock that a transaction has taken itself is an advisory lock on a hash of the path, so
 //! `pg_locks` does not show the path. This module reads the paths from the fence rows that open
-//! transactions have updated, and matches their hashes with the advisory locks.
+//! transactions have updated and from the queues, and matches their hashes with the advisory locks.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -10,9 +10,10 @@ use std::{
 };
 
 use sqlx::{Row as _, postgres::PgRow};
+use uuid::Uuid;
 
 use super::{
-    Keys, Postgres,
+    Keys, Postgres, break_note,
     connection::{Connection, code},
     holder::HOLDERS,
     statements::{self, Quoted, wake_next},
@@ -60,25 +61,35 @@ impl AdminServer for Postgres {
         connection.run(text).await?.iter().map(admin::read_entry).collect()
     }
 
-    async fn transactions(connection: &mut Connection, range: PathRange<'_>) -> sqlx::Result<Transactions> {
+    async fn transactions(
+        connection: &mut Connection,
+        range: PathRange<'_>,
+        queued: &[&str],
+        _: Option<&str>,
+    ) -> sqlx::Result<Transactions> {
         let mut found = Transactions::default();
         let mut by_key: HashMap<_, _> = holders(connection, "true").await?.into_iter().collect();
         if by_key.is_empty() {
             return Ok(found);
         }
-        for path in written_paths(connection, range).await? {
+        // The fence row of a new path is not visible before its transaction commits. The path may
+        // still be known from a waiter, or because the operator has given it as the prefix.
+        let known = queued.iter().chain([&range.prefix]).filter(|path| range.contains(path));
+        let known: Vec<_> = known.filter_map(|path| LockPath::new(path).ok()).collect();
+        for path in written_paths(connection, range).await?.into_iter().chain(known) {
             found
                 .holders
                 .extend(by_key.remove(&Keys::of(&path).held).map(|holder| (path.to_string(), holder)));
         }
         // No path was found for the remaining advisory locks. Some belong to other programs, and
         // some to transactions that have ended since the first query. Query again, and keep only
-        // the holders that are still there and have zklock's `application_name`.
+        // the holders that are still there and have zklock's `application_name`. That name also
+        // tells which of a holder's advisory locks is the lock on the path.
         let mut seen: HashSet<_> = found.holders.iter().map(|(_, holder)| holder.name.clone()).collect();
         let earlier: HashSet<_> = by_key.into_values().map(|holder| holder.name).collect();
-        for (_, holder) in holders(connection, "function IS NOT NULL").await? {
+        for (key, holder) in holders(connection, "is_path").await? {
             if earlier.contains(&holder.name) && seen.insert(holder.name.clone()) {
-                found.without_path.push(holder);
+                found.without_path.push((format!("hash:{key:016x}"), holder));
             }
         }
         Ok(found)
@@ -106,6 +117,18 @@ impl AdminServer for Postgres {
             format!("{}{} UNION ALL SELECT 0, NULL FROM gone; ", statements::begin(), wake_next(&gone, None));
         let rows = connection.run(text).await.map_err(|error| self.convert(error))?;
         Ok(!rows.is_empty())
+    }
+
+    async fn write_break_note(connection: &mut Connection, holder: &LockEntry) -> sqlx::Result<()> {
+        break_note::write(connection, holder).await
+    }
+
+    async fn withdraw_break_note(connection: &mut Connection, holder: &LockEntry) -> sqlx::Result<()> {
+        break_note::withdraw(connection, holder).await
+    }
+
+    async fn find_break_note(connection: &mut Connection, writer: Uuid) -> sqlx::Result<bool> {
+        break_note::exists(connection, writer).await
     }
 
     fn convert(&self, error: sqlx::Error) -> Error {

@@ -14,7 +14,8 @@ use super::{connection::Connection, statements};
 use crate::{background::clock::Tick, observe::tell};
 
 /// A query for the exclusive advisory locks that other connections hold in this database, with the
-/// columns `key`, `pid`, `virtualtransaction`, `identity`, `function` and `since`.
+/// columns `key`, `pid`, `virtualtransaction`, `identity`, `function`, `since` and `is_path`. The
+/// last one says whether the lock is the transaction lock that the holder's label describes.
 ///
 /// The holder's identity comes from its row in `zklock_session`. If that row is gone, the shortened
 /// identity in its `application_name` is used. An older zklock version does not set
@@ -53,22 +54,24 @@ const TERMINATE_QUEUED: &str = include_str!("terminate_queued.sql").trim_ascii_e
 const TERMINATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of bytes in a label for the process identity and the function name together.
-/// PostgreSQL truncates `application_name` to 63 bytes, and the prefix and separators take 13.
-const ROOM: usize = 50;
+/// PostgreSQL truncates `application_name` to 63 bytes, and the prefix and separators take 19.
+const ROOM: usize = 44;
 
 /// The number of bytes in the label that the function name may always use, however long the process
 /// identity is.
 const MIN_FUNCTION: usize = 20;
 
-/// Returns the label `zk:<first 8 digits of the session id> <identity> <function>`.
+/// Returns the label `zk:<first 8 digits of the session id> #<tag> <identity> <function>`. The tag
+/// is the first 4 hexadecimal digits of `key`, the path's advisory lock. It tells that lock from the
+/// transaction's other advisory locks.
 ///
 /// The label has only printable ASCII characters and no quote or backslash, so it needs no escaping
 /// in an SQL literal and PostgreSQL stores it unchanged.
-pub(crate) fn label(session: Uuid, identity: &str, function: &str) -> String {
+pub(crate) fn label(session: Uuid, key: i64, identity: &str, function: &str) -> String {
     let (identity, function) = (printable(identity), printable(function).replace(' ', "_"));
     let function = shorten(&function, ROOM.saturating_sub(identity.len()).max(MIN_FUNCTION));
     let identity = shorten(&identity, ROOM - function.len());
-    format!("zk:{:08x} {identity} {function}", session.as_fields().0)
+    format!("zk:{:08x} #{:04x} {identity} {function}", session.as_fields().0, key.cast_unsigned() >> 48)
 }
 
 fn printable(text: &str) -> String {
@@ -154,11 +157,14 @@ mod tests {
 
     #[test]
     fn a_label_fits_into_application_name() {
-        assert_eq!(label(Uuid::nil(), "it's ü", "shop::pay"), "zk:00000000 it?s ? shop::pay");
+        assert_eq!(
+            label(Uuid::nil(), 0xab << 48, "it's ü", "shop::pay"),
+            "zk:00000000 #00ab it?s ? shop::pay"
+        );
         for identity in 0..80 {
             for function in 0..80 {
-                let label = label(Uuid::max(), &"i".repeat(identity), &"f".repeat(function));
-                assert_eq!(label.len(), (13 + identity + function).min(63), "{label}");
+                let label = label(Uuid::max(), -1, &"i".repeat(identity), &"f".repeat(function));
+                assert_eq!(label.len(), (19 + identity + function).min(63), "{label}");
             }
         }
     }

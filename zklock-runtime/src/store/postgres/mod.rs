@@ -14,11 +14,12 @@
 //! - `zklock_line` has a row for each queue entry. Deleting a session deletes its entries, because
 //!   an entry without a session would block its path forever (G8).
 //! - `zklock_permits` has the stored numbers of permits, and the sequence `zklock_ticket` issues
-//!   tickets and token numbers.
+//!   tickets and token numbers. `zklock_permits` also has the rows of `break_note`.
 
 mod address;
 mod admin;
 mod batch;
+mod break_note;
 mod connection;
 mod holder;
 mod location;
@@ -148,12 +149,14 @@ impl Server for Postgres {
             error => unavailable(error),
         })?;
         let Some(ensemble) = ensemble else {
-            let why = if connection.inventory.has_index {
-                "`zklock_server` is empty; the next call fills it"
+            let cause = if connection.inventory.has_index {
+                Cause::empty_tables()
             } else {
-                "`zklock_server` is empty and has no primary key, so a dump is probably being loaded"
+                Cause::answered(
+                    "`zklock_server` is empty and has no primary key, so a dump is probably being loaded",
+                )
             };
-            return Err(self.unavailable(asked.elapsed(), Cause::answered(why)));
+            return Err(self.unavailable(asked.elapsed(), cause));
         };
         connection.ensemble = ensemble;
         connection.check_locks().await.map_err(unavailable)?.then_some(()).ok_or_else(|| Error::Config {
@@ -284,6 +287,8 @@ impl Server for Postgres {
     }
 
     async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
+        // Only the hourly sweep of old rows calls this method, so sweep the break notes too.
+        break_note::remove_old(connection).await;
         let rows =
             connection.run(statements::begin() + "SELECT DISTINCT path FROM zklock_line; ").await.ok()?;
         rows.iter().map(|row| row.try_get(0).ok()).collect()

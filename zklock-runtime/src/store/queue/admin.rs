@@ -1,11 +1,15 @@
 //! Lists and breaks locks on the servers of the queue engine. Each server only reads and deletes
 //! rows, and this module turns the rows into pages.
 
-use std::{collections::BTreeMap, future::Future};
+use std::{collections::BTreeMap, future::Future, time::Duration};
+
+use tokio::time::timeout;
+use tracing::warn;
 
 use crate::{
     error::Error,
     kind::Kind,
+    observe::tell,
     path::LockPath,
     store::admin::{
         AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange, count_holders,
@@ -14,6 +18,10 @@ use crate::{
 
 /// The maximum number of queue entries that one request reads.
 pub(in crate::store) const CHUNK: usize = 1000;
+
+/// The time limit for storing a break note. A lock must be breakable even while writes hang, for
+/// example during a backup.
+const NOTE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The operations that a server provides for operators. None of them creates a table or a session.
 pub(in crate::store) trait AdminServer: Send + Sync {
@@ -39,9 +47,14 @@ pub(in crate::store) trait AdminServer: Send + Sync {
     ) -> impl Future<Output = Result<Vec<Row>, Self::Error>> + Send;
 
     /// Finds the paths in the given range that a transaction holds directly, without a queue entry.
+    ///
+    /// `queued` lists the page's paths that have queue entries. If those paths fill the page, `end`
+    /// is the first path of the next page, and the search may stop there.
     fn transactions(
         _connection: &mut Self::Connection,
         _range: PathRange<'_>,
+        _queued: &[&str],
+        _end: Option<&str>,
     ) -> impl Future<Output = Result<Transactions, Self::Error>> + Send {
         async { Ok(Transactions::default()) }
     }
@@ -61,6 +74,31 @@ pub(in crate::store) trait AdminServer: Send + Sync {
         connection: &mut Self::Connection,
         holder: &LockEntry,
     ) -> impl Future<Output = Result<bool, Error>> + Send;
+
+    /// Stores a note from which the holder of a transaction lock can learn that it was broken.
+    fn write_break_note(
+        _connection: &mut Self::Connection,
+        _holder: &LockEntry,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Deletes the note of a holder that still has its lock, because breaking the lock has failed.
+    fn withdraw_break_note(
+        _connection: &mut Self::Connection,
+        _holder: &LockEntry,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Returns whether the transaction with the id `writer` has a break note.
+    #[cfg(feature = "sqlx")]
+    fn find_break_note(
+        _connection: &mut Self::Connection,
+        _writer: uuid::Uuid,
+    ) -> impl Future<Output = Result<bool, Self::Error>> + Send {
+        async { Ok(false) }
+    }
 
     fn convert(&self, error: Self::Error) -> Error;
 }
@@ -92,8 +130,8 @@ impl Row {
 pub(in crate::store) struct Transactions {
     /// The holders, by path.
     pub(in crate::store) holders: Vec<(String, LockEntry)>,
-    /// The holders whose paths are unknown.
-    pub(in crate::store) without_path: Vec<LockEntry>,
+    /// The holders whose paths are unknown, each with the text that is shown in place of its path.
+    pub(in crate::store) without_path: Vec<(String, LockEntry)>,
     /// The first path that the server did not search, if it stopped before the end of the range.
     pub(in crate::store) unread: Option<String>,
 }
@@ -127,11 +165,46 @@ impl<S: AdminServer> AdminStore for S {
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool> {
         Box::pin(async move {
             let mut connection = self.open().await?;
+            // Store the note first, because the holder looks for it as soon as its connection closes.
+            let is_transaction = holder.kind == EntryKind::Transaction;
+            let is_noted = is_transaction && try_to_note(self, &mut connection, holder).await;
+            if is_transaction && !is_noted {
+                // The old connection may still be busy with the note.
+                connection = self.open().await?;
+            }
             let removed = self.remove(&mut connection, holder).await;
+            if is_noted && removed.is_err() {
+                let _ = S::withdraw_break_note(&mut connection, holder).await;
+            }
             S::close(connection).await;
             removed
         })
     }
+
+    #[cfg(feature = "sqlx")]
+    fn has_break_note(&self, writer: [u8; 16]) -> std::pin::Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+        Box::pin(async move {
+            let Ok(mut connection) = self.open().await else { return false };
+            let found = S::find_break_note(&mut connection, uuid::Uuid::from_bytes(writer)).await;
+            S::close(connection).await;
+            found.unwrap_or(false)
+        })
+    }
+}
+
+/// Stores the break note for `holder`. Logs a warning and returns `false` if that fails.
+async fn try_to_note<S: AdminServer>(server: &S, connection: &mut S::Connection, holder: &LockEntry) -> bool {
+    let error = match timeout(NOTE_TIMEOUT, S::write_break_note(connection, holder)).await {
+        Ok(Ok(())) => return true,
+        Ok(Err(error)) => server.convert(error).to_string(),
+        Err(elapsed) => elapsed.to_string(),
+    };
+    tell(|| {
+        warn!(target: "zklock", error, "could not store a note for the holder in `zklock_permits`. zklock \
+            still tries to break the lock, but the holder will report a failed connection instead of a \
+            lost lock");
+    });
+    false
 }
 
 async fn read_page<S: AdminServer>(
@@ -139,17 +212,18 @@ async fn read_page<S: AdminServer>(
     range: PathRange<'_>,
 ) -> Result<LockPage, S::Error> {
     let (mut queues, unread) = read_queues::<S>(connection, range).await?;
-    let transactions = S::transactions(connection, range).await?;
+    let queued: Vec<_> = queues.keys().map(String::as_str).collect();
+    let transactions = S::transactions(connection, range, &queued, unread.as_deref()).await?;
     for (path, holder) in transactions.holders {
         queues.entry(path).or_default().insert(0, (Kind::Fair, holder));
     }
     let locks = queues.into_iter().map(|(path, queue)| status(&path, queue)).collect();
     let mut page = LockPage::new(locks, unread.into_iter().chain(transactions.unread).min(), range.limit);
     // Some locks were found without their path, so they cannot be sorted or matched with a prefix.
-    // Show them with the path `?`, and only on the first page of an unfiltered list.
+    // Show them only on the first page of an unfiltered list.
     if range.from == "/" {
         let unplaced = transactions.without_path.into_iter();
-        page.locks.splice(..0, unplaced.map(|holder| LockStatus::new("?", vec![holder], 1)));
+        page.locks.splice(..0, unplaced.map(|(hash, holder)| LockStatus::new(&hash, vec![holder], 1)));
     }
     Ok(page)
 }

@@ -54,6 +54,7 @@ use crate::{
     error::Error,
     hold::{Hold, reaper::Reaper},
     kind::Kind,
+    observe::Health,
     path::LockPath,
 };
 
@@ -218,6 +219,18 @@ impl Store for QueueStore {
 
     fn lease(&self) -> Option<Arc<crate::hold::Lease>> {
         Some(self.shared.lease())
+    }
+
+    fn health(&self) -> Health {
+        let state = self.shared.lock();
+        let is_connected = state.lease.is_connected() && state.lease.verdict(Tick::now()).is_none();
+        // Only a call fills empty lock tables, because a dump may be about to be loaded into them.
+        // Report such a store as ready, or a readiness probe would keep that call away forever.
+        let awaits_call = matches!(
+            &state.last_error,
+            Some(Error::Unavailable { source: Some(cause), .. }) if cause.is_empty_tables()
+        );
+        if is_connected || awaits_call { Health::Ready } else { Health::Disconnected }
     }
 
     fn admin(&self, _: &Arc<Reaper>) -> Option<Arc<dyn AdminStore>> {

@@ -77,7 +77,12 @@ impl OwnLock for Postgres {
 /// then use the queue.
 fn begin(attempt: &Attempt<'_, Postgres>) -> String {
     let limit = attempt.identity.limits().take_idle();
-    let label = label(attempt.reservation.expected.session, attempt.reservation.identity(), attempt.function);
+    let label = label(
+        attempt.reservation.expected.session,
+        Keys::of(&attempt.reservation.path).held,
+        attempt.reservation.identity(),
+        attempt.function,
+    );
     format!(
         "BEGIN; SELECT set_config('zklock.taken', 'yes', true), pg_try_advisory_xact_lock({}), \
          set_config('application_name', '{label}', true), \

@@ -1,0 +1,58 @@
+//! Stores and finds the notes that tell a holder that its transaction lock was broken.
+//!
+//! A note names a transaction by the id that it has written to the `writer` column of its fence row.
+
+use sqlx::{AssertSqlSafe, MySqlConnection, Row, raw_sql};
+use uuid::Uuid;
+
+use super::{
+    connection::run,
+    statements::{Hex, begin},
+};
+use crate::store::sql::admin::{BREAK_NOTE, BREAK_NOTE_SECONDS};
+
+/// Returns the id of the last transaction that has written the fence row of `path`, even if that
+/// transaction is still open.
+pub(super) async fn writer(connection: &mut MySqlConnection, path: &str) -> sqlx::Result<Option<Uuid>> {
+    let text = format!(
+        "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; SELECT writer FROM zklock_fence WHERE path = {}",
+        Hex(path.as_bytes())
+    );
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    Ok(rows.first().and_then(|row| Uuid::from_slice(row.try_get(0).ok()?).ok()))
+}
+
+pub(super) async fn write(connection: &mut MySqlConnection, writer: Uuid) -> sqlx::Result<()> {
+    let text = format!(
+        "{}INSERT INTO zklock_permits VALUES ({}, UNIX_TIMESTAMP()) ON DUPLICATE KEY UPDATE permits = permits; ",
+        begin(),
+        name(writer)
+    );
+    run(connection, text).await.map(drop)
+}
+
+pub(super) async fn withdraw(connection: &mut MySqlConnection, writer: Uuid) -> sqlx::Result<()> {
+    let text = format!("{}DELETE FROM zklock_permits WHERE path = {}; ", begin(), name(writer));
+    run(connection, text).await.map(drop)
+}
+
+pub(super) async fn exists(connection: &mut MySqlConnection, writer: Uuid) -> sqlx::Result<bool> {
+    let text = format!("{}SELECT 1 FROM zklock_permits WHERE path = {}; ", begin(), name(writer));
+    Ok(!run(connection, text).await?.is_empty())
+}
+
+/// Deletes the notes that are too old to be needed. Errors are ignored, because the table and the
+/// privilege are optional.
+pub(super) async fn remove_old(connection: &mut MySqlConnection) {
+    let text = format!(
+        "{}DELETE FROM zklock_permits WHERE path LIKE '{BREAK_NOTE}%' \
+         AND permits < UNIX_TIMESTAMP() - {BREAK_NOTE_SECONDS}; ",
+        begin()
+    );
+    let _ = run(connection, text).await;
+}
+
+/// Returns the primary key of the note for the transaction `writer`, as an SQL literal.
+fn name(writer: Uuid) -> String {
+    format!("'{BREAK_NOTE}{}'", writer.simple())
+}
