@@ -11,6 +11,7 @@ mod checks;
 mod server;
 
 use std::{
+    collections::HashSet,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -22,7 +23,7 @@ use tokio::{
 
 use self::{
     checks::Checks,
-    server::{Defect, Link, Rows},
+    server::{Defect, Fault, Link, Rows},
 };
 use super::{driver::Driver, session::Session, shared::Shared};
 use crate::{
@@ -37,8 +38,20 @@ const SESSION_TIMEOUT: Duration = Duration::from_millis(240);
 const PROCESSES: usize = 3;
 const TASKS: usize = 3;
 
-/// How long faults are injected in each seed.
-const STORM: Duration = Duration::from_millis(700);
+/// How long faults are injected, in milliseconds. Each seed picks one value. Most seeds are short,
+/// because a fault such as a kill keeps having its effects after the injection has ended.
+const STORMS: [u64; 6] = [80, 80, 80, 160, 160, 700];
+
+/// A kind of fault that a seed has injected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Injected {
+    Request(Fault),
+    CutOff,
+    Restart,
+    Kill,
+    Rollback,
+    Break,
+}
 
 /// The state that the server, the processes and the checks of one seed share.
 #[derive(Debug, Default)]
@@ -55,6 +68,7 @@ struct World {
     /// The last ticket or token number. A rollback does not reset it.
     last_number: i64,
     checks: Checks,
+    injected: HashSet<Injected>,
 }
 
 #[derive(Clone, Debug)]
@@ -86,28 +100,35 @@ impl Simulation {
     async fn run(self) {
         let mut processes: Vec<_> =
             (0..PROCESSES).map(|index| tokio::spawn(self.clone().process(index))).collect();
-        let (mut backup, end) = (Rows::default(), Tick::now() + STORM);
+        let storm = Duration::from_millis(self.world().pick(&STORMS));
+        let (mut backup, end) = (Rows::default(), Tick::now() + storm);
         let may_lose_rows = self.world().below(3) == 0;
         while Tick::now() < end {
-            let pause = self.world().millis(120);
+            let pause = self.world().millis(80);
             sleep(pause).await;
             let mut world = self.world();
             let index = world.pick(&[0, 1, 2]);
             match world.below(12) {
-                0 => world.restarts += 1,
+                0 => {
+                    world.restarts += 1;
+                    world.injected.insert(Injected::Restart);
+                }
                 1 => world.cut_off[index] = Some(Tick::now() + world.millis(400)),
                 2 => {
                     let killed =
                         std::mem::replace(&mut processes[index], tokio::spawn(self.clone().process(index)));
                     killed.abort();
+                    world.injected.insert(Injected::Kill);
                 }
                 3 | 4 => backup = world.rows.clone(),
                 5 | 6 if may_lose_rows => {
                     world.rows = backup.clone();
+                    world.injected.insert(Injected::Rollback);
                     world.checks.on_rows_lost();
                 }
                 7 if may_lose_rows => {
                     world.rows.delete_first_entry();
+                    world.injected.insert(Injected::Break);
                     world.checks.on_rows_lost();
                 }
                 _ => {}
@@ -195,14 +216,23 @@ impl Simulation {
         };
         if let Ok(hold) = outcome {
             call.granted(&hold);
-            sleep(hold_for).await;
+            // Release a late grant quickly, because waiting for it would only add idle heartbeats.
+            let is_calm = self.world().checks.is_calm;
+            sleep(if is_calm { hold_for.min(Duration::from_millis(3)) } else { hold_for }).await;
             drop(call);
         }
     }
 }
 
-/// Runs one seed, and returns the first broken promise and the number of grants.
-fn simulate(seed: u64, defect: Option<Defect>) -> (Option<String>, u64) {
+/// The result of one seed.
+struct Report {
+    /// The first broken promise.
+    violation: Option<String>,
+    grants: u64,
+    injected: HashSet<Injected>,
+}
+
+fn simulate(seed: u64, defect: Option<Defect>) -> Report {
     let mut world = World { random: seed, defect, ..World::default() };
     world.fault_rate = world.pick(&[0, 2, 5, 15]);
     let simulation = Simulation(Arc::new(Mutex::new(world)));
@@ -212,33 +242,38 @@ fn simulate(seed: u64, defect: Option<Defect>) -> (Option<String>, u64) {
         let _time = SimulatedTime::start();
         simulation.clone().run().await;
     });
-    let checks = &simulation.world().checks;
-    (checks.violation.as_ref().map(|violation| format!("{violation} (seed {seed})")), checks.grants)
+    let World { checks, injected, .. } = std::mem::take(&mut *simulation.world());
+    let violation = checks.violation.map(|violation| format!("{violation} (seed {seed})"));
+    Report { violation, grants: checks.grants, injected }
 }
 
 #[test]
 fn g01_g05_g08_g09_hold_through_faults() {
-    let seeds = std::env::var("ZKLOCK_SIMULATION_SEEDS").map_or(1000, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("ZKLOCK_SIMULATION_SEEDS").map_or(2000, |seeds| seeds.parse().unwrap());
     let half = |first: u64| {
-        let run = |seed| {
-            let (violation, grants) = simulate(seed, None);
-            assert_eq!(violation, None);
-            grants
-        };
-        (first..seeds).step_by(2).map(run).sum::<u64>()
+        let reports = (first..seeds).step_by(2).map(|seed| simulate(seed, None));
+        reports.inspect(|report| assert_eq!(report.violation, None)).collect::<Vec<_>>()
     };
-    let grants = std::thread::scope(|scope| {
+    let reports: Vec<_> = std::thread::scope(|scope| {
         let other = scope.spawn(|| half(1));
-        half(0) + other.join().unwrap()
+        half(0).into_iter().chain(other.join().unwrap()).collect()
     });
+    let grants: u64 = reports.iter().map(|report| report.grants).sum();
     assert!(grants > 10 * seeds, "only {grants} grants, so the simulation proves little");
+    let others = [Injected::CutOff, Injected::Restart, Injected::Kill, Injected::Rollback, Injected::Break];
+    for kind in Fault::ALL.map(Injected::Request).into_iter().chain(others) {
+        let count = reports.iter().filter(|report| report.injected.contains(&kind)).count();
+        println!("{kind:?}: {count} seeds");
+        assert!(count >= reports.len() / 25, "only {count} seeds have the fault {kind:?}");
+    }
 }
 
 #[test]
 fn the_simulation_catches_deliberate_defects() {
     for (defect, promise) in [(Defect::ExpiresEarly, "G1"), (Defect::AppliesLateBatches, "G8")] {
-        let mut violations = (0..1000).filter_map(|seed| simulate(seed, Some(defect)).0);
+        let mut violations = (0..1000).filter_map(|seed| simulate(seed, Some(defect)).violation);
         let found = violations.find(|violation| violation.starts_with(promise));
+        println!("{defect:?}: {found:?}");
         assert!(found.is_some(), "{defect:?} goes unnoticed");
     }
 }

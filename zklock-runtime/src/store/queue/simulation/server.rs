@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 use tokio::{sync::oneshot, time::sleep};
 use uuid::Uuid;
 
-use super::{SESSION_TIMEOUT, Simulation, World};
+use super::{Injected, SESSION_TIMEOUT, Simulation, World};
 use crate::{
     background::clock::Tick,
     error::Error,
@@ -154,7 +154,7 @@ pub(super) struct Link {
     pub(super) process: usize,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Fault {
     /// The connection breaks before the request arrives.
     RequestLost,
@@ -168,23 +168,59 @@ pub(super) enum Fault {
     Transient,
 }
 
+impl Fault {
+    pub(super) const ALL: [Self; 5] =
+        [Self::RequestLost, Self::ReplyLost, Self::Overtaken, Self::Slow, Self::Transient];
+}
+
 impl Link {
-    /// Sends a request. It travels in its own task, so it arrives even if the driver stops waiting.
+    /// Sends a request, and returns its reply.
+    ///
+    /// Timers and tasks make up most of the cost of a seed. A request without a fault therefore has
+    /// no task, and at most one delay, which comes either before or after its execution.
     async fn request<T: Send + 'static>(
         &self,
         connection: u32,
         execute: impl FnOnce(&mut World) -> T + Send + 'static,
     ) -> Result<T, Fault> {
-        let (fault, there, back) = {
+        let (fault, blocked, (there, back)) = {
             let mut world = self.simulation.world();
-            let faults =
-                [Fault::RequestLost, Fault::ReplyLost, Fault::Overtaken, Fault::Slow, Fault::Transient];
             let is_faulty = !world.checks.is_calm && world.below(100) < world.fault_rate;
-            let fault = is_faulty.then(|| world.pick(&faults));
+            let fault = is_faulty.then(|| world.pick(&Fault::ALL));
+            let blocked = world.cut_off[self.process].map_or(Duration::ZERO, Tick::remaining);
+            (fault, blocked, world.pick(&[(0, 0), (0, 0), (0, 0), (0, 0), (1, 0), (3, 0), (0, 1), (0, 3)]))
+        };
+        if fault.is_some() || !blocked.is_zero() {
+            return self.disturbed_request(connection, fault, blocked, execute).await;
+        }
+        if there > 0 {
+            sleep(Duration::from_millis(there)).await;
+        }
+        let reply = {
+            let mut world = self.simulation.world();
+            (world.restarts == connection).then(|| execute(&mut world))
+        };
+        if back > 0 {
+            sleep(Duration::from_millis(back)).await;
+        }
+        reply.ok_or(Fault::RequestLost)
+    }
+
+    /// Sends a request that meets a fault, or whose process is cut off for the time `blocked`. The
+    /// request travels in its own task, so it arrives even if the driver stops waiting.
+    async fn disturbed_request<T: Send + 'static>(
+        &self,
+        connection: u32,
+        fault: Option<Fault>,
+        blocked: Duration,
+        execute: impl FnOnce(&mut World) -> T + Send + 'static,
+    ) -> Result<T, Fault> {
+        let (there, back) = {
+            let mut world = self.simulation.world();
+            world.injected.insert(fault.map_or(Injected::CutOff, Injected::Request));
             let latency =
                 world.millis(if matches!(fault, Some(Fault::Overtaken | Fault::Slow)) { 150 } else { 3 });
-            let blocked = world.cut_off[self.process].map_or(Duration::ZERO, Tick::remaining);
-            (fault, latency + blocked, world.millis(if fault == Some(Fault::Slow) { 50 } else { 3 }))
+            (latency + blocked, world.millis(if fault == Some(Fault::Slow) { 50 } else { 3 }))
         };
         let (simulation, (sender, receiver)) = (self.simulation.clone(), oneshot::channel());
         tokio::spawn(async move {
