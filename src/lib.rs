@@ -133,16 +133,19 @@
 //! | feature | enables |
 //! |---|---|
 //! | `zookeeper` (default) | locks on ZooKeeper |
+//! | `zookeeper-tls` | TLS and client certificates for ZooKeeper |
+//! | `zookeeper-sasl` | SASL DIGEST-MD5 logins to ZooKeeper |
 //! | `postgres` | locks and transactions on PostgreSQL |
 //! | `mysql` | locks and transactions on MySQL and MariaDB |
 //! | `sqlite` | locks and transactions on SQLite |
+//! | `sqlx-tls` | TLS for PostgreSQL and MySQL, with rustls |
 //! | `redis` | locks in Redis and Valkey |
 //! | `sea-orm` | SeaORM 2 in transactions (`SeaOrmTx`), together with a database feature |
 //! | `metrics` | `MetricsObserver`, which records to the `metrics` crate |
 //! | `axum` | `IntoResponse` for [`Error`] |
 //!
 //! You can combine any of the features. Each database feature also re-exports [`sqlx`], so that your
-//! code and zklock use the same version. To use sqlx's derives, macros or TLS, add
+//! code and zklock use the same version. To use sqlx's derives or macros, add
 //! `sqlx = { version = "0.9", features = [..] }` to your own dependencies.
 
 #[cfg(feature = "sqlx")]

@@ -38,6 +38,10 @@ fn main() -> ExitCode {
         return code;
     }
     let Cli { command, context } = Cli::parse();
+    // rustls is built with two providers, and panics unless one is the default. This is the first
+    // attempt to install one, so it cannot fail.
+    #[allow(deprecated, reason = "it is the provider that sqlx uses")]
+    let _ = rustls::crypto::ring::default_provider().install_default();
     let log = Log::start(context.verbose);
     let general_failure = command.general_failure_code();
     let result = execute(command, &context);

@@ -13,6 +13,7 @@
 //! | start a server that the test may pause, kill or wipe | [`ZooKeeper::start`], [`Postgres::start`], [`MariaDb::start`] |
 //! | test elections, replication lag and partitions | [`Ensemble::start`] |
 //! | put a connection pooler in front of PostgreSQL | [`PgBouncer::shared`], [`PgBouncer::start`] |
+//! | start a server that requires TLS and a password | [`SecuredZooKeeper::start`], [`SecuredPostgres::start`] |
 //! | lose a reply, a request or a connection | [`Proxy`] |
 //! | expire a session | [`ZooKeeper::expire_session`] |
 //! | inspect the data on a server | [`ZooKeeper::node`], [`ZooKeeper::children`], [`Postgres::sql`], [`MariaDb::sql`] |
@@ -68,6 +69,7 @@
 //! # }
 //! ```
 
+mod certificates;
 mod drop_fuzz;
 mod ensemble;
 mod error;
@@ -75,6 +77,7 @@ mod port;
 mod proxy;
 mod random;
 mod redis;
+mod secured;
 mod server;
 mod signal;
 mod sql;
@@ -83,11 +86,13 @@ pub mod torture;
 mod wait;
 mod zookeeper;
 
+pub use self::certificates::Certificates;
 pub use self::drop_fuzz::{DropFuzzed, DropMoment, drop_fuzz};
 pub use self::ensemble::{Ensemble, ServerLink};
 pub use self::error::Error;
 pub use self::proxy::{Direction, Op, Proxy, Request, Rule};
 pub use self::redis::Redis;
+pub use self::secured::{SECURED_PASSWORD, SecuredPostgres, SecuredZooKeeper};
 pub use self::server::Folder;
 pub use self::signal::{Signal, send as send_signal};
 pub use self::sql::{MariaDb, MariaDbBuilder, MySql, PgBouncer, Postgres, PostgresBuilder, Shutdown};

@@ -220,3 +220,32 @@ async fn two_schedulers_run_a_short_job_once_per_period(store: Store) {
     }
     panic!("the job ran exactly once in only {periods_with_one_run} periods");
 }
+
+#[tokio::test]
+async fn commands_work_on_secured_servers() {
+    use zklock_testkit::{SECURED_PASSWORD, SecuredPostgres, SecuredZooKeeper};
+
+    let (zookeeper, postgres) =
+        tokio::try_join!(SecuredZooKeeper::start(), SecuredPostgres::start()).unwrap();
+    let mut site = Site::new(Store::Sqlite).await;
+    for url in [zookeeper.url("/shop"), postgres.url()] {
+        // The child lists the lock that its parent holds.
+        site.url.clone_from(&url);
+        let listed =
+            finish(site.run("", &format!("'{}' -v ls", crate::support::BINARY))).await.expect_code(0);
+        assert!(listed.stdout.contains("/job") && !listed.stderr.contains(SECURED_PASSWORD), "{listed:?}");
+
+        let report = finish(site.zklock("doctor")).await.stdout;
+        assert!(report.contains("ok       version") && report.contains("ok       list"), "{report}");
+        assert!(!report.contains("connection:"), "{report}");
+
+        site.url = url.replace("localhost", "127.0.0.1");
+        let report = finish(site.zklock("doctor")).await.expect_code(1).stdout;
+        assert!(report.contains("not valid for name") && !report.contains(SECURED_PASSWORD), "{report}");
+    }
+    // `adopt` connects its own pool first, and in this mode sqlx needs a default provider for rustls.
+    site.url = postgres.url().replace("verify-full", "verify-ca");
+    // The server's complaint about the missing fence table proves that the pool has connected.
+    let adopted = finish(site.zklock("adopt --yes")).await.expect_code(1);
+    assert!(adopted.stderr.contains("\"zklock_fence\" does not exist"), "{adopted:?}");
+}

@@ -28,6 +28,11 @@ use crate::{
 pub(crate) mod admin;
 #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 mod attempt;
+#[cfg(any(
+    feature = "zookeeper-tls",
+    all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql"))
+))]
+mod crypto;
 pub(crate) mod lazy;
 pub(crate) mod memory;
 #[cfg(feature = "mysql")]

@@ -54,7 +54,7 @@ fn from_archive(home: &Path) -> Option<OsString> {
 }
 
 /// Returns the class path of the Debian or Ubuntu package. Its jar references all dependencies
-/// except a logging backend, so one is added here.
+/// except a logging backend and the parts of Netty that TLS needs, so those are added here.
 fn from_debian() -> Option<OsString> {
     let jars = Path::new("/usr/share/java");
     let zookeeper = jars.join("zookeeper.jar");
@@ -62,7 +62,9 @@ fn from_debian() -> Option<OsString> {
         return None;
     }
     let mut class_path = zookeeper.into_os_string();
-    class_path.push(":");
-    class_path.push(jars.join("slf4j-simple.jar"));
+    for jar in ["slf4j-simple", "netty-codec", "netty-resolver", "netty-transport-native-unix-common"] {
+        class_path.push(":");
+        class_path.push(jars.join(format!("{jar}.jar")));
+    }
     Some(class_path)
 }

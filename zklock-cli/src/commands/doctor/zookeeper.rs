@@ -1,33 +1,29 @@
 //! The checks for ZooKeeper. They use the servers' four-letter commands, which need no session.
 
-use std::{
-    collections::BTreeSet,
-    io::{self, Read, Write},
-    net::{TcpStream, ToSocketAddrs},
-    time::Duration,
-};
+use std::collections::BTreeSet;
+
+use zklock::LocksBuilder;
 
 use super::report::{Level, Report};
 
-/// The time limit for connecting to a server, and for its answer.
-const TIME_LIMIT: Duration = Duration::from_secs(3);
-
-pub(super) fn check(report: &mut Report, url: &str) {
-    let servers = url.split('/').nth(2).unwrap_or_default().split(',');
+pub(super) async fn check(report: &mut Report, builder: &LocksBuilder) {
+    let (states, settings) =
+        match tokio::try_join!(builder.ask_zookeeper("srvr"), builder.ask_zookeeper("conf")) {
+            Ok(answers) => answers,
+            Err(error) => return report.unreachable(error),
+        };
     let (mut modes, mut timeouts) = (Vec::new(), BTreeSet::new());
-    for server in servers {
-        let has_port = server.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let server = if has_port { server.to_owned() } else { format!("{server}:2181") };
-        match ask(&server, "srvr") {
+    for ((server, state), (_, settings)) in states.into_iter().zip(settings) {
+        match state {
             Ok(answer) => modes.extend(check_server(report, &server, &answer)),
             Err(error) => {
-                let advice = "Start that server, or remove it from the address.";
-                report.add(Level::Warning, "connection", format_args!("{server}: {error}"), advice);
+                let advice = "Start that server, correct the address, or remove the server from it.";
+                report.add(Level::Warning, "connection", error, advice);
                 continue;
             }
         }
-        // Most servers do not allow this command, and then return none of these fields.
-        let settings = ask(&server, "conf").unwrap_or_default();
+        // Most servers do not allow the command `conf`, and then return none of these fields.
+        let settings = settings.unwrap_or_default();
         let limits =
             ["tickTime=", "minSessionTimeout=", "maxSessionTimeout="].map(|name| field(&settings, name));
         if let [Some(tick), Some(min), Some(max)] = limits {
@@ -72,18 +68,4 @@ fn check_server(report: &mut Report, server: &str, answer: &str) -> Option<Strin
 
 fn field<'a>(answer: &'a str, label: &str) -> Option<&'a str> {
     answer.lines().find_map(|line| line.strip_prefix(label))
-}
-
-/// Sends a four-letter command to the first address of `server` that accepts a connection.
-fn ask(server: &str, command: &str) -> io::Result<String> {
-    let mut connected = Err(io::ErrorKind::NotFound.into());
-    for address in server.to_socket_addrs()? {
-        connected = connected.or_else(|_: io::Error| TcpStream::connect_timeout(&address, TIME_LIMIT));
-    }
-    let mut stream = connected?;
-    stream.set_read_timeout(Some(TIME_LIMIT))?;
-    stream.write_all(command.as_bytes())?;
-    let mut answer = String::new();
-    stream.take(1 << 16).read_to_string(&mut answer)?;
-    Ok(answer)
 }

@@ -166,7 +166,8 @@ impl LocksBuilder {
             // `@` could be inside a password, use a fixed message instead, so that no part of the
             // password is shown.
             let reason = if address::has_ambiguous_login(&self.url) {
-                "remove the credentials and options from it, and pass the credentials to `auth`"
+                "its only options are tls_ca, tls_cert, tls_key, sasl_user and sasl_password; write an `@` in \
+                 a value as %40, and pass other credentials to `auth`"
             } else {
                 &reason
             };
@@ -174,7 +175,7 @@ impl LocksBuilder {
                 reason: format!("{:?} is not a ZooKeeper address: {reason}", without_secrets(&self.url)),
             }
         })?;
-        Ok(Config {
+        let config = Config {
             address,
             session_timeout,
             identity: self.identity.as_str().into(),
@@ -183,7 +184,22 @@ impl LocksBuilder {
             share: Limit::default(),
             outage_wait: server.outage_wait,
             known: Known::default(),
-        })
+        };
+        config.check_features()?;
+        Ok(config)
+    }
+
+    /// Sends a four-letter command to each ZooKeeper server, over TLS if the URL asks for it.
+    /// Returns each server's `host:port` with its answer, or with the reason why there is none.
+    ///
+    /// This method exists for `zklock doctor`, and is not part of the public API.
+    #[cfg(feature = "zookeeper")]
+    #[doc(hidden)]
+    pub async fn ask_zookeeper(
+        &self,
+        command: &'static str,
+    ) -> Result<Vec<(String, Result<String, String>)>, Error> {
+        self.zookeeper_config()?.ask_servers(command).await
     }
 
     #[cfg(feature = "zookeeper")]

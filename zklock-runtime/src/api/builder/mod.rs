@@ -92,7 +92,9 @@ impl Locks {
     /// Except in a ZooKeeper URL, the case of the scheme and blanks around the URL are ignored.
     ///
     /// In a ZooKeeper URL, the port defaults to 2181. The chroot appears once, after the last
-    /// server, and is used literally: query options and percent escapes are not supported.
+    /// server, and is used literally, without percent escapes. The only query options are those for
+    /// secured servers: `tls_ca`, `tls_cert` and `tls_key` name PEM files and need the feature
+    /// `zookeeper-tls`, and `sasl_user` and `sasl_password` need the feature `zookeeper-sasl`.
     pub fn builder(url: &str) -> LocksBuilder {
         LocksBuilder::new(url)
     }
@@ -217,6 +219,8 @@ impl LocksBuilder {
     /// `sqlx::Sqlite`, each of which needs the cargo feature of the same name.
     #[cfg(feature = "sqlx")]
     pub fn pool<DB: crate::transaction::Database>(mut self, pool: sqlx::Pool<DB>) -> Self {
+        #[cfg(all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql")))]
+        crate::store::sql::prepare_tls(&*pool.connect_options());
         self.databases.add(pool);
         self
     }
@@ -294,8 +298,7 @@ impl LocksBuilder {
     /// Adds ZooKeeper credentials, such as `("digest", "user:password")`. This method can be called
     /// more than once.
     ///
-    /// The credentials are sent unencrypted, because zklock supports neither TLS nor SASL for
-    /// ZooKeeper.
+    /// The credentials are sent unencrypted, unless the URL turns on TLS with `tls_ca`.
     #[cfg(feature = "zookeeper")]
     pub fn auth(mut self, scheme: impl Into<String>, credentials: impl Into<Vec<u8>>) -> Self {
         self.server.auth.push((scheme.into(), credentials.into()));

@@ -29,10 +29,13 @@ pub(in crate::store) enum Options<DB: sqlx::Database> {
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 impl<DB: sqlx::Database> Options<DB> {
     pub(in crate::store) fn now(&self) -> Arc<<DB::Connection as sqlx::Connection>::Options> {
-        match self {
+        let options = match self {
             Self::Own(options) => options.clone(),
             Self::OfPool(pool) => pool.connect_options(),
-        }
+        };
+        #[cfg(feature = "sqlx-tls")]
+        super::prepare_tls(&*options);
+        options
     }
 
     /// Returns the age at which the pool replaces its connections. Without a pool, this is sqlx's

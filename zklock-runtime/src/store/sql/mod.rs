@@ -3,7 +3,7 @@
 //!
 //! `address` picks the store for a URL, and `home` picks it for a pool. `kinds` expresses in SQL
 //! which entries may hold a lock, so that all three databases apply the same rule (G1, G15). `text`
-//! formats lists.
+//! formats lists, and `tls` prepares rustls for sqlx.
 
 mod address;
 pub(super) mod admin;
@@ -11,11 +11,15 @@ pub(super) mod home;
 pub(super) mod kinds;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod text;
+#[cfg(all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql")))]
+mod tls;
 
 pub(crate) use self::address::at_address;
 pub(crate) use self::home::Home;
 #[cfg(feature = "mysql")]
 pub(crate) use self::text::numbers;
+#[cfg(all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql")))]
+pub(crate) use self::tls::prepare_tls;
 pub(super) use super::queue::server;
 
 /// The maximum number of queue rows that one transaction deletes when it removes the lock requests

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -84,8 +83,7 @@ impl ZooKeeperAdmin {
         let config = &self.0;
         let io = Io::start(&Handle::current())
             .map_err(|error| Error::Config { reason: format!("cannot start a thread: {error}") })?;
-        let servers = connect::servers(&config.address).await;
-        let client = connect::connect(config, io.tasks(), &Arc::default(), &servers).await?;
+        let client = connect::connect_for_request(config, io.tasks()).await?;
         let mut states = client.state_watcher();
         let result = match Tree::enter(config, client).await {
             Ok(tree) => request(tree).await,

@@ -36,12 +36,30 @@ pub enum Acl {
     /// Every client has full access. This is ZooKeeper's own default.
     #[default]
     Open,
-    /// Only clients with the credentials given to [`LocksBuilder::auth`](crate::LocksBuilder::auth)
-    /// have access.
+    /// Only clients that share an identity with this one have access. Its identities are the
+    /// credentials given to [`LocksBuilder::auth`](crate::LocksBuilder::auth), its SASL user, and
+    /// the subject of its client certificate.
     Creator,
 }
 
 impl Config {
+    /// Fails if the address asks for TLS or SASL, but zklock was built without that feature.
+    pub(crate) fn check_features(&self) -> Result<(), Error> {
+        let security = self.address.security();
+        let (what, feature) = if security.tls.is_some() && !cfg!(feature = "zookeeper-tls") {
+            ("TLS", "zookeeper-tls")
+        } else if security.sasl.is_some() && !cfg!(feature = "zookeeper-sasl") {
+            ("SASL", "zookeeper-sasl")
+        } else {
+            return Ok(());
+        };
+        Err(Error::Config {
+            reason: format!(
+                "the ZooKeeper address asks for {what}; enable zklock's cargo feature `{feature}`"
+            ),
+        })
+    }
+
     pub(crate) fn unavailable(&self, error: Option<zk::Error>) -> Error {
         Error::Unavailable {
             servers: self.address.servers(),

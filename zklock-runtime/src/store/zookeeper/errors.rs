@@ -69,14 +69,14 @@ pub(crate) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: z
             path: path.cloned(),
             reason: format!(
                 "the {right} permission on node \"{node}\" is missing; grant the permission, or connect \
-                 with credentials (`auth`) that have it"
+                 with credentials (`auth`, SASL or a client certificate) that have it"
             ),
         },
         zk::Error::InvalidAcl => Error::Refused {
             path: path.cloned(),
             reason: format!(
                 "ZooKeeper rejected the ACL for node \"{node}\"; `Acl::Creator` needs credentials, so set them \
-                 with `auth`"
+                 with `auth`, or use a SASL login or a client certificate that the servers verify"
             ),
         },
         zk::Error::NoChildrenForEphemerals => match path {

@@ -17,7 +17,7 @@ use super::{
     config::Config,
     errors::{AttemptError, after},
     inspect,
-    session::{Session, ensemble_check, io::Io, supervisor},
+    session::{Session, ensemble_check, io::Io, probe, supervisor},
     shared::{self, state::Recipe},
     ttl::resume::resume,
 };
@@ -219,9 +219,16 @@ async fn open(
 ) -> Result<(Arc<Session>, zk::StateWatcher), Error> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
     loop {
-        match Session::open(config, io.tasks()).await {
-            Err(error @ Error::Unavailable { .. }) => *last = Some(error),
+        let started = Tick::now();
+        let error = match Session::open(config, io.tasks()).await {
+            Err(error @ Error::Unavailable { .. }) => error,
             opened => return opened,
+        };
+        // The deadline may pass during the probe, so keep an error before it begins.
+        last.get_or_insert_with(|| error.clone());
+        match probe::explain(config, started, error).await {
+            error @ Error::Unavailable { .. } => *last = Some(error),
+            error => return Err(error),
         }
         backoff.pause().await;
     }

@@ -2,9 +2,14 @@
 //!
 //! The parser rejects anything that looks like a typo, because services with different chroots do
 //! not exclude each other (G1). [`spelling`] guesses the intended address for the error message.
+//! [`security`] parses the options for TLS and SASL.
 
-use self::spelling::{SCHEME, guess, is_blank, is_escaped, is_quote, repeats_its_path};
+use self::{
+    security::{Security, has_option, is_about_security},
+    spelling::{SCHEME, guess, is_blank, is_escaped, is_quote, repeats_its_path},
+};
 
+pub(super) mod security;
 mod spelling;
 
 /// A parsed address such as `zk://h1:2181,h2/chroot`.
@@ -14,6 +19,7 @@ pub(crate) struct Address {
     servers: Vec<String>,
     /// The path that prefixes all lock paths. It has no trailing slash, and is empty for the root.
     chroot: String,
+    security: Security,
 }
 
 /// The reason why an address is invalid.
@@ -31,8 +37,16 @@ impl Address {
     /// A typo must not select a different chroot by accident. That service would then hold a lock
     /// at the same time as the services with the correct address.
     pub(crate) fn parse(url: &str) -> Result<Self, String> {
+        let (url, query) = match url.split_once('?') {
+            Some((location, query)) if is_about_security(query) => (location, Some(query)),
+            _ => (url, None),
+        };
+        if has_option(url) {
+            return Err("its options must follow a `?`, as in zk://host:port/path?tls_ca=FILE".into());
+        }
+        let security = query.map(Security::parse).transpose()?.unwrap_or_default();
         let Fault { reason, taken_for } = match Self::read(url) {
-            Ok(address) => return Ok(address),
+            Ok(address) => return Ok(Self { security, ..address }),
             Err(fault) => fault,
         };
         let right = Self::corrected(url);
@@ -41,7 +55,9 @@ impl Address {
             Some(right) => format!("{reason}; write {right:?} if that is what you meant"),
             None => format!("{reason}; write zk://host:port,host:port/path"),
         };
-        if taken_for.is_some_and(|chroot| meant.is_none_or(|meant| meant.chroot != chroot)) {
+        if query.is_some() {
+            message.push_str(", followed by the options");
+        } else if taken_for.is_some_and(|chroot| meant.is_none_or(|meant| meant.chroot != chroot)) {
             message.push_str(
                 ". Earlier releases accepted this address but used a different path. If services run with \
                  this address, all of them must be stopped before you correct it. Otherwise old and new \
@@ -51,22 +67,25 @@ impl Address {
         Err(message)
     }
 
-    /// Suggests a ZooKeeper address for a `url` whose scheme is missing or misspelled.
+    /// Suggests a ZooKeeper address for a `url` whose scheme is missing or misspelled. A suggestion
+    /// never includes options, so there is none for a `url` that asks for TLS or SASL.
     pub(crate) fn meant_by(url: &str) -> Option<String> {
-        Self::corrected(url).filter(|_| url.contains([':', '/']))
+        Self::corrected(url).filter(|_| url.contains([':', '/']) && !has_option(url))
     }
 
     /// Returns the valid address that `url` was most likely meant to be, if there is one.
     fn corrected(url: &str) -> Option<String> {
-        guess(url).filter(|right| right != url && Self::read(right).is_ok())
+        guess(url).filter(|right| right != url && !has_option(right) && Self::read(right).is_ok())
     }
 
     fn read(url: &str) -> Result<Self, Fault> {
         let wrong = |reason| Fault { reason, taken_for: None };
         let rest = url.strip_prefix(SCHEME).ok_or_else(|| wrong("it does not start with zk://"))?;
         if rest.contains('@') {
-            // Reject credentials, because addresses end up in logs.
-            return Err(wrong("it contains credentials, which must be set with `auth` instead"));
+            // Reject credentials here, because they could be meant for either `digest` or SASL.
+            return Err(wrong(
+                "it contains credentials, which must be set with `auth`, or with sasl_user and sasl_password",
+            ));
         }
         let (servers, chroot) = rest.find('/').map_or((rest, ""), |slash| rest.split_at(slash));
         let servers = servers.split(',').map(server).collect::<Result<Vec<_>, _>>().map_err(wrong)?;
@@ -83,7 +102,7 @@ impl Address {
         let misread = servers.iter().find_map(|server| odd_host(server)).or_else(|| odd_path(chroot));
         match misread {
             Some(reason) => Err(Fault { reason, taken_for: Some(chroot.into()) }),
-            None => Ok(Self { servers, chroot: chroot.into() }),
+            None => Ok(Self { servers, chroot: chroot.into(), security: Security::default() }),
         }
     }
 
@@ -94,6 +113,10 @@ impl Address {
 
     pub(crate) fn chroot(&self) -> &str {
         &self.chroot
+    }
+
+    pub(crate) fn security(&self) -> &Security {
+        &self.security
     }
 }
 
@@ -130,7 +153,8 @@ fn odd_path(chroot: &str) -> Option<&'static str> {
     }
 }
 
-const OPTIONS: &str = "it contains options, which must be set on `Locks::builder(..)` instead";
+const OPTIONS: &str =
+    "it contains options, which must be set on `Locks::builder(..)` instead, except those for TLS and SASL";
 
 /// Parses one server into `host:port`, adding the default port if necessary.
 fn server(text: &str) -> Result<String, &'static str> {

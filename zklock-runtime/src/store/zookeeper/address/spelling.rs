@@ -56,7 +56,8 @@ pub(super) fn is_escaped(text: &str) -> bool {
     text.split('%').skip(1).any(|after| escape(after).is_some())
 }
 
-fn unescaped(text: &str) -> Option<String> {
+/// Decodes the percent escapes in `text`. Returns `None` if the result is not UTF-8.
+pub(super) fn unescaped(text: &str) -> Option<String> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
     for after in parts {

@@ -9,8 +9,11 @@ use std::{
 use tokio::{task::JoinSet, time::timeout};
 use zookeeper_client as zk;
 
-use super::{io::Tasks, pause::PauseSwitch};
+#[cfg(feature = "zookeeper-tls")]
+use super::tls::Tls;
+use super::{io::Tasks, pause::PauseSwitch, probe};
 use crate::{
+    background::clock::Tick,
     error::Error,
     store::zookeeper::{address::Address, config::Config},
 };
@@ -19,6 +22,9 @@ use crate::{
 const LOOK_UP: Duration = Duration::from_secs(1);
 
 /// Returns `host:port` for each server, plus each IP address of a host name that has several.
+///
+/// With TLS, no IP addresses are added. The client library checks a server's certificate against
+/// the host that it was given, and most certificates list only names.
 pub(crate) async fn servers(address: &Address) -> Vec<String> {
     servers_by(address, |name| name.to_socket_addrs().map(Iterator::collect).unwrap_or_default()).await
 }
@@ -28,6 +34,9 @@ pub(crate) async fn servers_by(
     address: &Address,
     resolve: impl Fn(&str) -> Vec<SocketAddr> + Copy + Send + 'static,
 ) -> Vec<String> {
+    if address.security().tls.is_some() {
+        return with_all_addresses(address, &[]);
+    }
     let mut lookups = JoinSet::new();
     for name in address.servers().split(',').filter(|server| server.parse::<SocketAddr>().is_err()) {
         let name = name.to_owned();
@@ -66,12 +75,16 @@ fn with_all_addresses(address: &Address, found: &[(String, Vec<SocketAddr>)]) ->
 
 /// Opens a session on one of `servers`, trying each server once. The caller retries. `pause_switch`
 /// controls the library's task for this session.
+///
+/// Every session is opened here, and the client library reconnects with the same settings, so all
+/// connections are secured alike.
 pub(crate) async fn connect(
     config: &Config,
     tasks: &Tasks,
     pause_switch: &Arc<PauseSwitch>,
     servers: &[String],
 ) -> Result<zk::Client, Error> {
+    config.check_features()?;
     // Disable the ZooKeeper client's own retries. The session's first lease is counted from before
     // this call, so time spent on retries would shorten it. Without retries, the client tries each
     // server at most once.
@@ -80,17 +93,66 @@ pub(crate) async fn connect(
     for (scheme, auth) in &config.auth {
         connector = connector.with_auth(scheme, auth);
     }
-    let servers = servers.join(",");
+    #[cfg(feature = "zookeeper-tls")]
+    if let Some(tls) = Tls::load(&config.address).await? {
+        connector = connector.with_tls(tls.options);
+    }
+    #[cfg(feature = "zookeeper-sasl")]
+    if let Some(login) = &config.address.security().sasl {
+        connector =
+            connector.with_sasl(zk::SaslOptions::digest_md5(login.user.clone(), login.password.clone()));
+    }
+    // The client library uses plain text for a server without this prefix, even with TLS options.
+    let prefix = if config.address.security().tls.is_some() { "tcp+tls://" } else { "" };
+    let servers = servers.iter().map(|server| format!("{prefix}{server}")).collect::<Vec<_>>().join(",");
     let client = tasks.connect(pause_switch, async move { connector.connect(&servers).await }).await;
     // `None` means that the client library panicked.
     client.ok_or_else(|| config.unavailable(None))?.map_err(|error| match error {
-        zk::Error::AuthFailed => Error::Refused {
-            path: None,
-            reason: "ZooKeeper rejected the credentials (`auth`); check the scheme and the password".into(),
-        },
+        zk::Error::AuthFailed => Error::Refused { path: None, reason: rejected_login(config).into() },
         zk::Error::BadArguments(reason) => Error::Config { reason: (*reason).to_string() },
         error => config.unavailable(Some(error)),
     })
+}
+
+/// Opens a session for an admin request, whose caller does not retry.
+///
+/// With SASL, a healthy server can fail an attempt. The client library sends its first SASL message
+/// without waiting for the session, and a busy Netty server may answer the two in the wrong order.
+/// The library then reports `NoHosts`, so this function tries again if a probe finds no other cause.
+pub(crate) async fn connect_for_request(config: &Config, tasks: &Tasks) -> Result<zk::Client, Error> {
+    let servers = servers(&config.address).await;
+    let mut retries = if config.address.security().sasl.is_some() { 12 } else { 0 };
+    loop {
+        let started = Tick::now();
+        let error = match connect(config, tasks, &Arc::default(), &servers).await {
+            Ok(client) => return Ok(client),
+            Err(error) => probe::explain(config, started, error).await,
+        };
+        let is_unexplained = matches!(&error, Error::Unavailable { source: Some(source), .. }
+            if source.inner().downcast_ref() == Some(&zk::Error::NoHosts));
+        if retries == 0 || !is_unexplained {
+            return Err(error);
+        }
+        retries -= 1;
+    }
+}
+
+/// Explains `AuthFailed`, which a server also sends if it requires a login and received none.
+fn rejected_login(config: &Config) -> &'static str {
+    match (config.address.security().sasl.is_some(), !config.auth.is_empty()) {
+        (true, false) => "ZooKeeper rejected the SASL login; check sasl_user and sasl_password",
+        (true, true) => {
+            "ZooKeeper rejected the SASL login or the credentials (`auth`); check sasl_user, sasl_password, \
+             and the scheme and the password of `auth`"
+        }
+        (false, true) => {
+            "ZooKeeper rejected the credentials (`auth`); check the scheme and the password, and whether \
+             the servers require SASL"
+        }
+        (false, false) => {
+            "ZooKeeper requires a login; add sasl_user and sasl_password to the address, or use `auth`"
+        }
+    }
 }
 
 #[cfg(test)]
@@ -110,6 +172,13 @@ mod tests {
             ["one:1", "many:2", "127.0.0.1:3", "127.0.0.5:2", "[::1]:2"]
         );
         assert_eq!(with_all_addresses(&address, &[]), ["one:1", "many:2", "127.0.0.1:3"]);
+    }
+
+    #[tokio::test]
+    async fn tls_connects_only_to_the_names_that_certificates_list() {
+        let resolve = |_: &str| vec!["127.0.0.5:2".parse().unwrap(), "127.0.0.6:2".parse().unwrap()];
+        assert_eq!(servers_by(&Address::parse("zk://many:2").unwrap(), resolve).await.len(), 3);
+        assert_eq!(servers_by(&Address::parse("zk://many:2?tls_ca=ca").unwrap(), resolve).await, ["many:2"]);
     }
 
     #[tokio::test]

@@ -8,6 +8,9 @@
 //! All requests run on the [`io`] thread. [`read_limiter`], [`watch_budget`] and [`weight`] keep a
 //! session within the limits of the server and the client library (G13). [`pause`] lets an
 //! abandoned session expire promptly (G8).
+//!
+//! [`connect`] opens every connection, with TLS and SASL if the address asks for them. If it fails,
+//! [`probe`] looks for a mistake in the TLS settings.
 
 pub(super) mod connect;
 pub(super) mod deadlines;
@@ -19,9 +22,13 @@ pub(super) mod io;
 pub(super) mod known_servers;
 pub(super) mod marker;
 pub(super) mod pause;
+pub(super) mod probe;
 pub(super) mod read_limiter;
 pub(super) mod reserved;
+mod socket;
 pub(super) mod supervisor;
+#[cfg(feature = "zookeeper-tls")]
+mod tls;
 pub(super) mod watch_budget;
 pub(super) mod weight;
 

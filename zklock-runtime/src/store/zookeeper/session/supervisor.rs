@@ -17,7 +17,7 @@ use super::{
     Session, ensemble_check,
     heartbeats::{Heartbeat, Heartbeats},
     io::Io,
-    marker,
+    marker, probe,
 };
 use crate::{
     background::clock::Tick,
@@ -128,6 +128,7 @@ async fn reopen(
         // Pause with jitter, because many clients lose their sessions together and must not all
         // reconnect at once.
         backoff.pause().await;
+        let started = Tick::now();
         let opened = timeout(patience, Session::open(config, io.tasks())).await;
         let error = match opened {
             Ok(Ok(next)) => {
@@ -135,6 +136,11 @@ async fn reopen(
                     Ok(()) => return next,
                     Err(error) => error,
                 }
+            }
+            // A certificate may have expired since the first session. A plain address has already
+            // worked, so it is not probed.
+            Ok(Err(error)) if config.address.security().tls.is_some() => {
+                probe::explain(config, started, error).await
             }
             Ok(Err(error)) => error,
             Err(_) => config.unavailable(None),

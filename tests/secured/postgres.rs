@@ -1,0 +1,74 @@
+//! PostgreSQL with TLS, client certificates and passwords.
+
+use std::{process::Command, time::Duration};
+
+use sqlx::{PgConnection, PgPool, postgres::PgPoolOptions};
+use zklock::{Error, Locks, zk_lock};
+use zklock_testkit::{SECURED_PASSWORD, SecuredPostgres, wait_until};
+
+use crate::{DEADLINE, builder, expect_mistake, without};
+
+/// The server lets `app` in only with TLS, so each of zklock's connections either has the pool's
+/// settings or fails.
+#[tokio::test]
+async fn locks_work_and_mistakes_are_named() {
+    let postgres = SecuredPostgres::start().await.unwrap();
+    mistakes_are_named(&postgres).await;
+    the_mode_verify_ca_finds_a_provider(&postgres);
+
+    let pool = PgPoolOptions::new().acquire_timeout(DEADLINE).connect(&postgres.url()).await.unwrap();
+    let locks = Locks::database(pool.clone()).connect_timeout(DEADLINE).grace(DEADLINE).await.unwrap();
+    an_overrun_is_stopped(&locks, &pool).await;
+
+    postgres.server.restart().await.unwrap();
+    let can_lock = async || locks.mutex("/a").acquire().await.is_ok();
+    wait_until(DEADLINE, "a lock after the restart", can_lock).await.unwrap();
+    locks.admin().list("/", None, 1).await.unwrap();
+    locks.close().await;
+}
+
+async fn mistakes_are_named(postgres: &SecuredPostgres) {
+    let url = postgres.url();
+    for (url, cause) in [
+        (without(&url, &["sslcert", "sslkey"]), "requires a valid client certificate"),
+        (url.replace(SECURED_PASSWORD, &format!("{SECURED_PASSWORD}x")), "password authentication failed"),
+        (url.replace("verify-full", "disable"), "no encryption"),
+    ] {
+        expect_mistake(&url, cause).await;
+    }
+    let url = url.replace("/app?", "/postgres?");
+    let error = builder(&url).await.unwrap_err();
+    assert!(error.to_string().contains("permission denied") && !error.is_retryable(), "{error}");
+}
+
+#[zk_lock(path = "/hang", transactional, locks = locks, timeout = timeout)]
+async fn hang(locks: &Locks, timeout: Duration, #[tx] tx: &mut PgConnection) -> Result<(), Error> {
+    let _ = sqlx::raw_sql("INSERT INTO writes VALUES (1); SELECT pg_sleep(600)").execute(tx).await;
+    Ok(())
+}
+
+async fn an_overrun_is_stopped(locks: &Locks, pool: &PgPool) {
+    sqlx::raw_sql("CREATE TABLE writes (id SERIAL)").execute(pool).await.unwrap();
+    let error = hang(locks, Duration::from_secs(2)).await.unwrap_err();
+    assert!(matches!(error, Error::Overrun { rolled_back: true, .. }), "{error:?}");
+    let count =
+        "SELECT (SELECT count(*) FROM writes) + count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    assert_eq!(sqlx::query_scalar::<_, i64>(count).fetch_one(pool).await.unwrap(), 0);
+}
+
+/// Runs the next test in a new process, in which no provider has been installed yet.
+fn the_mode_verify_ca_finds_a_provider(postgres: &SecuredPostgres) {
+    let url = postgres.url().replace("verify-full", "verify-ca").replace("localhost", "127.0.0.1");
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    let output = child.arg("postgres::connects_in_a_new_process").env(CHILD_URL, url).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
+}
+
+const CHILD_URL: &str = "ZKLOCK_TEST_SECURED_URL";
+
+#[tokio::test]
+async fn connects_in_a_new_process() {
+    if let Ok(url) = std::env::var(CHILD_URL) {
+        builder(&url).await.unwrap().close().await;
+    }
+}

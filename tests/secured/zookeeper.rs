@@ -1,0 +1,99 @@
+//! ZooKeeper with TLS, client certificates and SASL. The steps share a server, because a JVM is
+//! slow to start.
+
+use zklock::{Acl, Error};
+use zklock_testkit::{Certificates, SECURED_PASSWORD, SecuredZooKeeper, wait_until};
+
+use crate::{DEADLINE, builder, expect_mistake, without};
+
+#[tokio::test]
+async fn locks_work_and_mistakes_are_named() {
+    let zookeeper = SecuredZooKeeper::start().await.unwrap();
+    services_exclude_each_other(&zookeeper).await;
+    mistakes_are_named(&zookeeper).await;
+    the_creator_acl_admits_only_the_same_identity(&zookeeper).await;
+    one_mistaken_server_is_not_a_permanent_error(&zookeeper).await;
+    a_lock_survives_a_restart(&zookeeper).await;
+}
+
+async fn services_exclude_each_other(zookeeper: &SecuredZooKeeper) {
+    let url = zookeeper.url("/shop");
+    // A second server in the address makes zklock run the ensemble check.
+    let twice = url.replace("zk://", &format!("zk://LOCALHOST:{},", zookeeper.port()));
+    let (one, other) = (builder(&url).await.unwrap(), builder(&twice).await.unwrap());
+    let guard = one.mutex("/a").acquire().await.unwrap();
+    let refused = other.mutex("/a").wait(std::time::Duration::ZERO).acquire().await.unwrap_err();
+    assert!(matches!(refused, Error::Busy { .. }), "{refused}");
+    // Each request logs in again, and a busy server fails some of those attempts.
+    for _ in 0..10 {
+        assert_eq!(other.admin().show("/a").await.unwrap().holders.len(), 1);
+    }
+    assert!(!format!("{one:?} {guard:?} {:?}", one.admin()).contains(SECURED_PASSWORD));
+    drop(guard);
+    drop(other.mutex("/a").acquire().await.unwrap());
+    tokio::join!(one.close(), other.close());
+}
+
+async fn mistakes_are_named(zookeeper: &SecuredZooKeeper) {
+    let (url, foreign) = (zookeeper.url("/shop"), Certificates::create().unwrap());
+    let with_foreign = |url: &str, name| url.replace(&zookeeper.certificates.file(name), &foreign.file(name));
+    let plain_port =
+        url.replace(&format!(":{}/", zookeeper.port()), &format!(":{}/", zookeeper.server.port()));
+    for (url, cause) in [
+        (with_foreign(&url, "ca.pem"), "not signed by an authority in the tls_ca file"),
+        (url.replace("localhost", "127.0.0.1"), "another host name"),
+        (url.replace("localhost", "-localhost"), "not a valid DNS name"),
+        (without(&url, &["tls_cert", "tls_key"]), "requires a client certificate"),
+        (with_foreign(&with_foreign(&url, "client.pem"), "client.key"), "rejected the client certificate"),
+        (with_foreign(&url, "client.key"), "does not match the key"),
+        (url.replace("/ca.pem", "/missing.pem"), "missing.pem\": No such file"),
+        (url.replace("/ca.pem", "/ca.key"), "contains no certificate"),
+        (url.replace("/client.key", "/client.pem"), "no unencrypted private key"),
+        (format!("{url}x"), "rejected the SASL login"),
+        (without(&url, &["sasl"]), "requires a login"),
+        (plain_port, "does not use TLS on that port"),
+        (format!("zk://localhost:{}/shop", zookeeper.port()), "expects TLS"),
+    ] {
+        expect_mistake(&url, cause).await;
+    }
+}
+
+async fn the_creator_acl_admits_only_the_same_identity(zookeeper: &SecuredZooKeeper) {
+    let url = zookeeper.url("/private");
+    let owner = builder(&url).acl(Acl::Creator).await.unwrap();
+    let _guard = owner.mutex("/a").acquire().await.unwrap();
+    let plain = |user| {
+        format!("{}/private?sasl_user={user}&sasl_password={SECURED_PASSWORD}", zookeeper.server.url())
+    };
+    // The first address shares only the SASL user with the owner, and the second only the certificate.
+    for url in [plain("app"), url.replace("sasl_user=app", "sasl_user=other")] {
+        assert_eq!(builder(&url).admin().unwrap().show("/a").await.unwrap().holders.len(), 1, "{url}");
+    }
+    let locking = async { builder(&plain("other")).await?.mutex("/a").acquire().await };
+    let error = locking.await.unwrap_err();
+    assert!(error.to_string().contains("permission on node") && !error.is_retryable(), "{error}");
+    owner.close().await;
+}
+
+async fn one_mistaken_server_is_not_a_permanent_error(zookeeper: &SecuredZooKeeper) {
+    // The proxy stands for a server that is down. Its port stays reserved.
+    let down = zklock_testkit::Proxy::start(zookeeper.server.connect_string()).await.unwrap();
+    down.refuse();
+    let url =
+        zookeeper.url("/shop").replace("localhost", &format!("localhost:{},127.0.0.1", down.addr().port()));
+    let error = builder(&url).admin().unwrap().list("/", None, 1).await.unwrap_err();
+    assert!(error.to_string().contains("another host name") && error.is_retryable(), "{error}");
+}
+
+async fn a_lock_survives_a_restart(zookeeper: &SecuredZooKeeper) {
+    // With this ACL, every request fails unless the new connection has logged in again.
+    let locks = builder(&zookeeper.url("/private")).acl(Acl::Creator).await.unwrap();
+    let guard = locks.mutex("/b").acquire().await.unwrap();
+    zookeeper.server.restart().await.unwrap();
+    let has_reconnected = async || locks.inspect("/b").await.is_ok_and(|queue| queue.len() == 1);
+    wait_until(DEADLINE, "a new connection", has_reconnected).await.unwrap();
+    assert!(guard.is_held());
+    guard.release().await.unwrap();
+    drop(locks.mutex("/b").acquire().await.unwrap());
+    locks.close().await;
+}

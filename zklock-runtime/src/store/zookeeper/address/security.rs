@@ -1,0 +1,183 @@
+//! Parses the TLS and SASL options, which follow the `?` of an address.
+//!
+//! A mistyped option is an error, because ignoring it could leave a connection unencrypted. No
+//! error quotes the options, because any part of them may belong to the password.
+
+use std::fmt;
+
+use super::spelling::{is_blank, unescaped};
+
+/// How the connections to the servers are secured. The default is plain text without a login.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Security {
+    pub(crate) tls: Option<TlsFiles>,
+    pub(crate) sasl: Option<Login>,
+}
+
+/// The paths of the PEM files for TLS.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TlsFiles {
+    /// The certificates of the authorities that may sign a server's certificate.
+    pub(crate) ca: String,
+    /// The client's certificate chain, and its private key.
+    pub(crate) client: Option<(String, String)>,
+}
+
+/// The credentials for SASL DIGEST-MD5.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Login {
+    pub(crate) user: String,
+    pub(crate) password: String,
+}
+
+const NAMES: [&str; 5] = ["tls_ca", "tls_cert", "tls_key", "sasl_user", "sasl_password"];
+
+impl Security {
+    /// Parses `query`, the text after the `?`.
+    pub(super) fn parse(query: &str) -> Result<Self, String> {
+        let mut values = NAMES.map(|_| None);
+        for option in query.split('&') {
+            let known = option
+                .split_once('=')
+                .and_then(|(name, text)| Some((NAMES.iter().position(|known| *known == name)?, text)));
+            let Some((index, text)) = known else {
+                return Err(format!(
+                    "it has an unknown option; the options are {}, and an `&` in a value is written as %26",
+                    NAMES.join(", ")
+                ));
+            };
+            let name = NAMES[index];
+            let value = decode(name, text).map_err(|reason| format!("its option {name} {reason}"))?;
+            if values[index].replace(value).is_some() {
+                return Err(format!("its option {name} appears twice"));
+            }
+        }
+        let [ca, certificate, key, user, password] = values;
+        if certificate.is_some() != key.is_some() {
+            return Err("it needs both tls_cert and tls_key, or neither".into());
+        }
+        if certificate.is_some() && ca.is_none() {
+            return Err("a client certificate needs TLS, so add the option tls_ca".into());
+        }
+        if user.is_some() != password.is_some() {
+            return Err("it needs both sasl_user and sasl_password, or neither".into());
+        }
+        Ok(Self {
+            tls: ca.map(|ca| TlsFiles { ca, client: certificate.zip(key) }),
+            sasl: user.zip(password).map(|(user, password)| Login { user, password }),
+        })
+    }
+}
+
+/// Returns whether the options in `query` are probably meant to secure the connection.
+pub(super) fn is_about_security(query: &str) -> bool {
+    let query = query.to_ascii_lowercase();
+    ["tls", "ssl", "sasl"].iter().any(|word| query.contains(word))
+}
+
+/// Returns whether `text` contains one of the options, such as `tls_ca=`.
+pub(super) fn has_option(text: &str) -> bool {
+    NAMES.iter().any(|name| text.contains(&format!("{name}=")))
+}
+
+/// Checks the value of the option `name`, and decodes its percent escapes.
+fn decode(name: &str, text: &str) -> Result<String, &'static str> {
+    if text.is_empty() {
+        Err("is empty")
+    } else if text.starts_with(is_blank) || text.ends_with(is_blank) {
+        Err("has leading or trailing whitespace")
+    } else if has_option(text) || name != "sasl_password" && text.contains('=') {
+        // After a wrong separator, the next option has become part of this value. If that option
+        // is the password, an error about a missing file would show it.
+        Err("contains another option; separate options with `&`, and write an `=` in a value as %3D")
+    } else if name.starts_with("sasl") && text.contains('/') {
+        // The slash may begin a chroot that was written after the options.
+        Err("contains a slash; write the path before the `?`, and a slash in a value as %2F")
+    } else {
+        unescaped(text).ok_or("is not valid UTF-8")
+    }
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, sample::select};
+
+    use super::{super::Address, *};
+
+    #[test]
+    fn a_wrong_option_is_explained() {
+        for (url, reason) in [
+            ("zk://a/x?tls=true", "the options are tls_ca,"),
+            ("zk://a/x?ssl", "unknown option"),
+            ("zk://a/x?TLS_CA=ca.pem", "unknown option"),
+            ("zk://a/x?tls_ca=ca.pem&session_timeout=1s", "unknown option"),
+            ("zk://a/x?tls_ca=", "tls_ca is empty"),
+            ("zk://a/x?tls_ca=ca.pem\n", "whitespace"),
+            ("zk://a/x?tls_ca=%ff", "UTF-8"),
+            ("zk://a/x?tls_ca=a&tls_ca=b", "appears twice"),
+            ("zk://a/x?tls_ca=a&tls_cert=b", "both tls_cert and tls_key"),
+            ("zk://a/x?tls_cert=a&tls_key=b", "add the option tls_ca"),
+            ("zk://a/x?sasl_user=me", "both sasl_user and sasl_password"),
+            ("zk://a?sasl_user=me&sasl_password=x/shop", "path before the `?`"),
+            ("zk://a/x&tls_ca=ca.pem", "must follow a `?`"),
+            (
+                "zk://a/x,b/x?tls_ca=ca.pem",
+                "\"zk://a,b/x\" if that is what you meant, followed by the options",
+            ),
+        ] {
+            let message = Address::parse(url).unwrap_err();
+            assert!(message.contains(reason) && !message.contains("must be stopped"), "{url}: {message}");
+        }
+    }
+
+    fn escaped(text: &str) -> String {
+        let escape = |byte: u8| {
+            if byte.is_ascii_alphanumeric() { char::from(byte).into() } else { format!("%{byte:02X}") }
+        };
+        text.bytes().map(escape).collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::with_cases(512)
+        })]
+
+        #[test]
+        fn options_in_any_order_are_read_and_change_neither_servers_nor_chroot(
+            location in "zk://[a-z]{1,3}(:[1-9]{1,4})?(,[a-z]{1,3}){0,2}(/[a-z]{1,4}){0,2}",
+            values in prop::array::uniform5("\\PC{1,8}"),
+            order in Just([0, 1, 2, 3, 4]).prop_shuffle(),
+        ) {
+            let options = order.map(|index: usize| format!("{}={}", NAMES[index], escaped(&values[index])));
+            let [ca, certificate, key, user, password] = values;
+            let security = Security {
+                tls: Some(TlsFiles { ca, client: Some((certificate, key)) }),
+                sasl: Some(Login { user, password }),
+            };
+            let expected = Address { security, ..Address::parse(&location).unwrap() };
+            prop_assert_eq!(Address::parse(&format!("{location}?{}", options.join("&"))), Ok(expected));
+        }
+
+        #[test]
+        fn a_wrong_separator_neither_turns_tls_off_nor_shows_the_password(
+            options in Just(["tls_ca=/etc/ca.pem", "sasl_user=me", "sasl_password=Z"]).prop_shuffle(),
+            separators in prop::array::uniform3(select(&["?", "&", "?", "&", ";", ",", "#", " ", "/", "@", ""][..])),
+            password in "Z(Z|[@:/?#=&;, %]){0,5}Z",
+        ) {
+            let options: String = separators.iter().zip(options).flat_map(|(before, option)| [*before, option]).collect();
+            let url = format!("zk://a/shop{}", options.replace('Z', &password));
+            let parsed = Address::parse(&url);
+            let shown = format!("{parsed:?} {:?}", Address::meant_by(&url));
+            prop_assert!(!shown.contains('Z'), "{} is shown as {}", url, shown);
+            if let Ok(address) = parsed {
+                prop_assert!(address.security.tls.is_some() && address.chroot == "/shop", "{}", url);
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Finds out whether a failed connection is due to a mistake in the TLS settings.
+//!
+//! The client library reports every failed connection as "no available hosts", so a wrong
+//! certificate would look like an outage and be retried forever. After such a failure, we contact
+//! each server ourselves. A probe opens no session, and sends no credentials except the client
+//! certificate.
+
+use std::{io, time::Duration};
+
+use tokio::{task::JoinSet, time::timeout};
+
+use super::socket::{MAX_ANSWER, exchange};
+#[cfg(feature = "zookeeper-tls")]
+use super::tls::Tls;
+use crate::{
+    background::clock::Tick,
+    error::{Cause, Error},
+    store::zookeeper::{address::Address, config::Config},
+};
+
+/// The time limit for probing one server, and for its answer to a command.
+const TIME_LIMIT: Duration = Duration::from_secs(4);
+
+/// How an address says to talk to its servers.
+#[derive(Clone)]
+enum Transport {
+    Plain,
+    #[cfg(feature = "zookeeper-tls")]
+    Tls(std::sync::Arc<Tls>),
+}
+
+/// Returns a more precise error than `error`, with which an attempt to connect has failed. The
+/// attempt began at `started`. Errors other than [`Error::Unavailable`] are returned unchanged.
+///
+/// The result is permanent only if every server shows a mistake. Otherwise a server that is down
+/// now may accept the same settings later.
+pub(crate) async fn explain(config: &Config, started: Tick, error: Error) -> Error {
+    // A TLS port closes a plain connection at once. If the attempt was slow, a server is probably
+    // unreachable, and a probe would only delay the next attempt.
+    let is_outage = config.address.security().tls.is_none() && started.elapsed() > TIME_LIMIT / 2;
+    if is_outage || !matches!(error, Error::Unavailable { .. }) {
+        return error;
+    }
+    let Ok(probed) = on_each_server(&config.address, Transport::mistake).await else { return error };
+    let is_permanent = probed.iter().all(|(_, mistake)| mistake.is_some());
+    match probed.into_iter().find_map(|(_, mistake)| mistake) {
+        Some(mistake) if is_permanent => mistake,
+        Some(mistake) => Error::Unavailable {
+            servers: config.address.servers(),
+            waited: Duration::ZERO,
+            source: Some(Cause::new(mistake.to_string())),
+        },
+        None => error,
+    }
+}
+
+impl Config {
+    /// Sends a four-letter command to each server. Returns the servers in the order of the address,
+    /// each with its answer or with the reason why there is none.
+    pub(crate) async fn ask_servers(
+        &self,
+        command: &'static str,
+    ) -> Result<Vec<(String, Result<String, String>)>, Error> {
+        on_each_server(&self.address, move |transport, server| async move {
+            let answer = timeout(TIME_LIMIT, transport.ask(&server, command)).await;
+            let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            if !answer.as_ref().is_ok_and(|answer| !answer.is_empty())
+                && let Some(mistake) = transport.mistake(server.clone()).await
+            {
+                return Err(mistake.to_string());
+            }
+            answer
+                .map(|answer| String::from_utf8_lossy(&answer).into_owned())
+                .map_err(|error| format!("{server}: {error}"))
+        })
+        .await
+    }
+}
+
+/// Runs `probe` for all servers concurrently, and returns the results in the order of the address.
+async fn on_each_server<T, F>(
+    address: &Address,
+    probe: impl Fn(Transport, String) -> F,
+) -> Result<Vec<(String, T)>, Error>
+where
+    T: Send + 'static,
+    F: Future<Output = T> + Send + 'static,
+{
+    #[cfg(feature = "zookeeper-tls")]
+    let transport = Tls::load(address).await?.map_or(Transport::Plain, |tls| Transport::Tls(tls.into()));
+    #[cfg(not(feature = "zookeeper-tls"))]
+    let transport = Transport::Plain;
+    let mut probes = JoinSet::new();
+    for (index, server) in address.servers().split(',').map(str::to_owned).enumerate() {
+        let probing = probe(transport.clone(), server.clone());
+        probes.spawn(async move { (index, (server, probing.await)) });
+    }
+    let mut results = Vec::new();
+    while let Some(result) = probes.join_next().await {
+        // A probe is cancelled only when the runtime shuts down.
+        results.push(result.map_err(|_| Error::Closed)?);
+    }
+    results.sort_by_key(|(index, _)| *index);
+    Ok(results.into_iter().map(|(_, result)| result).collect())
+}
+
+impl Transport {
+    async fn ask(&self, server: &str, command: &str) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Plain => exchange(server, command.as_bytes(), MAX_ANSWER).await,
+            #[cfg(feature = "zookeeper-tls")]
+            Self::Tls(tls) => tls.exchange(server, command.as_bytes()).await,
+        }
+    }
+
+    /// Returns an error if `server` shows that it cannot be reached with this transport. A server
+    /// that only closes the connection shows nothing, because it may be starting or overloaded.
+    async fn mistake(self, server: String) -> Option<Error> {
+        let probing = async {
+            match self {
+                Self::Plain => expects_tls(&server).await,
+                #[cfg(feature = "zookeeper-tls")]
+                Self::Tls(tls) => tls.mistake(&server).await,
+            }
+        };
+        timeout(TIME_LIMIT, probing).await.ok()?
+    }
+}
+
+/// Returns an error if `server` answers an empty TLS `ClientHello` with a TLS alert. This check
+/// needs no TLS library. A plain port closes the connection without an answer.
+async fn expects_tls(server: &str) -> Option<Error> {
+    const EMPTY_HELLO: [u8; 9] = [0x16, 3, 1, 0, 4, 1, 0, 0, 0];
+    const ALERT: [u8; 2] = [0x15, 3];
+
+    exchange(server, &EMPTY_HELLO, ALERT.len()).await.ok()?.starts_with(&ALERT).then(|| Error::Config {
+        reason: format!(
+            "ZooKeeper at {server} expects TLS; add the option tls_ca=FILE to the address, or use the \
+             server's plain port"
+        ),
+    })
+}
