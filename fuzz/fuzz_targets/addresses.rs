@@ -4,7 +4,7 @@
 
 #[path = "../../zklock-runtime/src/api/builder/address.rs"]
 mod address;
-#[path = "../../zklock-runtime/src/store/redis/address.rs"]
+#[path = "../../zklock-runtime/src/store/redis/address/mod.rs"]
 mod redis_address;
 #[path = "../../zklock-runtime/src/store/zookeeper/address/mod.rs"]
 mod zookeeper_address;

@@ -51,11 +51,24 @@ impl World {
         Ok(Self(Place::Database(server.create_database("conformance").await?)))
     }
 
+    /// Uses a single server, unless `ZKLOCK_TEST_REDIS` is `sentinel` or `cluster`.
     #[cfg(feature = "redis")]
     pub(crate) async fn redis() -> Outcome<Self> {
-        let server = zklock_testkit::Redis::shared().await?;
-        let url = server.new_database();
-        server.backdate(&url)?;
+        use zklock_testkit::{Redis, RedisCluster, RedisSentinel};
+
+        let url = match std::env::var("ZKLOCK_TEST_REDIS").unwrap_or_default().as_str() {
+            "" => {
+                let server = Redis::shared().await?;
+                let url = server.new_database();
+                server.backdate(&url)?;
+                url
+            }
+            "sentinel" => RedisSentinel::shared().await?.new_store()?,
+            "cluster" => RedisCluster::shared().await?.new_store()?,
+            other => {
+                return Err(format!("ZKLOCK_TEST_REDIS is {other:?}; use `sentinel` or `cluster`").into());
+            }
+        };
         Ok(Self(Place::Database(url)))
     }
 

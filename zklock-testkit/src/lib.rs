@@ -91,7 +91,7 @@ pub use self::drop_fuzz::{DropFuzzed, DropMoment, drop_fuzz};
 pub use self::ensemble::{Ensemble, ServerLink};
 pub use self::error::Error;
 pub use self::proxy::{Direction, Op, Proxy, Request, Rule};
-pub use self::redis::Redis;
+pub use self::redis::{Redis, RedisCluster, RedisSentinel};
 pub use self::secured::{SECURED_PASSWORD, SecuredPostgres, SecuredZooKeeper};
 pub use self::server::Folder;
 pub use self::signal::{Signal, send as send_signal};

@@ -11,6 +11,7 @@ mod child;
 mod doctor;
 mod frame;
 mod paused;
+mod redis;
 mod run;
 mod tables;
 mod terminal;

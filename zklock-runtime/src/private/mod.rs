@@ -399,3 +399,10 @@ impl Limit {
         }
     }
 }
+
+/// Connects to the Redis server that stores the locks of `url`, for the checks of `zklock doctor`.
+/// Returns the connection, the text with which all key names start, and the database number.
+#[cfg(feature = "redis")]
+pub async fn connect_to_redis(url: &str) -> Result<(redis::aio::MultiplexedConnection, String, i64), Error> {
+    crate::store::redis::connect_for_doctor(url).await
+}

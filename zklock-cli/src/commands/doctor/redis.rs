@@ -2,57 +2,52 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use redis::{AsyncConnectionConfig, Client, InfoDict, RedisResult, aio::MultiplexedConnection, cmd};
+use redis::{InfoDict, RedisResult, aio::MultiplexedConnection, cmd};
 
 use super::report::{Level, Report, Session};
 
 /// A script that returns the commands which zklock needs and the current user may not run. It runs
-/// none of them.
+/// none of them. Its argument is the text with which all key names start.
 const LACKING_RIGHTS: &str = "
-    local lacking = {}
+    local lacking, key = {}, ARGV[1]
     for _, command in ipairs({
-      { 'ZADD', 'zklock:line', '0', 'x' }, { 'ZREM', 'zklock:line', 'x' }, { 'HSET', 'zklock:server', 'x', 'x' },
-      { 'HDEL', 'zklock:sessions', 'x' }, { 'PUBLISH', 'zklock:x', '' }, { 'SUBSCRIBE', 'zklock:x' }, { 'TIME' },
+      { 'ZADD', key .. 'line', '0', 'x' }, { 'ZREM', key .. 'line', 'x' }, { 'HSET', key .. 'server', 'x', 'x' },
+      { 'HDEL', key .. 'sessions', 'x' }, { 'PUBLISH', key .. 'x', '' }, { 'SUBSCRIBE', key .. 'x' }, { 'TIME' },
     }) do
       if not redis.acl_check_cmd(unpack(command)) then lacking[#lacking + 1] = command[1] end
     end
     return lacking";
 
-const GRANT_THEM: &str = "If the service logs in as this user, grant it `~zklock:* &zklock:* +@hash +@sortedset \
-                          +@pubsub +@scripting +@connection +info +time`.";
-
 pub(super) async fn check(report: &mut Report, url: &str) {
-    let connect = async {
-        let client = Client::open(url)?;
-        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        let connection = client.get_multiplexed_async_connection_with_config(&config).await?;
-        RedisResult::Ok((connection, client.get_connection_info().redis_settings().db()))
-    };
-    let (mut connection, database) = match connect.await {
+    let (mut connection, namespace, database) = match zklock::__private::connect_to_redis(url).await {
         Ok(connected) => connected,
         Err(error) => return report.unreachable(error),
     };
+    let grant_them = format!(
+        "If the service logs in as this user, grant it `~{namespace}* &{namespace}* +@hash +@sortedset +@pubsub \
+         +@scripting +@connection +info +time`."
+    );
     let info = cmd("INFO").query_async::<InfoDict>(&mut connection).await;
     match &info {
         Ok(info) => check_server(report, info),
         Err(error) => report.skipped("version", error),
     }
-    match cmd("EVAL").arg((LACKING_RIGHTS, 0)).query_async::<Vec<String>>(&mut connection).await {
+    match cmd("EVAL").arg((LACKING_RIGHTS, 0, &namespace)).query_async::<Vec<String>>(&mut connection).await {
         Ok(lacking) if lacking.is_empty() => {}
         Ok(lacking) => {
             report.add(
                 Level::Warning,
                 "rights",
                 format_args!("this user may not run {}", lacking.join(", ")),
-                GRANT_THEM,
+                &grant_them,
             );
         }
         Err(error) if error.code() == Some("NOPERM") => {
-            report.add(Level::Note, "rights", "this user cannot take locks", GRANT_THEM);
+            report.add(Level::Note, "rights", "this user cannot take locks", &grant_them);
         }
         Err(error) => report.skipped("rights", error),
     }
-    if let Ok(sessions) = sessions(&mut connection).await
+    if let Ok(sessions) = sessions(&mut connection, &namespace).await
         && sessions.windows(2).any(|pair| pair[0].timeout != pair[1].timeout)
     {
         report.add(
@@ -62,8 +57,10 @@ pub(super) async fn check(report: &mut Report, url: &str) {
             "After a restart or failover of the server, a lock can have two holders. Use one value everywhere.",
         );
     }
-    report.watch_sessions(async || sessions(&mut connection).await).await;
-    if let Err(error) = check_databases(report, &mut connection, database, info.ok().as_ref()).await {
+    report.watch_sessions(async || sessions(&mut connection, &namespace).await).await;
+    if let Err(error) =
+        check_databases(report, &mut connection, &namespace, database, info.ok().as_ref()).await
+    {
         report.skipped("second-tables", error);
     }
 }
@@ -87,9 +84,6 @@ fn check_server(report: &mut Report, info: &InfoDict) {
     if field("role") != "master" {
         report.add(Level::Error, "replica", "the server is a replica", "Use the address of the primary.");
     }
-    if number("cluster_enabled") == 1 {
-        report.add(Level::Error, "cluster", "the server is a node of a cluster", "Use a single primary.");
-    }
     let (policy, limit) = (field("maxmemory_policy"), number("maxmemory"));
     if policy.starts_with("allkeys") {
         report.add(
@@ -110,13 +104,14 @@ fn check_server(report: &mut Report, info: &InfoDict) {
 async fn check_databases(
     report: &mut Report,
     connection: &mut MultiplexedConnection,
+    namespace: &str,
     own: i64,
     info: Option<&InfoDict>,
 ) -> RedisResult<()> {
     let mut exists = cmd("HLEN");
-    exists.arg("zklock:server");
+    exists.arg(format!("{namespace}server"));
     if exists.query_async::<u64>(connection).await? == 0 {
-        let advice = "Check that the address names the service's server and database number.";
+        let advice = "Check that the address names the service's server, database number and prefix.";
         report.add(Level::Warning, "tables", format_args!("database {own} has no zklock keys"), advice);
     }
     let names = info.into_iter().flat_map(|info| info.keys());
@@ -136,11 +131,11 @@ async fn check_databases(
     Ok(())
 }
 
-async fn sessions(connection: &mut MultiplexedConnection) -> RedisResult<Vec<Session>> {
+async fn sessions(connection: &mut MultiplexedConnection, namespace: &str) -> RedisResult<Vec<Session>> {
     let sessions: BTreeMap<String, String> =
-        cmd("HGETALL").arg("zklock:sessions").query_async(connection).await?;
+        cmd("HGETALL").arg(format!("{namespace}sessions")).query_async(connection).await?;
     let server: BTreeMap<String, String> =
-        cmd("HGETALL").arg("zklock:server").query_async(connection).await?;
+        cmd("HGETALL").arg(format!("{namespace}server")).query_async(connection).await?;
     let session = |(id, value): (String, String)| {
         let (timeout, identity) = value.split_once(' ')?;
         let heartbeat = server.get(&format!("beat:{id}")).cloned().unwrap_or_default();

@@ -22,7 +22,7 @@ pub(super) struct Finding {
     pub(super) check: &'static str,
     pub(super) message: String,
     /// What the operator should do. It is empty if there is nothing to do.
-    pub(super) advice: &'static str,
+    pub(super) advice: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -47,14 +47,8 @@ pub(super) struct Session {
 }
 
 impl Report {
-    pub(super) fn add(
-        &mut self,
-        level: Level,
-        check: &'static str,
-        message: impl Display,
-        advice: &'static str,
-    ) {
-        self.findings.push(Finding { level, check, message: message.to_string(), advice });
+    pub(super) fn add(&mut self, level: Level, check: &'static str, message: impl Display, advice: &str) {
+        self.findings.push(Finding { level, check, message: message.to_string(), advice: advice.to_owned() });
     }
 
     /// Records that a check could not run, so that its silence is not taken for success.

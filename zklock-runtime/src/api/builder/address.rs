@@ -16,12 +16,20 @@ const SCHEMES: [&str; 10] = [
     "valkeys",
 ];
 
+/// Returns `true` for a Redis scheme that names a way to connect, such as `redis+sentinel`.
+fn is_redis_form(scheme: &str) -> bool {
+    scheme.split_once('+').is_some_and(|(base, form)| {
+        ["redis", "rediss", "valkey", "valkeys"].contains(&base)
+            && ["sentinel", "cluster", "unix"].contains(&form)
+    })
+}
+
 /// Removes the blanks around `url` and converts its scheme to lower case.
 pub(super) fn normalize(url: &str) -> String {
     let trimmed = url.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}').trim_ascii_end();
     let Some((scheme, rest)) = trimmed.split_once(':') else { return url.to_owned() };
     let scheme = scheme.to_ascii_lowercase();
-    if !SCHEMES.contains(&&*scheme) {
+    if !SCHEMES.contains(&&*scheme) && !is_redis_form(&scheme) {
         return url.to_owned();
     }
     #[cfg(feature = "sqlite")]
@@ -164,8 +172,11 @@ pub(super) fn advice(url: &str) -> Option<String> {
             .to_owned()
     } else if let Some((base, driver)) = scheme.split_once('+')
         && SCHEMES.contains(&base)
+        && !is_redis_form(scheme)
     {
         format!("remove `+{driver}` from its scheme, so that it starts with \"{base}://\"")
+    } else if is_redis_form(&scheme.replace('-', "+")) && scheme.contains('-') {
+        format!("write `{}` instead of `{scheme}`", scheme.replace('-', "+"))
     } else if scheme == "sqlite3" || scheme == "file" {
         format!("write `sqlite:` instead of `{scheme}:`")
     } else if SCHEMES.contains(&scheme) && !["memory", "sqlite"].contains(&scheme) && !rest.starts_with("//")

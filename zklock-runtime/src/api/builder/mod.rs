@@ -86,6 +86,7 @@ impl Locks {
     /// | `mysql://user@host/database` | `mysql` |
     /// | `sqlite:file.db` | `sqlite` |
     /// | `redis://user:password@host:port/database` or `rediss://..` | `redis` |
+    /// | `redis+sentinel://host,host,host/master`, `redis+cluster://host,host` or `redis+unix:///path` | `redis` |
     /// | `zk://host:port,host:port/chroot` | `zookeeper` |
     /// | `memory:` | none |
     ///

@@ -310,7 +310,8 @@ impl<S: Server> Driver<S> {
         }
         if batch.heartbeat.is_some() {
             session.counter.acknowledge(&batch);
-            session.lease.confirm(sent + valid_for(self.session_timeout));
+            let confirmed = sent.min(S::confirmed_at(&session.connection));
+            session.lease.confirm(confirmed + valid_for(self.session_timeout));
             session.lease.connected(true);
         }
         if batch.reconcile.is_some() {

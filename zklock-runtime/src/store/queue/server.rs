@@ -5,6 +5,7 @@ use std::{fmt, future::Future, time::Duration};
 use uuid::Uuid;
 
 use crate::{
+    background::clock::Tick,
     error::Error,
     kind::Kind,
     path::LockPath,
@@ -65,6 +66,14 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
     /// regularly lets the locks follow when the address is pointed at another server.
     fn connection_lifetime(&self) -> Option<Duration> {
         None
+    }
+
+    /// Returns the last time at which the server behind `connection` was known to be the primary.
+    /// A heartbeat that was sent later counts for the lease as if it had been sent at this time,
+    /// because a server that has been replaced may still acknowledge heartbeats. The default trusts
+    /// every acknowledgement.
+    fn confirmed_at(_connection: &Self::Connection) -> Tick {
+        Tick::NEVER
     }
 
     /// Reads the server's clock and up to [`MAX_WATCHED`] sessions, preferring those that have

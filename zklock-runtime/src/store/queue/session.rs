@@ -67,7 +67,8 @@ impl<S: Server> Session<S> {
         let sent = Tick::now();
         let session = server::Session { id, lease: session_timeout, identity: identity.to_owned() };
         server.open(connection, &session).await.map_err(|error| convert_error::<S>(error, server))?;
-        Ok((id, Lease::until(sent + valid_for(session_timeout), "")))
+        let confirmed = sent.min(S::confirmed_at(connection));
+        Ok((id, Lease::until(confirmed + valid_for(session_timeout), "")))
     }
 }
 

@@ -41,8 +41,8 @@ end
 -- Returns whether a client is subscribed to the session's channel. `PUBLISH` also counts clients
 -- that subscribe to a pattern, so it is used only if this user may not run `PUBSUB`.
 local function is_connected(session)
-  local counted = redis.pcall('PUBSUB', 'NUMSUB', 'zklock:' .. session)
-  return (counted[2] or call('PUBLISH', 'zklock:' .. session, '')) > 0
+  local counted = redis.pcall('PUBSUB', 'NUMSUB', PREFIX .. session)
+  return (counted[2] or call('PUBLISH', PREFIX .. session, '')) > 0
 end
 
 -- Returns the server's time, and up to `most` sessions that have timed out by the server's clock.
@@ -55,7 +55,7 @@ function commands.survey(most)
     local state = call('HMGET', SERVER, 'beat:' .. session, 'heard:' .. session)
     local heard = tonumber(state[2]) or time
     if #overdue < tonumber(most) and (time - heard > lease * 1000 or state[1] == ENDED) then
-      local has_entries = call('HLEN', 'zklock:places:' .. session) > 0 and 1 or 0
+      local has_entries = call('HLEN', PREFIX .. 'places:' .. session) > 0 and 1 or 0
       overdue[#overdue + 1] = { session, state[1] or '0', is_connected(session) and lease or 0, heard, has_entries }
     end
   end
@@ -71,7 +71,7 @@ end
 -- remain, and otherwise 1. If `heartbeat` is given and the session has sent another heartbeat
 -- since, the session is alive and nothing is changed.
 function commands.finish(heartbeat)
-  local key, stored = 'zklock:places:' .. own, call('HGET', SERVER, 'beat:' .. own) or '0'
+  local key, stored = PREFIX .. 'places:' .. own, call('HGET', SERVER, 'beat:' .. own) or '0'
   if heartbeat and stored ~= heartbeat and stored ~= ENDED then return 1 end
   -- When memory is full, Redis rejects a script whose first write adds data. Start with a delete,
   -- so that the later writes are allowed.
@@ -93,12 +93,12 @@ function commands.finish(heartbeat)
 end
 
 function commands.downgrade(entry)
-  local writer = call('HGET', 'zklock:places:' .. own, entry)
+  local writer = call('HGET', PREFIX .. 'places:' .. own, entry)
   if not writer or call('ZREM', QUEUES, writer) == 0 then return end
   local path, ticket = parse(writer)
   local reader = string.gsub(writer, '(\1%d+ %x+) 0 ', '%1 -1 ', 1)
   call('ZADD', QUEUES, '0', reader, '0', shared_prefix(path, -1) .. ticket .. ' -1')
-  call('HSET', 'zklock:places:' .. own, entry, reader)
+  call('HSET', PREFIX .. 'places:' .. own, entry, reader)
   pass_on(path, writer)
 end
 
@@ -109,7 +109,7 @@ end
 function commands.paths()
   local paths, is_listed = {}, {}
   for _, session in ipairs(call('HKEYS', SESSIONS)) do
-    for _, member in ipairs(call('HVALS', 'zklock:places:' .. session)) do
+    for _, member in ipairs(call('HVALS', PREFIX .. 'places:' .. session)) do
       local path = parse(member)
       if not is_listed[path] then paths[#paths + 1], is_listed[path] = path, true end
     end

@@ -1,15 +1,21 @@
 //! Lists and breaks the locks in Redis. Listing uses only plain read commands, so it needs no right
 //! to run scripts. `queue.lua` describes the members of the sorted set.
 
-use std::time::{Duration, SystemTime};
-
-use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, RedisError, RedisResult,
-    aio::MultiplexedConnection as Connection, cmd,
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
 };
+
+use redis::{RedisError, RedisResult, aio::MultiplexedConnection, cmd};
 use uuid::Uuid;
 
-use super::{Redis, statements::script};
+use super::{
+    Redis,
+    address::{self, Address, Topology},
+    connection::find_primary,
+    errors,
+    statements::Keys,
+};
 use crate::{
     error::{Cause, Error},
     store::{
@@ -23,6 +29,37 @@ use crate::{
 
 const BREAK: &str = concat!(include_str!("queue.lua"), include_str!("break.lua"));
 
+/// A connection for an operator's requests.
+pub(in crate::store) struct Connection {
+    address: Arc<Address>,
+    commands: MultiplexedConnection,
+}
+
+impl Connection {
+    /// Connects to the server that stores the locks. The caller limits the time.
+    async fn open(address: &Arc<Address>, session_timeout: Duration) -> Result<Self, Error> {
+        let (mut node, _) = find_primary(address, session_timeout).await?;
+        // A node of a cluster has the locks under other keys, so it would appear to have none.
+        if let Topology::Single(server) = &address.topology {
+            match &*node.mode().await.map_err(|error| address.not_connected(server, error))? {
+                "cluster" => return Err(address.unfit(errors::IS_CLUSTER_NODE)),
+                "sentinel" => return Err(address.unfit(errors::IS_SENTINEL)),
+                _ => {}
+            }
+        }
+        Ok(Self { address: address.clone(), commands: node.commands })
+    }
+}
+
+/// Connects to the server that stores the locks of `url`. Returns the connection, the text with
+/// which all key names start, and the database number.
+pub(crate) async fn connect_for_doctor(url: &str) -> Result<(MultiplexedConnection, String, i64), Error> {
+    let address = Arc::new(address::parse(url).map_err(|reason| Error::Config { reason })?);
+    // There is no session, so this timeout only limits the wait for a silent sentinel or node.
+    let connection = Connection::open(&address, Duration::from_secs(10)).await?;
+    Ok((connection.commands, address.namespace.clone(), address.login.db()))
+}
+
 impl AdminServer for Redis {
     type Connection = Connection;
     type Error = RedisError;
@@ -32,27 +69,15 @@ impl AdminServer for Redis {
     }
 
     async fn open(&self) -> Result<Connection, Error> {
-        if matches!(self.address.addr(), ConnectionAddr::TcpTls { .. }) {
-            // rustls can panic if no crypto provider is installed. This call does not replace a
-            // provider that the application has installed.
-            #[allow(deprecated, reason = "it is the provider that sqlx uses, and quick to build")]
-            let _ = rustls::crypto::ring::default_provider().install_default();
-        }
-        let client = Client::open(self.address.clone()).map_err(|error| self.convert(error))?;
-        // The caller limits the time of the whole request.
-        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        client
-            .get_multiplexed_async_connection_with_config(&config)
-            .await
-            .map_err(|error| self.convert(error))
+        Connection::open(&self.address, self.lease).await
     }
 
     async fn entries_after(connection: &mut Connection, path: &str, ticket: i64) -> RedisResult<Vec<Row>> {
         let mut start = format!("[{path}\u{1}{:016}", ticket + 1);
         loop {
             let mut range = cmd("ZRANGEBYLEX");
-            range.arg(("zklock:line", &start, "+", "LIMIT", 0, CHUNK));
-            let members: Vec<String> = range.query_async(connection).await?;
+            range.arg((connection.address.key("line"), &start, "+", "LIMIT", 0, CHUNK));
+            let members: Vec<String> = range.query_async(&mut connection.commands).await?;
             let Some(last) = members.last() else { return Ok(Vec::new()) };
             start = format!("({last}");
             // The sorted set also has members that only count readers and permits. If this chunk
@@ -65,15 +90,15 @@ impl AdminServer for Redis {
     }
 
     async fn remove(&self, connection: &mut Connection, holder: &LockEntry) -> Result<bool, Error> {
-        let mut remove = script("EVAL", BREAK, Uuid::nil());
+        let mut remove = Keys::of(&self.address).script("EVAL", BREAK, Uuid::nil());
         remove.arg(&holder.owner);
-        remove.query_async(connection).await.map_err(|error| self.convert(error))
+        remove.query_async(&mut connection.commands).await.map_err(|error| self.convert(error))
     }
 
     fn convert(&self, error: RedisError) -> Error {
         if Self::is_refusal(&error) {
             Error::Refused { path: None, reason: error.to_string() }
-        } else if error.is_server_reply() {
+        } else if error.is_server_reply() && !errors::is_redirect(&error) {
             Error::Backend { path: None, source: Cause::new(error) }
         } else {
             Error::Unavailable {
@@ -108,14 +133,14 @@ impl<'a> Member<'a> {
 /// Looks up the identities and the stored numbers of permits for `members`.
 async fn complete(connection: &mut Connection, members: &[Member<'_>]) -> RedisResult<Vec<Row>> {
     let (mut sessions, mut permits) = (cmd("HMGET"), cmd("HMGET"));
-    sessions.arg("zklock:sessions");
-    permits.arg("zklock:permits");
+    sessions.arg(connection.address.key("sessions"));
+    permits.arg(connection.address.key("permits"));
     for member in members {
         sessions.arg(member.session);
         permits.arg(member.path);
     }
-    let sessions: Vec<Option<String>> = sessions.query_async(connection).await?;
-    let permits: Vec<Option<i64>> = permits.query_async(connection).await?;
+    let sessions: Vec<Option<String>> = sessions.query_async(&mut connection.commands).await?;
+    let permits: Vec<Option<i64>> = permits.query_async(&mut connection.commands).await?;
     let rows = members.iter().zip(sessions).zip(permits).map(|((member, session), stored)| {
         let kind = stored.filter(|_| member.kind > 0).unwrap_or(member.kind);
         let mut row = Row::new(member.path.to_owned(), member.ticket, member.text.to_owned(), kind);

@@ -23,7 +23,7 @@
 
 local heartbeat, watch, leaves, joins = tonumber(ARGV[2]), tonumber(ARGV[4]), tonumber(ARGV[6]), tonumber(ARGV[7])
 local reconciles, last_check = ARGV[5] ~= '0', #ARGV - math.max(ARGV[5] - 1, 0)
-local ENTRIES = 'zklock:places:' .. own
+local ENTRIES = PREFIX .. 'places:' .. own
 local statuses, entry_ids, heartbeats = {}, {}, {}
 
 local state = call('HMGET', SERVER, 'beat:' .. own, 'ticket')
@@ -67,9 +67,9 @@ end
 local function holder_of(path)
   local first = queue_of(path, '', '0', '1')[1]
   local _, number, session, kind, entry = parse(first)
-  if call('HEXISTS', 'zklock:places:' .. session, entry) == 0 or call('HEXISTS', SESSIONS, session) == 0 then
+  if call('HEXISTS', PREFIX .. 'places:' .. session, entry) == 0 or call('HEXISTS', SESSIONS, session) == 0 then
     call('ZREM', QUEUES, first, shared_prefix(path, kind) .. number .. ' ' .. kind)
-    call('HDEL', 'zklock:places:' .. session, entry)
+    call('HDEL', PREFIX .. 'places:' .. session, entry)
   end
   return table.concat({ describe(first) }, ' in ')
 end

@@ -5,7 +5,7 @@
 local member = ARGV[2]
 if not call('ZSCORE', QUEUES, member) then return 0 end
 local path, ticket, session, kind, entry = parse(member)
-if call('HGET', 'zklock:places:' .. session, entry) == member then
+if call('HGET', PREFIX .. 'places:' .. session, entry) == member then
   remove(session, { entry })
 else
   -- The request is missing from its session's hash, so `remove` would not find it. Delete it from

@@ -1,19 +1,43 @@
 //! The connection to Redis, which runs the scripts and receives wakeups.
 
-use std::io;
+use std::{io, sync::Arc, time::Duration};
 
 use redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, InfoDict, PushInfo,
-    PushKind, RedisResult, ToRedisArgs, Value, aio::MultiplexedConnection, cmd,
+    Cmd, FromRedisValue, InfoDict, PushInfo, PushKind, RedisError, RedisResult, ToRedisArgs, Value, cmd,
 };
-use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use super::statements::{ADMIN, BATCH, script};
+use super::{
+    address::{Address, Topology},
+    cluster,
+    node::Node,
+    sentinel::Sentinels,
+    statements::{ADMIN, BATCH, Keys},
+};
+use crate::{background::clock::Tick, error::Error};
+
+/// Connects to the server that stores the locks. For a Sentinel address, it also returns the
+/// sentinels that have named the server.
+pub(super) async fn find_primary(
+    address: &Arc<Address>,
+    session_timeout: Duration,
+) -> Result<(Node, Option<Sentinels>), Error> {
+    match &address.topology {
+        Topology::Single(server) => Ok((Node::open(address, server, &address.login).await?, None)),
+        Topology::Cluster(seeds) => Ok((cluster::connect(address, seeds, session_timeout / 2).await?, None)),
+        Topology::Sentinel { sentinels, login, master } => {
+            let (node, sentinels) =
+                Sentinels::connect(address, sentinels, login, master, session_timeout).await?;
+            Ok((node, Some(sentinels)))
+        }
+    }
+}
 
 pub(super) struct Connection {
-    inner: MultiplexedConnection,
-    pushes: mpsc::UnboundedReceiver<PushInfo>,
+    address: Arc<Address>,
+    node: Node,
+    sentinels: Option<Sentinels>,
+    keys: Keys,
     /// The session whose wakeups the connection is subscribed to, and the name of its channel.
     listens_for: Option<(Uuid, String)>,
     /// The SHA-1 digest under which the server has cached the [`BATCH`] script.
@@ -21,32 +45,43 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(address: &ConnectionInfo) -> RedisResult<Self> {
-        if matches!(address.addr(), ConnectionAddr::TcpTls { .. }) {
-            // rustls can panic if no crypto provider is installed. This call does not replace a
-            // provider that the application has installed.
-            #[allow(deprecated, reason = "it is the provider that sqlx uses, and quick to build")]
-            let _ = rustls::crypto::ring::default_provider().install_default();
-        }
-        let (sender, pushes) = mpsc::unbounded_channel();
-        // Disable the `redis` crate's timeouts, because zklock applies its own time limit to each
-        // request.
-        let config = AsyncConnectionConfig::new()
-            .set_push_sender(sender)
-            .set_connection_timeout(None)
-            .set_response_timeout(None);
-        let client = Client::open(address.clone())?;
-        let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
-        let batch_digest = load(&mut connection).await?;
-        Ok(Self { inner: connection, pushes, listens_for: None, batch_digest })
+    pub(super) async fn open(address: &Arc<Address>, session_timeout: Duration) -> Result<Self, Error> {
+        let (node, sentinels) = find_primary(address, session_timeout).await?;
+        let keys = Keys::of(address);
+        Ok(Self {
+            address: address.clone(),
+            node,
+            sentinels,
+            keys,
+            listens_for: None,
+            batch_digest: String::new(),
+        })
+    }
+
+    /// Puts the [`BATCH`] script into the server's cache. This must precede the first batch.
+    pub(super) async fn load_script(&mut self) -> RedisResult<()> {
+        self.batch_digest = cmd("SCRIPT").arg("LOAD").arg(BATCH).query_async(&mut self.node.commands).await?;
+        Ok(())
+    }
+
+    /// Converts an error that occurred while this connection was being set up.
+    pub(super) fn not_connected(&self, error: RedisError) -> Error {
+        self.address.not_connected(&self.node.server, error)
+    }
+
+    /// Returns the time at which the sentinels last confirmed the server as the primary. Without
+    /// sentinels, only the server's own replies count.
+    pub(super) fn confirmed_at(&self) -> Tick {
+        let confirmed = |sentinels: &Sentinels| sentinels.confirmed_at().unwrap_or(Tick::from_nanos(0));
+        self.sentinels.as_ref().map_or(Tick::NEVER, confirmed)
     }
 
     pub(super) async fn info(&mut self) -> RedisResult<InfoDict> {
-        cmd("INFO").query_async(&mut self.inner).await
+        cmd("INFO").query_async(&mut self.node.commands).await
     }
 
     pub(super) async fn ping(&mut self) -> RedisResult<()> {
-        cmd("PING").exec_async(&mut self.inner).await
+        cmd("PING").exec_async(&mut self.node.commands).await
     }
 
     /// Subscribes to the channel on which `session` is told that a lock has become free.
@@ -56,8 +91,8 @@ impl Connection {
     /// subscribe again.
     pub(super) async fn listen(&mut self, session: Uuid) -> RedisResult<()> {
         if self.listens_for.as_ref().is_none_or(|(heard, _)| *heard != session) {
-            let channel = format!("zklock:{}", session.simple());
-            match self.inner.subscribe(&channel).await {
+            let channel = self.address.key(&session.simple().to_string());
+            match self.node.commands.subscribe(&channel).await {
                 Err(error) if error.code() == Some("OOM") => return Ok(()),
                 subscribed => subscribed?,
             }
@@ -66,10 +101,19 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the next wakeup message for the session. This method is cancel safe.
+    /// Waits for the next wakeup message for the session. It fails if the connection breaks, or if the
+    /// sentinels no longer confirm the server as the primary. This method is cancel safe.
     pub(super) async fn message(&mut self) -> RedisResult<String> {
         loop {
-            match self.pushes.recv().await {
+            let push = match &mut self.sentinels {
+                Some(sentinels) => tokio::select! {
+                    biased;
+                    error = sentinels.doubt() => return Err(error),
+                    push = self.node.pushes.recv() => push,
+                },
+                None => self.node.pushes.recv().await,
+            };
+            match push {
                 Some(PushInfo { kind: PushKind::Message, data }) => {
                     if let [Value::BulkString(to), text] = &data[..]
                         && self.listens_for.as_ref().is_some_and(|(_, channel)| channel.as_bytes() == to)
@@ -91,14 +135,14 @@ impl Connection {
         arguments: impl FnOnce(&mut Cmd),
     ) -> RedisResult<Value> {
         self.listen(session).await?;
-        let mut command = script("EVALSHA", &self.batch_digest, session);
+        let mut command = self.keys.script("EVALSHA", &self.batch_digest, session);
         arguments(&mut command);
-        match command.query_async(&mut self.inner).await {
+        match command.query_async(&mut self.node.commands).await {
             // The server's script cache was flushed and the batch did not run, so load the script
             // and retry.
             Err(error) if error.code() == Some("NOSCRIPT") => {
-                load(&mut self.inner).await?;
-                command.query_async(&mut self.inner).await
+                self.load_script().await?;
+                command.query_async(&mut self.node.commands).await
             }
             reply => reply,
         }
@@ -111,11 +155,7 @@ impl Connection {
         session: Uuid,
         arguments: impl ToRedisArgs,
     ) -> RedisResult<T> {
-        let mut command = script("EVAL", ADMIN, session);
-        command.arg(arguments).query_async(&mut self.inner).await
+        let mut command = self.keys.script("EVAL", ADMIN, session);
+        command.arg(arguments).query_async(&mut self.node.commands).await
     }
-}
-
-async fn load(connection: &mut MultiplexedConnection) -> RedisResult<String> {
-    cmd("SCRIPT").arg("LOAD").arg(BATCH).query_async(connection).await
 }

@@ -4,9 +4,10 @@
 -- arguments. Any other batch falls through to them before anything is written.
 
 do
-  local ARGV, call, match, QUEUES, SERVER = ARGV, redis.call, string.match, 'zklock:line', 'zklock:server'
+  local QUEUES, PREFIX = KEYS[1], string.sub(KEYS[1], 1, -5)
+  local ARGV, call, match, SERVER = ARGV, redis.call, string.match, PREFIX .. 'server'
   local own, leave, path = ARGV[1], ARGV[6] == '1' and ARGV[8], ARGV[7] == '1' and ARGV[#ARGV - 4]
-  local entries_key = 'zklock:places:' .. own
+  local entries_key = PREFIX .. 'places:' .. own
   local is_single = ARGV[4] == '0' and ARGV[5] == '0' and #ARGV == (leave and 8 or 7) + (path and 5 or 0)
     and (path and ARGV[#ARGV - 2] == '0' or leave and not path and ARGV[2] == '0')
 
@@ -43,7 +44,7 @@ do
     if leave then
       call('HDEL', entries_key, leave)
       call('ZREM', QUEUES, member)
-      if follower and session ~= own then call('PUBLISH', 'zklock:' .. session, entry .. ' ' .. ticket) end
+      if follower and session ~= own then call('PUBLISH', PREFIX .. session, entry .. ' ' .. ticket) end
     end
     return last
   end

@@ -1,7 +1,9 @@
 //! Stores locks in Redis or Valkey, as a server for the [queue engine](super::queue).
 //!
 //! `address` parses the URL, `connection` runs scripts and receives wakeups, and `statements`
-//! assembles the scripts from the Lua files. `queue.lua` describes the keys.
+//! assembles the scripts from the Lua files. `queue.lua` describes the keys. `sentinel` and
+//! `cluster` find the primary, and `node` connects to one server. A connection never moves to
+//! another server, so every failover leads through [`Server::connect`].
 //!
 //! Every operation is one atomic script, which keeps tickets in order (G9). Tickets follow the
 //! server's clock, so tokens keep increasing even after a loss of data (G2). A server that may have
@@ -9,19 +11,24 @@
 
 mod address;
 mod admin;
+mod cluster;
 mod connection;
+mod errors;
+mod node;
+mod sentinel;
 mod statements;
 
 use std::{
     collections::HashSet,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use redis::{ConnectionInfo, ErrorKind, InfoDict, RedisError, RedisResult, Value, from_redis_value};
+use redis::{InfoDict, RedisError, RedisResult, Value, from_redis_value};
 use uuid::Uuid;
 
-pub(crate) use self::address::is_address;
-use self::connection::Connection;
+use self::{address::Address, connection::Connection};
+pub(crate) use self::{address::is_address, admin::connect_for_doctor};
 use super::{
     QueueEntry,
     queue::{
@@ -51,14 +58,14 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Returns the store for a Redis URL, or the reason why the URL is invalid.
 pub(crate) fn at_address(url: &str, lease: Duration, connect_timeout: Duration) -> Result<Connect, String> {
-    let address = address::parse(url)?;
+    let address = Arc::new(address::parse(url)?);
     let connect_until = Tick::now() + connect_timeout;
     Ok(Connect::to(move |_| Redis { address, lease, connect_until }))
 }
 
 #[derive(Debug)]
 struct Redis {
-    address: ConnectionInfo,
+    address: Arc<Address>,
     lease: Duration,
     /// The deadline for the first connection.
     connect_until: Tick,
@@ -76,16 +83,20 @@ impl Server for Redis {
     const SENDS_WAKEUPS: bool = true;
 
     fn address(&self) -> String {
-        format!("Redis at {}", self.address.addr())
+        self.address.to_string()
     }
 
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
-        let mut connection =
-            Connection::open(&self.address).await.map_err(|error| self.not_connected(error))?;
-        let info = connection.info().await.map_err(|error| self.not_connected(error))?;
+        let mut connection = Connection::open(&self.address, self.lease).await?;
+        let info = connection.info().await.map_err(|error| connection.not_connected(error))?;
         self.check(&info)?;
+        connection.load_script().await.map_err(|error| connection.not_connected(error))?;
         self.wait_for_old_leases(&mut connection, &info, connecting.purpose == Purpose::Start).await?;
         Ok((connection, Ensemble::new(ENSEMBLE)))
+    }
+
+    fn confirmed_at(connection: &Connection) -> Tick {
+        connection.confirmed_at()
     }
 
     async fn open(&self, connection: &mut Connection, session: &Session) -> RedisResult<()> {
@@ -193,6 +204,11 @@ impl Server for Redis {
 
     async fn wakeup(&self, connection: &mut Connection, _: bool) -> RedisResult<Option<Status>> {
         let message = connection.message().await?;
+        // A cluster passes messages between its nodes, so this one may come from a former primary.
+        // Do not trust the grant in it, but ask the current primary for the status.
+        if self.address.is_cluster() {
+            return Ok(None);
+        }
         Ok(message
             .split_once(' ')
             .and_then(|(entry, ticket)| Some(granted(entry.parse().ok()?, ticket.parse().ok()?))))
@@ -203,17 +219,11 @@ impl Server for Redis {
     }
 
     fn is_refusal(error: &RedisError) -> bool {
-        error.kind() == ErrorKind::AuthenticationFailed
-            || matches!(error.code(), Some("NOPERM" | "NOAUTH" | "WRONGPASS"))
+        errors::is_refusal(error)
     }
 
     fn is_outage(error: &RedisError) -> bool {
-        // The codes mean: a replica, a replica without its primary, still loading, blocked by a
-        // script, too few replicas, and a failed snapshot.
-        matches!(
-            error.code(),
-            Some("READONLY" | "MASTERDOWN" | "LOADING" | "BUSY" | "NOREPLICAS" | "MISCONF")
-        )
+        errors::is_outage(error)
     }
 
     fn is_full(error: &RedisError) -> bool {
@@ -233,12 +243,14 @@ impl Redis {
         let field = |name| info.get::<String>(name).unwrap_or_default();
         let (policy, version) = (field("maxmemory_policy"), field("redis_version"));
         let major: u32 = version.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0);
-        let reason = if field("role") != "master" {
-            return Err(self.unavailable(Cause::read_only("the server is a read-only replica")));
+        let reason = if field("redis_mode") == "sentinel" || field("server_mode") == "sentinel" {
+            errors::IS_SENTINEL.to_owned()
+        } else if field("cluster_enabled") == "1" && !self.address.is_cluster() {
+            errors::IS_CLUSTER_NODE.to_owned()
+        } else if field("role") != "master" {
+            return Err(self.address.unavailable(Cause::read_only("the server is a read-only replica")));
         } else if major < 7 {
             format!("it runs version {version}; use Redis 7 or newer, or Valkey")
-        } else if field("cluster_enabled") == "1" {
-            "it is a node of a cluster; use a single primary".to_owned()
         } else if policy.starts_with("allkeys") && field("maxmemory") != "0" {
             format!(
                 "`maxmemory-policy {policy}` can evict locks while they are held; set `noeviction` or a `volatile-` policy"
@@ -246,7 +258,7 @@ impl Redis {
         } else {
             return Ok(());
         };
-        Err(Error::Config { reason: format!("{} cannot store locks: {reason}", self.address()) })
+        Err(self.address.unfit(reason))
     }
 
     /// Waits until the server can safely grant locks. A server that was restarted, promoted or
@@ -282,46 +294,31 @@ impl Redis {
         loop {
             let settled =
                 connection.run_admin(Uuid::nil(), ("settle", &run, assumed_age, &lease, &promotion)).await;
-            let (age, longest): (u64, u64) = settled.map_err(|error| self.not_connected(error))?;
+            let (age, longest): (u64, u64) = settled.map_err(|error| connection.not_connected(error))?;
             let left = valid_for(self.lease.max(Duration::from_millis(longest)))
                 .saturating_sub(Duration::from_millis(age));
             if left.is_zero() {
                 return Ok(());
             }
             let reason = format!(
-                "the server was just started, promoted or flushed and may have forgotten lock holders; the \
+                "the server was just started, promoted or flushed{} and may have forgotten lock holders; the \
                  server grants no locks for another {left:.1?}, until the leases of those holders have run \
-                 out"
+                 out",
+                if self.address.is_cluster() { ", or has just received zklock's slot," } else { "" }
             );
             if !is_first || left >= self.connect_until.remaining() {
-                return Err(self.unavailable(Cause::answered(reason)));
+                return Err(self.address.unavailable(Cause::answered(reason)));
             }
             tracing::info!(target: "zklock", "waiting for {}: {reason}", self.address());
             let until = Tick::now() + left;
             while Tick::now() < until {
                 tokio::time::sleep(until.remaining().min(KEEPALIVE_INTERVAL)).await;
-                connection.ping().await.map_err(|error| self.not_connected(error))?;
+                connection.ping().await.map_err(|error| connection.not_connected(error))?;
             }
             // The script above has stored data on the server. If that data is gone in the next
             // iteration, the server was just flushed, so do not rely on its uptime again.
             assumed_age = 0;
         }
-    }
-
-    fn not_connected(&self, error: RedisError) -> Error {
-        if Self::is_refusal(&error) {
-            Error::Refused { path: None, reason: error.to_string() }
-        } else if error.kind() == ErrorKind::RESP3NotSupported || error.to_string().contains("HELLO") {
-            // Drop the server's message, because it repeats the arguments of the login command.
-            let reason = "it does not support the `HELLO` command; use Redis 7 or newer, or Valkey, without a proxy that rejects the command";
-            Error::Config { reason: format!("{} cannot store locks: {reason}", self.address()) }
-        } else {
-            self.unavailable(Cause::new(error))
-        }
-    }
-
-    fn unavailable(&self, cause: Cause) -> Error {
-        Error::Unavailable { servers: self.address(), waited: Duration::ZERO, source: Some(cause) }
     }
 }
 

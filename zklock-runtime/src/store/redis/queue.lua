@@ -11,7 +11,10 @@
 -- A path never contains these separator bytes, and a ticket has 16 digits. The kind is 0 for an
 -- exclusive lock, -1 for a reader, and the number of permits for a semaphore.
 
-local QUEUES, SERVER, SESSIONS, PERMITS = 'zklock:line', 'zklock:server', 'zklock:sessions', 'zklock:permits'
+-- The first key is the sorted set, such as `zklock:line`. The names of all other keys and of the
+-- channels start with the same prefix.
+local QUEUES, PREFIX = KEYS[1], string.sub(KEYS[1], 1, -5)
+local SERVER, SESSIONS, PERMITS = PREFIX .. 'server', PREFIX .. 'sessions', PREFIX .. 'permits'
 -- Lua accesses locals faster than globals.
 local ARGV, call, byte, find, format, sub = ARGV, redis.call, string.byte, string.find, string.format, string.sub
 local own = ARGV[1]
@@ -72,7 +75,7 @@ local function wake(members)
     local _, _, session = parse(member)
     if not notified[session] then
       notified[session] = true
-      call('PUBLISH', 'zklock:' .. session, '')
+      call('PUBLISH', PREFIX .. session, '')
     end
   end
 end
@@ -86,7 +89,7 @@ local function pass_on(path, member)
   local _, ticket, session, kind, entry = parse(first)
   if kind == 0 then
     if session ~= own and tonumber(ticket) > tonumber(gone) then
-      call('PUBLISH', 'zklock:' .. session, entry .. ' ' .. ticket)
+      call('PUBLISH', PREFIX .. session, entry .. ' ' .. ticket)
     end
   elseif kind * gone_kind <= 0 then
     wake(queue_of(path, gone, '0', '100'))
@@ -97,7 +100,7 @@ end
 
 -- Removes up to 1000 entries of one session. Returns the set of paths whose queues are now empty.
 local function remove(session, entry_ids)
-  local key, members, count, gone, free = 'zklock:places:' .. session, {}, 0, {}, {}
+  local key, members, count, gone, free = PREFIX .. 'places:' .. session, {}, 0, {}, {}
   for _, member in ipairs(call('HMGET', key, unpack(entry_ids))) do
     if member then
       local at = find(member, '\1', 1, true)

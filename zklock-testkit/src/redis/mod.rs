@@ -1,12 +1,19 @@
 use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
 use crate::error::Error;
 use crate::port::Port;
 use crate::server::{Folder, Launch, Process, Server, find_program, port_was_taken};
+use crate::wait::wait_until;
+
+mod cluster;
+mod sentinel;
+
+pub use self::{cluster::RedisCluster, sentinel::RedisSentinel};
 
 const MISSING: Error = Error::NotInstalled {
     what: "Redis",
@@ -22,7 +29,7 @@ pub struct Redis {
     client: PathBuf,
     last_database: AtomicU32,
     /// The port of the cluster bus, if the server runs in cluster mode.
-    _bus: Option<Port>,
+    bus: Option<Port>,
 }
 
 impl Redis {
@@ -34,6 +41,11 @@ impl Redis {
     /// Starts a server that accepts only TLS connections. [`command`](Self::command) does not work
     /// on it.
     pub async fn start_with_tls(certificate: &Path, key: &Path) -> Result<Self, Error> {
+        Self::start_with_tls_and(certificate, key, &[]).await
+    }
+
+    /// Like [`start_with_tls`](Self::start_with_tls), with extra command-line arguments.
+    pub async fn start_with_tls_and(certificate: &Path, key: &Path, more: &[&str]) -> Result<Self, Error> {
         let (certificate, key) = (certificate.to_string_lossy(), key.to_string_lossy());
         let settings = [
             "--port",
@@ -45,18 +57,37 @@ impl Redis {
             "--tls-key-file",
             &key,
         ];
-        Self::start_on("--tls-port", &settings).await
+        Self::start_on("--tls-port", &[&settings, more].concat()).await
     }
 
     /// Starts a server in cluster mode. It has no slots and knows no other nodes.
     pub async fn start_as_cluster_node() -> Result<Self, Error> {
+        Self::start_cluster_node(&[]).await
+    }
+
+    async fn start_cluster_node(more: &[&str]) -> Result<Self, Error> {
         // The default bus port (the client port plus 10,000) may be in use, so claim a free one.
         let bus = Port::claim()?;
         let settings = ["--cluster-enabled", "yes", "--cluster-port", &bus.number().to_string()];
-        Ok(Self { _bus: Some(bus), ..Self::start(&settings).await? })
+        Ok(Self { bus: Some(bus), ..Self::start(&[&settings, more].concat()).await? })
     }
 
     async fn start_on(port_option: &str, settings: &[&str]) -> Result<Self, Error> {
+        Self::launch("Ready to accept connections", |launch, _, port| {
+            Ok(launch
+                .args(["--bind", "127.0.0.1", port_option, &port.to_string()])
+                .args(["--save", "", "--databases", "1000", "--repl-diskless-sync-delay", "0"])
+                .args(settings))
+        })
+        .await
+    }
+
+    /// Starts the server program and waits until it logs `ready`. `configure` adds the arguments,
+    /// given the server's folder and port.
+    async fn launch(
+        ready: &'static str,
+        configure: impl Fn(Launch, &Path, u16) -> Result<Launch, Error>,
+    ) -> Result<Self, Error> {
         let first: Vec<_> = env::var_os("REDIS_BIN").map(PathBuf::from).into_iter().collect();
         let program = find_program(&["redis-server", "valkey-server"], &first).ok_or(MISSING)?;
         let client = find_program(&["redis-cli", "valkey-cli"], &first).ok_or(MISSING)?;
@@ -64,14 +95,10 @@ impl Redis {
         loop {
             attempts += 1;
             let (folder, port) = (Folder::create("redis")?, Port::claim()?);
-            let launch = Launch::new(&program, folder.path())
-                .args(["--bind", "127.0.0.1", port_option, &port.number().to_string()])
-                .args(["--save", "", "--databases", "1000", "--repl-diskless-sync-delay", "0"])
-                .args(settings);
-            let server =
-                Server::new("Redis", Process::new(launch), folder, port, "Ready to accept connections");
+            let launch = configure(Launch::new(&program, folder.path()), folder.path(), port.number())?;
+            let server = Server::new("Redis", Process::new(launch), folder, port, ready);
             match server.start().await {
-                Ok(()) => return Ok(Self { server, client, last_database: AtomicU32::new(0), _bus: None }),
+                Ok(()) => return Ok(Self { server, client, last_database: AtomicU32::new(0), bus: None }),
                 Err(error) if attempts < 5 && port_was_taken(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -106,9 +133,29 @@ impl Redis {
     /// session timeout.
     pub fn backdate(&self, url: &str) -> Result<(), Error> {
         let database = url.strip_prefix(&format!("{}/", self.url())).unwrap_or("0");
+        self.backdate_keys(database, "zklock:")
+    }
+
+    /// Like [`backdate`](Self::backdate), for the keys whose names start with `namespace`, such as
+    /// `shop:zklock:`.
+    pub fn backdate_keys(&self, database: &str, namespace: &str) -> Result<(), Error> {
         let info = self.command("INFO server")?;
         let run = info.lines().find_map(|line| line.strip_prefix("run_id:")).unwrap_or_default();
-        self.command(&format!("-n {database} HSET zklock:server run {run} since 0")).map(drop)
+        self.command(&format!("-n {database} HSET {namespace}server run {run} since 0")).map(drop)
+    }
+
+    /// Waits until the reply to `command` contains `expected`.
+    pub async fn wait_for(&self, command: &str, expected: &str) -> Result<(), Error> {
+        let what = format!("{expected:?} in the reply of port {} to {command}", self.port());
+        let has_it = async || {
+            let is_found = self.command(command).is_ok_and(|reply| reply.contains(expected));
+            if !is_found {
+                // Each check starts a process, so check less often than `wait_until` would.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            is_found
+        };
+        wait_until(Duration::from_mins(1), what, has_it).await
     }
 
     /// Runs a command in database 0 and returns the reply. The arguments are separated by spaces.
@@ -127,6 +174,11 @@ impl Redis {
     /// Kills the server and restarts it with the data of the last `SAVE`, if there was one.
     pub async fn restart(&self) -> Result<(), Error> {
         self.server.restart().await
+    }
+
+    /// Kills the server.
+    pub fn kill(&self) -> Result<(), Error> {
+        self.server.process().kill()
     }
 
     /// Suspends the server process until [`resume`](Self::resume) is called.
