@@ -157,6 +157,8 @@ pub use zklock_macros::zk_lock as lock;
 pub use zklock_runtime::Acl;
 #[cfg(feature = "metrics")]
 pub use zklock_runtime::MetricsObserver;
+#[cfg(feature = "postgres")]
+pub use zklock_runtime::begin_function_sql;
 #[doc(hidden)]
 pub use zklock_runtime::private as __private;
 pub use zklock_runtime::{

@@ -4,7 +4,7 @@ use zklock::sqlx::{
     self, Pool,
     postgres::{PgConnectOptions, PgPoolOptions},
 };
-use zklock_testkit::Postgres;
+use zklock_testkit::{PgBouncer, Postgres};
 
 use crate::support::Outcome;
 
@@ -58,7 +58,7 @@ async fn start() -> Outcome<Postgres> {
 
 /// Creates an empty database.
 async fn create() -> Outcome<Options> {
-    Ok(Postgres::shared().await?.create_database("faults").await?.parse()?)
+    Ok(PgBouncer::database_if_asked("faults").await?.parse()?)
 }
 
 fn pool(options: Options, size: u32, patience: Duration) -> Pool<Database> {

@@ -1,5 +1,5 @@
 use zklock::sqlx::{self, Pool, postgres::PgPoolOptions};
-use zklock_testkit::Postgres;
+use zklock_testkit::PgBouncer;
 
 use crate::support::Outcome;
 
@@ -33,7 +33,7 @@ const AGE: &str =
 
 /// Creates an empty database and returns its URL.
 pub(crate) async fn create() -> Outcome<String> {
-    Ok(Postgres::shared().await?.create_database("once").await?)
+    Ok(PgBouncer::database_if_asked("once").await?)
 }
 
 pub(crate) async fn pool(url: &str, size: u32) -> Outcome<Pool<Database>> {

@@ -7,7 +7,7 @@ use zklock::{
         postgres::{PgConnectOptions, PgPoolOptions},
     },
 };
-use zklock_testkit::{Postgres, Proxy};
+use zklock_testkit::{PgBouncer, Proxy};
 
 use crate::support::{Outcome, Problem, soon};
 
@@ -45,13 +45,13 @@ const WRITES_SIDE_BY_SIDE: bool = true;
 
 /// Creates an empty database.
 async fn create() -> Outcome<Options> {
-    Ok(Postgres::shared().await?.create_database("timeouts").await?.parse()?)
+    Ok(PgBouncer::database_if_asked("timeouts").await?.parse()?)
 }
 
 /// Creates an empty database behind a proxy. Returns the direct options, the proxied options, and
 /// the proxy.
 async fn create_behind_a_proxy() -> Outcome<(Options, Options, Proxy)> {
-    let url = Postgres::shared().await?.create_database("timeouts").await?;
+    let url = PgBouncer::database_if_asked("timeouts").await?;
     let proxy = Proxy::start(&url).await?;
     Ok((url.parse()?, proxy.url(&url).parse()?, proxy))
 }

@@ -66,6 +66,8 @@ pub use store::admin::{EntryKind, LockEntry, LockPage, LockStatus};
 pub use store::zookeeper::Acl;
 pub use store::{Deletes, QueueEntry};
 pub use token::{Ensemble, FencingToken};
+#[cfg(feature = "postgres")]
+pub use transaction::begin_function_sql;
 #[cfg(feature = "sqlx")]
 pub use transaction::{Database, Replay, TestTransaction, TxParam, fence_table_sql, once_table_sql};
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]

@@ -21,8 +21,8 @@ pub(crate) struct Args {
     database: Option<Dialect>,
     /// Print only these tables, separated by commas
     ///
-    /// The default is all tables. For SQLite, the default omits the lock tables, because they
-    /// belong in a separate file.
+    /// The default is all tables, and on PostgreSQL also the function. For SQLite, the default
+    /// omits the lock tables, because they belong in a separate file.
     #[arg(long, value_delimiter = ',')]
     tables: Vec<Tables>,
 }
@@ -35,6 +35,8 @@ enum Tables {
     Fence,
     /// The table of idempotency keys and stored results
     Once,
+    /// The function that makes fenced transactions faster (PostgreSQL only)
+    Function,
 }
 
 pub(super) fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failure> {
@@ -44,7 +46,11 @@ pub(super) fn execute(args: &Args, context: &Context) -> Result<ExitCode, Failur
         .ok_or_else(|| Failure::usage("name the type of the database: postgres, mysql or sqlite"))?;
     let tables: &[Tables] = match (args.tables.as_slice(), dialect) {
         ([], Dialect::Sqlite) => &[Tables::Fence, Tables::Once],
-        ([], _) => &[Tables::Locks, Tables::Fence, Tables::Once],
+        ([], Dialect::Mysql) => &[Tables::Locks, Tables::Fence, Tables::Once],
+        ([], Dialect::Postgres) => &[Tables::Locks, Tables::Fence, Tables::Once, Tables::Function],
+        (tables, Dialect::Mysql | Dialect::Sqlite) if tables.contains(&Tables::Function) => {
+            return Err(Failure::usage("only PostgreSQL has a function; remove `function` from `--tables`"));
+        }
         (tables, _) => tables,
     };
     let sql = match dialect {
@@ -63,6 +69,7 @@ fn script<DB: LockDatabase>(tables: &[Tables]) -> String {
             Tables::Locks => zklock::lock_tables_sql::<DB>(),
             Tables::Fence => zklock::fence_table_sql::<DB>(),
             Tables::Once => zklock::once_table_sql::<DB>(),
+            Tables::Function => zklock::begin_function_sql(),
         };
         format!("{};", sql.trim().trim_end_matches(';'))
     });

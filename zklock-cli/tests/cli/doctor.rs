@@ -82,6 +82,23 @@ async fn leftovers_and_missing_rights_are_reported(store: Store) {
 }
 
 #[tokio::test]
+async fn a_missing_function_is_reported_until_it_is_added() {
+    let site = Site::new(Store::Postgres).await;
+    let server = Postgres::shared().await.unwrap();
+    let add = async |tables| {
+        let sql = finish(site.zklock(&format!("schema --tables {tables}"))).await.expect_code(0).stdout;
+        server.sql(&site.url, &sql).await.unwrap();
+    };
+    add("locks,fence,once").await;
+    expect(&findings(&site, &site.url).await, &["note function: the schema public lacks"]);
+    add("function").await;
+    assert!(!findings(&site, &site.url).await.iter().any(|line| line.contains(" function: ")));
+
+    assert!(finish(site.zklock("schema")).await.stdout.contains(zklock::begin_function_sql()));
+    finish(site.zklock("schema mysql --tables function")).await.expect_code(2);
+}
+
+#[tokio::test]
 async fn a_pooler_is_detected() {
     let site = Site::new(Store::Postgres).await;
     connect(&site, "host").await.close().await;

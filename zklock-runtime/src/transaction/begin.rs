@@ -8,11 +8,12 @@ use tokio::{runtime::Handle, sync::oneshot::Sender};
 use uuid::Uuid;
 
 use super::{
-    Tx, TxSpec,
+    Isolation, Tx, TxSpec,
     abort::Running,
     database::{Database, Driver, Limits},
     fence::{self, CLOSED, Fence, NotReady, Row, Stored},
-    once::{self, Claim, Once},
+    function::{Arguments, Called},
+    once::{self, Claim, Claimed, Once},
     rollback,
     run_to_completion::RunToCompletion,
     session::{self, Phase, Session},
@@ -71,6 +72,15 @@ pub struct Begun<DB: Driver> {
     pub(super) identity: DB::Identity,
     /// Whether the transaction has also inserted the `once` record.
     pub(super) is_claimed: bool,
+}
+
+/// The outcome of a transaction's first statements.
+enum Started<'a> {
+    Ready,
+    /// The fence row of this lock is missing or rejects its token.
+    Refused(&'a Arc<Hold>, &'a Row),
+    /// The database function did not run, so the transaction must begin again without it.
+    NoFunction(Called),
 }
 
 /// The channel that carries the new transaction to the caller. If the caller is gone, the `Tx` is
@@ -217,25 +227,25 @@ impl<DB: Database> Begin<DB> {
         }
         let mut changed = 0;
         let mut conflicts = 0;
+        let mut may_call = true;
         loop {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
             session.enter(Phase::Busy);
-            if let Some(row) = &running.row {
-                let searched =
-                    self.fence.local.search_once(session.connection()?, &self.pool, row.ensemble).await;
-                searched.map_err(|error| self.to_error(error))?;
-            }
-            let ready =
-                self.fence.prepare_all(session.connection()?, &self.pool, running.rows().collect()).await;
-            ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
+            let calls_function = self.prepare(session, &running, may_call).await?;
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
-            let began = DB::begin(session.connection()?, &running.identity, self.limits()).await;
+            let limits = self.limits(calls_function);
+            let began = DB::begin(session.connection()?, &running.identity, limits).await;
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
-            match self.first_statements(session, &running, records).await {
-                Ok(None) => return Ok(()),
-                Ok(Some((hold, row))) => {
+            match self.first_statements(session, &running, records, calls_function).await {
+                Ok(Started::Ready) => return Ok(()),
+                Ok(Started::NoFunction(called)) => {
+                    may_call = false;
+                    self.fence.record_call(&self.pool, called);
+                    self.undo(session).await?;
+                }
+                Ok(Started::Refused(hold, row)) => {
                     // The update of the fence row had no effect, so roll back and read the row to
                     // learn why. If the row is missing, or has changed and would now accept this
                     // holder's token, retry up to 3 times.
@@ -245,9 +255,10 @@ impl<DB: Database> Begin<DB> {
                     let stored = stored.map_err(|error| failed(&self.hold, error))?;
                     refused(hold, row, stored.as_ref(), changed > 3)?;
                     if stored.is_none() {
-                        // The fence row is missing, because the periodic cleanup has deleted it.
-                        // The rows of this call's other paths are probably gone too, so remove all
-                        // of them from the cache of existing rows. Then create this row again.
+                        // Either the database function could not create the fence row, or the
+                        // periodic cleanup has deleted it. The rows of this call's other paths may
+                        // be gone too, so remove all of them from the cache of existing rows. Then
+                        // create this row.
                         running.rows().for_each(|row| self.fence.forget(&self.pool, row));
                         let ready = self.fence.prepare(session.connection()?, &self.pool, row).await;
                         ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
@@ -264,6 +275,7 @@ impl<DB: Database> Begin<DB> {
                     changed += 1;
                     self.undo(session).await?;
                     running.rows().for_each(|row| self.fence.forget(&self.pool, row));
+                    self.fence.record_call(&self.pool, Called::Missing);
                 }
                 // At REPEATABLE READ and SERIALIZABLE, the database fails one of two transactions
                 // that write the same row. The body has not run yet, so it is safe to retry.
@@ -283,21 +295,55 @@ impl<DB: Database> Begin<DB> {
         }
     }
 
+    /// Does the work that must precede BEGIN, which is to create the fence rows that the transaction
+    /// cannot create itself. Returns whether the transaction should call the database function.
+    async fn prepare(
+        &self,
+        session: &mut Session<DB>,
+        running: &Running<DB>,
+        may_call: bool,
+    ) -> Result<bool, Error> {
+        let Some(row) = &running.row else { return Ok(false) };
+        let connection = session.connection()?;
+        let searched = self.fence.local.search_once(connection, &self.pool, row.ensemble).await;
+        searched.map_err(|error| self.to_error(error))?;
+        let not_ready = |error| not_ready::<DB>(&self.hold, error);
+        let calls_function =
+            may_call && self.fence.has_function(connection, &self.pool, row).await.map_err(not_ready)?;
+        // The function creates the row of the first path, unless the isolation level forbids that.
+        let has_snapshot =
+            matches!(self.spec.isolation, Some(Isolation::RepeatableRead | Isolation::Serializable));
+        let rows = running.rows().skip(usize::from(calls_function && !has_snapshot)).collect();
+        self.fence.prepare_all(connection, &self.pool, rows).await.map_err(not_ready)?;
+        Ok(calls_function)
+    }
+
     /// Advances the fence rows, if the transaction is fenced, and claims the idempotency key, if
-    /// there is one. Returns `None` on success. If a fence row is missing or rejects its token,
-    /// this returns that row together with the lock on its path.
+    /// there is one.
     async fn first_statements<'r>(
         &'r self,
         session: &mut Session<DB>,
         running: &'r Running<DB>,
         records: &Arc<str>,
-    ) -> sqlx::Result<Option<(&'r Arc<Hold>, &'r Row)>> {
+        calls_function: bool,
+    ) -> sqlx::Result<Started<'r>> {
         let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
         let identity = &running.identity;
         let mut rows = self.hold.parts().iter().zip(running.rows());
         let first = rows.next();
         let row = first.map(|(_, row)| row);
-        let is_advanced = if let Some(once) = &self.once {
+        let is_advanced = if let Some(row) = row.filter(|_| calls_function) {
+            let row = &self.fence.with_server_table(&self.pool, row);
+            let once = self.once.as_deref().map(|once| (&**records, once));
+            match (DB::call_function(connection, identity, Arguments { row, once }).await?, &self.once) {
+                (Called::Ran(claimed), None) => claimed != Claimed::Refused,
+                (Called::Ran(claimed), Some(once)) => {
+                    session.claim = once::finish_claim::<DB>(connection, claimed, records, once).await?;
+                    session.claim.is_some()
+                }
+                (called, _) => return Ok(Started::NoFunction(called)),
+            }
+        } else if let Some(once) = &self.once {
             let claim = once::claim::<DB>(connection, Some(identity), row, records, once).await?;
             let is_claimed = claim.is_some();
             session.claim = claim;
@@ -310,12 +356,12 @@ impl<DB: Database> Begin<DB> {
         };
         if !is_advanced {
             // Only a fence row can reject the transaction, so `first` is always `Some` here.
-            return first.map(Some).ok_or(sqlx::Error::RowNotFound);
+            return first.map(|(hold, row)| Started::Refused(hold, row)).ok_or(sqlx::Error::RowNotFound);
         }
         let (holds, rows): (Vec<_>, Vec<_>) = rows.unzip();
         let Ok(connection) = session.connection() else { return Err(sqlx::Error::PoolClosed) };
         let refused = fence::advance_all::<DB>(connection, identity, &rows).await?;
-        Ok(refused.map(|index| (holds[index], rows[index])))
+        Ok(refused.map_or(Started::Ready, |index| Started::Refused(holds[index], rows[index])))
     }
 
     /// Creates the `zklock_once` table. No transaction may be open on the session.
@@ -349,12 +395,13 @@ impl<DB: Database> Begin<DB> {
         restored.map_err(|error| failed(&self.hold, error))
     }
 
-    fn limits(&self) -> Limits {
+    fn limits(&self, calls_function: bool) -> Limits {
         Limits {
             remaining: self.hold.remaining(),
             grace: self.grace,
             isolation: self.spec.isolation,
             fenced: !self.spec.unfenced,
+            calls_function,
         }
     }
 

@@ -10,6 +10,7 @@ use super::{
     Isolation,
     begin::Begun,
     fence::{FenceLists, FenceTable, Row},
+    function::{Arguments, Called},
     once::{CommittedRecords, Records},
     tables::Found,
 };
@@ -69,6 +70,30 @@ pub trait Driver: sqlx::Database {
     /// Whether a rollback always undoes every write. If not, call
     /// [`has_undone_all`](Self::has_undone_all) after the rollback.
     const UNDOES_ALL: bool = true;
+
+    /// Whether zklock has a database function that does the work between BEGIN and the body.
+    const HAS_FUNCTION: bool = false;
+
+    /// Returns whether this connection can call the function that belongs to `fence_table`. With
+    /// `migrate`, a missing function is created if possible.
+    fn find_function(
+        connection: &mut Self::Connection,
+        fence_table: &str,
+        migrate: bool,
+    ) -> impl Future<Output = sqlx::Result<bool>> + Send {
+        let _ = (connection, fence_table, migrate);
+        async { Ok(false) }
+    }
+
+    /// Calls the function, as the first statement after a BEGIN with `calls_function`.
+    fn call_function(
+        connection: &mut Self::Connection,
+        identity: &Self::Identity,
+        arguments: Arguments<'_>,
+    ) -> impl Future<Output = sqlx::Result<Called>> + Send {
+        let _ = (connection, identity, arguments);
+        async { Ok(Called::Missing) }
+    }
 
     /// Finds the schemas of zklock's tables along `search_path`, or along the connection's own
     /// search path if that is `None`. Returns `None` on databases that have no search path.
@@ -343,6 +368,9 @@ pub struct Limits {
         expect(dead_code, reason = "only PostgreSQL marks a transaction in BEGIN")
     )]
     pub(crate) fenced: bool,
+    /// Whether the next statement calls zklock's database function, and then sets the savepoint.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL has the function"))]
+    pub(crate) calls_function: bool,
 }
 
 impl Limits {

@@ -6,7 +6,7 @@
 //!    path's row in the `fence` table to the holder's token, and claims the idempotency key
 //!    (`once`). If the locks are stored in the same database, `own_lock` may already have done all
 //!    that while acquiring the lock. A call that is given an open transaction uses a savepoint
-//!    instead (`join`).
+//!    instead (`join`). On PostgreSQL, one database `function` does these steps if it is available.
 //! 2. `param` lends the connection to the body, and `sea_orm` wraps it for SeaORM.
 //! 3. `commit` checks that the guard savepoint still exists and that the lock is still held, and
 //!    sends COMMIT. If the reply is lost, `lost_commit` looks up the outcome.
@@ -37,6 +37,7 @@ mod database;
 mod databases;
 mod dialect;
 mod fence;
+mod function;
 mod join;
 mod lost_commit;
 mod once;
@@ -96,6 +97,24 @@ pub const fn fence_table_sql<DB: Database>() -> &'static str {
 /// calls. See also [`fence_table_sql`].
 pub const fn once_table_sql<DB: Database>() -> &'static str {
     DB::ONCE_TABLE
+}
+
+/// Returns the SQL that creates `zklock_begin_v1`, a PostgreSQL function that does all the work
+/// before the body of a fenced transaction. Use it in your own migrations if you have turned off
+/// automatic table creation, and create it in the schema of `zklock_fence`.
+///
+/// The function is optional. Without it, `transactional` calls are correct but slower.
+///
+/// ```no_run
+/// # use zklock_runtime as zklock;
+/// # async fn migrate(pool: sqlx::PgPool) -> sqlx::Result<()> {
+/// sqlx::raw_sql(zklock::fence_table_sql::<sqlx::Postgres>()).execute(&pool).await?;
+/// sqlx::raw_sql(zklock::begin_function_sql()).execute(&pool).await?;
+/// # Ok(()) }
+/// ```
+#[cfg(feature = "postgres")]
+pub const fn begin_function_sql() -> &'static str {
+    dialect::BEGIN_FUNCTION
 }
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -26,6 +26,7 @@ use super::{
     database::{Database, Limits},
     databases::Databases,
     fence::{Fence, Row},
+    function::Called,
     once::Once,
     tables::Needs,
 };
@@ -105,6 +106,9 @@ pub(super) enum TakeOutcome {
     /// Transaction locks cannot work with this pool: it connects to a database that does not store
     /// the locks, or its isolation level takes the snapshot before the lock is acquired.
     Unsupported,
+    /// The database function that takes the lock did not run.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL has the function"))]
+    NoFunction(Called),
 }
 
 type Granted = BoxFuture<Result<Arc<Hold>, Error>>;
@@ -145,6 +149,9 @@ fn take_on<DB: OwnLock>(
     let (Some(pool), Ok(runtime)) = (databases.pool::<DB>(), Handle::try_current()) else {
         return queued;
     };
+    if databases.fence().lacks_function(&pool) {
+        return queued;
+    }
     let Some(reservation) = store.reserve(path) else { return queued };
     let standby = Standby::new(queued);
     if options.wait != Some(Duration::ZERO) {
@@ -155,7 +162,8 @@ fn take_on<DB: OwnLock>(
     // This process starts its `timeout` only when it reads the reply, up to `MAX_GRANT_AGE` later.
     // Make `grace` at least that long, so that the database's timer never fires first.
     let grace = grace.max(MAX_GRANT_AGE);
-    let limits = Limits { remaining: options.timeout, grace, isolation: None, fenced: true };
+    let limits =
+        Limits { remaining: options.timeout, grace, isolation: None, fenced: true, calls_function: false };
     let time_limit = options
         .wait
         .filter(|wait| !wait.is_zero())
@@ -206,7 +214,13 @@ impl<DB: OwnLock> Try<DB> {
             }
         }
         let is_new = !fence.knows(&pool, &row);
-        if DB::CREATES_ROW {
+        if DB::HAS_FUNCTION {
+            if !fence.has_function(&mut *begun.connection, &pool, &row).await.ok()? {
+                // No transaction is open, so return the connection to the pool.
+                open.begun = None;
+                return None;
+            }
+        } else if DB::CREATES_ROW {
             fence.prepare_floor::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
         } else {
             fence.prepare::<DB>(&mut *begun.connection, &pool, &row).await.ok()?;
@@ -250,6 +264,10 @@ impl<DB: OwnLock> Try<DB> {
                 Open::<DB> { begun: DB::parked().take(attempt), runtime }.roll_back().await;
             }
             Ok(TakeOutcome::Busy) => open.roll_back().await,
+            Ok(TakeOutcome::NoFunction(called)) => {
+                fence.record_call(&pool, called);
+                open.roll_back().await;
+            }
             Ok(TakeOutcome::Unsupported) => {
                 reservation.mark_unsupported();
                 open.roll_back().await;

@@ -17,6 +17,7 @@ use std::{
 use sqlx::{ConnectOptions, Connection, Pool, pool::CloseEvent};
 
 use super::database::Driver;
+use crate::background::clock::Tick;
 
 /// The unqualified name of the fence table.
 pub(crate) const TABLE: &str = "zklock_fence";
@@ -34,8 +35,18 @@ pub(crate) struct Tables(Mutex<HashMap<usize, Known>>);
 struct Known {
     found: Found,
     names: Names,
+    function: Function,
     /// Fires when the pool is closed or dropped. A new pool may then get the same id.
     end: CloseEvent,
+}
+
+/// Whether the schema of a pool's fence table has a usable copy of zklock's database function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Function {
+    Unknown,
+    Present,
+    /// The function counts as absent until this time, and as unknown afterwards.
+    AbsentUntil(Tick),
 }
 
 /// The table names to use in SQL, qualified with a schema if one is known.
@@ -71,6 +82,14 @@ impl Tables {
     /// located yet.
     pub(crate) fn of<DB: Driver>(&self, pool: &Pool<DB>) -> Names {
         self.with(pool, |known| known.names.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn function<DB: Driver>(&self, pool: &Pool<DB>) -> Function {
+        self.with(pool, |known| known.function).unwrap_or(Function::Unknown)
+    }
+
+    pub(super) fn set_function<DB: Driver>(&self, pool: &Pool<DB>, function: Function) {
+        self.with(pool, |known| known.function = function);
     }
 
     pub(super) fn knows<DB: Driver>(&self, pool: &Pool<DB>) -> bool {
@@ -148,7 +167,7 @@ impl Tables {
         let mut all = self.lock();
         all.retain(|_, known| !known.poll_closed());
         let end = pool.close_event();
-        let first = Known { found: found.clone(), names: Names::default(), end };
+        let first = Known { found: found.clone(), names: Names::default(), function: Function::Unknown, end };
         let known = all.entry(pool_id(pool)).or_insert(first);
         if known.found.search_path == found.search_path {
             known.found.add(found);

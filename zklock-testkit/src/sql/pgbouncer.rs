@@ -24,6 +24,17 @@ pub struct PgBouncer {
 }
 
 impl PgBouncer {
+    /// Creates a database on the shared PostgreSQL server, and returns its URL. If
+    /// `ZKLOCK_TEST_PGBOUNCER` is set, the URL leads through the shared pooler.
+    pub async fn database_if_asked(name: &str) -> Result<String, Error> {
+        let url = Postgres::shared().await?.create_database(name).await?;
+        if std::env::var_os("ZKLOCK_TEST_PGBOUNCER").is_none() {
+            return Ok(url);
+        }
+        let (port, database) = (Self::shared().await?.port(), url.rsplit('/').next().unwrap_or_default());
+        Ok(format!("postgres://postgres@127.0.0.1:{port}/{database}?statement-cache-capacity=0"))
+    }
+
     /// Starts a pooler that keeps up to `connections` server connections per database and user.
     pub async fn start(postgres: &Postgres, connections: u32) -> Result<Self, Error> {
         let to = postgres.port().ok_or(NOT_OURS)?;
@@ -93,7 +104,7 @@ fn prepare(program: &Path, to: u16, connections: u32, statements: usize) -> Resu
         "[databases]\n* = host=127.0.0.1 port={to}\n\
          [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {}\nunix_socket_dir =\n\
          auth_type = trust\nauth_file = {}\npool_mode = transaction\ndefault_pool_size = {connections}\n\
-         max_client_conn = 500\nignore_startup_parameters = extra_float_digits\n{prepared}",
+         max_client_conn = 500\nserver_idle_timeout = 3\nignore_startup_parameters = extra_float_digits\n{prepared}",
         port.number(),
         users.display(),
     );

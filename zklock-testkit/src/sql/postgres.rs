@@ -238,9 +238,15 @@ impl Postgres {
     }
 
     /// Creates the database `<name>_<random>` for one test and returns its URL.
+    ///
+    /// If `ZKLOCK_TEST_NO_FUNCTION` is set, the database refuses to create zklock's function, so that
+    /// the tests run without it.
     pub async fn create_database(&self, name: &str) -> Result<String, Error> {
         let name = format!("{name}_{:016x}", random());
         self.sql(&self.url(), &format!("CREATE DATABASE \"{name}\"")).await?;
+        if env::var_os("ZKLOCK_TEST_NO_FUNCTION").is_some() {
+            self.sql(&self.url_of(&name), include_str!("no_function.sql")).await?;
+        }
         Ok(self.url_of(&name))
     }
 

@@ -42,7 +42,7 @@ use uuid::Uuid;
 
 pub(super) use self::address::connect;
 use self::connection::{Connection, code};
-pub(crate) use self::{holder::label, statements::current_run};
+pub(crate) use self::holder::label;
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},

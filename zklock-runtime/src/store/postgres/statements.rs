@@ -47,7 +47,9 @@ const STORAGE: &str = "hashtextextended((((SELECT oid FROM pg_database WHERE dat
 /// - A restart, or a copy on another server, changes the server's start time.
 /// - A dump that is restored on the same server changes the `xmin` of every row. A second row,
 ///   stored under the negated run, records its original `xmin` for comparison.
-pub(crate) fn current_run() -> String {
+///
+/// The database function in `begin.sql` makes the same check.
+pub(super) fn current_run() -> String {
     format!(
         "(SELECT r.run FROM zklock_run r WHERE r.run = (SELECT run FROM zklock_server WHERE only_row) \
          AND r.started = {STARTED} \

@@ -12,3 +12,6 @@ pub(crate) mod mysql;
 pub(crate) mod postgres;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
+
+#[cfg(feature = "postgres")]
+pub(super) use self::postgres::DEFINITION as BEGIN_FUNCTION;

@@ -42,6 +42,7 @@ pub(crate) async fn adopt<DB: Database>(
         DB::update_fence(connection, CLOSE, [&CLOSED, &ensemble, &CLOSED]).await?;
         // Adopt again, because processes that use other lock stores may have created more rows
         // before the statement above shut them out.
+        DB::wait_for_new_rows(connection, &ensemble).await?;
         adopted += DB::adopt(connection, &floor, &ensemble, None).await?;
     }
     borrowed.is_done = true;

@@ -147,7 +147,7 @@ impl Fence {
         Ok(())
     }
 
-    fn with_server_table<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> Row {
+    pub(super) fn with_server_table<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> Row {
         Row { server_table: self.local.server_table(pool, row.ensemble), ..row.clone() }
     }
 

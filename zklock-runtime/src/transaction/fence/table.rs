@@ -103,6 +103,16 @@ pub trait FenceTable: Driver {
         values: [&[u8]; 3],
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
+    /// Waits for the open transactions that have created a fence row under a lock store other than
+    /// `ensemble`. [`adopt`](Self::adopt) cannot see such rows until they are committed.
+    fn wait_for_new_rows(
+        connection: &mut Self::Connection,
+        ensemble: &[u8],
+    ) -> impl Future<Output = sqlx::Result<()>> + Send {
+        let _ = (connection, ensemble);
+        async { Ok(()) }
+    }
+
     /// Assigns fence rows of other lock stores to the store `ensemble`. With a `key`, only that row
     /// is assigned. After an error, the connection must be closed.
     ///

@@ -23,7 +23,7 @@ pub use self::{
 };
 pub(crate) use self::{
     look_up::{CommittedRecords, finished_record},
-    record::{Claim, Claimed, PendingResult, Record, Records, State, claim, no_table},
+    record::{Claim, Claimed, PendingResult, Record, Records, State, claim, finish_claim, no_table},
     result::{NOTHING, keep, replay},
     round_trip::NotStorable,
     sweep::clean_up_soon,

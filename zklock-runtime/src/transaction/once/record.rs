@@ -211,14 +211,24 @@ pub(crate) enum State {
 /// the key has no stored result.
 pub(crate) async fn claim<DB: Database>(
     connection: &mut DB::Connection,
-    mut identity: Option<&DB::Identity>,
-    mut row: Option<&Row>,
+    identity: Option<&DB::Identity>,
+    row: Option<&Row>,
+    table: &Arc<str>,
+    once: &Arc<Once>,
+) -> sqlx::Result<Option<Claim>> {
+    let claimed = DB::claim(connection, identity, row, table, once).await?;
+    finish_claim::<DB>(connection, claimed, table, once).await
+}
+
+/// Does the rest of [`claim`], after a first attempt to insert the record had the outcome `claimed`.
+pub(crate) async fn finish_claim<DB: Database>(
+    connection: &mut DB::Connection,
+    mut claimed: Claimed,
     table: &Arc<str>,
     once: &Arc<Once>,
 ) -> sqlx::Result<Option<Claim>> {
     let on = connection_id::<DB>(connection);
     for _ in 0..TRIES {
-        let claimed = DB::claim(connection, identity, row, table, once).await?;
         let state = match claimed {
             // The fence row did not accept this call's token, for example because a newer holder
             // has written it. If a call with this key has already committed, its stored result is
@@ -237,9 +247,9 @@ pub(crate) async fn claim<DB: Database>(
                     if record.is_some() {
                         DB::expire(connection, table, once).await?;
                     }
-                    // Skip two steps when retrying. The first iteration has already recorded the
-                    // transaction's identity and advanced the fence row.
-                    (identity, row) = (None, None);
+                    // The first attempt has already recorded the transaction's identity and advanced
+                    // the fence row.
+                    claimed = DB::claim(connection, None, None, table, once).await?;
                     continue;
                 }
             },

@@ -104,7 +104,8 @@ impl Bench for sqlx::Postgres {
     common!(sqlx::PgConnection);
 
     const WAITING_FOR_THE_FENCE: &'static str = "SELECT count(*) FROM pg_stat_activity \
-        WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE 'UPDATE %zklock_fence SET%'";
+        WHERE datname = current_database() AND wait_event_type = 'Lock' \
+        AND (query LIKE 'UPDATE %zklock_fence SET%' OR query LIKE 'SELECT %zklock_begin_v1(%')";
 
     const REMEMBERS: bool = true;
 

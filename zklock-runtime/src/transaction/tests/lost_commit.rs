@@ -397,7 +397,12 @@ async fn an_answer_lost_after_a_begin_cut_off_inside_is_told<DB: Bench>() {
 }
 
 async fn a_begin_over_a_failing_link_leaves_nothing<DB: Bench>() {
-    for statement in ["zklock_guard", "zklock_fence SET token"] {
+    let statements = if DB::HAS_FUNCTION {
+        ["BEGIN; ", "zklock_guard"]
+    } else {
+        ["zklock_guard", "zklock_fence SET token"]
+    };
+    for statement in statements {
         for arrives in [true, false] {
             let (lab, direct, proxy) = behind::<DB>().await;
             let (hold, mut released) = lab.hold("/a");

@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Connection, PgConnection, Row as _, postgres::PgConnectOptions, query,
-    query_scalar, raw_sql,
+    AssertSqlSafe, ConnectOptions, Connection, PgConnection, Postgres, Row as _, postgres::PgConnectOptions,
+    query, query_scalar, raw_sql,
 };
 
 use super::{Identity, Origin};
 use crate::transaction::{
     database::{Verdict, code},
-    fence::{Row, Stored},
+    fence::{FenceTable, Row, Stored},
 };
 
 pub(super) async fn cancel(options: &PgConnectOptions, identity: &Identity) -> sqlx::Result<()> {
@@ -149,18 +149,20 @@ async fn locked(connection: &mut PgConnection, row: &Row, origin: &Origin) -> sq
         query("SELECT set_config('role', $1, true)").bind(role).execute(&mut *connection).await?;
     }
     let text = format!("SELECT ensemble, token, attempt, writer FROM {table} WHERE path = $1 FOR UPDATE");
-    query(AssertSqlSafe(text))
-        .bind(&row.key)
-        .fetch_optional(connection)
-        .await?
-        .as_ref()
-        .map(Stored::read)
-        .transpose()
+    let read = || query(AssertSqlSafe(text.clone())).bind(&row.key);
+    let mut stored = read().fetch_optional(&mut *connection).await?;
+    if stored.is_none() {
+        // The transaction may have created the row itself. Inserting the row waits for that
+        // transaction to end. If it did not commit, the row gets the token of the floor, which is
+        // lower than the transaction's token. The caller rolls this insert back.
+        Postgres::create_row(connection, &Row { table: table.into(), ..row.clone() }, None).await?;
+        stored = read().fetch_optional(connection).await?;
+    }
+    stored.as_ref().map(Stored::read).transpose()
 }
 
 #[cfg(test)]
 mod tests {
-    use sqlx::Postgres;
     use uuid::Uuid;
 
     use super::*;

@@ -1,15 +1,16 @@
-//! The first statement of a PostgreSQL transaction. It advances the fence row, sets the time
-//! limits, and returns the identity of the server and the transaction.
+//! The first statement of a PostgreSQL transaction that does not call the function in `begin.sql`.
+//! It advances the fence row, sets the time limits, and returns the identity of the server and the
+//! transaction.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use sqlx::{
-    AssertSqlSafe, PgConnection, Postgres, Row as _,
+    AssertSqlSafe, Postgres, Row as _,
     postgres::{PgArguments, PgRow},
     query,
 };
 
-use super::{Identity, Origin};
+use super::{Identity, Origin, limits::PendingLimits};
 use crate::transaction::fence::Row;
 
 pub(super) type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
@@ -34,8 +35,25 @@ pub(super) fn lock_across_schemas(key: &str) -> String {
     format!("pg_advisory_xact_lock(hashtextextended({key}, 7811041735130238))")
 }
 
+/// Returns the UPDATE that writes the holder's token to the fence row.
+///
+/// The UPDATE first takes the advisory lock that identifies this transaction. Another connection
+/// can then find and abort the transaction while it waits for the row. A separate SELECT for this
+/// lock would cost extra parsing and planning.
+///
+/// The UPDATE does not wait for the advisory lock. Only a connection that is aborting this
+/// transaction could hold it.
 pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
-    let mut text = to(identity, row, "$3", "");
+    let mut text = format!(
+        "UPDATE {} SET token = $3, attempt = $4, writer = $5, updated_at = now() \
+         WHERE path = $1 AND ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4)) \
+         AND CASE WHEN pg_try_advisory_xact_lock($6) IS FALSE THEN false \
+         WHEN {IS_SPLIT} THEN {} IS NOT NULL ELSE true END \
+         RETURNING {IDENTITY}, txid_current(), tableoid, current_setting('transaction_isolation'), current_setting('role'){}",
+        row.table,
+        lock_across_schemas("$1"),
+        identity.map(|identity| identity.limits().columns(["$7", "$8"])).unwrap_or_default()
+    );
     if identity.is_some_and(|identity| identity.by_index.load(Ordering::Relaxed)) {
         // Sequential scans were disabled after BEGIN, so that this UPDATE uses the index. Enable
         // them again for the queries of the user's function.
@@ -44,29 +62,7 @@ pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
     text
 }
 
-/// Returns the UPDATE that writes a new token to the fence row. `token` is an SQL expression, which
-/// may refer to the optional FROM clause `from`. The caller can append more result columns.
-///
-/// The UPDATE first takes the advisory lock that identifies this transaction. Another connection
-/// can then find and abort the transaction while it waits for the row. A separate SELECT for this
-/// lock would cost extra parsing and planning.
-///
-/// The UPDATE does not wait for the advisory lock. Only a connection that is aborting this
-/// transaction could hold it.
-pub(super) fn to(identity: Option<&Identity>, row: &Row, token: &str, from: &str) -> String {
-    format!(
-        "UPDATE {} SET token = {token}, attempt = $4, writer = $5, updated_at = now() {from} \
-         WHERE path = $1 AND ensemble = $2 AND (token < {token} OR (token = {token} AND attempt = $4)) \
-         AND CASE WHEN pg_try_advisory_xact_lock($6) IS FALSE THEN false \
-         WHEN {IS_SPLIT} THEN {} IS NOT NULL ELSE true END \
-         RETURNING {IDENTITY}, txid_current(), tableoid, current_setting('transaction_isolation'), current_setting('role'){}",
-        row.table,
-        lock_across_schemas("$1"),
-        identity.map(|identity| identity.limits().columns(["$7", "$8"])).unwrap_or_default()
-    )
-}
-
-/// Builds the query for `text`, and binds the eight parameters of the UPDATE that the [`to`]
+/// Builds the query for `text`, and binds the eight parameters of the UPDATE that the [`text`]
 /// function returns.
 pub(super) fn bound(text: String, identity: Option<&Identity>, row: &Row) -> Query {
     // `identity` is `None` if the call has joined its caller's transaction. The time limits of that
@@ -83,13 +79,8 @@ pub(super) fn bound(text: String, identity: Option<&Identity>, row: &Row) -> Que
         .bind(idle)
 }
 
-/// Records the result of the fence update in `identity`, and makes sure that the time limits are
-/// set.
-pub(super) async fn record(
-    connection: &mut PgConnection,
-    identity: &Identity,
-    advanced: &PgRow,
-) -> sqlx::Result<()> {
+/// Records the result of the fence update in `identity`.
+pub(super) fn record(identity: &Identity, advanced: &PgRow) -> sqlx::Result<()> {
     record_default(
         identity.by_index.load(Ordering::Relaxed),
         advanced.try_get::<&str, _>(4)? == "serializable",
@@ -101,7 +92,8 @@ pub(super) async fn record(
         role,
         ..origin(advanced)?
     };
-    conclude(connection, identity, advanced, origin).await
+    conclude(identity, origin);
+    Ok(())
 }
 
 /// Returns the first statement of an unfenced transaction. Its two parameters are the time limits.
@@ -115,13 +107,10 @@ pub(super) fn with_limits(text: String, identity: &Identity) -> Query {
     query(AssertSqlSafe(text)).bind(statement).bind(idle)
 }
 
-/// Records the result of [`identify`] in `identity`, and makes sure that the time limits are set.
-pub(super) async fn record_identity(
-    connection: &mut PgConnection,
-    identity: &Identity,
-    told: &PgRow,
-) -> sqlx::Result<()> {
-    conclude(connection, identity, told, origin(told)?).await
+/// Records the result of [`identify`] in `identity`.
+pub(super) fn record_identity(identity: &Identity, told: &PgRow) -> sqlx::Result<()> {
+    conclude(identity, origin(told)?);
+    Ok(())
 }
 
 fn origin(first: &PgRow) -> sqlx::Result<Origin> {
@@ -134,17 +123,11 @@ fn origin(first: &PgRow) -> sqlx::Result<Origin> {
     })
 }
 
-async fn conclude(
-    connection: &mut PgConnection,
-    identity: &Identity,
-    first: &PgRow,
-    origin: Origin,
-) -> sqlx::Result<()> {
+fn conclude(identity: &Identity, origin: Origin) {
     *identity.origin() = Some(origin);
     // The first statement has now run, so clear the pending timeouts in `identity`. Otherwise the
     // UPDATE for each further locked path would set the timeouts again.
-    let unset = std::mem::take(&mut *identity.limits());
-    unset.confirm(connection, first).await
+    *identity.limits() = PendingLimits::default();
 }
 
 /// Whether the default isolation level may be SERIALIZABLE, which a role, database or pool can
@@ -164,7 +147,7 @@ pub(super) fn default_may_be_serializable() -> bool {
 /// `by_index` is true if zklock expected that level, and `is_serializable` is true if the
 /// transaction had it. If the two differ, the transaction used the default level and zklock guessed
 /// it wrong.
-fn record_default(by_index: bool, is_serializable: bool) {
+pub(super) fn record_default(by_index: bool, is_serializable: bool) {
     match (by_index, is_serializable) {
         (false, true) => DEFAULT.store(SERIALIZABLE, Ordering::Relaxed),
         (true, false) => {

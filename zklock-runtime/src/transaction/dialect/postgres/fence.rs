@@ -137,6 +137,16 @@ impl FenceTable for Postgres {
         raw_sql("COMMIT").execute(connection).await.map(drop)
     }
 
+    async fn wait_for_new_rows(connection: &mut PgConnection, ensemble: &[u8]) -> sqlx::Result<()> {
+        // A transaction that has created its row in `begin.sql` holds this lock in shared mode.
+        let text = format!(
+            "SELECT pg_advisory_xact_lock(hashtextextended(path, 'zklock_fence'::regclass::oid::int8)) \
+             FROM zklock_fence WHERE path LIKE '{FLOOR}%' AND ensemble <> {}",
+            Bytes(ensemble)
+        );
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
     async fn adopt(
         connection: &mut PgConnection,
         floor: &str,

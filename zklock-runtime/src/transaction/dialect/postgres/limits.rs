@@ -1,17 +1,13 @@
 //! Lowers PostgreSQL's timeouts to the lock's `timeout`, but keeps any lower value that an
 //! operator, role or database has set.
 //!
-//! The timeouts are set by extra columns of the first statement. Setting them in BEGIN would cost
-//! one statement each, and is not necessary: until the transaction locks its fence row, no other
-//! transaction waits for it.
+//! The timeouts are set by the transaction's first statement: by the function in `begin.sql`, or else
+//! by the extra columns that this module builds. Setting them in BEGIN is not necessary, because no
+//! other transaction waits for this one until it has locked its fence row.
 
-use std::{
-    fmt::Write,
-    ops::Range,
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::fmt::Write;
 
-use sqlx::{AssertSqlSafe, PgConnection, Row as _, postgres::PgRow, query};
+use sqlx::PgConnection;
 
 use crate::transaction::database::Limits;
 
@@ -24,19 +20,13 @@ const NAMES: [(&str, usize); 4] = [
     ("transaction_timeout", 1),
 ];
 
-/// Set once this process has seen a connection on which one of the timeouts was already configured.
-/// Until then, a transaction only checks that no timeout is set, which is cheaper than comparing
-/// each timeout with zklock's value.
-static HAS_SEEN_ONE: AtomicBool = AtomicBool::new(false);
-
 /// The timeouts that a transaction has not set yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingLimits {
     /// The statement timeout and the idle timeout, as PostgreSQL setting values such as `5000ms`.
     pub(super) values: [String; 2],
-    /// The entries of [`NAMES`] that remain to be set.
-    names: Range<usize>,
-    compares: bool,
+    /// The entries of [`NAMES`] that the server has.
+    names: &'static [(&'static str, usize)],
 }
 
 impl PendingLimits {
@@ -50,25 +40,13 @@ impl PendingLimits {
         Self {
             // The settings accept at most `i32::MAX` milliseconds.
             values: values.map(|millis| format!("{}ms", millis.min(i32::MAX.unsigned_abs().into()))),
-            names: 0..if connection.server_version_num() >= Some(17_00_00) { 4 } else { 3 },
-            compares: HAS_SEEN_ONE.load(Ordering::Relaxed),
+            names: if connection.server_version_num() >= Some(17_00_00) { &NAMES } else { &NAMES[..3] },
         }
     }
 
-    /// Returns an SQL result column that sets `idle_in_transaction_session_timeout`. That timeout
-    /// is then no longer pending, so `columns` does not set it again.
-    pub(super) fn take_idle(&mut self) -> String {
-        let Some(first) = self.names.next() else { return String::new() };
-        let (name, value) = NAMES[first];
-        lower(name, &format!("'{}'", self.values[value]))
-    }
-
-    /// Returns the columns that set the pending timeouts. `values` are SQL expressions of type
-    /// text. The caller must pass the resulting row to [`confirm`](Self::confirm).
+    /// Returns the columns that set the pending timeouts. `values` are SQL expressions of type text.
     pub(super) fn columns(&self, values: [&str; 2]) -> String {
-        let blind = self.blind();
-        let compared = NAMES[self.names.start..blind.start].iter();
-        let mut text: String = compared.map(|&(name, value)| lower(name, values[value])).collect();
+        let mut text: String = self.names.iter().map(|&(name, value)| lower(name, values[value])).collect();
         if !self.names.is_empty() {
             // Also set `tcp_user_timeout`. While the server is blocked sending a result to a paused
             // client, none of the other timeouts applies. Do this only on Linux, because other
@@ -80,47 +58,7 @@ impl PendingLimits {
                 values[1]
             );
         }
-        if blind.is_empty() {
-            return text;
-        }
-        let (own, set): (Vec<_>, Vec<_>) = NAMES[blind]
-            .iter()
-            .map(|&(name, value)| {
-                (
-                    format!("current_setting('{name}')"),
-                    format!("set_config('{name}', {}, true)", values[value]),
-                )
-            })
-            .unzip();
-        let (none, own, set) = ("0".repeat(own.len()), own.join(" || "), set.join(" || "));
-        // Return the results of `set_config`, because the planner may drop a call whose value is
-        // unused. Writing to a `String` cannot fail.
-        let _ = write!(text, ", CASE WHEN {own} = '{none}' THEN {set} END AS limits");
         text
-    }
-
-    /// Returns the range of `NAMES` whose timeouts can be set by a shortcut. The shortcut sets them
-    /// all at once if none is configured yet. Otherwise `confirm` sets them in a second statement.
-    ///
-    /// The idle timeout never uses the shortcut. It must be set as soon as the fence row is locked,
-    /// because the process could be paused before the second statement.
-    fn blind(&self) -> Range<usize> {
-        let Range { start, end } = self.names;
-        if self.compares { end..end } else { start.max(1).min(end)..end }
-    }
-
-    /// Makes sure that the timeouts are set. `first` is the row that the transaction's first
-    /// statement returned. That statement may have skipped the timeouts because one of them was
-    /// already configured. In that case, this method lowers each timeout individually.
-    pub(super) async fn confirm(self, connection: &mut PgConnection, first: &PgRow) -> sqlx::Result<()> {
-        if self.blind().is_empty() || first.try_get::<Option<&str>, _>("limits")?.is_some() {
-            return Ok(());
-        }
-        HAS_SEEN_ONE.store(true, Ordering::Relaxed);
-        let careful = Self { compares: true, ..self };
-        let text = format!("SELECT true{}", careful.columns(["$1", "$2"]));
-        let [statement, idle] = careful.values;
-        query(AssertSqlSafe(text)).bind(statement).bind(idle).execute(connection).await.map(drop)
     }
 }
 
@@ -141,17 +79,25 @@ fn lower(name: &str, limit: &str) -> String {
 mod tests {
     use std::time::Duration;
 
-    use sqlx::{Connection as _, query_scalar, raw_sql};
+    use sqlx::{AssertSqlSafe, Connection as _, Postgres, query, query_scalar, raw_sql};
+    use uuid::Uuid;
 
-    use super::*;
+    use super::{super::DEFINITION, *};
+    use crate::{
+        token::Ensemble,
+        transaction::{database::Driver, fence::Row, function::Arguments, tables::TABLE},
+    };
 
     #[tokio::test]
-    async fn the_lower_limit_counts_whether_or_not_one_was_expected() {
+    async fn the_lower_limit_counts_with_and_without_the_function() {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
         let url = server.create_database("unset").await.unwrap();
         let mut connection = PgConnection::connect(&url).await.unwrap();
         let (remaining, grace) = (Some(Duration::from_millis(59_999)), Duration::from_millis(59_500));
-        let limits = Limits { remaining, grace, isolation: None, fenced: false };
+        let limits = Limits { remaining, grace, isolation: None, fenced: false, calls_function: false };
+        for sql in [Postgres::FENCE_TABLE, DEFINITION] {
+            raw_sql(sql).execute(&mut connection).await.unwrap();
+        }
         let cases = [
             ("lock_timeout = 0", "2min 1min 1min"),
             ("lock_timeout = '7s'", "2min 1min 7s"),
@@ -159,26 +105,32 @@ mod tests {
             ("idle_in_transaction_session_timeout = '90s'", "90s 1min 1min"),
         ];
         for (own, expected) in cases {
-            for compares in [false, true] {
+            for calls_function in [false, true] {
                 raw_sql(AssertSqlSafe(format!("BEGIN; SET LOCAL {own}")))
                     .execute(&mut connection)
                     .await
                     .unwrap();
-                let unset = PendingLimits { compares, ..PendingLimits::new(limits, &connection) };
-                let first = query(AssertSqlSafe(format!("SELECT true{}", unset.columns(["$1", "$2"]))));
-                let first = first.bind(&unset.values[0]).bind(&unset.values[1]).fetch_one(&mut connection);
-                let first = first.await.unwrap();
-                let idle = query_scalar("SHOW idle_in_transaction_session_timeout");
-                let idle: String = idle.fetch_one(&mut connection).await.unwrap();
-                assert!(
-                    expected.starts_with(&idle),
-                    "{own}: the first statement leaves the idle limit at {idle}"
-                );
-                unset.confirm(&mut connection, &first).await.unwrap();
+                let unset = PendingLimits::new(limits, &connection);
+                if calls_function {
+                    let identity = Postgres::identity(Uuid::new_v4(), std::sync::Arc::new(|| true));
+                    *identity.limits() = unset;
+                    let row = &Row::named("/a", Ensemble::MEMORY, TABLE.into());
+                    Postgres::call_function(&mut connection, &identity, Arguments { row, once: None })
+                        .await
+                        .unwrap();
+                } else {
+                    let first = query(AssertSqlSafe(format!("SELECT true{}", unset.columns(["$1", "$2"]))));
+                    first
+                        .bind(&unset.values[0])
+                        .bind(&unset.values[1])
+                        .execute(&mut connection)
+                        .await
+                        .unwrap();
+                }
                 let set = "SELECT concat_ws(' ', current_setting('idle_in_transaction_session_timeout'), \
                            current_setting('statement_timeout'), current_setting('lock_timeout'))";
                 let set: String = query_scalar(set).fetch_one(&mut connection).await.unwrap();
-                assert_eq!(set, expected, "{own}, compared at once: {compares}");
+                assert_eq!(set, expected, "{own}, with the function: {calls_function}");
                 raw_sql("ROLLBACK").execute(&mut connection).await.unwrap();
             }
         }

@@ -1,12 +1,17 @@
 //! Transactions on PostgreSQL.
 //!
 //! A transaction is identified by an advisory lock, through which `abort` finds its backend. Its
-//! first statement (`advance`) advances the fence row (G2), sets the timeouts (`limits`, G6) and
-//! claims the `once` key (G14) in one round trip.
+//! first statement advances the fence row (G2), sets the timeouts (G6) and claims the `once` key
+//! (G14) in one round trip.
+//!
+//! That statement normally calls the `function` in `begin.sql`, which can also take the lock
+//! (`own_lock`). The plain statements in `advance`, `limits` and `once` serve unfenced and joined
+//! calls, and databases that lack the function.
 
 mod abort;
 mod advance;
 mod fence;
+mod function;
 mod limits;
 mod list;
 mod look_up;
@@ -33,6 +38,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+pub(crate) use self::function::DEFINITION;
 use self::{
     advance::default_may_be_serializable,
     fence::Text,
@@ -44,6 +50,7 @@ use crate::transaction::{
     begin::Begun,
     database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
     fence::Row,
+    function::{Arguments, Called},
     tables::{Found, ONCE_TABLE, TABLE},
 };
 
@@ -96,6 +103,23 @@ impl Driver for Postgres {
 
     const ENDS_SILENTLY: bool = false;
     const TRANSACTIONAL_DDL: bool = true;
+    const HAS_FUNCTION: bool = true;
+
+    async fn find_function(
+        connection: &mut PgConnection,
+        fence_table: &str,
+        migrate: bool,
+    ) -> sqlx::Result<bool> {
+        function::find(connection, fence_table, migrate).await
+    }
+
+    async fn call_function(
+        connection: &mut PgConnection,
+        identity: &Identity,
+        arguments: Arguments<'_>,
+    ) -> sqlx::Result<Called> {
+        Ok(function::call(connection, identity, arguments, None).await?.called)
+    }
 
     async fn find_tables(
         connection: &mut PgConnection,
@@ -173,7 +197,7 @@ impl Driver for Postgres {
             .await?;
         let Some(advanced) = advanced else { return Ok(false) };
         if let Some(identity) = identity {
-            advance::record(connection, identity, &advanced).await?;
+            advance::record(identity, &advanced)?;
         }
         Ok(true)
     }
@@ -194,7 +218,7 @@ impl Driver for Postgres {
     async fn identify(connection: &mut PgConnection, identity: &Identity) -> sqlx::Result<()> {
         let told =
             advance::with_limits(advance::identify(identity), identity).fetch_one(&mut *connection).await?;
-        advance::record_identity(connection, identity, &told).await
+        advance::record_identity(identity, &told)
     }
 
     async fn release_guard(
@@ -359,7 +383,7 @@ async fn begin(
     if let Some(isolation) = limits.isolation {
         let _ = write!(text, " ISOLATION LEVEL {}", isolation.sql());
     }
-    if identity.by_index.load(Ordering::Relaxed) {
+    if identity.by_index.load(Ordering::Relaxed) && !limits.calls_function {
         text.push_str("; SET LOCAL enable_seqscan = off");
     }
     if checked {
@@ -368,7 +392,9 @@ async fn begin(
     if !limits.fenced {
         let _ = write!(text, "; SELECT pg_advisory_xact_lock({})", identity.key);
     }
-    let _ = write!(text, "; SAVEPOINT {GUARD}");
+    if !limits.calls_function {
+        let _ = write!(text, "; SAVEPOINT {GUARD}");
+    }
     PgTransactionManager::begin(connection, Some(AssertSqlSafe(text).into_sql_str())).await
 }
 

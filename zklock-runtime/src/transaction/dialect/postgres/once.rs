@@ -58,8 +58,8 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
             return Ok(Claimed::Refused);
         };
         match (identity, row) {
-            (Some(identity), Some(_)) => advance::record(connection, identity, &claimed).await?,
-            (Some(identity), None) => advance::record_identity(connection, identity, &claimed).await?,
+            (Some(identity), Some(_)) => advance::record(identity, &claimed)?,
+            (Some(identity), None) => advance::record_identity(identity, &claimed)?,
             (None, _) => {}
         }
         Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })
@@ -161,12 +161,12 @@ fn escaped(json: &str) -> String {
 /// Wraps the SQL statement `first` in a query that also inserts the record of the idempotency key,
 /// provided that `first` returns a row. The row gains a column `is_first`, which is true if the key
 /// was new. `parameters` is the number of parameters that `first` uses.
-pub(super) fn claim_after(first: &str, parameters: usize, table: &str) -> String {
+fn claim_after(first: &str, parameters: usize, table: &str) -> String {
     let insert = insert(table, parameters, " FROM told");
     format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {IS_FIRST}, {PLANNER} FROM told")
 }
 
-pub(super) fn bind(claim: Query, once: &Once) -> Query {
+fn bind(claim: Query, once: &Once) -> Query {
     claim
         .bind(&once.template)
         .bind(&once.key)

@@ -1,0 +1,217 @@
+CREATE OR REPLACE FUNCTION zklock_begin_v1(
+    -- The advisory lock by which another connection can find and abort this transaction.
+    transaction_key bigint,
+    -- The time limits, such as '5000ms', or NULL if the lock has no timeout.
+    statement_limit text,
+    idle_limit text,
+
+    -- The fence row to advance, and the values to write to it.
+    fence_table text,
+    fence_key text,
+    store_id bytea,
+    new_token bytea,
+    new_attempt bytea,
+    new_writer bytea,
+    -- Whether this database is known to store the locks.
+    has_lock_tables boolean,
+
+    -- These are NULL unless the transaction takes the lock itself. It then has no token yet.
+    lock_key bigint,
+    lock_path text,
+    lock_session uuid,
+    released_entries bigint[],
+    holder_label text,
+
+    -- These are NULL unless the call has an idempotency key. The record has the template, the key,
+    -- the function, its parameters, the path, and the number of microseconds to keep the record.
+    once_table text,
+    once_record text[]
+)
+-- The first element of the result is the outcome. With the first two outcomes, it is followed by the
+-- values at the end of this function. An array costs the server less than OUT parameters do.
+--
+--   ready        The body may run.
+--   repeat       The fence row was advanced, but the idempotency key has a record already.
+--   refused      The fence row rejects the token, or is missing and cannot be created here.
+--   busy         The lock has a holder or a waiter.
+--   unsupported  This connection cannot take locks inside a transaction.
+--   elsewhere    The search path does not lead to the tables that the caller named.
+RETURNS text[]
+LANGUAGE plpgsql
+-- Plans are made once per connection, often while the tables are still small. Index scans stay fast
+-- when the tables grow, and at SERIALIZABLE they do not conflict with writes on other paths. These
+-- four settings end with the function, whereas those from `set_config` last until COMMIT.
+SET plan_cache_mode = force_generic_plan
+SET enable_seqscan = off
+SET enable_bitmapscan = off
+SET jit = off
+AS $$
+-- zklock calls this function right after BEGIN, to do everything that comes before the body of a
+-- transactional call. The function runs with the rights and the search path of its caller.
+DECLARE
+    fence_oid oid := to_regclass(fence_table);
+    isolation_level text := current_setting('transaction_isolation');
+    outcome text := 'ready';
+    token_run bigint;
+    token_number bigint;
+    floor_key text;
+    ignored text;
+BEGIN
+    IF fence_oid IS DISTINCT FROM to_regclass('zklock_fence')
+        OR once_table IS NOT NULL AND to_regclass(once_table) IS DISTINCT FROM to_regclass('zklock_once')
+    THEN
+        RETURN '{elsewhere}';
+    END IF;
+
+    -- Only a connection that is aborting this transaction can hold this lock.
+    IF NOT pg_try_advisory_xact_lock(transaction_key) THEN
+        RETURN '{refused}';
+    END IF;
+
+    IF lock_key IS NOT NULL THEN
+        -- At a higher level, the transaction's snapshot would be older than the lock.
+        IF isolation_level <> 'read committed' THEN
+            RETURN '{unsupported}';
+        ELSIF NOT pg_try_advisory_xact_lock(lock_key) THEN
+            RETURN '{busy}';
+        END IF;
+        ignored := set_config('application_name', holder_label, true);
+    END IF;
+
+    -- Lower the time limits, but keep any lower value that an operator has set.
+    IF statement_limit IS NOT NULL THEN
+        ignored := concat(
+            CASE WHEN (nullif(current_setting('idle_in_transaction_session_timeout'), '0')::interval
+                    <= idle_limit::interval) IS NOT TRUE
+                THEN set_config('idle_in_transaction_session_timeout', idle_limit, true) END,
+            CASE WHEN (nullif(current_setting('statement_timeout'), '0')::interval
+                    <= statement_limit::interval) IS NOT TRUE
+                THEN set_config('statement_timeout', statement_limit, true) END,
+            CASE WHEN (nullif(current_setting('lock_timeout'), '0')::interval
+                    <= statement_limit::interval) IS NOT TRUE
+                THEN set_config('lock_timeout', statement_limit, true) END,
+            -- No other limit applies while the server is blocked sending a result to a paused
+            -- client. Systems other than Linux would log that they lack the socket option.
+            CASE WHEN strpos(version(), 'linux') > 0 AND current_setting('tcp_user_timeout', true) = '0'
+                THEN set_config('tcp_user_timeout', idle_limit, true) END
+        );
+        -- This limit exists from PostgreSQL 17. A running timer restarts only after a zero.
+        IF current_setting('transaction_timeout', true) IS NOT NULL THEN
+            ignored := CASE WHEN (nullif(current_setting('transaction_timeout'), '0')::interval
+                    <= idle_limit::interval) IS NOT TRUE
+                THEN set_config('transaction_timeout', '0', true)
+                    || set_config('transaction_timeout', idle_limit, true) END;
+        END IF;
+    END IF;
+
+    IF lock_key IS NOT NULL THEN
+        -- This statement takes a new snapshot, so it sees every queue entry that was granted before
+        -- the advisory lock was taken. The caller's session proves that these tables store its
+        -- locks. The store's id would not prove that, because a copy of the database has it too.
+        SELECT s.run, nextval('zklock_ticket') INTO token_run, token_number
+        FROM zklock_server s, zklock_run r, zklock_run m
+        WHERE EXISTS (SELECT FROM zklock_session WHERE id = lock_session)
+            AND NOT EXISTS (
+                SELECT FROM zklock_line
+                WHERE path = lock_path AND (session <> lock_session OR place <> ALL (released_entries))
+            )
+            AND uuid_send(s.ensemble) = store_id
+            -- A run of tokens ends when the server restarts, or the database is restored or copied.
+            -- The two tables have three rows in all, so the arithmetic keeps their indexes unused.
+            AND r.run - s.run = 0
+            AND r.started = (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint
+            AND m.run + s.run = 0
+            AND m.started # m.xmin::text::bigint = hashtextextended((
+                -- The last folder of a table's file is named after the oid of the database.
+                (split_part(pg_relation_filepath('zklock_ticket'), '/', -2)::bigint << 32)
+                | pg_relation_filenode('zklock_ticket')::bigint
+            )::text, 0);
+        IF NOT FOUND THEN
+            PERFORM FROM zklock_session WHERE id = lock_session;
+            RETURN CASE WHEN FOUND THEN '{busy}' ELSE '{unsupported}' END::text[];
+        END IF;
+        new_token := substr(int8send(token_run), 5) || substr(int8send(token_number), 3) || int4send(0);
+    END IF;
+
+    -- Roles that have their own schemas may have created separate tables by accident, and still write
+    -- the same data. An advisory lock makes their transactions on one path wait for each other.
+    IF strpos(current_setting('search_path'), '$user') > 0 OR current_schema() = current_user THEN
+        -- If the locks are stored in this database, the advisory lock blocks no call that could
+        -- otherwise run. Taking it is then cheaper than searching the catalog for other tables.
+        IF has_lock_tables THEN
+            ignored := pg_advisory_xact_lock(hashtextextended(fence_key, 7811041735130238));
+        ELSIF EXISTS (SELECT FROM pg_class WHERE relname = 'zklock_server' OFFSET 1) THEN
+            ignored := pg_advisory_xact_lock(hashtextextended(fence_key, 7811041735130238));
+        END IF;
+    END IF;
+
+    UPDATE zklock_fence SET token = new_token, attempt = new_attempt, writer = new_writer, updated_at = now()
+    WHERE path = fence_key AND ensemble = store_id
+        AND (token < new_token OR token = new_token AND attempt = new_attempt);
+
+    IF NOT FOUND THEN
+        -- At a higher level, the floor could not be read afresh, and the insert could make
+        -- transactions on other paths fail. The caller then creates the row before BEGIN.
+        IF isolation_level NOT IN ('read committed', 'read uncommitted') THEN
+            RETURN '{refused}';
+        END IF;
+
+        -- If the lock tables were emptied after the lock was granted, the store has a new id. A row
+        -- with the old id would reject every later holder.
+        IF lock_key IS NULL AND has_lock_tables THEN
+            IF has_table_privilege(to_regclass('zklock_server'), 'SELECT') IS NOT TRUE THEN
+                RETURN '{refused}';
+            ELSIF NOT EXISTS (SELECT FROM zklock_server WHERE only_row AND uuid_send(ensemble) = store_id) THEN
+                RETURN '{refused}';
+            END IF;
+        END IF;
+
+        -- The floor row has the lowest token that a new row accepts.
+        floor_key := 'floor:' || encode(store_id, 'hex');
+
+        -- Other connections cannot see the new row until COMMIT, so two advisory locks announce it.
+        -- The first lets `adopt_fence` wait for the row. The second lets zklock find this
+        -- transaction if its process dies.
+        IF NOT (pg_try_advisory_xact_lock_shared(hashtextextended(floor_key, fence_oid::bigint))
+            AND pg_try_advisory_xact_lock_shared(hashtextextended(fence_key, fence_oid::bigint)))
+        THEN
+            RETURN '{refused}';
+        END IF;
+
+        INSERT INTO zklock_fence (path, ensemble, token, attempt, writer)
+        SELECT fence_key, store_id, new_token, new_attempt, new_writer
+        FROM zklock_fence WHERE path = floor_key AND token < new_token
+        ON CONFLICT (path) DO NOTHING;
+        IF NOT FOUND THEN
+            RETURN '{refused}';
+        END IF;
+
+        -- A sweep may have deleted a newer holder's row during the insert. That sweep raised the
+        -- floor in the same commit, so read the floor again. Locking the floor row instead would
+        -- block every sweep until the body has finished.
+        PERFORM FROM zklock_fence WHERE path = floor_key AND token < new_token;
+        IF NOT FOUND THEN
+            RAISE serialization_failure USING MESSAGE = 'the floor of zklock_fence rose while a row was created';
+        END IF;
+    END IF;
+
+    IF once_table IS NOT NULL THEN
+        INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at)
+        SELECT once_record[1], once_record[2], once_record[3], once_record[4], once_record[5],
+            now() + once_record[6]::bigint * interval '1 microsecond'
+        -- A cached plan keeps its table even after a table of the same name has come to hide it.
+        WHERE 'zklock_once'::regclass = to_regclass(once_table)
+        ON CONFLICT DO NOTHING;
+        IF NOT FOUND THEN
+            outcome := 'repeat';
+        END IF;
+    END IF;
+
+    -- Besides its token, the caller gets what it needs to look up the outcome of an unanswered COMMIT.
+    RETURN ARRAY[
+        outcome, token_run::text, token_number::text, isolation_level,
+        (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint::text,
+        current_database()::text, txid_current()::text, fence_oid::text, current_setting('role')
+    ];
+END
+$$

@@ -1,0 +1,87 @@
+//! Decides whether a fenced transaction starts with zklock's database function.
+//!
+//! On PostgreSQL, one function does all the work between BEGIN and the body. It is optional: without
+//! it, calls get their locks from the queue, and plain statements advance the fence row and claim the
+//! `once` key. Both ways write the same rows, so the function may appear or vanish at any time.
+
+#![cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has the function"))]
+
+use std::time::Duration;
+
+use sqlx::Pool;
+
+use super::{
+    database::Database,
+    fence::{Fence, NotReady, Row},
+    once::{Claimed, Once},
+    tables::Function,
+};
+use crate::background::clock::Tick;
+
+/// How long a pool does without the function before zklock looks for it again.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// The rows that the function writes.
+#[derive(Clone, Copy, Debug)]
+pub struct Arguments<'a> {
+    pub(crate) row: &'a Row,
+    /// The name of the `zklock_once` table and the key to claim, if the call has `once`.
+    pub(crate) once: Option<(&'a str, &'a Once)>,
+}
+
+/// The outcome of calling the function. Unless the function ran, the transaction must be rolled back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Called {
+    /// The function ran. For a call without `once`, `First` means that the fence row was advanced.
+    Ran(Claimed),
+    /// The function no longer exists, or this role may not call it.
+    Missing,
+    /// The connection's search path has changed, so the function would not find the pool's tables.
+    Elsewhere,
+}
+
+impl Fence {
+    /// Returns whether transactions on `pool` can call the function. If that is not known, this looks
+    /// for the function and creates it if necessary. No transaction may be open on `connection`.
+    pub(super) async fn has_function<DB: Database>(
+        &self,
+        connection: &mut DB::Connection,
+        pool: &Pool<DB>,
+        row: &Row,
+    ) -> Result<bool, NotReady> {
+        if !DB::HAS_FUNCTION || self.lacks_function(pool) {
+            return Ok(false);
+        }
+        if self.tables.function(pool) == Function::Present {
+            return Ok(true);
+        }
+        // Creating one row also creates the fence table and its floor row, which the function needs.
+        self.forget(pool, row);
+        self.prepare(connection, pool, row).await?;
+        let is_present = match DB::find_function(connection, &row.table, self.migrates()).await {
+            Ok(is_present) => is_present,
+            Err(sqlx::Error::Database(_)) => false,
+            Err(error) => return Err(NotReady::Failed(error)),
+        };
+        self.tables.set_function(pool, if is_present { Function::Present } else { absent() });
+        Ok(is_present)
+    }
+
+    /// Returns whether the function was recently found to be unusable on `pool`.
+    pub(super) fn lacks_function<DB: Database>(&self, pool: &Pool<DB>) -> bool {
+        matches!(self.tables.function(pool), Function::AbsentUntil(retry) if Tick::now() < retry)
+    }
+
+    /// Records what a call of the function has revealed about `pool`.
+    pub(super) fn record_call<DB: Database>(&self, pool: &Pool<DB>, called: Called) {
+        match called {
+            Called::Ran(_) => {}
+            Called::Missing => self.tables.set_function(pool, Function::Unknown),
+            Called::Elsewhere => self.tables.set_function(pool, absent()),
+        }
+    }
+}
+
+fn absent() -> Function {
+    Function::AbsentUntil(Tick::now() + RETRY_AFTER)
+}
