@@ -13,7 +13,8 @@ use zookeeper_address::Address;
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     if let Ok(address) = Address::parse(text) {
-        let written = format!("zk://{}{}", address.servers(), address.chroot());
+        let options = text.find('?').map_or("", |at| &text[at..]);
+        let written = format!("zk://{}{}{options}", address.servers(), address.chroot());
         assert_eq!(Address::parse(&written), Ok(address), "{written:?} is another address");
     }
     if let Some(suggestion) = Address::meant_by(text) {

@@ -4,7 +4,7 @@ use std::{process::Command, time::Duration};
 
 use sqlx::{PgConnection, PgPool, postgres::PgPoolOptions};
 use zklock::{Error, Locks, zk_lock};
-use zklock_testkit::{SECURED_PASSWORD, SecuredPostgres, wait_until};
+use zklock_testkit::{Certificates, Postgres, SECURED_PASSWORD, SecuredPostgres, wait_until};
 
 use crate::{DEADLINE, builder, expect_mistake, without};
 
@@ -28,17 +28,29 @@ async fn locks_work_and_mistakes_are_named() {
 }
 
 async fn mistakes_are_named(postgres: &SecuredPostgres) {
-    let url = postgres.url();
+    let (url, foreign) = (postgres.url(), Certificates::create().unwrap());
+    let with_foreign = |url: &str, name| url.replace(&postgres.certificates.file(name), &foreign.file(name));
+    let plain = Postgres::shared().await.unwrap().url();
     for (url, cause) in [
+        (with_foreign(&url, "ca.pem"), "invalid peer certificate"),
+        (url.replace("localhost", "127.0.0.1"), "not valid for name"),
         (without(&url, &["sslcert", "sslkey"]), "requires a valid client certificate"),
+        (url.replace("/ca.pem", "/missing.pem"), "missing.pem\": No such file"),
+        (url.replace("/client.key", "/client.pem"), "no keys found"),
         (url.replace(SECURED_PASSWORD, &format!("{SECURED_PASSWORD}x")), "password authentication failed"),
         (url.replace("verify-full", "disable"), "no encryption"),
+        (format!("{plain}?sslmode=require"), "does not support TLS"),
     ] {
         expect_mistake(&url, cause).await;
     }
     let url = url.replace("/app?", "/postgres?");
     let error = builder(&url).await.unwrap_err();
     assert!(error.to_string().contains("permission denied") && !error.is_retryable(), "{error}");
+
+    // The locks are elsewhere, and only the transaction's pool has the wrong authority.
+    let pool = PgPool::connect_lazy(&with_foreign(&url, "ca.pem")).unwrap();
+    let error = hang(&Locks::builder("memory:").pool(pool).await.unwrap(), DEADLINE).await.unwrap_err();
+    assert!(error.to_string().contains("invalid peer certificate") && !error.is_retryable(), "{error}");
 }
 
 #[zk_lock(path = "/hang", transactional, locks = locks, timeout = timeout)]

@@ -120,8 +120,26 @@ fn is_permanent(error: &sqlx::Error) -> bool {
             error.code().is_some_and(|code| states.contains(&&*code))
                 || matches!(mysql_number(&**error), Some(1044 | 1049 | 1142 | 1143 | 1227))
         }
-        _ => false,
+        _ => is_tls_mistake(error),
     }
+}
+
+/// Returns `true` if `error` says that a certificate or a key was rejected, or that TLS is not
+/// available. This function matches on the text, because the type of the error depends on the TLS
+/// library that the application has chosen. Some libraries also report a broken connection as `Tls`.
+#[cfg(feature = "sqlx")]
+pub(crate) fn is_tls_mistake(error: &sqlx::Error) -> bool {
+    let words: &[&str] = match error {
+        sqlx::Error::Tls(_) => {
+            &["certificate", "support", "key", "base64", "section", "dns name", "trust anchor"]
+        }
+        sqlx::Error::Io(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+            &["certificate", "unknownca"]
+        }
+        _ => return false,
+    };
+    let text = error.to_string().to_ascii_lowercase();
+    words.iter().any(|word| text.contains(word))
 }
 
 #[cfg(feature = "mysql")]

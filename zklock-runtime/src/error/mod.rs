@@ -15,6 +15,8 @@ mod sea_orm;
 use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
 pub use self::cause::Cause;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(crate) use self::cause::is_tls_mistake;
 use crate::path::LockPath;
 
 /// The reason why a locked call failed, or why its outcome is unknown.

@@ -150,10 +150,13 @@ impl AdminServer for MySql {
             // No database is selected, or a table does not exist.
             Some(1046 | 1146) => admin::no_tables(&self.address()),
             // The login was rejected, or a privilege for a table, a view or `KILL` is missing.
-            Some(1044 | 1045 | 1049 | 1095 | 1130 | 1142 | 1143 | 1227 | 1356 | 1698 | 3118) => {
+            Some(1044 | 1045 | 1049 | 1095 | 1130 | 1142 | 1143 | 1227 | 1356 | 1698 | 3118 | 3159) => {
                 admin::refused(&error)
             }
-            _ => admin::failed(self.address(), error),
+            _ => self
+                .options
+                .mistake(&self.address(), &error)
+                .unwrap_or_else(|| admin::failed(self.address(), error)),
         }
     }
 }

@@ -96,15 +96,14 @@ impl MySql {
     pub(super) async fn log_in(&self, asked: Tick) -> Result<MySqlConnection, Error> {
         self.options.now().connect().await.map_err(|error| match error_number(&error) {
             // The codes mean: no access to the database, wrong password, unknown database, host not
-            // allowed, access denied, and account locked.
-            Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118) => {
+            // allowed, access denied, account locked, and TLS required.
+            Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118 | 3159) => {
                 Error::Refused { path: None, reason: error.to_string() }
             }
-            // sqlx was built without a feature that this login requires.
-            _ if matches!(error, sqlx::Error::Configuration(_)) => {
-                Error::Config { reason: format!("cannot connect to {}: {error}", self.address()) }
-            }
-            _ => self.unavailable(asked, error),
+            _ => self
+                .options
+                .mistake(&self.address(), &error)
+                .unwrap_or_else(|| self.unavailable(asked, error)),
         })
     }
 

@@ -136,7 +136,10 @@ impl AdminServer for Postgres {
             Some("42P01") => admin::no_tables(&self.address()),
             // The login was rejected, the database does not exist, or a privilege is missing.
             Some("28000" | "28P01" | "3D000" | "42501") => admin::refused(&error),
-            _ => admin::failed(self.address(), error),
+            _ => self
+                .options
+                .mistake(&self.address(), &error)
+                .unwrap_or_else(|| admin::failed(self.address(), error)),
         }
     }
 }

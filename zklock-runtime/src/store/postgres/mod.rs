@@ -123,7 +123,7 @@ impl Server for Postgres {
             {
                 Error::Refused { path: None, reason: error.to_string() }
             }
-            _ => unavailable(error),
+            _ => self.options.mistake(&self.address(), &error).unwrap_or_else(|| unavailable(error)),
         })?;
         if connection.inventory.is_standby {
             return Err(self.unavailable(asked.elapsed(), Cause::read_only("the server is a standby")));

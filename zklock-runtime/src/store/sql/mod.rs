@@ -3,7 +3,7 @@
 //!
 //! `address` picks the store for a URL, and `home` picks it for a pool. `kinds` expresses in SQL
 //! which entries may hold a lock, so that all three databases apply the same rule (G1, G15). `text`
-//! formats lists, and `tls` prepares rustls for sqlx.
+//! formats lists, and `tls` recognizes mistakes in the TLS settings.
 
 mod address;
 pub(super) mod admin;
@@ -11,7 +11,7 @@ pub(super) mod home;
 pub(super) mod kinds;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod text;
-#[cfg(all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql")))]
+#[cfg(any(feature = "postgres", feature = "mysql"))]
 mod tls;
 
 pub(crate) use self::address::at_address;

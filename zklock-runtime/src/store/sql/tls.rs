@@ -1,12 +1,18 @@
-//! Prepares TLS for PostgreSQL and MySQL.
+//! Prepares TLS for PostgreSQL and MySQL, and recognizes mistakes in its settings.
 //!
 //! zklock opens all of its own connections with a copy of the pool's options, so they are secured
 //! like the pool's connections.
 
-use std::any::Any;
+use std::{any::Any, io};
+
+use sqlx::ConnectOptions;
+
+use super::home::Options;
+use crate::error::{Error, is_tls_mistake};
 
 /// Installs a default provider for rustls if sqlx needs one to connect with `options`. sqlx brings
 /// its own provider, except in the mode that verifies the authority but not the host name.
+#[cfg(feature = "sqlx-tls")]
 pub(crate) fn prepare_tls(options: &dyn Any) {
     #[cfg(feature = "postgres")]
     if let Some(options) = options.downcast_ref::<sqlx::postgres::PgConnectOptions>()
@@ -20,4 +26,51 @@ pub(crate) fn prepare_tls(options: &dyn Any) {
     {
         crate::store::crypto::install_provider();
     }
+}
+
+impl<DB: sqlx::Database> Options<DB> {
+    /// Returns an [`Error::Config`] if connecting to `server` failed with `error` because of these
+    /// options, so that retrying cannot help.
+    pub(in crate::store) fn mistake(&self, server: &str, error: &sqlx::Error) -> Option<Error> {
+        let cause = match error {
+            sqlx::Error::Configuration(_) => error.to_string(),
+            _ if is_tls_mistake(error) => {
+                format!("{error}; check the TLS mode, the CA file, the host name and the client certificate")
+            }
+            sqlx::Error::Io(error) => unreadable_file(&*self.now(), error)?,
+            _ => return None,
+        };
+        Some(Error::Config { reason: format!("cannot connect to {server}: {cause}") })
+    }
+}
+
+/// Returns a message if `error` comes from reading one of the TLS files in `options`. sqlx reports
+/// that like a network error, without the name of the file.
+fn unreadable_file(options: &dyn Any, error: &io::Error) -> Option<String> {
+    use io::ErrorKind::{IsADirectory, NotFound, PermissionDenied};
+
+    if !matches!(error.kind(), IsADirectory | NotFound | PermissionDenied) {
+        return None;
+    }
+    // sqlx shows the files only in a URL, and panics if the host or the user is not valid in one.
+    // Skip Unix sockets, which cause the same errors while their server is down.
+    let mut url = None;
+    #[cfg(feature = "postgres")]
+    if let Some(options) = options.downcast_ref::<sqlx::postgres::PgConnectOptions>()
+        && options.get_socket().is_none()
+        && !options.get_host().starts_with('/')
+    {
+        url = Some(options.clone().host("host").username("user").to_url_lossy());
+    }
+    #[cfg(feature = "mysql")]
+    if let Some(options) = options.downcast_ref::<sqlx::mysql::MySqlConnectOptions>()
+        && options.get_socket().is_none()
+    {
+        url = Some(options.clone().host("host").username("user").to_url_lossy());
+    }
+    url?.query_pairs().find_map(|(option, value)| {
+        let path = value.strip_prefix("file: ").filter(|_| option.starts_with("ssl"))?;
+        let is_cause = std::fs::read(path).is_err_and(|own| own.kind() == error.kind());
+        is_cause.then(|| format!("cannot read the {option} file {path:?}: {error}"))
+    })
 }
