@@ -31,6 +31,10 @@ const ORM_TRAITS: [&str; 2] = ["ConnectionTrait", "TransactionTrait"];
 /// The name of zklock's SeaORM connection.
 const ORM_TX: &str = "SeaOrmTx";
 
+/// Whether SeaORM's types are diagnosed. A program without the feature `sea-orm` cannot follow the
+/// advice, and a new warning would break its build under `-D warnings`.
+const CHECKS_ORM: bool = cfg!(any(test, feature = "sea-orm"));
+
 /// The name under which the compiler shows the warnings of this module.
 const EARLY_RELEASE: &str = "lock_may_be_free_before_the_commit";
 
@@ -53,7 +57,7 @@ pub(crate) fn report_missing_tx(sig: &mut Signature, args: &Args, errors: &mut E
             let is_joined = transactional.joins(&name);
             let is_candidate = is_connection(&param.ty)
                 || mutable_referent(&param.ty)
-                    .is_some_and(|ty| name == "tx" || last_segment(ty).is_some_and(|name| name == ORM_TX));
+                    .is_some_and(|ty| name == "tx" || (CHECKS_ORM && is_named(ty, ORM_TX)));
             (!is_joined && is_candidate).then_some((name, param))
         }
         FnArg::Receiver(_) => None,
@@ -77,11 +81,11 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
     sig.inputs.iter().filter_map(move |input| {
         let FnArg::Typed(param) = input else { return None };
         let name = name(param).filter(|name| !is_joined(name))?;
-        if hides_orm_connection(&param.ty, sig) {
+        if CHECKS_ORM && hides_orm_connection(&param.ty, sig) {
             let message = format!(
                 "a transaction on `{name}` may commit after the lock is released; change the parameter \
-                 to a `&mut` sqlx connection, which callers get from `SeaOrmTx::connection`, write \
-                 `transactional(pool = {name})`, and use a separate `#[tx]` parameter in the body. \
+                 to `&mut SeaOrmTx`, which keeps the lock until the calling `transactional` function \
+                 commits, or else begin and commit the transaction inside this function. \
                  If callers never pass a transaction, add `#[allow(deprecated)]` to the function"
             );
             return Some(Warning { name: EARLY_RELEASE, span: param.ty.span(), message });
@@ -115,22 +119,36 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
 /// Acquire`, or a type parameter with such a bound. The runtime cannot keep the lock for a
 /// transaction that is passed in these forms.
 fn hides_connection(ty: &Type, sig: &Signature) -> bool {
-    if let Type::Path(path) = ungrouped(ty)
-        && let Some(last) = path.path.segments.last().filter(|last| last.ident == "Option")
-        && let PathArguments::AngleBracketed(of) = &last.arguments
-        && let Some(GenericArgument::Type(inner)) = of.args.first()
-    {
+    if let Some(inner) = optional(ty) {
         return mutable_referent(inner).is_some_and(is_connection) || hides_connection(inner, sig);
     }
     has_bound(ty, sig, &EXECUTORS)
 }
 
-/// Returns `true` if `ty` is `&SeaOrmTx`, or a reference to a type with a bound such as
-/// `ConnectionTrait`. The runtime can keep the lock only for a `&mut SeaOrmTx`.
+/// Returns `true` if `ty` is `&SeaOrmTx`, `&DatabaseTransaction`, or a reference to a type with a
+/// bound such as `ConnectionTrait`. The runtime can keep the lock only for a `&mut SeaOrmTx`, and
+/// not even for that type if it is inside an `Option`.
 fn hides_orm_connection(ty: &Type, sig: &Signature) -> bool {
+    if let Some(inner) = optional(ty) {
+        return mutable_referent(inner).is_some_and(|ty| is_named(ty, ORM_TX))
+            || hides_orm_connection(inner, sig);
+    }
     let Type::Reference(reference) = ungrouped(ty) else { return false };
-    let is_orm_tx = last_segment(&reference.elem).is_some_and(|name| name == ORM_TX);
-    (is_orm_tx && !is_mutable(reference)) || has_bound(&reference.elem, sig, &ORM_TRAITS)
+    (is_named(&reference.elem, ORM_TX) && !is_mutable(reference))
+        || is_named(&reference.elem, "DatabaseTransaction")
+        || has_bound(&reference.elem, sig, &ORM_TRAITS)
+}
+
+/// Returns `T` if `ty` is `Option<T>`.
+fn optional(ty: &Type) -> Option<&Type> {
+    if let Type::Path(path) = ungrouped(ty)
+        && let Some(last) = path.path.segments.last().filter(|last| last.ident == "Option")
+        && let PathArguments::AngleBracketed(of) = &last.arguments
+        && let Some(GenericArgument::Type(inner)) = of.args.first()
+    {
+        return Some(inner);
+    }
+    None
 }
 
 /// Returns `true` if `ty` is an `impl Trait` or a type parameter with one of `traits` as a bound.
@@ -176,6 +194,10 @@ fn is_connection(ty: &Type) -> bool {
     }
 }
 
+fn is_named(ty: &Type, name: &str) -> bool {
+    last_segment(ty).is_some_and(|last| last == name)
+}
+
 fn last_segment(ty: &Type) -> Option<String> {
     match ungrouped(ty) {
         Type::Path(path) => path.path.segments.last().map(|last| last.ident.to_string()),
@@ -194,6 +216,11 @@ mod tests {
         assert_eq!(count(parse_quote!(fn f(db: &(impl TransactionTrait + Send)))), 1);
         assert_eq!(count(parse_quote!(fn f<C>(db: &C) where C: sea_orm::ConnectionTrait)), 1);
         assert_eq!(count(parse_quote!(fn f(db: &SeaOrmTx<'_, Postgres>))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: &sea_orm::DatabaseTransaction))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: Option<&mut SeaOrmTx<'_, Postgres>>))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: Option<&SeaOrmTx<'_, Postgres>>))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: Option<&impl ConnectionTrait>))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: Option<&DatabaseConnection>))), 0);
         assert_eq!(count(parse_quote!(fn f(db: &mut SeaOrmTx<'_, Postgres>))), 0);
         assert_eq!(count(parse_quote!(fn f(db: &DatabaseConnection))), 0);
     }

@@ -17,12 +17,13 @@ use crate::{
 };
 
 /// A type that a `#[tx]` parameter can refer to: `PgConnection`, `Transaction<'_, Postgres>`, or
-/// their MySQL and SQLite equivalents.
+/// their MySQL and SQLite equivalents. The feature `sea-orm` adds `SeaOrmTx<'_, DB>`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the type behind `#[tx]`",
     label = "not a connection or transaction of a supported database",
     note = "write `#[tx] tx: &mut PgConnection` or `#[tx] tx: &mut Transaction<'_, Postgres>` (and the same for \
             MySQL and SQLite), and turn on the feature `postgres`, `mysql` or `sqlite`",
+    note = "for SeaORM, write `#[tx] db: &mut SeaOrmTx<'_, Postgres>`, and also turn on the feature `sea-orm`",
     note = "if you wrote that already, the type comes from another sqlx version: zklock uses sqlx 0.9, \
             which it re-exports as `zklock::sqlx`"
 )]

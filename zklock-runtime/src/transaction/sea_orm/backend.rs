@@ -49,24 +49,30 @@ impl<DB: Database + Backend> SeaOrmDatabase for DB {}
 /// The operations that sqlx and SeaORM implement separately for each database.
 pub trait Backend: sqlx::Database {
     /// SeaORM's name for this database.
+    #[doc(hidden)]
     const BACKEND: DbBackend;
 
     /// Returns the pool of `db`, or `None` if `db` has no pool for this database.
+    #[doc(hidden)]
     fn orm_pool(db: &DatabaseConnection) -> Option<&Pool<Self>>;
 
     /// Runs a prepared statement that returns no rows.
+    #[doc(hidden)]
     fn orm_execute(connection: &mut Self::Connection, statement: Statement) -> Reply<'_, ExecResult>;
 
     /// Runs SQL without preparing it.
+    #[doc(hidden)]
     fn orm_execute_text(connection: &mut Self::Connection, sql: String) -> Reply<'_, ExecResult>;
 
     /// Runs a prepared statement and returns its first row.
+    #[doc(hidden)]
     fn orm_query_one(
         connection: &mut Self::Connection,
         statement: Statement,
     ) -> Reply<'_, Option<QueryResult>>;
 
     /// Runs a prepared statement and returns all its rows.
+    #[doc(hidden)]
     fn orm_query_all(connection: &mut Self::Connection, statement: Statement) -> Reply<'_, Vec<QueryResult>>;
 }
 
