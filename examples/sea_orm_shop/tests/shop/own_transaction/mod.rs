@@ -7,7 +7,7 @@ use tokio_postgres::{Client, NoTls};
 use zklock::{Error, Guard, sqlx::Postgres, zk_lock};
 use zklock_testkit::wait_until;
 
-use self::recipe::{CREATE_FENCE, begin, commit, deposit};
+use self::recipe::{CREATE_FENCE, begin, commit, debit, deposit};
 use crate::support::{postgres_url, start};
 
 mod recipe;
@@ -98,7 +98,35 @@ async fn g02_a_new_holder_waits_for_a_stale_transaction() {
 }
 
 #[tokio::test]
+async fn g04_the_next_holder_waits_for_the_writes_of_an_inner_function() {
+    let scene = Scene::new().await;
+    let order = scene.shop.locks.mutex("/orders/1").timeout(DEADLINE).acquire().await.unwrap();
+    let mut client = scene.client().await;
+    let tx = begin(&mut client, &order).await.unwrap();
+    scene.shop.locks.scope(Box::pin(debit(&tx, 1, 300))).await.unwrap();
+
+    let (deposited, ()) = tokio::join!(scene.deposit(5), async {
+        scene.wait_for_blocked_statement().await;
+        commit(tx, &order).await.unwrap();
+    });
+    deposited.unwrap();
+    assert_eq!(scene.shop.balance(1).await, Ok(705));
+}
+
+#[tokio::test]
 async fn g06_an_overrunning_statement_is_stopped() {
+    overrun("").await;
+}
+
+/// Only PostgreSQL 17 and newer have this setting.
+#[tokio::test]
+async fn g06_a_higher_transaction_timeout_does_not_disable_the_limits() {
+    overrun("SELECT set_config(name, '10min', false) FROM pg_settings WHERE name = 'transaction_timeout'")
+        .await;
+}
+
+/// Lets a statement run past the lock's timeout, on a connection that has first run `setup`.
+async fn overrun(setup: &str) {
     #[zk_lock(path = "/accounts/1", timeout = "2s")]
     async fn hang(
         client: &mut Client,
@@ -117,6 +145,7 @@ async fn g06_an_overrunning_statement_is_stopped() {
     // On a busy machine, the timeout can expire before the function has written anything.
     let (error, _client) = loop {
         let mut client = scene.client().await;
+        client.batch_execute(setup).await.unwrap();
         let error = scene.shop.locks.scope(Box::pin(hang(&mut client, &has_written))).await.unwrap_err();
         match error.downcast::<Error>().unwrap() {
             Error::Overrun { .. } if !has_written.get() => {}
