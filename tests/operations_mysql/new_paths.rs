@@ -29,7 +29,7 @@ mod mariadb {
     use zklock_testkit::{Proxy, Request};
 
     use super::{Locks, Result, SOON, patient};
-    use crate::{database, eventually, pool_with, sql};
+    use crate::{database, eventually, pool_with, service, sql};
 
     /// Returns whether the call got a transaction lock.
     #[zk_lock(path = "/orders/{id}", locks = locks, transactional)]
@@ -119,6 +119,33 @@ mod mariadb {
         let error = pay(&locks, 1).await.unwrap_err();
         assert!(matches!(error.downcast_ref(), Some(Error::Fenced { .. })), "{error}");
         Ok(())
+    }
+
+    /// A process that connects locks the row of `zklock_server`, and waits only briefly for it.
+    #[tokio::test]
+    async fn a_service_starts_while_a_call_waits_to_create_a_fence_row() -> Result<()> {
+        let url = database().await?;
+        let pool = MySqlPool::connect(&url).await?;
+        let locks = patient(Locks::database(pool.clone())).await?;
+        pay(&locks, 0).await?;
+        // The call does not see this row, so its INSERT waits, as after a race on a new path.
+        let insert = "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
+                      SELECT '/orders/1', ensemble, '', '', '' FROM zklock_fence WHERE path = '/orders/0'";
+        let mut rival = pool.begin().await?;
+        query(insert).execute(&mut *rival).await?;
+        let start = async {
+            // The call first tries a transaction lock. Wait for the INSERT of its second try, which
+            // it makes with a lock from the queue.
+            let waiting = "SELECT 1 FROM information_schema.PROCESSLIST \
+                           WHERE db = DATABASE() AND info LIKE 'INSERT IGNORE INTO zklock_fence % WHERE TRUE %'";
+            eventually(async || Ok(query(waiting).fetch_optional(&pool).await?)).await?;
+            let started = service(&url, "late").await;
+            rival.commit().await?;
+            started
+        };
+        let (paid, started) = tokio::join!(Box::pin(pay(&locks, 1)), Box::pin(start));
+        started?;
+        paid.map(drop)
     }
 
     #[derive(Debug)]

@@ -286,9 +286,9 @@ async fn attempt<DB: Database>(
     if DB::read_row(connection, &row.table, &row.key).await?.is_some() {
         return Ok(true);
     }
-    // Do not pass `server_table` to the insert if it runs inside the caller's transaction. The
-    // insert would read the row of `zklock_server`, and MySQL would keep that row locked until the
-    // transaction ends. No process could connect to the lock store during that time.
+    // Do not check `server_table` before an insert that runs inside the caller's transaction. At
+    // SERIALIZABLE, MySQL would keep the row of `zklock_server` locked until that transaction ends.
+    // No process could connect to the lock store during that time.
     if DB::create_row(connection, row, server_table.filter(|_| within != CreateIn::Outer)).await?
         || DB::read_row(connection, &row.table, &row.key).await?.is_some()
     {

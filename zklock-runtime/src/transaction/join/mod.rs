@@ -204,6 +204,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
         let mut stale_since = self.advance_one(fence, first, table.clone()).await?.then_some(first);
+        // These rows get no `server_table` on purpose. The bulk statements would read that table,
+        // and at SERIALIZABLE, MySQL would keep its row locked until the outer transaction ends. No
+        // process could connect to the lock store during that time.
         let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
         let rows: Vec<_> = rows.iter().collect();
         let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;

@@ -189,7 +189,7 @@ mod tests {
         atomic::{AtomicBool, Ordering},
     };
 
-    use sqlx::MySql;
+    use sqlx::{MySql, mysql::MySqlSslMode};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
         net::{TcpListener, TcpStream},
@@ -242,6 +242,8 @@ mod tests {
     async fn nobody_is_killed_where_a_proxy_has_numbers_of_its_own() {
         let server = zklock_testkit::MariaDb::shared().await.unwrap();
         let options: MySqlConnectOptions = server.create_database("numbers").await.unwrap().parse().unwrap();
+        // The proxy reads and rewrites the packets, so they must not be encrypted.
+        let options = options.ssl_mode(MySqlSslMode::Disabled);
         let (port, killed) = proxy(options.get_port()).await;
         for (options, is_killed) in [(options.clone().port(port), false), (options, true)] {
             let identity = MySql::identity(Uuid::new_v4(), std::sync::Arc::new(|| true));

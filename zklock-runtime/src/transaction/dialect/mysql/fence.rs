@@ -38,7 +38,10 @@ impl FenceTable for MySql {
         row: &Row,
         server_table: Option<&str>,
     ) -> sqlx::Result<bool> {
-        let text = insert_row(row, server_table, "TRUE");
+        if is_store_gone(connection, server_table, &row.ensemble).await? {
+            return Ok(false);
+        }
+        let text = insert_row(row, "TRUE");
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
@@ -199,24 +202,30 @@ impl FenceTable for MySql {
 /// sweep cannot raise its token between the read and the insert. That lock lasts until COMMIT. The
 /// statement must therefore not run in a call's own transaction, where it would hold up the sweep,
 /// and every call on a new path behind the sweep, for as long as the body runs.
-pub(super) fn insert_row(row: &Row, server_table: Option<&str>, condition: &str) -> String {
+pub(super) fn insert_row(row: &Row, condition: &str) -> String {
     format!(
         "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-         SELECT {}, {}, floor.token, '', '' FROM zklock_fence floor {} \
+         SELECT {}, {}, floor.token, '', '' FROM zklock_fence floor \
          WHERE {condition} AND floor.path = {} LOCK IN SHARE MODE",
         Hex(row.key.as_bytes()),
         Hex(&row.ensemble),
-        join_server(server_table),
         Hex(row.floor.as_bytes()),
     )
 }
 
-/// Returns a JOIN that keeps the row `floor` only if `server_table` still contains the id of its
-/// lock store. See [`Row::server_table`].
-pub(super) fn join_server(server_table: Option<&str>) -> String {
-    server_table.map_or_else(String::new, |table| {
-        format!("JOIN {table} s ON s.only_row = 1 AND s.ensemble = floor.ensemble")
-    })
+/// Returns `true` if `server_table` is given and no longer contains the lock store id `ensemble`. See
+/// [`Row::server_table`].
+///
+/// This check must not be part of the INSERT that it guards. That INSERT can wait for the whole body
+/// of another call that has just created the same row. It would keep the row of `zklock_server`
+/// locked during the wait, and no process could connect to the lock store.
+pub(super) async fn is_store_gone(
+    connection: &mut MySqlConnection,
+    server_table: Option<&str>,
+    ensemble: &[u8],
+) -> sqlx::Result<bool> {
+    let Some(table) = server_table else { return Ok(false) };
+    Ok(!MySql::has_ensemble(connection, table, ensemble).await?)
 }
 
 /// Begins a READ COMMITTED transaction, in which plain reads take no locks and writes take no gap

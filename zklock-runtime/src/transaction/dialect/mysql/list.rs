@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, raw_sql};
 
-use super::{Hex, Identity, Reply, fence::join_server, replies, update};
+use super::{Hex, Identity, Reply, fence::is_store_gone, replies, update};
 use crate::transaction::fence::{FenceLists, Row};
 
 impl FenceLists for MySql {
@@ -29,17 +29,16 @@ impl FenceLists for MySql {
             .filter(|row| !found.contains(row.key.as_bytes()))
             .map(|row| format!("SELECT {} AS path", Hex(row.key.as_bytes())))
             .collect();
-        if missing.is_empty() {
+        if missing.is_empty() || is_store_gone(connection, server_table.as_deref(), ensemble).await? {
             return Ok(());
         }
         // New rows copy their token from a special floor row. Lock that row during the copy, so
         // that a cleanup of old rows cannot raise its token between the read and the insert.
         let text = format!(
             "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
-             SELECT missing.path, {}, floor.token, '', '' FROM zklock_fence floor {} JOIN ({}) missing \
+             SELECT missing.path, {}, floor.token, '', '' FROM zklock_fence floor JOIN ({}) missing \
              WHERE floor.path = {} LOCK IN SHARE MODE",
             Hex(ensemble),
-            join_server(server_table.as_deref()),
             missing.join(" UNION ALL "),
             Hex(floor.as_bytes()),
         );

@@ -152,7 +152,8 @@ fn delete_label(label: &str, database: Option<&str>) -> String {
 ///
 /// A plain read looks for the rows first, because an INSERT of an existing row would wait for the
 /// holder of the path. If both rows exist, the transaction locks and writes nothing. Nothing is
-/// created if the database no longer contains the lock store, as during a restore.
+/// created if the database no longer contains the lock store, as during a restore. The plain read
+/// checks that too, and its metadata lock delays a TRUNCATE of `zklock_server` until the COMMIT.
 fn create_rows(attempt: &Attempt<'_, MySql>) -> String {
     let Attempt { reservation, row, .. } = attempt;
     let (path, key) = (Hex(reservation.path.as_str().as_bytes()), Hex(row.key.as_bytes()));
@@ -165,7 +166,7 @@ fn create_rows(attempt: &Attempt<'_, MySql>) -> String {
          INSERT IGNORE INTO zklock_path (path) SELECT {path} FROM DUAL WHERE @zklock_new_path = 1; \
          COMMIT; SET",
         Hex(&row.ensemble),
-        insert_row(row, Some("zklock_server"), "@zklock_new_fence = 1"),
+        insert_row(row, "@zklock_new_fence = 1"),
     )
 }
 
