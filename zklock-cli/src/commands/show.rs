@@ -29,7 +29,13 @@ pub(super) async fn find(admin: &Admin, name: &str) -> Result<LockStatus, Failur
     // The first page has all locks whose paths are unknown, however small its limit is.
     let listed = admin.list("/", None, 1).await?.locks.into_iter().find(|lock| lock.path == name);
     listed.ok_or_else(|| {
-        Failure::new("not_held", format!("no lock is listed as {name}; run `zklock ls` again"))
+        Failure::new(
+            "not_held",
+            format!(
+                "no lock is listed as {name}. The lock has either been released, or has gained a waiter and \
+                 is now listed under its path; run `zklock ls` again"
+            ),
+        )
     })
 }
 

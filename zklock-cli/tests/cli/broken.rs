@@ -21,6 +21,7 @@ type Outcome = Result<(), Box<dyn StdError + Send + Sync>>;
 on_stores!(
     [postgres = Postgres, mariadb = MariaDb]:
     g01_the_holder_learns_of_the_break,
+    g01_the_holder_learns_of_the_break_after_a_joined_call,
     g12_other_connection_failures_keep_their_errors,
     a_lock_is_broken_although_no_note_can_be_stored,
 );
@@ -36,12 +37,27 @@ struct Script {
     started: oneshot::Sender<()>,
     resumed: oneshot::Receiver<()>,
     last: Option<&'static str>,
+    /// Whether the body begins with a nested call on its own path, which joins its transaction.
+    joins: bool,
 }
 
 macro_rules! body {
     ($name:ident, $connection:ty) => {
         #[zk_lock(path = "/orders/{id}", locks = locks, transactional, timeout = "10m", wait = "10m")]
         async fn $name(locks: &Locks, id: i64, script: Script, #[tx] tx: &mut $connection) -> Outcome {
+            #[zk_lock(path = "/orders/{id}", locks = locks, transactional(pool = outer), timeout = "10m")]
+            async fn nested(
+                locks: &Locks,
+                id: i64,
+                outer: &mut $connection,
+                #[tx] _tx: &mut $connection,
+            ) -> Outcome {
+                Ok(())
+            }
+
+            if script.joins {
+                Box::pin(nested(locks, id, tx)).await?;
+            }
             raw_sql("INSERT INTO payments VALUES ('held')").execute(&mut *tx).await?;
             script.started.send(()).unwrap();
             script.resumed.await?;
@@ -65,12 +81,16 @@ struct Holder {
 }
 
 impl Holder {
+    async fn start(shop: &Shop, last: Option<&'static str>) -> Self {
+        Self::start_with(shop, last, false).await
+    }
+
     /// Starts calls until one of them holds a transaction lock. On a slow machine, a call can take
     /// its lock through the queue instead. Such a call is made to roll back.
-    async fn start(shop: &Shop, last: Option<&'static str>) -> Self {
+    async fn start_with(shop: &Shop, last: Option<&'static str>, joins: bool) -> Self {
         for id in 0..50 {
             let ((started, has_started), (resume, resumed)) = (oneshot::channel(), oneshot::channel());
-            let (script, caller) = (Script { started, resumed, last }, shop.clone());
+            let (script, caller) = (Script { started, resumed, last, joins }, shop.clone());
             let call = tokio::spawn(async move {
                 if caller.is_postgres {
                     on_postgres(&caller.locks, id, script).await
@@ -140,6 +160,14 @@ async fn g01_the_holder_learns_of_the_break(store: Store) {
     assert!(shop.locks.admin().break_lock(&entry).await.unwrap());
     assert_lost(store, &*within_deadline(call).await.unwrap().unwrap_err());
     assert_eq!(sql(store, &site, "SELECT count(*) FROM payments").await, "0");
+}
+
+/// The nested call replaces the `writer` in the path's fence row.
+async fn g01_the_holder_learns_of_the_break_after_a_joined_call(store: Store) {
+    let (_site, shop) = open(store).await;
+    let holder = Holder::start_with(&shop, None, true).await;
+    assert!(shop.locks.admin().break_lock(&holder.entry).await.unwrap());
+    assert_lost(store, &*holder.fail().await);
 }
 
 async fn g12_other_connection_failures_keep_their_errors(store: Store) {

@@ -72,7 +72,8 @@ pub enum Error {
     ///
     /// zklock stopped the body and ended its transaction (if any). Code that holds a guard without
     /// using [`Guard::run`](crate::Guard::run) cannot be stopped; it only receives this error from
-    /// the guard's methods.
+    /// the guard's methods. If an operator has broken a transaction lock, the body may have run to its
+    /// end before the call noticed.
     Lost {
         /// The path that was locked.
         path: LockPath,

@@ -10,7 +10,8 @@ pub enum Health {
     /// The `Locks` was created with [`connect_lazy`](crate::LocksBuilder::connect_lazy), and has not
     /// reached its lock store yet.
     Connecting,
-    /// The lock store is connected and acknowledges heartbeats.
+    /// The lock store is connected and acknowledges heartbeats. A database whose lock tables have been
+    /// emptied is also ready, because the next call fills them again.
     Ready,
     /// The connection to the lock store has failed, or heartbeats are no longer acknowledged. zklock
     /// keeps trying to reconnect.

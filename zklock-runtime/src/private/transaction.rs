@@ -312,17 +312,19 @@ pub async fn finish<R, DB: Database>(
     };
     let running = tx.running().cloned();
     let mut is_undone = tx.rollback().await;
-    // If the connection has failed because an operator broke the lock, report that as the cause.
+    // Check the lock before the search for a break note. That search can take seconds, and
+    // a timeout that passes during it must not replace the error of a body that ended in time.
+    let held = call.guard.hold().check();
+    // If the connection has failed because an operator broke the lock, report that as the cause. A
+    // stored result is still correct after a break, so a repeated call returns it anyway.
     if let Some(running) = running.filter(|running| running.may_have_been_broken())
-        && call.guard.hold().check().is_ok()
+        && held.is_ok()
+        && outcome != "repeated"
     {
         let lookup = Box::pin(transaction::break_error(running, &call.guard, value.as_ref().err().cloned()));
         if let Some(lost) = lookup.await {
             is_undone |= lost.is_rolled_back() && DB::UNDOES_ALL;
             value = Err(lost);
-            if outcome == "repeated" {
-                set_replayed(false);
-            }
         }
     }
     if let Some(open) = call.frame.take_transaction()
@@ -331,7 +333,7 @@ pub async fn finish<R, DB: Database>(
         open.inside.undone();
     }
     match value {
-        Ok(value) => match call.guard.hold().check() {
+        Ok(value) => match held {
             Ok(()) if is_undone => {
                 observe::outcome(call.guard.span(), outcome);
                 Ok(value)

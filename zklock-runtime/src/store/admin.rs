@@ -28,10 +28,15 @@ pub(crate) trait AdminStore: Send + Sync {
     /// Removes exactly this holder. Returns `false` if it no longer exists.
     fn break_lock<'a>(&'a self, holder: &'a LockEntry) -> AdminReply<'a, bool>;
 
-    /// Returns whether `break_lock` has left a note for the transaction with the id `writer`. The
-    /// result is `false` if the note cannot be read.
+    /// Returns whether `break_lock` has left a note for a transaction lock. `writer` is the id of the
+    /// transaction, and `attempt` is the id of the lock's acquisition. Each store names its notes
+    /// after one of them. The result is `false` if the note cannot be read.
     #[cfg(feature = "sqlx")]
-    fn has_break_note(&self, _writer: [u8; 16]) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+    fn has_break_note(
+        &self,
+        _writer: [u8; 16],
+        _attempt: [u8; 16],
+    ) -> Pin<Box<dyn Future<Output = bool> + Send + '_>> {
         Box::pin(async { false })
     }
 }

@@ -55,5 +55,5 @@ async fn was_broken<DB: Database>(running: &Running<DB>, guard: &Guard) -> bool 
     let Some(row) = running.row.as_ref().filter(|_| running.may_have_been_broken()) else { return false };
     let locks = guard.locks();
     let Some(admin) = locks.store().admin(locks.reaper()) else { return false };
-    tokio::time::timeout(LOOKUP_TIMEOUT, admin.has_break_note(row.writer)).await == Ok(true)
+    tokio::time::timeout(LOOKUP_TIMEOUT, admin.has_break_note(row.writer, row.attempt)).await == Ok(true)
 }

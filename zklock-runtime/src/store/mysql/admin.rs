@@ -128,21 +128,21 @@ impl AdminServer for MySql {
     }
 
     async fn write_break_note(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<()> {
-        match writer_of(connection, holder).await? {
-            Some(writer) => break_note::write(connection, writer).await,
+        match attempt_of(connection, holder).await? {
+            Some(attempt) => break_note::write(connection, attempt).await,
             None => Ok(()),
         }
     }
 
     async fn withdraw_break_note(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<()> {
-        match writer_of(connection, holder).await? {
-            Some(writer) => break_note::withdraw(connection, writer).await,
+        match attempt_of(connection, holder).await? {
+            Some(attempt) => break_note::withdraw(connection, attempt).await,
             None => Ok(()),
         }
     }
 
-    async fn find_break_note(connection: &mut MySqlConnection, writer: Uuid) -> sqlx::Result<bool> {
-        break_note::exists(connection, writer).await
+    async fn find_break_note(connection: &mut MySqlConnection, _: Uuid, attempt: Uuid) -> sqlx::Result<bool> {
+        break_note::exists(connection, attempt).await
     }
 
     fn convert(&self, error: sqlx::Error) -> Error {
@@ -238,12 +238,13 @@ impl MySql {
     }
 }
 
-/// Returns the id of the transaction of `holder`, or `None` if that holder has left.
-async fn writer_of(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<Option<Uuid>> {
+/// Returns the `attempt` that `holder` has written to its fence row, or `None` if that holder has
+/// left.
+async fn attempt_of(connection: &mut MySqlConnection, holder: &LockEntry) -> sqlx::Result<Option<Uuid>> {
     let Ok(path) = LockPath::new(holder.path()) else { return Ok(None) };
     // Check the holder after reading the fence row, so that the id cannot be a later holder's.
-    let writer = break_note::writer(connection, path.as_str()).await?;
-    Ok(if still_holds(connection, &path, holder).await? { writer } else { None })
+    let attempt = break_note::attempt(connection, path.as_str()).await?;
+    Ok(if still_holds(connection, &path, holder).await? { attempt } else { None })
 }
 
 async fn still_holds(

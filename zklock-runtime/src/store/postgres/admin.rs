@@ -127,7 +127,7 @@ impl AdminServer for Postgres {
         break_note::withdraw(connection, holder).await
     }
 
-    async fn find_break_note(connection: &mut Connection, writer: Uuid) -> sqlx::Result<bool> {
+    async fn find_break_note(connection: &mut Connection, writer: Uuid, _: Uuid) -> sqlx::Result<bool> {
         break_note::exists(connection, writer).await
     }
 

@@ -42,7 +42,7 @@ use uuid::Uuid;
 
 pub(super) use self::address::connect;
 use self::connection::{Connection, code};
-pub(crate) use self::holder::label;
+pub(crate) use self::{break_note::transaction_key, holder::label};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},

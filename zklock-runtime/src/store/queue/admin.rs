@@ -83,7 +83,8 @@ pub(in crate::store) trait AdminServer: Send + Sync {
         async { Ok(()) }
     }
 
-    /// Deletes the note of a holder that still has its lock, because breaking the lock has failed.
+    /// Deletes the note of a holder whose lock was not broken. If the holder has left, the note stays,
+    /// because the break may have taken effect after all.
     fn withdraw_break_note(
         _connection: &mut Self::Connection,
         _holder: &LockEntry,
@@ -91,11 +92,12 @@ pub(in crate::store) trait AdminServer: Send + Sync {
         async { Ok(()) }
     }
 
-    /// Returns whether the transaction with the id `writer` has a break note.
+    /// Returns whether a transaction lock has a break note. See [`AdminStore::has_break_note`].
     #[cfg(feature = "sqlx")]
     fn find_break_note(
         _connection: &mut Self::Connection,
         _writer: uuid::Uuid,
+        _attempt: uuid::Uuid,
     ) -> impl Future<Output = Result<bool, Self::Error>> + Send {
         async { Ok(false) }
     }
@@ -173,7 +175,7 @@ impl<S: AdminServer> AdminStore for S {
                 connection = self.open().await?;
             }
             let removed = self.remove(&mut connection, holder).await;
-            if is_noted && removed.is_err() {
+            if is_noted && !matches!(removed, Ok(true)) {
                 let _ = S::withdraw_break_note(&mut connection, holder).await;
             }
             S::close(connection).await;
@@ -182,10 +184,15 @@ impl<S: AdminServer> AdminStore for S {
     }
 
     #[cfg(feature = "sqlx")]
-    fn has_break_note(&self, writer: [u8; 16]) -> std::pin::Pin<Box<dyn Future<Output = bool> + Send + '_>> {
+    fn has_break_note(
+        &self,
+        writer: [u8; 16],
+        attempt: [u8; 16],
+    ) -> std::pin::Pin<Box<dyn Future<Output = bool> + Send + '_>> {
         Box::pin(async move {
             let Ok(mut connection) = self.open().await else { return false };
-            let found = S::find_break_note(&mut connection, uuid::Uuid::from_bytes(writer)).await;
+            let [writer, attempt] = [writer, attempt].map(uuid::Uuid::from_bytes);
+            let found = S::find_break_note(&mut connection, writer, attempt).await;
             S::close(connection).await;
             found.unwrap_or(false)
         })

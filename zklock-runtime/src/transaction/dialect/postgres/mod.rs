@@ -45,13 +45,16 @@ use self::{
     limits::PendingLimits,
     sync::{out_of_sync, run_checked},
 };
-use crate::transaction::{
-    Isolation,
-    begin::Begun,
-    database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
-    fence::Row,
-    function::{Arguments, Called},
-    tables::{Found, ONCE_TABLE, TABLE},
+use crate::{
+    store::postgres::transaction_key,
+    transaction::{
+        Isolation,
+        begin::Begun,
+        database::{Driver, GUARD, Limits, MayRun, Verdict, code, is_named, roll_back_all, unwind},
+        fence::Row,
+        function::{Arguments, Called},
+        tables::{Found, ONCE_TABLE, TABLE},
+    },
 };
 
 /// Identifies a PostgreSQL transaction by an advisory lock with a random key.
@@ -150,12 +153,8 @@ impl Driver for Postgres {
     }
 
     fn identity(writer: Uuid, _: MayRun) -> Identity {
-        let (high, low) = writer.as_u64_pair();
-        // Each half of a UUID has some fixed version or variant bits. Combine the halves so that
-        // all 64 bits of the key are random.
-        let key = (high ^ low.rotate_left(32)).cast_signed();
         Identity {
-            key,
+            key: transaction_key(writer),
             by_index: AtomicBool::new(false),
             limits: Mutex::default(),
             origin: Mutex::new(None),
