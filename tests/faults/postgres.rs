@@ -69,13 +69,12 @@ fn pool(options: Options, size: u32, patience: Duration) -> Pool<Database> {
 pub(crate) async fn is_idle(observer: &mut Connection) -> Result<bool, sqlx::Error> {
     let open = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
                 AND xact_start IS NOT NULL AND pid <> pg_backend_pid()";
-    let open: i64 = sqlx::query_scalar(open).fetch_one(observer).await?;
-    Ok(open == 0)
+    Ok(shop::number(observer, open).await? == 0)
 }
 
 /// Returns the number of sessions that are idle in a transaction.
 async fn open_transactions(observer: &mut Connection) -> Result<i64, sqlx::Error> {
     let open = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
                 AND state = 'idle in transaction'";
-    sqlx::query_scalar(open).fetch_one(observer).await
+    shop::number(observer, open).await
 }

@@ -36,8 +36,9 @@ type Options = PgConnectOptions;
 const LONG: &str = "SELECT pg_sleep(60)";
 /// The name of the 64-bit integer type in a `CAST`.
 const INTEGER: &str = "BIGINT";
-/// Makes the session fail at once instead of waiting for a row lock.
-const HASTE: &str = "SET lock_timeout = '1ms'";
+/// Makes the transaction fail at once instead of waiting for a row lock. A pooler would pass a
+/// setting of the session on to other clients.
+const HASTE: &str = "SET LOCAL lock_timeout = '1ms'";
 /// Whether zklock can end a transaction while its owner's thread is blocked.
 const ENDS_OVER_A_BLOCKED_OWNER: bool = true;
 /// Whether two transactions can write at the same time.

@@ -5,7 +5,7 @@ use std::{
 
 use zklock::{
     Locks,
-    sqlx::{self, AssertSqlSafe, ConnectOptions as _, Connection as _, Pool},
+    sqlx::{self, AssertSqlSafe, ConnectOptions as _, Connection as _, Pool, Row as _},
     zk_lock,
 };
 use zklock_testkit::Proxy;
@@ -42,7 +42,7 @@ pub(crate) async fn database() -> Outcome<Options> {
         "CREATE TABLE counter (value BIGINT NOT NULL)",
         "INSERT INTO counter VALUES (0)",
     ] {
-        sqlx::query(text).execute(&mut connection).await?;
+        sqlx::raw_sql(text).execute(&mut connection).await?;
     }
     connection.close().await?;
     Ok(options)
@@ -149,7 +149,7 @@ impl Shop {
     /// Runs a query that returns one number, on a new connection.
     pub(crate) async fn number(&self, query: String) -> Outcome<i64> {
         let mut observer = self.direct.connect().await?;
-        let number: i64 = sqlx::query_scalar(AssertSqlSafe(query)).fetch_one(&mut observer).await?;
+        let number = number(&mut observer, &query).await?;
         observer.close().await?;
         Ok(number)
     }
@@ -218,6 +218,12 @@ pub(crate) async fn insert(connection: &mut Connection, id: i64) -> Result<(), s
     // `raw_sql` sends a single message. A pooler could route a separate prepare and execute to
     // different server connections.
     sqlx::raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+}
+
+/// Runs a query that returns one number. Like [`insert`], this also works through a pooler.
+pub(crate) async fn number(connection: &mut Connection, query: &str) -> Result<i64, sqlx::Error> {
+    let rows = sqlx::raw_sql(AssertSqlSafe(query)).fetch_all(connection).await?;
+    rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
 }
 
 /// Increments the counter with a separate read and write. Without a lock or the fence, concurrent

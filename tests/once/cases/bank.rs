@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use zklock::{
     Locks,
-    sqlx::{self, AssertSqlSafe, Pool},
+    sqlx::{self, AssertSqlSafe, Pool, Row as _},
     zk_lock,
 };
 
@@ -80,5 +80,8 @@ pub(super) async fn pay(tx: &mut Connection, key: &str, amount: i64) -> Result<i
 
 pub(super) async fn count(connection: &mut Connection, table: &str) -> Result<i64, sqlx::Error> {
     let text = format!("SELECT CAST(count(*) AS {INTEGER}) FROM {table}");
-    sqlx::query_scalar(AssertSqlSafe(text)).fetch_one(connection).await
+    // `raw_sql` sends a single message. A pooler could route a separate prepare and execute to
+    // different server connections.
+    let rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
 }

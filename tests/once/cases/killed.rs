@@ -91,7 +91,9 @@ async fn kill(locks: Option<&str>, is_fenced: bool) -> Outcome {
     .await??;
 
     let effects = format!("SELECT name, CAST(number AS {INTEGER}) FROM effects");
-    let effects: Vec<(String, i64)> = sqlx::query_as(AssertSqlSafe(effects)).fetch_all(&bank.pool).await?;
+    let effects = sqlx::raw_sql(AssertSqlSafe(effects)).fetch_all(&bank.pool).await?;
+    let effects: Vec<(String, i64)> =
+        effects.iter().map(sqlx::FromRow::from_row).collect::<Result<_, _>>()?;
     assert_eq!(effects.len(), keys, "one effect for each key");
     let effects: HashMap<_, _> = effects.into_iter().collect();
     assert_eq!(effects.len(), keys, "one effect for each key");

@@ -86,7 +86,7 @@ async fn no_connection_is_taken_while_queueing() -> Outcome {
     // Waiters must not occupy the pool's only connection.
     for _ in 0..5 {
         let mut connection = soon("the only connection", shop.pool.acquire()).await?;
-        sqlx::query("SELECT 1").execute(&mut *connection).await?;
+        sqlx::raw_sql("SELECT 1").execute(&mut *connection).await?;
     }
     soon("a clean pool", shop.pool_is_clean()).await?;
     first.release().await?;

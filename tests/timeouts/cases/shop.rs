@@ -109,8 +109,8 @@ impl Shop {
     /// lock. The insert is rolled back.
     pub(super) async fn is_writable_at_once(&self, id: i64) -> Outcome<Result<(), sqlx::Error>> {
         let mut observer = self.observer().await?;
-        sqlx::query(HASTE).execute(&mut observer).await?;
         let mut attempt = observer.begin().await?;
+        sqlx::query(HASTE).execute(&mut *attempt).await?;
         let inserted = insert(&mut attempt, id, 99).await;
         attempt.rollback().await?;
         observer.close().await?;
@@ -183,5 +183,6 @@ pub(super) async fn insert(connection: &mut Connection, id: i64, by: i64) -> Res
 
 pub(super) async fn writer(connection: &mut Connection, id: i64) -> Result<Option<i64>, sqlx::Error> {
     let text = format!("SELECT CAST(written_by AS {}) FROM orders WHERE id = {id}", super::INTEGER);
-    sqlx::query_scalar(AssertSqlSafe(text)).fetch_optional(connection).await
+    let rows = sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    rows.first().map(|row| sqlx::Row::try_get(row, 0)).transpose()
 }
