@@ -2,7 +2,7 @@
 
 use tokio::sync::oneshot;
 use zklock::{
-    Error, Locks,
+    Error, LockPath, Locks,
     sqlx::{self, PgConnection, PgPool, Postgres, postgres::PgPoolOptions},
     zk_lock,
 };
@@ -133,6 +133,43 @@ async fn a_new_path_costs_no_more_requests_than_a_known_one() -> Outcome {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_pool_whose_default_level_has_a_snapshot_creates_new_rows_before_begin() -> Outcome {
+    let (server, url) = database().await?;
+    let level =
+        format!("ALTER DATABASE {} SET default_transaction_isolation = 'repeatable read'", name_of(&url));
+    server.sql(&url, &level).await?;
+    let proxy = Proxy::start(&url).await?;
+    let pool = PgPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
+    let locks = Locks::builder("memory:").pool(pool).await?;
+    touch(&locks, 0).await?;
+    let calls = proxy.count(Request::from("zklock_begin_v1("));
+    touch(&locks, 1).await?;
+    assert_eq!(calls.seen(), 1);
+    Ok(())
+}
+
+#[zk_lock(path = "/accounts/1", once = "{key}", same = "{card}", locks = locks, transactional, timeout = "1m", wait = "1m")]
+async fn charge(locks: &Locks, key: &str, card: &str, #[tx] _tx: &mut PgConnection) -> Outcome {
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_idempotency_key_is_not_in_the_text_of_a_statement() -> Outcome {
+    for is_in_memory in [false, true] {
+        let (server, url) = database().await?;
+        let trigger = "CREATE FUNCTION inspect() RETURNS trigger LANGUAGE plpgsql AS \
+                       'BEGIN ASSERT strpos(current_query(), ''secret'') = 0; RETURN NEW; END'; \
+                       CREATE TRIGGER inspect BEFORE INSERT ON zklock_once FOR EACH ROW EXECUTE FUNCTION inspect()";
+        server.sql(&url, &format!("{}; {trigger}", released_tables())).await?;
+        let store = if is_in_memory { "memory:" } else { &url };
+        let locks = Locks::builder(store).pool(PgPool::connect(&url).await?).await?;
+        charge(&locks, "secret-key", "secret-card").await?;
+        assert_eq!(server.sql(&url, FUNCTIONS).await?, "1");
+    }
+    Ok(())
+}
+
 /// A trigger holds the insert back after it has read the floor. Meanwhile the floor rises, as it does
 /// when a newer holder commits on the path and a sweep deletes that holder's row.
 #[tokio::test]
@@ -175,8 +212,35 @@ async fn meanwhile(
     work.await
 }
 
+#[zk_lock(path = "/accounts/1", locks = locks, transactional, wait = "0s")]
+async fn try_once(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_first_call_of_a_process_does_not_wait_for_a_row_that_is_being_created() -> Outcome {
+    let (server, url) = database().await?;
+    let holder = Locks::database(PgPool::connect(&url).await?).await?;
+    let other = Locks::database(PgPool::connect(&url).await?).await?;
+    touch(&holder, 0).await?;
+    let body = async {
+        let busy = try_once(&other).await;
+        assert!(matches!(busy, Err(Error::Busy { .. })), "{busy:?}");
+        let blocked = "SELECT count(*) FROM pg_stat_activity \
+                       WHERE datname = current_database() AND wait_event = 'transactionid' AND query LIKE '%zklock_fence%'";
+        assert_eq!(server.sql(&url, blocked).await?, "0");
+        Ok(())
+    };
+    meanwhile(&holder, body).await
+}
+
 #[tokio::test]
 async fn an_adoption_waits_for_a_row_that_is_being_created() -> Outcome {
+    adopt_beside_a_new_row(None, 2).await?;
+    adopt_beside_a_new_row(Some(&LockPath::new("/accounts/1")?), 1).await
+}
+
+async fn adopt_beside_a_new_row(path: Option<&LockPath>, expected: u64) -> Outcome {
     let (_, url) = database().await?;
     let pool = PgPool::connect(&url).await?;
     let old = Locks::builder("memory:").pool(pool.clone()).await?;
@@ -189,7 +253,7 @@ async fn an_adoption_waits_for_a_row_that_is_being_created() -> Outcome {
     };
     let adopt = async {
         started.await?;
-        anyhow::Ok(new.adopt_fence(&pool, None).await?)
+        anyhow::Ok(new.adopt_fence(&pool, path).await?)
     };
     let watch = async {
         is_waiting(&url).await?;
@@ -197,6 +261,6 @@ async fn an_adoption_waits_for_a_row_that_is_being_created() -> Outcome {
         anyhow::Ok(())
     };
     let ((), adopted, ()) = tokio::try_join!(meanwhile(&old, body), adopt, watch)?;
-    assert_eq!(adopted, 2);
+    assert_eq!(adopted, expected);
     touch(&new, 1).await
 }

@@ -58,17 +58,18 @@ async fn g08_a_transaction_lock_that_is_paused_during_a_copy_is_freed() -> Outco
 
 #[tokio::test]
 async fn g08_a_queued_transaction_that_is_paused_during_a_copy_is_ended() -> Outcome {
-    is_freed("a_queued_transaction_that_is_paused_during", import_queued).await
+    let import = async |locks: &Locks| {
+        // Commit the fence row first.
+        touch(locks, 1).await?;
+        import_queued(locks).await
+    };
+    is_freed("a_queued_transaction_that_is_paused_during", import).await
 }
 
 /// The holder's fence row is not committed yet, so other connections cannot see who has locked it.
 #[tokio::test]
 async fn g08_a_queued_transaction_that_is_paused_on_a_new_path_is_ended() -> Outcome {
-    let import = async |locks: &Locks| {
-        touch(locks, 0).await?;
-        import_queued(locks).await
-    };
-    is_freed("is_paused_on_a_new_path", import).await
+    is_freed("is_paused_on_a_new_path", import_queued).await
 }
 
 /// Starts `test` again as the holder, with the database in the variable `URL`.

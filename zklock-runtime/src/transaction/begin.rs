@@ -8,7 +8,7 @@ use tokio::{runtime::Handle, sync::oneshot::Sender};
 use uuid::Uuid;
 
 use super::{
-    Isolation, Tx, TxSpec,
+    Tx, TxSpec,
     abort::Running,
     database::{Database, Driver, Limits},
     fence::{self, CLOSED, Fence, NotReady, Row, Stored},
@@ -311,9 +311,8 @@ impl<DB: Database> Begin<DB> {
         let calls_function =
             may_call && self.fence.has_function(connection, &self.pool, row).await.map_err(not_ready)?;
         // The function creates the row of the first path, unless the isolation level forbids that.
-        let has_snapshot =
-            matches!(self.spec.isolation, Some(Isolation::RepeatableRead | Isolation::Serializable));
-        let rows = running.rows().skip(usize::from(calls_function && !has_snapshot)).collect();
+        let creates_row = calls_function && !self.fence.has_snapshot(&self.pool, self.spec.isolation);
+        let rows = running.rows().skip(usize::from(creates_row)).collect();
         self.fence.prepare_all(connection, &self.pool, rows).await.map_err(not_ready)?;
         Ok(calls_function)
     }
@@ -335,7 +334,14 @@ impl<DB: Database> Begin<DB> {
         let is_advanced = if let Some(row) = row.filter(|_| calls_function) {
             let row = &self.fence.with_server_table(&self.pool, row);
             let once = self.once.as_deref().map(|once| (&**records, once));
-            match (DB::call_function(connection, identity, Arguments { row, once }).await?, &self.once) {
+            let called = match DB::call_function(connection, identity, Arguments { row, once }).await? {
+                // The row was prepared before BEGIN, so it has rejected the token or was deleted since.
+                Called::HasSnapshot if self.fence.has_snapshot(&self.pool, self.spec.isolation) => {
+                    Called::Ran(Claimed::Refused)
+                }
+                called => called,
+            };
+            match (called, &self.once) {
                 (Called::Ran(claimed), None) => claimed != Claimed::Refused,
                 (Called::Ran(claimed), Some(once)) => {
                     session.claim = once::finish_claim::<DB>(connection, claimed, records, once).await?;

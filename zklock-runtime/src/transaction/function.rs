@@ -1,8 +1,8 @@
 //! Decides whether a fenced transaction starts with zklock's database function.
 //!
-//! On PostgreSQL, one function does all the work between BEGIN and the body. It is optional: without
-//! it, calls get their locks from the queue, and plain statements advance the fence row and claim the
-//! `once` key. Both ways write the same rows, so the function may appear or vanish at any time.
+//! On PostgreSQL, one function does the work between BEGIN and the body. It is optional: without
+//! it, calls get their locks from the queue, and plain statements advance the fence row. Both
+//! ways write the same rows, so the function may appear or vanish at any time.
 
 #![cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has the function"))]
 
@@ -11,6 +11,7 @@ use std::time::Duration;
 use sqlx::Pool;
 
 use super::{
+    Isolation,
     database::Database,
     fence::{Fence, NotReady, Row},
     once::{Claimed, Once},
@@ -21,7 +22,7 @@ use crate::background::clock::Tick;
 /// How long a pool does without the function before zklock looks for it again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// The rows that the function writes.
+/// The fence row that the function writes, and the `once` record that is inserted after it.
 #[derive(Clone, Copy, Debug)]
 pub struct Arguments<'a> {
     pub(crate) row: &'a Row,
@@ -34,6 +35,9 @@ pub struct Arguments<'a> {
 pub enum Called {
     /// The function ran. For a call without `once`, `First` means that the fence row was advanced.
     Ran(Claimed),
+    /// The fence row was not advanced. It may be missing, because the function cannot create it at
+    /// REPEATABLE READ or SERIALIZABLE.
+    HasSnapshot,
     /// The function no longer exists, or this role may not call it.
     Missing,
     /// The connection's search path has changed, so the function would not find the pool's tables.
@@ -52,12 +56,13 @@ impl Fence {
         if !DB::HAS_FUNCTION || self.lacks_function(pool) {
             return Ok(false);
         }
-        if self.tables.function(pool) == Function::Present {
+        if matches!(self.tables.function(pool), Function::Present | Function::PresentWithSnapshot) {
             return Ok(true);
         }
-        // Creating one row also creates the fence table and its floor row, which the function needs.
+        // The function needs the fence table and its floor row. Do not create the path's own row. The
+        // caller may not have the lock yet, and would wait for a holder that has inserted that row.
         self.forget(pool, row);
-        self.prepare(connection, pool, row).await?;
+        self.prepare(connection, pool, &Row { key: row.floor.clone(), ..row.clone() }).await?;
         let is_present = match DB::find_function(connection, &row.table, self.migrates()).await {
             Ok(is_present) => is_present,
             Err(sqlx::Error::Database(_)) => false,
@@ -72,10 +77,20 @@ impl Fence {
         matches!(self.tables.function(pool), Function::AbsentUntil(retry) if Tick::now() < retry)
     }
 
+    /// Returns whether a transaction on `pool` at the level `isolation` is known to use one snapshot
+    /// for all its statements. The function cannot create a fence row in such a transaction.
+    pub(super) fn has_snapshot<DB: Database>(&self, pool: &Pool<DB>, isolation: Option<Isolation>) -> bool {
+        match isolation {
+            Some(level) => matches!(level, Isolation::RepeatableRead | Isolation::Serializable),
+            None => self.tables.function(pool) == Function::PresentWithSnapshot,
+        }
+    }
+
     /// Records what a call of the function has revealed about `pool`.
     pub(super) fn record_call<DB: Database>(&self, pool: &Pool<DB>, called: Called) {
         match called {
             Called::Ran(_) => {}
+            Called::HasSnapshot => self.tables.set_function(pool, Function::PresentWithSnapshot),
             Called::Missing => self.tables.set_function(pool, Function::Unknown),
             Called::Elsewhere => self.tables.set_function(pool, absent()),
         }

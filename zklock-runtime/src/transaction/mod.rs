@@ -99,7 +99,7 @@ pub const fn once_table_sql<DB: Database>() -> &'static str {
     DB::ONCE_TABLE
 }
 
-/// Returns the SQL that creates `zklock_begin_v1`, a PostgreSQL function that does all the work
+/// Returns the SQL that creates `zklock_begin_v1`, a PostgreSQL function that does the work
 /// before the body of a fenced transaction. Use it in your own migrations if you have turned off
 /// automatic table creation, and create it in the schema of `zklock_fence`.
 ///

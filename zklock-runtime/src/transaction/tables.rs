@@ -45,6 +45,8 @@ struct Known {
 pub(super) enum Function {
     Unknown,
     Present,
+    /// The function is present, but cannot create fence rows at the pool's default isolation level.
+    PresentWithSnapshot,
     /// The function counts as absent until this time, and as unknown afterwards.
     AbsentUntil(Tick),
 }

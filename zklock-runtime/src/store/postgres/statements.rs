@@ -31,13 +31,15 @@ pub(super) const UNFINISHED: i32 = 21;
 /// servers that can be behind one address.
 const STARTED: &str = "(date_part('epoch', pg_postmaster_start_time()) * 1000000)::int8";
 
-/// An SQL expression for a number that changes when the database is copied, or when the token
-/// sequence is recreated or restarted.
+/// Returns an SQL expression for a number that changes when the server restarts, the database is
+/// copied, or the token sequence is recreated or restarted. The path of the sequence's file contains
+/// the oid of the database and the file node.
 ///
-/// The number is later combined with a transaction id by XOR. It is hashed first, because a
-/// restore changes both values only slightly, and the two changes could otherwise cancel out.
-const STORAGE: &str = "hashtextextended((((SELECT oid FROM pg_database WHERE datname = current_database())::int8 << 32) \
-     | pg_relation_filenode('zklock_ticket')::int8)::text, 0)";
+/// The number is later combined with a transaction id by XOR. It is a hash, because a restore
+/// changes both the path and the id only slightly, and the two changes could otherwise cancel out.
+fn storage() -> String {
+    format!("hashtextextended(pg_relation_filepath('zklock_ticket'), {STARTED})")
+}
 
 /// Returns a subquery for the current run, which is the high-order part of all fencing tokens. The
 /// result is NULL if token numbers may have been lost since the run began, so that a new run is
@@ -48,12 +50,13 @@ const STORAGE: &str = "hashtextextended((((SELECT oid FROM pg_database WHERE dat
 /// - A dump that is restored on the same server changes the `xmin` of every row. A second row,
 ///   stored under the negated run, records its original `xmin` for comparison.
 ///
-/// The database function in `begin.sql` makes the same check.
+/// The database function in `begin.sql` reads only the second row, which covers all three cases.
 pub(super) fn current_run() -> String {
     format!(
         "(SELECT r.run FROM zklock_run r WHERE r.run = (SELECT run FROM zklock_server WHERE only_row) \
          AND r.started = {STARTED} \
-         AND (SELECT m.started # m.xmin::text::int8 FROM zklock_run m WHERE m.run = -r.run) = {STORAGE})"
+         AND (SELECT m.started # m.xmin::text::int8 FROM zklock_run m WHERE m.run = -r.run) = {})",
+        storage()
     )
 }
 
@@ -112,10 +115,11 @@ pub(super) fn begin_run(text: &mut String) {
          WHERE {run} IS NULL; \
          DELETE FROM zklock_run WHERE {run} IS NULL; \
          INSERT INTO zklock_run SELECT new.* FROM zklock_server s, \
-         LATERAL (VALUES (s.run, {STARTED}), (-s.run, (txid_current() & 4294967295) # {STORAGE})) new \
+         LATERAL (VALUES (s.run, {STARTED}), (-s.run, (txid_current() & 4294967295) # {storage})) new \
          WHERE {run} IS NULL; \
          SELECT {NOTHING}, ensemble::text FROM zklock_server; ",
-        run = current_run()
+        run = current_run(),
+        storage = storage()
     );
 }
 

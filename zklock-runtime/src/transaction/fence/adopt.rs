@@ -34,6 +34,7 @@ pub(crate) async fn adopt<DB: Database>(
             DB::update_fence(connection, REOPEN, [&own.attempt, &ensemble, &CLOSED]).await?;
         }
     }
+    DB::wait_for_new_rows(connection, &ensemble, key.as_deref()).await?;
     // The order of the next two steps matters. `adopt` records the highest token of each previous
     // lock store in that store's floor row. `CLOSE` then saves a copy of that token, which is
     // needed if the locks ever move back to that store.
@@ -42,7 +43,7 @@ pub(crate) async fn adopt<DB: Database>(
         DB::update_fence(connection, CLOSE, [&CLOSED, &ensemble, &CLOSED]).await?;
         // Adopt again, because processes that use other lock stores may have created more rows
         // before the statement above shut them out.
-        DB::wait_for_new_rows(connection, &ensemble).await?;
+        DB::wait_for_new_rows(connection, &ensemble, None).await?;
         adopted += DB::adopt(connection, &floor, &ensemble, None).await?;
     }
     borrowed.is_done = true;

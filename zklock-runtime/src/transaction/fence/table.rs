@@ -104,12 +104,14 @@ pub trait FenceTable: Driver {
     ) -> impl Future<Output = sqlx::Result<()>> + Send;
 
     /// Waits for the open transactions that have created a fence row under a lock store other than
-    /// `ensemble`. [`adopt`](Self::adopt) cannot see such rows until they are committed.
+    /// `ensemble`. [`adopt`](Self::adopt) cannot see such rows until they are committed. With a
+    /// `key`, this waits only for the row with that key.
     fn wait_for_new_rows(
         connection: &mut Self::Connection,
         ensemble: &[u8],
+        key: Option<&str>,
     ) -> impl Future<Output = sqlx::Result<()>> + Send {
-        let _ = (connection, ensemble);
+        let _ = (connection, ensemble, key);
         async { Ok(()) }
     }
 

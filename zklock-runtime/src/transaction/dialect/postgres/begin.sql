@@ -20,22 +20,17 @@ CREATE OR REPLACE FUNCTION zklock_begin_v1(
     lock_path text,
     lock_session uuid,
     released_entries bigint[],
-    holder_label text,
-
-    -- These are NULL unless the call has an idempotency key. The record has the template, the key,
-    -- the function, its parameters, the path, and the number of microseconds to keep the record.
-    once_table text,
-    once_record text[]
+    holder_label text
 )
--- The first element of the result is the outcome. With the first two outcomes, it is followed by the
--- values at the end of this function. An array costs the server less than OUT parameters do.
+-- The first element of the result is the outcome. After `ready` come the values at the end of this
+-- function. An array costs the server less than OUT parameters do.
 --
 --   ready        The body may run.
---   repeat       The fence row was advanced, but the idempotency key has a record already.
 --   refused      The fence row rejects the token, or is missing and cannot be created here.
+--   snapshot     The fence row was not advanced, and the isolation level forbids creating it.
 --   busy         The lock has a holder or a waiter.
 --   unsupported  This connection cannot take locks inside a transaction.
---   elsewhere    The search path does not lead to the tables that the caller named.
+--   elsewhere    The search path does not lead to the fence table that the caller named.
 RETURNS text[]
 LANGUAGE plpgsql
 -- Plans are made once per connection, often while the tables are still small. Index scans stay fast
@@ -48,18 +43,19 @@ SET jit = off
 AS $$
 -- zklock calls this function right after BEGIN, to do everything that comes before the body of a
 -- transactional call. The function runs with the rights and the search path of its caller.
+--
+-- PL/pgSQL sets up each expression anew in every transaction, so the usual case is written to
+-- evaluate as few expressions as possible.
 DECLARE
     fence_oid oid := to_regclass(fence_table);
     isolation_level text := current_setting('transaction_isolation');
-    outcome text := 'ready';
+    server_started bigint := date_part('epoch', pg_postmaster_start_time()) * 1000000;
     token_run bigint;
     token_number bigint;
     floor_key text;
     ignored text;
 BEGIN
-    IF fence_oid IS DISTINCT FROM to_regclass('zklock_fence')
-        OR once_table IS NOT NULL AND to_regclass(once_table) IS DISTINCT FROM to_regclass('zklock_once')
-    THEN
+    IF fence_oid IS DISTINCT FROM to_regclass('zklock_fence') THEN
         RETURN '{elsewhere}';
     END IF;
 
@@ -80,21 +76,33 @@ BEGIN
 
     -- Lower the time limits, but keep any lower value that an operator has set.
     IF statement_limit IS NOT NULL THEN
-        ignored := concat(
-            CASE WHEN (nullif(current_setting('idle_in_transaction_session_timeout'), '0')::interval
-                    <= idle_limit::interval) IS NOT TRUE
-                THEN set_config('idle_in_transaction_session_timeout', idle_limit, true) END,
-            CASE WHEN (nullif(current_setting('statement_timeout'), '0')::interval
-                    <= statement_limit::interval) IS NOT TRUE
-                THEN set_config('statement_timeout', statement_limit, true) END,
-            CASE WHEN (nullif(current_setting('lock_timeout'), '0')::interval
-                    <= statement_limit::interval) IS NOT TRUE
-                THEN set_config('lock_timeout', statement_limit, true) END,
-            -- No other limit applies while the server is blocked sending a result to a paused
-            -- client. Systems other than Linux would log that they lack the socket option.
-            CASE WHEN strpos(version(), 'linux') > 0 AND current_setting('tcp_user_timeout', true) = '0'
-                THEN set_config('tcp_user_timeout', idle_limit, true) END
-        );
+        IF concat(
+            current_setting('idle_in_transaction_session_timeout'),
+            current_setting('statement_timeout'),
+            current_setting('lock_timeout')
+        ) = '000' THEN
+            ignored := concat(
+                set_config('idle_in_transaction_session_timeout', idle_limit, true),
+                set_config('statement_timeout', statement_limit, true),
+                set_config('lock_timeout', statement_limit, true)
+            );
+        ELSE
+            ignored := concat(
+                CASE WHEN (nullif(current_setting('idle_in_transaction_session_timeout'), '0')::interval
+                        <= idle_limit::interval) IS NOT TRUE
+                    THEN set_config('idle_in_transaction_session_timeout', idle_limit, true) END,
+                CASE WHEN (nullif(current_setting('statement_timeout'), '0')::interval
+                        <= statement_limit::interval) IS NOT TRUE
+                    THEN set_config('statement_timeout', statement_limit, true) END,
+                CASE WHEN (nullif(current_setting('lock_timeout'), '0')::interval
+                        <= statement_limit::interval) IS NOT TRUE
+                    THEN set_config('lock_timeout', statement_limit, true) END
+            );
+        END IF;
+        -- No other limit applies while the server is blocked sending a result to a paused client.
+        -- Systems other than Linux would log that they lack the socket option.
+        ignored := CASE WHEN version() LIKE '%linux%' AND current_setting('tcp_user_timeout', true) = '0'
+            THEN set_config('tcp_user_timeout', idle_limit, true) END;
         -- This limit exists from PostgreSQL 17. A running timer restarts only after a zero.
         IF current_setting('transaction_timeout', true) IS NOT NULL THEN
             ignored := CASE WHEN (nullif(current_setting('transaction_timeout'), '0')::interval
@@ -109,7 +117,7 @@ BEGIN
         -- the advisory lock was taken. The caller's session proves that these tables store its
         -- locks. The store's id would not prove that, because a copy of the database has it too.
         SELECT s.run, nextval('zklock_ticket') INTO token_run, token_number
-        FROM zklock_server s, zklock_run r, zklock_run m
+        FROM zklock_server s, zklock_run r
         WHERE EXISTS (SELECT FROM zklock_session WHERE id = lock_session)
             AND NOT EXISTS (
                 SELECT FROM zklock_line
@@ -118,14 +126,9 @@ BEGIN
             AND uuid_send(s.ensemble) = store_id
             -- A run of tokens ends when the server restarts, or the database is restored or copied.
             -- The two tables have three rows in all, so the arithmetic keeps their indexes unused.
-            AND r.run - s.run = 0
-            AND r.started = (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint
-            AND m.run + s.run = 0
-            AND m.started # m.xmin::text::bigint = hashtextextended((
-                -- The last folder of a table's file is named after the oid of the database.
-                (split_part(pg_relation_filepath('zklock_ticket'), '/', -2)::bigint << 32)
-                | pg_relation_filenode('zklock_ticket')::bigint
-            )::text, 0);
+            AND r.run + s.run = 0
+            AND r.started # r.xmin::text::bigint
+                = hashtextextended(pg_relation_filepath('zklock_ticket'), server_started);
         IF NOT FOUND THEN
             PERFORM FROM zklock_session WHERE id = lock_session;
             RETURN CASE WHEN FOUND THEN '{busy}' ELSE '{unsupported}' END::text[];
@@ -153,7 +156,7 @@ BEGIN
         -- At a higher level, the floor could not be read afresh, and the insert could make
         -- transactions on other paths fail. The caller then creates the row before BEGIN.
         IF isolation_level NOT IN ('read committed', 'read uncommitted') THEN
-            RETURN '{refused}';
+            RETURN '{snapshot}';
         END IF;
 
         -- If the lock tables were emptied after the lock was granted, the store has a new id. A row
@@ -195,22 +198,9 @@ BEGIN
         END IF;
     END IF;
 
-    IF once_table IS NOT NULL THEN
-        INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at)
-        SELECT once_record[1], once_record[2], once_record[3], once_record[4], once_record[5],
-            now() + once_record[6]::bigint * interval '1 microsecond'
-        -- A cached plan keeps its table even after a table of the same name has come to hide it.
-        WHERE 'zklock_once'::regclass = to_regclass(once_table)
-        ON CONFLICT DO NOTHING;
-        IF NOT FOUND THEN
-            outcome := 'repeat';
-        END IF;
-    END IF;
-
     -- Besides its token, the caller gets what it needs to look up the outcome of an unanswered COMMIT.
     RETURN ARRAY[
-        outcome, token_run::text, token_number::text, isolation_level,
-        (date_part('epoch', pg_postmaster_start_time()) * 1000000)::bigint::text,
+        'ready', token_run::text, token_number::text, isolation_level, server_started::text,
         current_database()::text, txid_current()::text, fence_oid::text, current_setting('role')
     ];
 END

@@ -137,11 +137,24 @@ impl FenceTable for Postgres {
         raw_sql("COMMIT").execute(connection).await.map(drop)
     }
 
-    async fn wait_for_new_rows(connection: &mut PgConnection, ensemble: &[u8]) -> sqlx::Result<()> {
-        // A transaction that has created its row in `begin.sql` holds this lock in shared mode.
+    async fn wait_for_new_rows(
+        connection: &mut PgConnection,
+        ensemble: &[u8],
+        key: Option<&str>,
+    ) -> sqlx::Result<()> {
+        // A transaction that has created its row in `begin.sql` holds two advisory locks in shared
+        // mode: one for the floor row of its lock store, and one for the new row.
+        let lock = |path: &str| format!("hashtextextended({path}, 'zklock_fence'::regclass::oid::int8)");
+        let floor = lock("path");
+        let wait = match key {
+            None => format!("pg_advisory_xact_lock({floor})"),
+            Some(key) => format!(
+                "CASE WHEN NOT pg_try_advisory_xact_lock({floor}) THEN pg_advisory_xact_lock({}) END",
+                lock(&Text(key).to_string())
+            ),
+        };
         let text = format!(
-            "SELECT pg_advisory_xact_lock(hashtextextended(path, 'zklock_fence'::regclass::oid::int8)) \
-             FROM zklock_fence WHERE path LIKE '{FLOOR}%' AND ensemble <> {}",
+            "SELECT {wait} FROM zklock_fence WHERE path LIKE '{FLOOR}%' AND ensemble <> {}",
             Bytes(ensemble)
         );
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)

@@ -3,6 +3,10 @@
 //! The call is one message of the simple query protocol, so that the guard savepoint can follow it
 //! without another round trip. PostgreSQL undoes everything after that savepoint when a statement of
 //! the body fails. The locks and time limits of the function come before it, and so stay in force.
+//!
+//! The arguments of the call are literals, so they appear in logs and in `pg_stat_activity`. The key
+//! and the parameters of `once` may be confidential, so a statement with bound parameters claims the
+//! key afterwards.
 
 use std::{
     fmt::{self, Write},
@@ -11,7 +15,7 @@ use std::{
     sync::atomic::Ordering,
 };
 
-use sqlx::{AssertSqlSafe, PgConnection, Row as _, postgres::types::Oid, raw_sql};
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::types::Oid, raw_sql};
 
 use super::{Identity, Origin, advance::record_default, fence::Text};
 use crate::{
@@ -22,8 +26,9 @@ use crate::{
     token::FencingToken,
     transaction::{
         database::{GUARD, code},
+        fence::Row,
         function::{Arguments, Called},
-        once::Claimed,
+        once::{Claimed, Records},
         tables::TABLE,
     },
 };
@@ -96,7 +101,7 @@ pub(super) struct Reply {
     pub(super) is_unsupported: bool,
 }
 
-/// Calls the function and sets the guard savepoint.
+/// Calls the function, sets the guard savepoint, and claims the `once` key if there is one.
 pub(super) async fn call(
     connection: &mut PgConnection,
     identity: &Identity,
@@ -104,18 +109,17 @@ pub(super) async fn call(
     lock: Option<Lock<'_>>,
 ) -> sqlx::Result<Reply> {
     let reply = |called| Reply { called, token: None, is_unsupported: false };
-    let text = message(identity, arguments, lock.as_ref());
+    let text = message(identity, arguments.row, lock.as_ref());
     let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
         Err(error) if is_missing(&error) => return Ok(reply(Called::Missing)),
         rows => rows?,
     };
     let values: Vec<Option<String>> = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
     let values: Vec<_> = values.iter().map(|value| value.as_deref().unwrap_or_default()).collect();
-    let [outcome @ ("ready" | "repeat"), run, number, isolation, started, database, xid, table, role] =
-        values[..]
-    else {
+    let ["ready", run, number, isolation, started, database, xid, table, role] = values[..] else {
         return Ok(match values[..] {
             ["refused" | "busy"] => reply(Called::Ran(Claimed::Refused)),
+            ["snapshot"] => reply(Called::HasSnapshot),
             ["unsupported"] => Reply { is_unsupported: true, ..reply(Called::Ran(Claimed::Refused)) },
             _ => reply(Called::Elsewhere),
         });
@@ -128,7 +132,11 @@ pub(super) async fn call(
         table: Some(Oid(parse(table)?)),
         role: (role != "none").then(|| role.to_owned()),
     });
-    if outcome == "repeat" && isolation == "serializable" {
+    let claimed = match arguments.once {
+        Some((table, once)) => Postgres::claim(connection, None, None, table, once).await?,
+        None => Claimed::First,
+    };
+    if claimed == Claimed::Repeat && isolation == "serializable" {
         // The call reads its record next, and a sequential scan would conflict with every other
         // write to the table.
         raw_sql("SET LOCAL enable_seqscan = off").execute(connection).await?;
@@ -139,17 +147,14 @@ pub(super) async fn call(
         }
         None => None,
     };
-    Ok(Reply {
-        token,
-        ..reply(Called::Ran(if outcome == "ready" { Claimed::First } else { Claimed::Repeat }))
-    })
+    Ok(Reply { token, ..reply(Called::Ran(claimed)) })
 }
 
 fn parse<T: FromStr<Err = ParseIntError>>(number: &str) -> sqlx::Result<T> {
     number.parse().map_err(|error: ParseIntError| sqlx::Error::Decode(error.into()))
 }
 
-fn message(identity: &Identity, Arguments { row, once }: Arguments<'_>, lock: Option<&Lock<'_>>) -> String {
+fn message(identity: &Identity, row: &Row, lock: Option<&Lock<'_>>) -> String {
     let limits = std::mem::take(&mut *identity.limits());
     let [statement, idle] =
         limits.values.each_ref().map(|limit| Some(&**limit).filter(|limit| !limit.is_empty()));
@@ -173,7 +178,7 @@ fn message(identity: &Identity, Arguments { row, once }: Arguments<'_>, lock: Op
     let _ = match lock {
         Some(Lock { reservation, function }) => write!(
             text,
-            "'{}', {}, '{}', '{{{}}}', {}, ",
+            "'{}', {}, '{}', '{{{}}}', {}",
             Keys::of(&reservation.path).held,
             Literal(reservation.path.as_str()),
             reservation.expected.session,
@@ -185,25 +190,7 @@ fn message(identity: &Identity, Arguments { row, once }: Arguments<'_>, lock: Op
                 function
             )),
         ),
-        None => text.write_str("NULL, NULL, NULL, NULL, NULL, "),
-    };
-    let _ = match once {
-        Some((table, once)) => write!(
-            text,
-            "{}, ARRAY[{}, {}, {}, {}, {}, {}]",
-            Literal(table),
-            Literal(&once.template),
-            Literal(&once.key),
-            Literal(&once.function),
-            Nullable(once.parameters.as_deref()),
-            Literal(once.path.as_str()),
-            Nullable(
-                once.keep
-                    .map(|keep| i64::try_from(keep.as_micros()).unwrap_or(i64::MAX).to_string())
-                    .as_deref()
-            ),
-        ),
-        None => text.write_str("NULL, NULL"),
+        None => text.write_str("NULL, NULL, NULL, NULL, NULL"),
     };
     let _ = write!(text, "); SAVEPOINT {GUARD}");
     text
@@ -211,8 +198,14 @@ fn message(identity: &Identity, Arguments { row, once }: Arguments<'_>, lock: Op
 
 /// Returns whether the function or its schema is gone, or this role may no longer call it.
 fn is_missing(error: &sqlx::Error) -> bool {
-    let names_it = error.as_database_error().is_some_and(|error| error.message().contains(NAME));
-    code(error).is_some_and(|code| code == "42883" || code == "3F000" || code == "42501" && names_it)
+    let mentions = |text| error.as_database_error().is_some_and(|error| error.message().contains(text));
+    code(error).is_some_and(|code| match &*code {
+        "42883" | "3F000" => true,
+        "42501" => mentions(NAME),
+        // The function was dropped after the server had resolved its name.
+        "XX000" => mentions("cache lookup failed for function"),
+        _ => false,
+    })
 }
 
 /// Formats text as an SQL expression whose meaning no setting of the session can change. Most texts

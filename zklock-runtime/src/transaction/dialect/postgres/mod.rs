@@ -1,12 +1,11 @@
 //! Transactions on PostgreSQL.
 //!
 //! A transaction is identified by an advisory lock, through which `abort` finds its backend. Its
-//! first statement advances the fence row (G2), sets the timeouts (G6) and claims the `once` key
-//! (G14) in one round trip.
+//! first statement advances the fence row (G2) and sets the timeouts (G6).
 //!
 //! That statement normally calls the `function` in `begin.sql`, which can also take the lock
-//! (`own_lock`). The plain statements in `advance`, `limits` and `once` serve unfenced and joined
-//! calls, and databases that lack the function.
+//! (`own_lock`). A second statement then claims the `once` key (G14). The plain statements in
+//! `advance`, `limits` and `once` serve unfenced and joined calls, and databases that lack the function.
 
 mod abort;
 mod advance;
