@@ -5,15 +5,13 @@
 //! briefly. Normally one request is in flight. More are sent only for a delete that another session
 //! waits for, or when [`MANY`] writes are pending.
 //!
-//! A [`plan`] turns the [`write`](mod@write)s into operations, and [`single`] sends a lone write
-//! without one. A multi is atomic, so one failing write aborts the batch. That write gets its error
-//! and the others are sent again. A write that has been aborted twice is sent alone, which keeps
-//! its wait bounded (G13).
+//! A [`plan`] turns the [`write`](mod@write)s into operations. A multi is atomic, so one failing
+//! write aborts the batch. That write gets its error and the others are sent again. A write that
+//! has been aborted twice is sent alone, which keeps its wait bounded (G13).
 
 mod linger;
 mod plan;
 mod schedule;
-mod single;
 pub(super) mod write;
 
 use std::{
@@ -269,20 +267,8 @@ struct Next {
 }
 
 /// Sends `writes` as one request, and passes each result to its callback.
-async fn send(session: &Arc<Session>, mut writes: Vec<PendingWrite>) {
+async fn send(session: &Arc<Session>, writes: Vec<PendingWrite>) {
     let sent = Tick::now();
-    if let [pending] = &writes[..]
-        && let Some(answer) = session
-            .answer(single::ask(session.client().ok(), session.config.acl, &pending.write))
-            .await
-            .unwrap_or_else(|| Some(Err(single::too_late())))
-    {
-        if answer.is_ok() {
-            session.wrote(sent);
-        }
-        let Some(pending) = writes.pop() else { return };
-        return pending.answer(answer);
-    }
     let plan = Plan::of(&writes.iter().map(|pending| &pending.write).collect::<Vec<_>>());
     let answer = session.answer(ask(session, &writes, &plan)).await;
     match answer.unwrap_or(Err((None, zk::Error::SessionExpired))) {

@@ -255,7 +255,6 @@ impl Op {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::zookeeper::batch::single;
 
     fn enters(directory: &str, founds: bool) -> Write {
         let way = if founds { Way::Founds } else { Way::Joins };
@@ -345,11 +344,13 @@ mod tests {
     }
 
     #[test]
-    fn a_contender_means_the_same_alone_as_in_company() {
+    fn a_lone_contender_is_created_and_counted() {
         let plan = plan(&[enters("/a", false)]);
         assert_eq!(plan.ops(), [Op::Contender(0), Op::Count(0)]);
-        let results = || vec![created("/a/7"), zk::MultiWriteResult::SetData { stat: stat(5, 90, 4) }];
-        assert_eq!(single::joined(results()).map(|written| vec![written]), plan.read(results()));
+        let results = vec![created("/a/7"), zk::MultiWriteResult::SetData { stat: stat(5, 90, 4) }];
+        let created = Created { czxid: 90, slot: 0, version: 0 };
+        let written = Written::Contender { path: "/a/7".into(), created, directory: 5, children: Some(4) };
+        assert_eq!(plan.read(results), Some(vec![written]));
     }
 
     #[test]

@@ -101,8 +101,7 @@ async fn a_node_that_a_lagging_follower_does_not_list_is_found_all_the_same() {
     release(peer.lock("/warm").await).await;
     for (path, is_fair) in [("/a", true), ("/p", false)] {
         ensemble.link(leader, far).delay(Duration::from_millis(700), Direction::ToServer);
-        let op = if is_fair { Op::Multi } else { Op::Create };
-        let lost = ensemble.proxy(near).swallow_reply(op, 1);
+        let lost = ensemble.proxy(near).swallow_reply(Op::Multi, 1);
         let asked = if is_fair { fair(path, 2 * SOON) } else { unfair(path, 2 * SOON) };
         let waiting = peer.start(asked);
         // Move the client from the near follower to the far one.

@@ -113,7 +113,7 @@ async fn a_lost_create_makes_one_node_and_no_other() {
         release(hold).await;
         // Lose the create of an unfair lock.
         let path = format!("/{i}/p");
-        let rule = fault.strike(&scene.proxy, Op::Create, 1);
+        let rule = fault.strike(&scene.proxy, Op::Multi, 1);
         let hold = scene.peer.lock_unfair(&path).await;
         assert!(rule.has_fired() && hold.is_held());
         release(hold).await;
@@ -128,7 +128,7 @@ async fn a_lost_create_of_a_plain_node_is_not_taken_for_the_holders() {
     // lost create. Only a call with no wait time sends a create while its own session holds the
     // lock.
     let hold = scene.peer.lock_unfair("/p").await;
-    let rule = scene.proxy.swallow_reply(Op::Create, 1);
+    let rule = scene.proxy.swallow_reply(Op::Multi, 1);
     let tried = scene.peer.start(unfair("/p", Duration::ZERO));
     rule.fired().await.unwrap();
     let refused = within(SOON, tried).await.unwrap().unwrap_err();
@@ -161,7 +161,7 @@ async fn a_lost_delete_is_seen_through() {
         wait_for_queue(scene.server, &scene.chroot, &path, 2).await;
         // The first request includes the directory and fails, because it is not empty. Lose the
         // second request.
-        let rule = fault.strike(&scene.proxy, Op::Delete, 1);
+        let rule = fault.strike(&scene.proxy, Op::Multi, 2);
         release(hold).await;
         assert!(rule.has_fired());
         release(within(SOON, next).await.unwrap().unwrap()).await;
@@ -181,7 +181,7 @@ async fn a_lost_delete_of_a_plain_node_spares_the_next_holders() {
         let others = scene.other.session().unwrap();
         confirmed(&others).await;
         assert!(!next.is_finished());
-        let rule = fault.strike(&scene.proxy, Op::Delete, 1);
+        let rule = fault.strike(&scene.proxy, Op::Multi, 1);
         // This returns once the janitor has checked the node again.
         release(hold).await;
         assert!(rule.has_fired());
@@ -199,7 +199,7 @@ async fn a_lost_delete_of_a_plain_node_spares_the_next_holders() {
 async fn who_tries_once_does_not_take_our_own_last_node_for_a_holders() {
     let scene = Scene::new("own-last").await;
     let hold = scene.peer.lock_unfair("/p").await;
-    let rule = scene.proxy.drop_request(Op::Delete, 1);
+    let rule = scene.proxy.drop_request(Op::Multi, 1);
     hold.release();
     within(SOON, rule.fired()).await.unwrap();
     // The janitor retries the delete shortly, and this call must wait for that instead of failing.
@@ -253,10 +253,10 @@ async fn hold_once(
 #[tokio::test]
 async fn who_is_gone_when_the_answer_comes_leaves_nothing() {
     let scene = Scene::new("gone").await;
-    for (op, is_fair) in [(Op::Multi, true), (Op::Create, false)] {
+    for is_fair in [true, false] {
         // Take another lock first, so that the parent directory exists.
         release(scene.peer.lock("/b/other").await).await;
-        let rule = scene.proxy.hold_reply(op, 1);
+        let rule = scene.proxy.hold_reply(Op::Multi, 1);
         let waiting = scene.peer.start(request("/a", is_fair, SOON));
         rule.fired().await.unwrap();
         until("the node is there", async || scene.exists("/a").await).await;
@@ -265,7 +265,7 @@ async fn who_is_gone_when_the_answer_comes_leaves_nothing() {
         rule.release();
         until("the node that was answered late is gone", async || !scene.exists("/a").await).await;
         // Repeat with a reply that never arrives.
-        let rule = scene.proxy.hold_reply(op, 1);
+        let rule = scene.proxy.hold_reply(Op::Multi, 1);
         let path = format!("/b/{is_fair}");
         let waiting = scene.peer.start(request(&path, is_fair, SOON));
         rule.fired().await.unwrap();
@@ -530,7 +530,7 @@ async fn a_node_of_a_session_that_was_changed_is_not_adopted() {
         let swap = Swap::start(&proxy.addr().to_string()).await;
         let peer = Peer::connect(&chroot.via(&swap.address).url(), "a").await;
         let session = peer.session().unwrap();
-        let rule = proxy.swallow_reply(if is_fair { Op::Multi } else { Op::Create }, 1);
+        let rule = proxy.swallow_reply(Op::Multi, 1);
         let lock =
             async || within(2 * SOON, peer.start(request("/a", is_fair, 2 * SOON))).await.unwrap().unwrap();
         let mut hold = lock().await;

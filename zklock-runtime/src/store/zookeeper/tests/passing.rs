@@ -186,7 +186,7 @@ async fn who_has_had_its_share_asks_after_those_who_wait() {
     }
     let waiting = other.start(unfair("/p", SOON));
     wait_for_watch(server, &other, &name).await;
-    let (deleted, look) = (proxy.hold_reply(Op::Delete, 1), proxy.hold_request(Op::GetData, 1));
+    let (deleted, look) = (proxy.hold_reply(Op::Multi, 1), proxy.hold_request(Op::GetData, 1));
     log.hold(100, &hold);
     let theirs = within(SOON, waiting).await.unwrap().unwrap();
     // The peer must not ask for the lock until its delete has been answered.
@@ -492,7 +492,8 @@ async fn an_answer_that_is_lost_between_two_shares_costs_nobody_the_lock() {
     let peer = Peer::sharing(&chroot.via(proxy.addr()).url(), "a", most(2)).await;
     let other = Peer::sharing(&chroot.url(), "b", most(2)).await;
     let name = format!("{}/p", chroot.path());
-    for op in [Op::Delete, Op::Create] {
+    // The first write is the delete at the end of the time slice, and the second is the next create.
+    for nth in [1, 2] {
         for is_done in [true, false] {
             let (hold, log) = (peer.lock_unfair("/p").await, Log::default());
             let mut tasks = Vec::new();
@@ -501,12 +502,16 @@ async fn an_answer_that_is_lost_between_two_shares_costs_nobody_the_lock() {
                     tasks.push(log.queue_up(peer, i, before).await);
                 }
             }
-            let rule = if is_done { proxy.swallow_reply(op, 1) } else { proxy.drop_request(op, 1) };
+            let rule = if is_done {
+                proxy.swallow_reply(Op::Multi, nth)
+            } else {
+                proxy.drop_request(Op::Multi, nth)
+            };
             log.hold(0, &hold);
             for task in tasks {
                 within(3 * SOON, task).await.unwrap();
             }
-            assert!(rule.has_fired(), "{op:?}");
+            assert!(rule.has_fired(), "write {nth}");
             assert_eq!(log.names().len(), 9);
             assert!(log.shares().iter().all(|share| *share <= 2), "{:?}", log.shares());
             nothing_is_left(server, &name, &[&peer, &other]).await;
@@ -520,7 +525,7 @@ async fn who_asked_in_vain_waits_no_longer_than_it_may() {
     let (server, chroot) = chroot("vain").await;
     let proxy = Proxy::start(server.connect_string()).await.unwrap();
     let peer = Peer::sharing(&chroot.via(proxy.addr()).url(), "a", ENDLESS).await;
-    let asked = proxy.hold_request(Op::Create, 1);
+    let asked = proxy.hold_request(Op::Multi, 1);
     let tries = peer.start(unfair("/p", Duration::ZERO));
     asked.fired().await.unwrap();
     let waits = peer.start(unfair("/p", Duration::from_secs(2)));

@@ -96,7 +96,7 @@ async fn a_lost_answer_that_another_has_the_lock_costs_nothing_where_its_node_ma
     let hold = peer.lock("/held").await;
     let acls = anyone(P::NONE);
     admin.create("/p", b"", &zk::CreateMode::Ephemeral.with_acls(zk::Acls::new(&acls))).await.unwrap();
-    let rule = proxy.swallow_reply(zklock_testkit::Op::Create, 1);
+    let rule = proxy.swallow_reply(zklock_testkit::Op::Multi, 1);
     let reads = proxy.count(zklock_testkit::Op::GetData);
     let waiting = peer.start(unfair("/p", SOON));
     rule.fired().await.unwrap();
