@@ -72,9 +72,6 @@ struct State {
     /// The number of writes in the last batch. After a large batch, we expect its callers to send
     /// more writes soon.
     last: usize,
-    /// Some creates were left out of the last batch so that an urgent delete finished sooner. The
-    /// next batch must not leave any out, or those creates could starve.
-    has_left_some: bool,
     /// The session has ended, so no more writes are accepted.
     is_over: bool,
 }
@@ -374,7 +371,7 @@ impl fmt::Debug for Batcher {
 
 #[cfg(test)]
 mod tests {
-    use super::{write::Way, *};
+    use super::*;
 
     fn pending(write: Write) -> PendingWrite {
         PendingWrite { write, then: Box::new(drop), caller: None, is_risky: false, failures: 0 }
@@ -386,46 +383,6 @@ mod tests {
 
     fn create(path: &str) -> Write {
         Write::Unfair { path: path.into(), tag: Vec::new(), unlike: None }
-    }
-
-    #[test]
-    fn what_others_wait_for_goes_first_and_without_who_comes_back_to_it() {
-        let sent = |writes: &[Write]| {
-            let mut state =
-                State { waiting: writes.iter().cloned().map(pending).collect(), ..State::default() };
-            let mut requests = Vec::new();
-            while !state.waiting.is_empty() {
-                requests
-                    .push(state.take().together.into_iter().map(|pending| pending.write).collect::<Vec<_>>());
-            }
-            requests
-        };
-        let join = |directory: &str, prefix: &str| Write::Contender {
-            directory: directory.into(),
-            prefix: prefix.into(),
-            tag: Vec::new(),
-            way: Way::Joins,
-        };
-        let (back, other) = (join("/a", "1"), join("/b", "2"));
-        let (awaited, elsewhere) = (delete("/a/1", true), delete("/b/0", false));
-        let delete = delete("/a/0", false);
-        let all = [back.clone(), delete.clone()];
-        assert_eq!(sent(&all), [all], "nobody else waits");
-        assert_eq!(
-            sent(&[back.clone(), other.clone(), elsewhere.clone(), delete.clone(), awaited.clone()]),
-            [vec![delete, awaited.clone(), other, elsewhere], vec![back.clone()]],
-            "who waits for one may have to wait for all of them",
-        );
-        let several = [awaited.clone(), back.clone(), join("/a", "3")];
-        assert_eq!(sent(&several), [several], "they come back together");
-        // The create is postponed for one batch only, even if another urgent delete arrives.
-        let mut state = State::default();
-        let mut take = |writes: &[&Write]| {
-            state.waiting.extend(writes.iter().map(|&write| pending(write.clone())));
-            state.take().together.into_iter().map(|pending| pending.write).collect::<Vec<_>>()
-        };
-        assert_eq!(take(&[&back, &awaited]), std::slice::from_ref(&awaited));
-        assert_eq!(take(&[&awaited]), [back, awaited]);
     }
 
     #[test]
