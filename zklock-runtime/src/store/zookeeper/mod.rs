@@ -1,8 +1,8 @@
 //! Locks on a ZooKeeper ensemble.
 //!
 //! A `Locks` has one [`session`] for all of its locks, and opens more ([`sessions`]) only when it
-//! has very many. An acquire is a [`call`]. It starts on the caller's thread and gets a task only
-//! if it has more to do than wait. There are three protocols:
+//! has very many. An acquire is a [`call`], which runs as a task on the I/O thread. There are
+//! three protocols:
 //!
 //! - [`mutex`]: a fair lock is a directory of sequential nodes, and an unfair lock is a single
 //!   node. Writes are sent in a [`batch`], and the lock is handed over in memory within a process.
@@ -14,9 +14,9 @@
 //! (one holder), G5 (every exit releases), G7 (loss), G8 (no orphan) and G9 (FIFO). The tests in
 //! `model` explore every state of the fair queue.
 //!
-//! Some of these modules import each other, because a handover without a task needs a cycle: a
-//! session owns its queues, the queues own the waiting calls and their nodes, and each node keeps
-//! its session.
+//! Some of these modules import each other, because a handover on the releasing thread needs a
+//! cycle: a session owns its queues, the queues own the claims of the waiting calls and their nodes,
+//! and each node keeps its session.
 //!
 //! # Assumption
 //!

@@ -65,8 +65,6 @@ pub(crate) struct Claimant {
 }
 
 impl Candidate for Claimant {
-    type Call = Call;
-
     fn node(&self) -> &Arc<Node> {
         self.own.node()
     }

@@ -1,10 +1,10 @@
-//! The task of a call that has more to do than wait. It retries on each new session, and chooses
-//! the error if the call fails.
+//! The task that runs a call. It retries on each new session, and chooses the error if the call
+//! fails.
 
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    Call, ONE_TRY, Parked,
+    Call, ONE_TRY,
     attempt::Attempt,
     common::{Current, live},
     progress::Stage,
@@ -21,67 +21,22 @@ use crate::{
     },
 };
 
-/// The progress that a call made on the caller's thread, which its background task continues from.
-pub(crate) enum First {
-    Fair(fair::First),
-    Unfair(unfair::First),
-}
-
-impl First {
-    fn fair(self) -> Option<fair::First> {
-        if let Self::Fair(first) = self { Some(first) } else { None }
-    }
-
-    fn unfair(self) -> Option<unfair::First> {
-        if let Self::Unfair(first) = self { Some(first) } else { None }
-    }
-}
-
-impl From<Parked> for First {
-    fn from(parked: Parked) -> Self {
-        match parked {
-            Parked::Fair(parked) => Self::Fair(fair::First::Parked(parked)),
-            Parked::Unfair(handle) => Self::Unfair(unfair::First { handle, tried: None }),
-        }
-    }
-}
-
 /// The time limit for looking up the holder's name for an error message.
 const LOOK_UP: Duration = Duration::from_millis(250);
 
 impl Call {
-    /// Continues the call in a task on the I/O thread.
-    pub(crate) fn spawn_task(self: &Arc<Self>, first: Option<(Arc<Session>, First)>) {
-        let task_guard = self.task_guard();
-        self.common.tasks.spawn(async move { task_guard.0.run(first).await });
-    }
-
-    /// Spawns a task for a call that was waiting without one, because its position in the queue may
-    /// have changed. All work happens in that task, so this is safe to call on any thread and under
-    /// any mutex.
-    pub(crate) fn on_notified(self: &Arc<Self>) {
-        let call = self.clone();
-        self.common.tasks.spawn(async move {
-            if let Some((session, parked)) = call.unpark() {
-                let task_guard = call.task_guard();
-                task_guard.0.run(Some((session, parked.into()))).await;
-            }
-        });
-    }
-
-    /// Cancels the call's timer, because the task has its own, and returns the task's guard.
-    fn task_guard(self: &Arc<Self>) -> TaskGuard {
-        let timer = self.idle().timer.take();
-        drop(timer);
-        TaskGuard(self.clone())
+    /// Starts the call's task on the I/O thread.
+    pub(crate) fn spawn_task(self: &Arc<Self>) {
+        let task_guard = TaskGuard(self.clone());
+        self.common.tasks.spawn(async move { task_guard.0.run().await });
     }
 
     /// Runs the call until it gets the lock, fails, times out or is cancelled. No explicit cleanup
     /// is needed, because dropping the `contend` future also deletes the nodes that it created.
-    async fn run(self: &Arc<Self>, first: Option<(Arc<Session>, First)>) {
+    async fn run(self: &Arc<Self>) {
         let until = self.until();
         let failed = tokio::select! {
-            contended = self.contend(first) => match contended {
+            contended = self.contend() => match contended {
                 Ok(()) => return,
                 Err(error) => error,
             },
@@ -91,18 +46,14 @@ impl Call {
         self.reply.answer(Err(self.with_holder(failed).await));
     }
 
-    async fn contend(self: &Arc<Self>, first: Option<(Arc<Session>, First)>) -> Result<(), Error> {
+    async fn contend(self: &Arc<Self>) -> Result<(), Error> {
         let mut last = None;
-        let mut first = first;
         loop {
-            let (session, first) = match first.take() {
-                Some((session, first)) => (session, Some(first)),
-                None => (self.session(last.as_ref()).await?, None),
-            };
+            let session = self.session(last.as_ref()).await?;
             let attempt = Attempt { session: &session, call: self };
             let tried = match self.request.options.kind {
-                Kind::Fair => fair::acquire(&attempt, first.and_then(First::fair)).await,
-                Kind::Unfair => unfair::acquire(&attempt, first.and_then(First::unfair)).await,
+                Kind::Fair => fair::acquire(&attempt).await,
+                Kind::Unfair => unfair::acquire(&attempt).await,
                 // Box the future for read-write locks, semaphores and TTL locks. It is large, and
                 // would otherwise increase the task size of every mutex waiter.
                 _ => Box::pin(shared::acquire(&attempt)).await,

@@ -358,10 +358,6 @@ impl Session {
         // Wake the tasks that wait for a heartbeat or for the end of the session.
         self.confirmed.send_modify(|_| {});
         self.ended.notify_waiters();
-        // Wake the calls that wait in the in-memory queues. They have no task of their own, so the
-        // notifications above do not reach them.
-        self.directories.queues().iter().for_each(|queue| queue.notify());
-        self.local.notify();
     }
 
     pub(crate) fn is_over(&self) -> bool {

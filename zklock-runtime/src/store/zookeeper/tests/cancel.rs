@@ -16,14 +16,9 @@ use crate::{
     store::{
         Request, Store,
         zookeeper::{
-            call::{
-                Call,
-                attempt::Attempt,
-                start::{start_fair, start_unfair},
-            },
+            call::{Call, attempt::Attempt, progress::Stage},
             errors::AttemptError,
             mutex::{fair as fair_lock, unfair as unfair_lock},
-            session::Session,
         },
     },
 };
@@ -60,18 +55,20 @@ async fn cancelled(peer: &Peer, request: Request, polls: u32) -> Option<Result<A
     let (call, mut answer) = peer.call(request);
     let task = tasks.run(async move {
         let attempt = Attempt { session: &session, call: &call };
-        let work = async {
-            if call.request.options.kind.is_fair() {
-                fair_lock::acquire(&attempt, None).await
-            } else {
-                unfair_lock::acquire(&attempt, None).await
-            }
-        };
-        let polls = Polls { future: Some(Box::pin(work)), left: polls };
+        let polls = Polls { future: Some(Box::pin(acquire(&attempt))), left: polls };
         tokio::time::timeout(Duration::from_millis(100), polls).await
     });
     let outcome = task.await.unwrap().ok().flatten()?;
     Some(outcome.map(|()| answer.try_recv().unwrap().unwrap()))
+}
+
+/// Makes one attempt to acquire a fair or an unfair lock.
+async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
+    if attempt.call.request.options.kind.is_fair() {
+        fair_lock::acquire(attempt).await
+    } else {
+        unfair_lock::acquire(attempt).await
+    }
 }
 
 #[tokio::test]
@@ -131,8 +128,6 @@ async fn a_wait_cancelled_at_every_poll_leaves_nothing_and_blocks_nobody() {
     }
 }
 
-/// Covers calls without a task, which send their own request and are parked behind a holder of the
-/// same session.
 #[tokio::test]
 async fn a_call_that_is_dropped_leaves_nothing_and_blocks_nobody() {
     let (server, chroot) = chroot("calls").await;
@@ -179,21 +174,20 @@ async fn a_call_that_is_dropped_leaves_nothing_and_blocks_nobody() {
     assert_eq!(session.local.count(), 0);
 }
 
-/// These calls have no timer, so only a notification can wake them.
 #[tokio::test]
-async fn calls_that_wait_without_a_task_hear_of_the_end_of_the_session() {
-    let (_, chroot) = chroot("parked").await;
+async fn calls_that_wait_hear_of_the_end_of_the_session() {
+    let (_, chroot) = chroot("ended").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     for is_fair in [true, false] {
         let hold = peer.acquired(&format!("/{is_fair}"), is_fair).await;
         let session = peer.session().unwrap();
         let (call, answer) = peer.call(request(&format!("/{is_fair}"), is_fair, SOON));
-        started(&call, &session);
-        until("it waits", async || call.waits_without_a_task()).await;
+        call.spawn_task();
+        until_it_waits(&call).await;
         session.end(LostReason::SessionExpired);
         // In the next session, no contender is ahead of the call.
         let next = within(SOON, answer).await.unwrap().unwrap();
-        assert!(!call.waits_without_a_task() && next.is_held());
+        assert!(next.is_held());
         release(next).await;
         drop(hold);
     }
@@ -214,13 +208,16 @@ async fn calls_on_a_session_that_is_over_go_to_the_next_one() {
         })
         .await;
         let (call, answer) = peer.call(request(&path, is_fair, SOON));
-        started(&call, &session);
+        let (late, tasks) = (call.clone(), session.tasks.clone());
+        let tried = tasks.run(async move { acquire(&Attempt { session: &session, call: &late }).await });
+        assert!(matches!(within(SOON, tried).await, Some(Err(AttemptError::SessionOver))));
+        call.spawn_task();
         release(within(SOON, answer).await.unwrap().unwrap()).await;
         drop(hold);
     }
 }
 
-/// A call can be cancelled after the server's reply but before it is parked.
+/// A call can be cancelled before its task has run.
 #[tokio::test]
 async fn who_has_left_is_not_kept_waiting() {
     let (server, chroot) = chroot("hasleft").await;
@@ -230,24 +227,22 @@ async fn who_has_left_is_not_kept_waiting() {
         let path = format!("/{is_fair}");
         let hold = peer.acquired(&path, is_fair).await;
         let (call, answer) = peer.call(request(&path, is_fair, SOON));
-        call.drop_caller();
-        started(&call, &session);
+        drop(answer);
+        call.spawn_task();
+        until("the task has ended", async || Arc::strong_count(&call) == 1).await;
         // Replies arrive in order, so all earlier requests have been answered once this returns.
         release(peer.lock("/other").await).await;
-        assert!(!call.waits_without_a_task());
         if is_fair {
             until("only the holder is left", async || count(server, &chroot, &path).await == 1).await;
         } else {
             assert_eq!(session.local.queue(&path.as_str().into()).waiting(), 0);
         }
-        drop(answer);
         release(hold).await;
     }
 }
 
-/// This call has no timer, so only a notification can wake it.
 #[tokio::test]
-async fn a_call_that_waits_without_a_task_hears_that_it_is_first_now() {
+async fn a_call_that_waits_hears_that_it_is_first_now() {
     let (_, chroot) = chroot("first").await;
     let [peer, other] = [Peer::connect(&chroot.url(), "a").await, Peer::connect(&chroot.url(), "b").await];
     let session = peer.session().unwrap();
@@ -255,15 +250,14 @@ async fn a_call_that_waits_without_a_task_hears_that_it_is_first_now() {
     let first = peer.start(request("/p", false, SOON));
     until("one waits", async || session.local.queue(&"/p".into()).waiting() == 1).await;
     let (call, answer) = peer.call(request("/p", false, SOON));
-    started(&call, &session);
-    until("it waits", async || call.waits_without_a_task()).await;
+    call.spawn_task();
+    until_it_waits(&call).await;
     first.abort();
-    until("it has a task", async || !call.waits_without_a_task()).await;
+    until("the first has left", async || session.local.queue(&"/p".into()).waiting() == 1).await;
     release(hold).await;
     release(within(SOON, answer).await.unwrap().unwrap()).await;
 }
 
-/// This call has no timer, so it would hang if it were parked.
 #[tokio::test]
 async fn who_tries_once_does_not_wait_behind_one_of_ours() {
     let (_, chroot) = chroot("once").await;
@@ -272,35 +266,31 @@ async fn who_tries_once_does_not_wait_behind_one_of_ours() {
         let path = format!("/{is_fair}");
         let hold = peer.acquired(&path, is_fair).await;
         let (call, answer) = peer.call(request(&path, is_fair, Duration::ZERO));
-        started(&call, &peer.session().unwrap());
+        call.spawn_task();
         let error = within(SOON, answer).await.unwrap().unwrap_err();
         assert!(matches!(error, Error::Busy { .. }), "{error}");
         release(hold).await;
     }
 }
 
-/// A timer can fire just as the call is cancelled. If it were set again, it would keep the call
-/// alive forever.
 #[tokio::test]
 async fn nothing_keeps_a_call_whose_caller_has_left() {
     let (_, chroot) = chroot("left").await;
     let peer = Peer::connect(&chroot.url(), "a").await;
     let endless = Request { wait_until: Tick::NEVER, ..request("/a", true, SOON) };
+    let hold = peer.lock("/a").await;
     let (call, answer) = peer.call(endless);
-    call.drop_caller();
-    call.on_timer();
+    call.spawn_task();
+    until_it_waits(&call).await;
     let kept = Arc::downgrade(&call);
     drop((call, answer));
-    assert!(kept.upgrade().is_none());
+    until("the call is freed", async || kept.strong_count() == 0).await;
+    release(hold).await;
 }
 
-/// Starts the call as the caller's thread does, but without setting its timer.
-fn started(call: &Arc<Call>, session: &Arc<Session>) {
-    if call.request.options.kind.is_fair() {
-        start_fair(call, session);
-    } else {
-        start_unfair(call, session);
-    }
+/// Waits until `call` is queued behind another caller.
+async fn until_it_waits(call: &Call) {
+    until("the call waits", async || call.progress.stage() == Stage::Queueing).await;
 }
 
 /// Polls `future` once.

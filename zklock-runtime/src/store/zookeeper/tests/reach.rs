@@ -172,13 +172,12 @@ async fn g13_a_busy_server_is_not_called_silent() {
     let hold = peer.lock("/a").await;
     let wait = Duration::from_millis(1500);
     // The call is never started, so it gets no reply.
-    let (call, answer) = peer.call(fair("/a", wait));
+    let (call, _answer) = peer.call(fair("/a", wait));
     let session = peer.session().unwrap();
     until("heartbeats", async || call.started.elapsed() > wait && session.last_confirmed() > call.started)
         .await;
-    call.on_timer();
-    match within(SOON, answer).await.unwrap() {
-        Err(Error::Busy { holder, .. }) => assert!(holder.is_some_and(|holder| holder.starts_with('a'))),
+    match within(SOON, session.tasks.run(async move { call.with_holder(call.timed_out()).await })).await {
+        Some(Error::Busy { holder, .. }) => assert!(holder.is_some_and(|holder| holder.starts_with('a'))),
         other => panic!("{other:?}"),
     }
     release(hold).await;

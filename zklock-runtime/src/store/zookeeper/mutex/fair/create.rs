@@ -36,25 +36,16 @@ use crate::{
 };
 
 /// The result of one create request.
-pub(crate) type Tried = Result<CreateOutcome, AttemptError>;
+type Tried = Result<CreateOutcome, AttemptError>;
 
-/// Sends one request to create the caller's node in the lock's queue. This may be called from any
-/// thread. `then` receives the result, either on the I/O thread or immediately.
-pub(crate) fn try_once(attempt: &Attempt<'_>, then: impl FnOnce(Tried) + Send + Sync + 'static) {
-    let presence = attempt.session.directories.enter(attempt.node());
-    let uuid = crate::store::attempt::attempt();
-    send_create(attempt, presence.way(), presence, uuid, then);
-}
-
-/// Creates the caller's node in the lock's queue, and the lock's directory if that is missing. If a
-/// create request was already sent, `first` is its result. Cancel-safe.
-pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result<Contender, AttemptError> {
+/// Creates the caller's node in the lock's queue, and the lock's directory if that is missing.
+/// Cancel-safe.
+pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<Contender, AttemptError> {
     attempt.set_stage(Stage::Asking);
     let session = attempt.session;
     let path = attempt.path();
     let directory = attempt.node();
     let presence = session.directories.enter(directory);
-    let mut first = first;
     let mut uuid = crate::store::attempt::attempt();
     // This becomes `true` if we lack the permission to create the lock's directory. We can then
     // only add a node to a directory that another client has created.
@@ -65,23 +56,19 @@ pub(crate) async fn enter(attempt: &Attempt<'_>, first: Option<Tried>) -> Result
             // Another client keeps deleting what we create, so slow down.
             backoff.pause().await;
         }
-        let tried = if let Some(tried) = first.take() {
-            tried
-        } else {
-            let way = match presence.way() {
-                Way::Found if only_join => Way::Join,
-                way => way,
-            };
-            // Wait until the session's heartbeats are being answered. Before that we could not
-            // grant the lock, so our node would only block other processes.
-            session.answers().await?;
-            let (sender, answered) = oneshot::channel();
-            send_create(attempt, way, session.directories.enter(directory), uuid, move |tried| {
-                let _ = sender.send(tried);
-            });
-            // The sender is dropped without a reply only if the I/O thread has stopped.
-            answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?
+        let way = match presence.way() {
+            Way::Found if only_join => Way::Join,
+            way => way,
         };
+        // Wait until the session's heartbeats are being answered. Before that we could not
+        // grant the lock, so our node would only block other processes.
+        session.answers().await?;
+        let (sender, answered) = oneshot::channel();
+        send_create(attempt, way, session.directories.enter(directory), uuid, move |tried| {
+            let _ = sender.send(tried);
+        });
+        // The sender is dropped without a reply only if the I/O thread has stopped.
+        let tried = answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?;
         match tried? {
             CreateOutcome::Created(contender) => return Ok(contender),
             // The request whose reply was lost may have left a node with our UUID in another
@@ -150,7 +137,7 @@ async fn check_for_data(session: &Session, presence: &Presence) -> Result<(), At
     Ok(())
 }
 
-pub(crate) enum CreateOutcome {
+enum CreateOutcome {
     Created(Contender),
     Refused(Step, zk::Error),
     /// The reply was lost, and the node was not created.

@@ -123,11 +123,6 @@ impl Directories {
         }
     }
 
-    /// Returns the queues of all cached directories.
-    pub(crate) fn queues(&self) -> Vec<Arc<FairQueue<Claimant>>> {
-        self.lock().all.values().filter_map(|directory| directory.queue.clone()).collect()
-    }
-
     fn lock(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -27,7 +27,7 @@ use crate::{
     background::clock::Tick,
     error::{Cause, Error},
     store::zookeeper::{
-        call::{Call, FairWaiter, attempt::Attempt, claim::Claimant, progress::Stage},
+        call::{attempt::Attempt, claim::Claimant, progress::Stage},
         errors::{AttemptError, refused},
         nodes::{
             names,
@@ -38,28 +38,13 @@ use crate::{
     },
 };
 
-/// The progress that a call made on the caller's thread, which its background task continues from.
-pub(crate) enum First {
-    Parked(FairWaiter),
-    /// The result of the first create request.
-    Tried(create::Tried),
-}
-
 /// Waits in the queue of a fair lock until the lock has been sent to the caller. Dropping the
 /// future removes the caller from the queue and deletes its node, even if the create request is
 /// still in flight.
-pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Result<(), AttemptError> {
-    let (mut parked, mut tried) = match first {
-        Some(First::Parked(parked)) => (Some(parked), None),
-        Some(First::Tried(tried)) => (None, Some(tried)),
-        None => (None, None),
-    };
+pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
     loop {
-        let parked = match parked.take() {
-            Some(parked) => parked,
-            None => enter(attempt.call, create::enter(attempt, tried.take()).await?),
-        };
-        if queue_up(attempt, &parked).await? {
+        let waiter = enter(attempt, create::enter(attempt).await?);
+        if queue_up(attempt, &waiter).await? {
             return Ok(());
         }
         debug!(target: "zklock", path = %attempt.path(), "another client deleted a waiter's node; the \
@@ -67,18 +52,28 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
     }
 }
 
+/// A call's position in the queue of a fair lock. Dropping it removes the call from the queue,
+/// unless the lock was granted.
+struct Waiter {
+    handle: QueueHandle<Claimant>,
+    node: Arc<Node>,
+    sequence: i32,
+    since: Tick,
+}
+
 /// Adds a caller's newly created node to this session's in-memory queue for the lock. If the node
 /// is first, the lock is granted at once.
-pub(crate) fn enter(call: &Arc<Call>, contender: Contender) -> FairWaiter {
+fn enter(attempt: &Attempt<'_>, contender: Contender) -> Waiter {
     let Contender { own, queue, name, is_alone } = contender;
     let node = own.node().clone();
-    let handle = queue.enter(name.sequence, is_alone, Claimant { claim: call.claim(name.uuid), own });
-    FairWaiter { handle, node, sequence: name.sequence, since: Tick::now() }
+    let claim = attempt.call.claim(name.uuid);
+    let handle = queue.enter(name.sequence, is_alone, Claimant { claim, own });
+    Waiter { handle, node, sequence: name.sequence, since: Tick::now() }
 }
 
 /// Waits until the lock is granted. Returns `false` if our node was deleted first.
-async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, AttemptError> {
-    let FairWaiter { handle, node, sequence, since } = parked;
+async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, AttemptError> {
+    let Waiter { handle, node, sequence, since } = waiter;
     let (node, sequence) = (&**node, *sequence);
     let gone = watches::gone(attempt.session, node, *since);
     let over = attempt.session.ended();
@@ -149,7 +144,7 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
                     gone.set(watches::gone(attempt.session, node, *since));
                 }
                 if !next_stands {
-                    settle(attempt, parked, &theirs, &mut own).await?;
+                    settle(attempt, waiter, &theirs, &mut own).await?;
                     continue;
                 }
                 if !ahead_stands {
@@ -171,7 +166,7 @@ async fn queue_up(attempt: &Attempt<'_>, parked: &FairWaiter) -> Result<bool, At
                         _ => handle.set_before(Before::Unknown),
                     },
                     event = next.changed() => match event {
-                        zk::EventType::NodeDeleted => settle(attempt, parked, &theirs, &mut own).await?,
+                        zk::EventType::NodeDeleted => settle(attempt, waiter, &theirs, &mut own).await?,
                         _ => handle.set_before(Before::Unknown),
                     },
                     () = handle.changed() => {}
@@ -204,14 +199,14 @@ async fn withdraw_deleted(attempt: &Attempt<'_>, handle: &QueueHandle<Claimant>,
 /// Otherwise we must list the directory again.
 async fn settle(
     attempt: &Attempt<'_>,
-    parked: &FairWaiter,
+    waiter: &Waiter,
     theirs: &Theirs,
     own: &mut Own,
 ) -> Result<(), AttemptError> {
-    if theirs.is_first() && own.stood(attempt.session, &parked.node).await? {
-        parked.handle.mark_first();
+    if theirs.is_first() && own.stood(attempt.session, &waiter.node).await? {
+        waiter.handle.mark_first();
     } else {
-        parked.handle.set_before(Before::Unknown);
+        waiter.handle.set_before(Before::Unknown);
     }
     Ok(())
 }

@@ -259,11 +259,6 @@ impl<W: Waits> Order<W> {
         self.waiting.values().map(|waiter| &waiter.who)
     }
 
-    /// Makes all waiters check their status again.
-    pub(crate) fn notify(&mut self) {
-        self.waiting.values_mut().for_each(|waiter| waiter.who.notify());
-    }
-
     /// Returns whether a caller of this session holds the lock or is being granted it.
     pub(crate) fn is_held(&self) -> bool {
         self.holder.is_some()

@@ -8,11 +8,10 @@ use std::{
     },
 };
 
+use tokio::sync::Notify;
+
 use super::order::{Before, Order, Theirs, Waits};
-use crate::store::zookeeper::{
-    call::{notifier::Notifier, reply::unless_it_panics},
-    nodes::node::Node,
-};
+use crate::store::zookeeper::{call::reply::unless_it_panics, nodes::node::Node};
 
 /// The callers of this session that wait for one fair lock, ordered by the sequence numbers of
 /// their nodes. This queue lets the lock pass between them in memory.
@@ -45,15 +44,11 @@ struct State<C: Candidate> {
 /// A caller that waits for the lock, and the signal through which it is woken.
 struct Entrant<C: Candidate> {
     candidate: C,
-    signal: Arc<Signal<C>>,
+    signal: Arc<Signal>,
 }
 
 /// A waiting caller to which the lock can be granted.
 pub(crate) trait Candidate: Sized {
-    /// The type that represents the waiting call. A call that has no background task is stored in
-    /// its `Notifier`, so that a notification can spawn one.
-    type Call;
-
     fn node(&self) -> &Arc<Node>;
 
     /// Grants the lock to this caller. Fails and returns `self` if the ZooKeeper session may have
@@ -67,13 +62,13 @@ impl<C: Candidate> Waits for Entrant<C> {
     }
 
     fn notify(&mut self) {
-        self.signal.notifier.notify();
+        self.signal.changed.notify_one();
     }
 }
 
 /// Notifies a waiter of changes, and records how its wait ended.
-struct Signal<C: Candidate> {
-    notifier: Arc<Notifier<C::Call>>,
+struct Signal {
+    changed: Notify,
     state: AtomicU8,
 }
 
@@ -84,19 +79,19 @@ const GONE: u8 = 2;
 /// the queue's mutex held.
 const LEFT: u8 = 3;
 
-impl<C: Candidate> Signal<C> {
+impl Signal {
     fn new() -> Self {
-        Self { notifier: Arc::default(), state: AtomicU8::new(WAITS) }
+        Self { changed: Notify::new(), state: AtomicU8::new(WAITS) }
     }
 
     fn mark_granted(&self) {
         self.state.store(GRANTED, Ordering::Release);
-        self.notifier.finish();
+        self.changed.notify_one();
     }
 
     fn mark_gone(&self) {
         self.state.store(GONE, Ordering::Release);
-        self.notifier.notify();
+        self.changed.notify_one();
     }
 
     fn state(&self) -> u8 {
@@ -208,11 +203,6 @@ impl<C: Candidate> FairQueue<C> {
         changed
     }
 
-    /// Makes all waiters check their status again.
-    pub(crate) fn notify(&self) {
-        self.state().order.notify();
-    }
-
     /// Returns the mutex that a waiter holds while it lists the directory on behalf of all waiters
     /// in this queue.
     pub(crate) fn turn(&self) -> Arc<tokio::sync::Mutex<()>> {
@@ -250,7 +240,7 @@ impl<C: Candidate> FairQueue<C> {
 pub(crate) struct QueueHandle<C: Candidate> {
     queue: Arc<FairQueue<C>>,
     sequence: i32,
-    signal: Arc<Signal<C>>,
+    signal: Arc<Signal>,
 }
 
 /// The status of a waiter in the queue of a fair lock.
@@ -284,12 +274,7 @@ impl<C: Candidate> QueueHandle<C> {
 
     /// Waits until the status may have changed. Cancel-safe.
     pub(crate) async fn changed(&self) {
-        self.signal.notifier.notified().await;
-    }
-
-    /// Returns the notifier that fires when the status may have changed, other than by a grant.
-    pub(crate) fn notifier(&self) -> Arc<Notifier<C::Call>> {
-        self.signal.notifier.clone()
+        self.signal.changed.notified().await;
     }
 
     /// Records that no node is ahead of this waiter in the queue.
@@ -388,8 +373,6 @@ mod tests {
     }
 
     impl Candidate for Fake {
-        type Call = ();
-
         fn node(&self) -> &Arc<Node> {
             &self.node
         }

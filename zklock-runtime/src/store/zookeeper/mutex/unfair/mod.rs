@@ -14,7 +14,7 @@ use tracing::debug;
 use uuid::Uuid;
 use zookeeper_client as zk;
 
-use self::local_queue::{Asking, LocalHandle, LocalQueue, Newcomer, Status};
+use self::local_queue::{Asking, LocalQueue, Newcomer, Status};
 use crate::{
     background::clock::Tick,
     error::{Error, LostReason},
@@ -43,45 +43,23 @@ use crate::{
     },
 };
 
-/// The state that a call passes to its background task, if it started to acquire the lock on the
-/// caller's thread.
-pub(crate) struct First {
-    pub(crate) handle: LocalHandle,
-    pub(crate) tried: Option<Tried>,
-}
-
 /// The result of one create request.
-pub(crate) type Tried = Result<CreateOutcome, AttemptError>;
-
-/// Sends one create request on behalf of the first waiter in `queue`. This may be called from any
-/// thread.
-pub(crate) fn ask_first(
-    attempt: &Attempt<'_>,
-    queue: Arc<LocalQueue>,
-    asking: Asking,
-    then: impl FnOnce(Tried) + Send + Sync + 'static,
-) {
-    ask(attempt, queue, For::First(asking), Contention::default(), then);
-}
+type Tried = Result<CreateOutcome, AttemptError>;
 
 /// Competes for the node of a `fair = false` lock until the lock is granted through the call's
 /// reply slot. Dropping the future withdraws the call.
 ///
 /// The node's data names the process and function that created it. It is not updated when the node
 /// is handed over within the process.
-pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Result<(), AttemptError> {
+pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
     let session = attempt.session;
     let queue = session.local.queue(attempt.node());
-    let (parked, mut outcome) = match first {
-        Some(First { handle, tried }) => (Some(handle), tried),
-        None => (None, None),
-    };
     // A call with no wait time bypasses the local queue and sends one request of its own.
-    let mut passes_by = parked.is_none() && attempt.call.tries_once();
-    let handle = match parked {
-        Some(handle) => handle,
-        None if passes_by => queue.bypass(),
-        None => queue.enter(attempt.call.claim(crate::store::attempt::attempt())),
+    let mut passes_by = attempt.call.tries_once();
+    let handle = if passes_by {
+        queue.bypass()
+    } else {
+        queue.enter(attempt.call.claim(crate::store::attempt::attempt()))
     };
     let over = session.ended();
     tokio::pin!(over);
@@ -116,25 +94,18 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>, first: Option<First>) -> Resu
                     others = give_way(attempt, &queue).await?.map(|other| tries.saw(other));
                     continue;
                 }
-                let create = if let Some(create) = outcome.take() {
-                    create
+                tries.pause().await;
+                // Wait until the session's heartbeats are being answered. Before that we could
+                // not grant the lock, and would have to delete the new node again.
+                session.answers().await?;
+                let whom = if passes_by {
+                    For::This(handle.newcomer(attempt.call.claim(crate::store::attempt::attempt())))
                 } else {
-                    tries.pause().await;
-                    // Wait until the session's heartbeats are being answered. Before that we could
-                    // not grant the lock, and would have to delete the new node again.
-                    session.answers().await?;
-                    let (sender, answered) = oneshot::channel();
-                    let whom = if passes_by {
-                        For::This(handle.newcomer(attempt.call.claim(crate::store::attempt::attempt())))
-                    } else {
-                        For::First(queue.ask())
-                    };
-                    ask(attempt, queue.clone(), whom, tries.contention, move |create| {
-                        let _ = sender.send(create);
-                    });
-                    // The sender is dropped without a reply only if the I/O thread has stopped.
-                    answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?
+                    For::First(queue.ask())
                 };
+                let answered = ask(attempt, queue.clone(), whom, tries.contention);
+                // The sender is dropped without a reply only if the I/O thread has stopped.
+                let create = answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?;
                 match create? {
                     // The node went to the waiter that was first when the reply arrived, which may
                     // not be this call.
@@ -308,23 +279,23 @@ pub(crate) fn a_directory(path: &LockPath, node: &str) -> Error {
     }
 }
 
-pub(crate) enum CreateOutcome {
+enum CreateOutcome {
     Created,
     Refused(zk::Error),
     /// The reply was lost, and this request did not create the node.
     NotMade,
 }
 
-/// Sends a request to create the lock's node, from any thread. If the reply is lost, searches the
-/// server for the node. A new node is passed to `queue` even if the call was cancelled. After all
-/// that, `then` receives the result.
+/// Sends a request to create the lock's node. If the reply is lost, searches the server for the
+/// node. A new node is passed to `queue` even if the call was cancelled. After all that, the
+/// returned channel receives the result.
 fn ask(
     attempt: &Attempt<'_>,
     queue: Arc<LocalQueue>,
     whom: For,
     contention: Contention,
-    then: impl FnOnce(Tried) + Send + Sync + 'static,
-) {
+) -> oneshot::Receiver<Tried> {
+    let (result, answered) = oneshot::channel();
     let session = attempt.session;
     // Use a new UUID for each request, so that a node left by an earlier request is not mistaken
     // for this one's.
@@ -332,17 +303,16 @@ fn ask(
     let reserved = match Reserved::of(session, attempt.node(), false) {
         Ok(reserved) => reserved,
         Err(full) => {
-            // Dropping `whom` tells the queue that no create request is in flight. That must happen
-            // before `then` runs, because `then` reads the waiter's status.
-            drop(whom);
-            return then(Err(full));
+            let _ = result.send(Err(full));
+            return answered;
         }
     };
     let (session, path) = (session.clone(), attempt.node().clone());
-    let create = Pending { session, queue, path, uuid, whom, then, _reserved: reserved };
+    let create = Pending { session, queue, path, uuid, whom, result, _reserved: reserved };
     let write = Write::Unfair { path: create.path.clone(), tag: attempt.tag(uuid), unlike: contention.last };
     let session = create.session.clone();
     batch::write(&session, write, contention.is_likely, move |answer| create.settle(answer));
+    answered
 }
 
 /// The waiter that a node is created for.
@@ -353,17 +323,17 @@ enum For {
 }
 
 /// A create request in flight.
-struct Pending<T> {
+struct Pending {
     session: Arc<Session>,
     queue: Arc<LocalQueue>,
     path: Arc<str>,
     uuid: Uuid,
     whom: For,
-    then: T,
+    result: oneshot::Sender<Tried>,
     _reserved: Reserved,
 }
 
-impl<T: FnOnce(Tried) + Send + Sync + 'static> Pending<T> {
+impl Pending {
     fn settle(self, answer: Result<Written, Failure>) {
         let Failure { error, slot, .. } = match answer {
             Ok(Written::Unfair(created)) => return self.on_created(created),
@@ -394,7 +364,7 @@ impl<T: FnOnce(Tried) + Send + Sync + 'static> Pending<T> {
     }
 
     fn on_created(self, created: Created) {
-        let Self { session, queue, path, whom, then, .. } = self;
+        let Self { session, queue, path, whom, result, .. } = self;
         let own = OwnNode::new(session, Node::at(path, created), Membership::unfair(queue.clone()));
         match whom {
             For::First(asking) => {
@@ -403,15 +373,15 @@ impl<T: FnOnce(Tried) + Send + Sync + 'static> Pending<T> {
             }
             For::This(newcomer) => queue.receive(own, Some(newcomer)),
         }
-        then(Ok(CreateOutcome::Created));
+        let _ = result.send(Ok(CreateOutcome::Created));
     }
 
     fn finish(self, tried: Tried) {
-        let Self { whom, then, .. } = self;
+        let Self { whom, result, .. } = self;
         // Dropping `whom` tells the queue that no create request is in flight. That must happen
-        // before `then` runs, because `then` reads the waiter's status.
+        // before the result is sent, because the waiter then reads its status.
         drop(whom);
-        then(tried);
+        let _ = result.send(tried);
     }
 }
 

@@ -65,14 +65,6 @@ impl LocalQueues {
         left.elapsed() < self.limit.longest / 4
     }
 
-    /// Makes all waiters check their status again.
-    pub(crate) fn notify(&self) {
-        let all: Vec<_> = self.lock().values().filter_map(Weak::upgrade).collect();
-        for queue in all {
-            queue.state().waiting.values().for_each(|waiter| waiter.signal.notifier.notify());
-        }
-    }
-
     /// Returns the number of queues.
     #[cfg(test)]
     pub(crate) fn count(&self) -> usize {

@@ -22,7 +22,7 @@ use crate::{
     background::clock::Tick,
     hold::Done,
     store::zookeeper::{
-        call::{Call, claim::Claim, notifier::Notifier, reply::unless_it_panics},
+        call::{claim::Claim, reply::unless_it_panics},
         nodes::{node::Node, own::OwnNode},
     },
 };
@@ -74,7 +74,7 @@ struct Waiter {
 /// Notifies a waiter of changes, and records how its wait ended.
 #[derive(Default)]
 struct Signal {
-    notifier: Arc<Notifier<Call>>,
+    changed: Notify,
     is_granted: AtomicBool,
     /// The waiter was cancelled. This is set with the queue's mutex held, so that a concurrent
     /// grant that fails does not put the waiter back into the queue.
@@ -87,24 +87,6 @@ impl LocalQueue {
         let handle = self.handle(|ticket| ticket);
         self.state().waiting.insert(handle.ticket, handle.waiter(claim));
         handle
-    }
-
-    /// Adds a waiter at the end of the queue, and reports whether it should send the create request
-    /// now.
-    pub(crate) fn arrive(self: &Arc<Self>, claim: Claim) -> (LocalHandle, Arrived) {
-        let handle = self.handle(|ticket| ticket);
-        let mut state = self.state();
-        let is_first = state.waiting.is_empty() && state.is_open();
-        let gives_way = is_first && state.slice.is_used_up(self.queues.limit, Tick::now());
-        state.waiting.insert(handle.ticket, handle.waiter(claim));
-        state.is_asking |= is_first && !gives_way;
-        drop(state);
-        let arrived = match (is_first, gives_way) {
-            (false, _) => Arrived::Behind,
-            (true, true) => Arrived::Late,
-            (true, false) => Arrived::First(Asking(self.clone())),
-        };
-        (handle, arrived)
     }
 
     /// Returns a handle for a try-lock call, which does not wait in the queue. If the call manages
@@ -307,7 +289,7 @@ impl State {
         if self.is_open()
             && let Some((_, waiter)) = self.waiting.first_key_value()
         {
-            waiter.signal.notifier.notify();
+            waiter.signal.changed.notify_one();
         }
     }
 }
@@ -315,20 +297,8 @@ impl State {
 impl Signal {
     fn grant(&self) {
         self.is_granted.store(true, Ordering::Release);
-        self.notifier.finish();
+        self.changed.notify_one();
     }
-}
-
-/// Tells a call that has just joined the in-memory queue what to do next.
-pub(crate) enum Arrived {
-    /// No other call of this process holds or wants the lock, so this call creates the lock's node
-    /// on the server.
-    First(Asking),
-    /// No other call of this process holds or wants the lock. However, this process has recently
-    /// had the lock for its maximum time. The call must let other processes try first, before it
-    /// creates the lock's node.
-    Late,
-    Behind,
 }
 
 /// A guard for a create request that is in flight.
@@ -411,12 +381,7 @@ impl LocalHandle {
 
     /// Waits until the status may have changed. Cancel-safe.
     pub(crate) async fn changed(&self) {
-        self.signal.notifier.notified().await;
-    }
-
-    /// Returns the notifier that fires when the status may have changed, other than by a grant.
-    pub(crate) fn notifier(&self) -> Arc<Notifier<Call>> {
-        self.signal.notifier.clone()
+        self.signal.changed.notified().await;
     }
 
     pub(crate) fn newcomer(&self, claim: Claim) -> Newcomer {
