@@ -2,7 +2,7 @@
 
 use std::{process::Command, time::Duration};
 
-use zklock_testkit::{Folder, Redis};
+use zklock_testkit::{Folder, Redis, RedisCluster};
 
 use crate::{
     at, expect_error, lock_once,
@@ -30,7 +30,7 @@ async fn a_server_and_a_sentinel_that_require_tls_and_their_own_passwords() -> O
     let server = Redis::start_with_tls_and(ca.as_ref(), key.as_ref(), &rights).await?;
     let settings = format!(
         "tls-cert-file {ca}\ntls-key-file {key}\ntls-ca-cert-file {ca}\ntls-auth-clients no\ntls-replication yes\n\
-         requirepass admin-secret\nuser watcher on >watch-secret +sentinel|get-master-addr-by-name\n\
+         requirepass admin-secret\nuser watcher on >watch-secret +sentinel|get-master-addr-by-name +sentinel|master\n\
          sentinel monitor locks 127.0.0.1 {} 1\nsentinel auth-pass locks data-secret",
         server.port()
     );
@@ -56,6 +56,19 @@ async fn a_server_and_a_sentinel_that_require_tls_and_their_own_passwords() -> O
     }
     let from_sentinel = format!("127.0.0.1:{}: ", sentinel.port());
     expect_error(&watched.replace("watch-secret", "data-secret"), "refused", &from_sentinel).await
+}
+
+#[tokio::test]
+async fn a_redirect_in_a_cluster_keeps_tls_and_the_ca_file() -> Outcome {
+    let folder = Folder::create("tls")?;
+    let (ca, key) = certificate(&folder, "ours")?;
+    let cluster = RedisCluster::start_with_tls(&ca, &key).await?;
+    let (_, owner) = cluster.locate("{zklock}:")?;
+    cluster.nodes[owner].backdate_keys("0", "{zklock}:")?;
+    let other = cluster.tls_port((owner + 1) % 3).ok_or("the node has no TLS port")?;
+    lock_once(&format!("rediss+cluster://127.0.0.1:{other}?ca={ca}")).await?;
+    assert_eq!(cluster.nodes[owner].command("HEXISTS {zklock}:server ticket")?, "1");
+    Ok(())
 }
 
 #[tokio::test]

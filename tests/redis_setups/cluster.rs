@@ -66,6 +66,9 @@ async fn g01_no_script_runs_on_a_half_migrated_slot() -> Outcome {
         let before = state()?;
         migrate(&format!("{KEYS}sessions"))?;
         expect_error(&url, "unavailable", "being migrated").await?;
+        // A node that lacks the user must not hide the migration.
+        source.command("ACL SETUSER shop on >secret ~* &* +@all")?;
+        expect_error(&url.replace("//", "//shop:secret@"), "unavailable", "being migrated").await?;
         soon("the loss", old.lost()).await;
         assert_eq!(state()?, before);
         for key in source.command(&format!("CLUSTER GETKEYSINSLOT {slot} 100"))?.lines() {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use zklock::Error;
-use zklock_testkit::{Direction, Proxy, RedisSentinel, wait_until};
+use zklock::{Error, Guard};
+use zklock_testkit::{Direction, Proxy, Redis, RedisSentinel, wait_until};
 
 use crate::{
     FAILOVER, at, expect_error,
@@ -12,20 +12,23 @@ use crate::{
     support::{Outcome, soon},
 };
 
-/// Waits until the first sentinel names the replica, and asks for a failover as often as needed.
-async fn fail_over(servers: &RedisSentinel) -> Outcome {
-    let (sentinel, port) = (&servers.sentinels[0], servers.replica.port().to_string());
+/// Asks the first sentinel for a failover as often as needed, until all sentinels name `target`.
+async fn fail_over(servers: &RedisSentinel, target: &Redis) -> Outcome {
+    let (leader, port) = (&servers.sentinels[0], format!("\nport\n{}\n", target.port()));
     let is_done = async || {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let named = sentinel.command("SENTINEL GET-MASTER-ADDR-BY-NAME locks");
-        let is_done = named.is_ok_and(|named| named.ends_with(&port));
-        if !is_done {
-            // The sentinel rejects this command while a failover is in progress.
-            drop(sentinel.command("SENTINEL FAILOVER locks"));
+        let Ok(state) = leader.command("SENTINEL MASTER locks") else { return false };
+        if !state.contains(&port) && !state.contains("failover_in_progress") {
+            // The sentinel rejects this command until it has heard from the target.
+            drop(leader.command("SENTINEL FAILOVER locks"));
         }
-        is_done
+        state.contains(&port)
     };
-    Ok(wait_until(FAILOVER, "the failover", is_done).await?)
+    wait_until(FAILOVER, "the failover", is_done).await?;
+    for sentinel in &servers.sentinels[1..] {
+        sentinel.wait_for("SENTINEL MASTER locks", &port).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]
@@ -59,7 +62,7 @@ async fn g01_a_manual_failover_ends_the_holds_on_a_primary_that_never_learns_of_
         for proxy in &proxies {
             proxy.black_hole(Direction::Both);
         }
-        fail_over(&servers).await
+        fail_over(&servers, &servers.replica).await
     })
     .await?;
     for proxy in &proxies {
@@ -70,6 +73,38 @@ async fn g01_a_manual_failover_ends_the_holds_on_a_primary_that_never_learns_of_
     // All processes have left the old primary, so only the channel of the sentinels has subscribers.
     servers.primary.wait_for("INFO stats", "pubsub_channels:1\r").await?;
     load.finish().await
+}
+
+/// The first primary never becomes a replica, so nothing on it shows that it was replaced.
+#[tokio::test]
+async fn g01_a_failback_to_a_primary_that_was_never_demoted_waits_for_the_holders() -> Outcome {
+    let servers = RedisSentinel::start().await?;
+    servers.primary.command("ACL SETUSER default -slaveof -replicaof")?;
+    // The holders can log in only on the second primary, so they do not learn that they have no
+    // session on the first.
+    servers.replica.command("ACL SETUSER holder on >secret ~* &* +@all")?;
+    // The first primary has zklock data in one of these databases, and none in the other.
+    let (used, unused) = (servers.new_store()?, servers.url());
+    lock_once(&used).await?;
+    fail_over(&servers, &servers.replica).await?;
+
+    let acquire = async |url: &str| -> Outcome<_> {
+        let locks = at(url).await?;
+        Ok((locks.mutex("/job").acquire().await?, locks))
+    };
+    let hold = async |url: &str| acquire(&url.replace("//", "//holder:secret@")).await;
+    let ((in_used, _first), (in_unused, _second)) = tokio::try_join!(hold(&used), hold(&unused))?;
+    fail_over(&servers, &servers.primary).await?;
+
+    let take_over = async |url: &str, old: &Guard| -> Outcome {
+        let (new, _locks) = acquire(url).await?;
+        assert!(!old.is_held(), "two holders at {url}");
+        assert!(new.fencing_token() > old.fencing_token());
+        Ok(())
+    };
+    tokio::try_join!(take_over(&used, &in_used), take_over(&unused, &in_unused))?;
+    assert!(servers.primary.command("INFO replication")?.contains("second_repl_offset:-1"));
+    Ok(())
 }
 
 #[tokio::test]

@@ -29,6 +29,7 @@ pub(crate) mod admin;
 #[cfg(any(feature = "zookeeper", feature = "sqlx", feature = "redis"))]
 mod attempt;
 #[cfg(any(
+    feature = "redis",
     feature = "zookeeper-tls",
     all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql"))
 ))]

@@ -18,14 +18,42 @@ pub struct RedisCluster {
     /// The three nodes that start as primaries, followed by the replicas.
     pub nodes: Vec<Redis>,
     last_store: AtomicU32,
+    /// The TLS port of each node, if the cluster uses TLS.
+    tls_ports: Vec<Port>,
 }
 
 impl RedisCluster {
     /// Starts the primaries, and waits until they serve all slots.
     pub async fn start() -> Result<Self, Error> {
-        let mut cluster = Self { nodes: Vec::new(), last_store: AtomicU32::new(0) };
+        Self::start_with(None).await
+    }
+
+    /// Starts primaries that also accept TLS, with a self-signed `certificate` and its `key`.
+    /// Replicas cannot be added to this cluster.
+    pub async fn start_with_tls(certificate: &str, key: &str) -> Result<Self, Error> {
+        Self::start_with(Some((certificate, key))).await
+    }
+
+    async fn start_with(tls: Option<(&str, &str)>) -> Result<Self, Error> {
+        let mut cluster = Self { nodes: Vec::new(), last_store: AtomicU32::new(0), tls_ports: Vec::new() };
         for (index, (first, last)) in SLOTS.into_iter().enumerate() {
-            let node = start_node().await?;
+            let node = if let Some((certificate, key)) = tls {
+                let port = Port::claim()?;
+                let number = port.number().to_string();
+                cluster.tls_ports.push(port);
+                let files = [
+                    "--tls-cert-file",
+                    certificate,
+                    "--tls-ca-cert-file",
+                    certificate,
+                    "--tls-key-file",
+                    key,
+                ];
+                let modes = ["--tls-port", &number, "--tls-cluster", "yes", "--tls-auth-clients", "no"];
+                start_node(&[files, modes].concat()).await?
+            } else {
+                start_node(&[]).await?
+            };
             node.command(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1))?;
             node.command(&format!("CLUSTER ADDSLOTSRANGE {first} {last}"))?;
             cluster.join(node)?;
@@ -46,7 +74,7 @@ impl RedisCluster {
     /// waits until the replica can take over.
     pub async fn add_replica(&mut self, primary: usize) -> Result<(), Error> {
         let (replica, primary_id) = (self.nodes.len(), self.nodes[primary].command("CLUSTER MYID")?);
-        self.join(start_node().await?)?;
+        self.join(start_node(&[]).await?)?;
         let node = &self.nodes[replica];
         node.wait_for("CLUSTER INFO", "cluster_state:ok").await?;
         node.command(&format!("CLUSTER REPLICATE {primary_id}"))?;
@@ -59,12 +87,18 @@ impl RedisCluster {
 
     /// Introduces `node` and all other nodes to each other, which is quicker than gossip.
     fn join(&mut self, node: Redis) -> Result<(), Error> {
-        for other in &self.nodes {
+        for (index, other) in self.nodes.iter().enumerate() {
+            let port = self.tls_port(index).unwrap_or(other.port());
             let bus = other.bus.as_ref().map_or(0, Port::number);
-            node.command(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", other.port()))?;
+            node.command(&format!("CLUSTER MEET 127.0.0.1 {port} {bus}"))?;
         }
         self.nodes.push(node);
         Ok(())
+    }
+
+    /// Returns the TLS port of the node with the index `node`, if the cluster uses TLS.
+    pub fn tls_port(&self, node: usize) -> Option<u16> {
+        self.tls_ports.get(node).map(Port::number)
     }
 
     /// Returns a URL that lists the three first primaries.
@@ -97,8 +131,8 @@ impl RedisCluster {
     }
 }
 
-async fn start_node() -> Result<Redis, Error> {
+async fn start_node(more: &[&str]) -> Result<Redis, Error> {
     // A validity factor of 0 lets a replica take over however long it has been disconnected.
-    Redis::start_cluster_node(&["--cluster-node-timeout", "60000", "--cluster-replica-validity-factor", "0"])
-        .await
+    let settings = ["--cluster-node-timeout", "60000", "--cluster-replica-validity-factor", "0"];
+    Redis::start_cluster_node(&[&settings, more].concat()).await
 }

@@ -400,7 +400,7 @@ impl<S: Server> Driver<S> {
                 let _ = admin_request.reply.send(Ok(queue));
                 return Ok(());
             }
-            Ok(Err(error)) if error.is_server_reply() => {
+            Ok(Err(error)) if error.is_server_reply() && !S::is_redirect(&error) => {
                 let _ = admin_request.reply.send(Err(convert_error(error, &*self.server)));
                 return Ok(());
             }

@@ -176,6 +176,12 @@ pub(crate) trait Server: fmt::Debug + Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the error says that the locks are moving to another server. Such an error
+    /// ends the connection, whichever request has received it.
+    fn is_redirect(_error: &Self::Error) -> bool {
+        false
+    }
+
     /// Returns whether the server has no room for new entries, although it still accepts heartbeats
     /// and removals. The driver retries on the same connection, and a caller whose wait runs out
     /// gets this error.

@@ -13,13 +13,18 @@ local ENDED = '9007199254740991'
 -- `run` is the server's run id, and `age` is the time to assume if the server has no zklock data.
 -- `lease` is the caller's session timeout if the caller may still hold locks, and otherwise 0.
 -- `promotion` identifies the server's last promotion, and is empty if there was none.
-function commands.settle(run, age, lease, promotion)
-  local time, state = now(), call('HMGET', SERVER, 'run', 'since', 'longest', 'promotion')
+-- `epoch` is the sentinels' configuration epoch, and is missing if the caller uses no sentinels.
+function commands.settle(run, age, lease, promotion, epoch)
+  local time, state = now(), call('HMGET', SERVER, 'run', 'since', 'longest', 'promotion', 'epoch')
   local since, longest = tonumber(state[2]), (state[3] or 0) * 1000
   local was_promoted = promotion ~= '' and state[4] and state[4] ~= promotion
-  if state[1] ~= run or was_promoted or not since or since > time then
-    since, longest = state[1] and time or time - age * 1000, 0
+  -- After a failover, another server may have granted locks, even if this one has no zklock data or
+  -- has never stopped acting as a primary.
+  local has_failed_over = epoch and epoch ~= (state[5] or '0')
+  if state[1] ~= run or was_promoted or has_failed_over or not since or since > time then
+    since, longest = (state[1] or has_failed_over) and time or time - age * 1000, 0
     call('HSET', SERVER, 'run', run, 'since', digits(since), 'longest', '0', 'promotion', promotion)
+    if has_failed_over then call('HSET', SERVER, 'epoch', epoch) end
   elseif not state[4] then
     -- Older releases of zklock did not store this field, so add it. Use `pcall`, so that the script
     -- continues if the write fails because memory is full.

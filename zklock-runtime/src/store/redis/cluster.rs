@@ -1,8 +1,8 @@
 //! Finds the node of a Redis Cluster that serves the slot of zklock's keys.
 //!
-//! Later redirects end the connection, and the search starts again. The `redis` crate's cluster
-//! client would follow them silently, so that a promoted replica could grant a lock at once. It
-//! would also follow `ASK` to a node that has only some of the keys.
+//! Later redirects end the connection, and the search starts again. If the connection followed
+//! them, a promoted replica could grant a lock at once, and `ASK` would lead to a node that has only
+//! some of the keys.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::{
     error::{Cause, Error},
 };
 
-/// The number of nodes that one search visits. Nodes can point at each other while they disagree
+/// The number of nodes that one search asks. Nodes can point at each other while they disagree
 /// about the owner of a slot.
 const MAX_HOPS: usize = 5;
 
@@ -35,24 +35,33 @@ pub(super) async fn connect(
 ) -> Result<Node, Error> {
     let mut searches = JoinSet::new();
     for seed in seeds {
-        searches.spawn(follow_redirects(address.clone(), seed.clone()));
+        let (address, seed) = (address.clone(), seed.clone());
+        searches.spawn(async move {
+            match Node::open(&address, &seed, &address.login).await {
+                Ok(node) => follow_redirects(&address, node).await.map_err(|error| (true, error)),
+                Err(error) => Err((false, error)),
+            }
+        });
     }
     let (mut errors, mut until) = (Vec::new(), Tick::NEVER);
     while let Ok(Some(found)) = timeout(until.remaining(), searches.join_next()).await {
-        match found.unwrap_or(Err(Error::Closed)) {
+        match found.unwrap_or(Err((false, Error::Closed))) {
             Ok(node) => return Ok(node),
-            Err(error) => errors.push(error),
+            Err((has_logged_in, error)) => errors.push((has_logged_in, error)),
         }
         until = until.min(Tick::now() + patience);
     }
-    // Prefer an error that a setting causes. Otherwise take the last one, because a node that is
-    // down fails sooner than a node that has something to report.
-    Err(errors.into_iter().max_by_key(is_permanent).unwrap_or(Error::Closed))
+    // Prefer a search whose first node accepted the login. Each node has its own users, and one node
+    // without our user must not make an outage look permanent. Next, prefer an error that a setting
+    // causes. Otherwise take the last error, because a node that is down fails sooner than a node
+    // that has something to report.
+    let best = errors.into_iter().max_by_key(|(has_logged_in, error)| (*has_logged_in, is_permanent(error)));
+    Err(best.map_or(Error::Closed, |(_, error)| error))
 }
 
-async fn follow_redirects(address: Arc<Address>, mut server: ConnectionAddr) -> Result<Node, Error> {
+async fn follow_redirects(address: &Address, mut node: Node) -> Result<Node, Error> {
     for _ in 0..MAX_HOPS {
-        let mut node = Node::open(&address, &server, &address.login).await?;
+        let server = node.server.clone();
         // A cluster has other key names than a single server. Using those names on a single server
         // would create locks that processes with a plain address do not see.
         if node.mode().await.map_err(|error| address.not_connected(&server, error))? != "cluster" {
@@ -67,7 +76,8 @@ async fn follow_redirects(address: Arc<Address>, mut server: ConnectionAddr) -> 
                           migration has finished";
             return Err(address.unavailable(Cause::answered(reason)));
         }
-        server = redirect(&server, &error).ok_or_else(|| address.not_connected(&server, error))?;
+        let next = redirect(&server, &error).ok_or_else(|| address.not_connected(&server, error))?;
+        node = Node::open(address, &next, &address.login).await?;
     }
     Err(address.unavailable(Cause::answered("the nodes disagree about who serves the slot of zklock's keys")))
 }

@@ -76,11 +76,23 @@ impl Connection {
         self.sentinels.as_ref().map_or(Tick::NEVER, confirmed)
     }
 
+    /// Returns the sentinels' configuration epoch, or `None` without sentinels.
+    pub(super) fn epoch(&self) -> Option<u64> {
+        self.sentinels.as_ref().map(Sentinels::epoch)
+    }
+
     pub(super) async fn info(&mut self) -> RedisResult<InfoDict> {
         cmd("INFO").query_async(&mut self.node.commands).await
     }
 
+    /// Keeps the connection alive during the waiting period. It fails after a failover, because a
+    /// process with an outdated epoch would keep restarting the waiting period of all others.
     pub(super) async fn ping(&mut self) -> RedisResult<()> {
+        if let Some(sentinels) = &mut self.sentinels
+            && sentinels.confirmed_at().is_none()
+        {
+            return Err(sentinels.doubt().await);
+        }
         cmd("PING").exec_async(&mut self.node.commands).await
     }
 

@@ -5,6 +5,10 @@
 //! `cluster` find the primary, and `node` connects to one server. A connection never moves to
 //! another server, so every failover leads through [`Server::connect`].
 //!
+//! The `redis` crate's own Sentinel and Cluster clients are not used, because the store must notice
+//! every failover and wait for the old primary's holders. The Sentinel client trusts a single
+//! sentinel and asks it only while connecting, and the Cluster client follows redirects silently.
+//!
 //! Every operation is one atomic script, which keeps tickets in order (G9). Tickets follow the
 //! server's clock, so tokens keep increasing even after a loss of data (G2). A server that may have
 //! lost data is not used until the leases of forgotten holders have run out (G1).
@@ -226,6 +230,10 @@ impl Server for Redis {
         errors::is_outage(error)
     }
 
+    fn is_redirect(error: &RedisError) -> bool {
+        errors::is_redirect(error)
+    }
+
     fn is_full(error: &RedisError) -> bool {
         error.code() == Some("OOM")
     }
@@ -292,8 +300,8 @@ impl Redis {
         // Ask again after each wait, because a holder with a longer session timeout may have
         // reconnected in the meantime.
         loop {
-            let settled =
-                connection.run_admin(Uuid::nil(), ("settle", &run, assumed_age, &lease, &promotion)).await;
+            let settle = ("settle", &run, assumed_age, &lease, &promotion, connection.epoch());
+            let settled = connection.run_admin(Uuid::nil(), settle).await;
             let (age, longest): (u64, u64) = settled.map_err(|error| connection.not_connected(error))?;
             let left = valid_for(self.lease.max(Duration::from_millis(longest)))
                 .saturating_sub(Duration::from_millis(age));

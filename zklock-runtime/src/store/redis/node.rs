@@ -9,7 +9,7 @@ use redis::{
 use tokio::sync::mpsc;
 
 use super::address::{Address, connection_info};
-use crate::error::Error;
+use crate::{error::Error, store::crypto};
 
 /// A connection that stays with one server, and that never reconnects or follows a redirect by
 /// itself. The store must see every change of server, so that it can wait for forgotten holders.
@@ -28,10 +28,7 @@ impl Node {
     ) -> Result<Self, Error> {
         let failed = |error| address.not_connected(server, error);
         if matches!(server, ConnectionAddr::TcpTls { .. }) {
-            // rustls can panic if no crypto provider is installed. This call does not replace a
-            // provider that the application has installed.
-            #[allow(deprecated, reason = "it is the provider that sqlx uses, and quick to build")]
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            crypto::install_provider();
         }
         let info = connection_info(server, login).map_err(failed)?;
         let client = match &address.ca_file {

@@ -6,12 +6,13 @@
 //! new server. Any two majorities share a sentinel, so every lease from the old primary ends before
 //! that waiting period does (G1).
 //!
-//! The `redis` crate's Sentinel client does not allow this. It asks only while it connects, and it
-//! accepts the answer of a single sentinel, which may be cut off together with the old primary.
+//! Sentinel can fail back to a server that never learned of its demotion, and nothing on that server
+//! shows that it was not the primary in between. A [`Primary`] is therefore a server together with
+//! the sentinels' configuration epoch, and each new epoch starts a waiting period.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
-use redis::{ConnectionAddr, RedisConnectionInfo, RedisError, cmd};
+use redis::{ConnectionAddr, RedisConnectionInfo, RedisError, RedisResult, Value, cmd, from_redis_value};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -30,18 +31,26 @@ use crate::{
 
 /// Polls all sentinels for as long as one connection to the primary is in use.
 pub(super) struct Sentinels {
-    primary: ConnectionAddr,
+    primary: Primary,
     votes: watch::Receiver<Vec<Vote>>,
     session_timeout: Duration,
     /// One task for each sentinel. Dropping the set stops them.
     _pollers: JoinSet<()>,
 }
 
+/// A server, for the time from one failover to the next.
+#[derive(Clone, PartialEq)]
+struct Primary {
+    server: ConnectionAddr,
+    /// The `config-epoch` of the master, which starts at 0 and increases with every failover.
+    epoch: u64,
+}
+
 /// What one sentinel has said.
 #[derive(Clone, Default)]
 struct Vote {
-    /// The server that the sentinel last named as the primary, and the time of the question.
-    named: Option<(ConnectionAddr, Tick)>,
+    /// The primary that the sentinel last named, and the time of the question.
+    named: Option<(Primary, Tick)>,
     /// The reason why the last question has failed, if it has.
     error: Option<Error>,
 }
@@ -77,9 +86,14 @@ impl Sentinels {
         let mut this = Self { primary: primary.clone(), votes, session_timeout, _pollers: pollers };
         // If the primary hangs, give up as soon as the sentinels have replaced it.
         tokio::select! {
-            node = Node::open(address, &primary, &address.login) => Ok((node?, this)),
+            node = Node::open(address, &primary.server, &address.login) => Ok((node?, this)),
             error = this.doubt() => Err(address.unavailable(Cause::new(error))),
         }
+    }
+
+    /// Returns the configuration epoch in which the sentinels have named the primary.
+    pub(super) fn epoch(&self) -> u64 {
+        self.primary.epoch
     }
 
     /// Returns the latest time since which a majority of the sentinels has named the primary.
@@ -87,7 +101,7 @@ impl Sentinels {
         confirmed_at(&self.votes.borrow(), &self.primary)
     }
 
-    /// Resolves when the majority names another server, or has been silent for a third of the
+    /// Resolves when the majority names another primary, or has been silent for a third of the
     /// session timeout. That leaves time to reconnect before the lease ends. This method is cancel
     /// safe.
     pub(super) async fn doubt(&mut self) -> RedisError {
@@ -95,7 +109,8 @@ impl Sentinels {
             let until = self.confirmed_at().map(|confirmed| confirmed + self.session_timeout / 3);
             let left = until.map_or(Duration::ZERO, Tick::remaining);
             if left.is_zero() || matches!(timeout(left, self.votes.changed()).await, Ok(Err(_))) {
-                let reason = format!("no majority of the sentinels confirms {} as the primary", self.primary);
+                let reason =
+                    format!("no majority of the sentinels confirms {} as the primary", self.primary.server);
                 return io::Error::other(reason).into();
             }
         }
@@ -106,21 +121,17 @@ fn majority(votes: &[Vote]) -> usize {
     votes.len() / 2 + 1
 }
 
-fn confirmed_at(votes: &[Vote], server: &ConnectionAddr) -> Option<Tick> {
+fn confirmed_at(votes: &[Vote], primary: &Primary) -> Option<Tick> {
     let named = votes.iter().filter_map(|vote| vote.named.as_ref());
-    let mut times: Vec<Tick> = named.filter(|(named, _)| named == server).map(|(_, asked)| *asked).collect();
+    let mut times: Vec<Tick> = named.filter(|(named, _)| named == primary).map(|(_, asked)| *asked).collect();
     times.sort_unstable();
     times.into_iter().rev().nth(majority(votes) - 1)
 }
 
 /// Returns the primary or the reason why there is none, or `None` if more answers are needed.
-fn count(
-    address: &Address,
-    sentinels: &[ConnectionAddr],
-    votes: &[Vote],
-) -> Option<Result<ConnectionAddr, Error>> {
+fn count(address: &Address, sentinels: &[ConnectionAddr], votes: &[Vote]) -> Option<Result<Primary, Error>> {
     let mut named = votes.iter().filter_map(|vote| Some(&vote.named.as_ref()?.0));
-    if let Some(primary) = named.find(|server| confirmed_at(votes, server).is_some()) {
+    if let Some(primary) = named.find(|primary| confirmed_at(votes, primary).is_some()) {
         return Some(Ok(primary.clone()));
     }
     let errors = || votes.iter().filter_map(|vote| vote.error.as_ref());
@@ -135,7 +146,9 @@ fn count(
     let answers = sentinels.iter().zip(votes).map(|(sentinel, vote)| match vote {
         Vote { error: Some(Error::Unavailable { source: Some(cause), .. }), .. } => cause.to_string(),
         Vote { error: Some(error), .. } => error.to_string(),
-        Vote { named: Some((server, _)), .. } => format!("{sentinel} names {server}"),
+        Vote { named: Some((Primary { server, epoch }, _)), .. } => {
+            format!("{sentinel} names {server} in epoch {epoch}")
+        }
         _ => format!("{sentinel} has not answered yet"),
     });
     let answers = answers.collect::<Vec<_>>().join("; ");
@@ -169,7 +182,7 @@ impl Poller {
     }
 
     /// Returns the primary and the time of the question. The connection is kept only on success.
-    async fn ask(&self, connection: &mut Option<Node>) -> Result<(ConnectionAddr, Tick), Error> {
+    async fn ask(&self, connection: &mut Option<Node>) -> Result<(Primary, Tick), Error> {
         let Self { address, sentinel, login, master, .. } = self;
         let mut node = match connection.take() {
             Some(node) => node,
@@ -180,8 +193,12 @@ impl Poller {
         question.arg(("GET-MASTER-ADDR-BY-NAME", master));
         match question.query_async::<Option<(String, u16)>>(&mut node.commands).await {
             Ok(Some((host, port))) => {
+                // A failover between the two questions pairs the old server with the new epoch.
+                // That is harmless, because the old server was still the primary at `asked`.
+                let epoch = read_epoch(&mut node, master).await;
+                let epoch = epoch.map_err(|error| address.not_connected(sentinel, error))?;
                 *connection = Some(node);
-                Ok((named_by(sentinel, &host, port), asked))
+                Ok((Primary { server: named_by(sentinel, &host, port), epoch }, asked))
             }
             Ok(None) => {
                 Err(address.unfit(format_args!("the sentinel {sentinel} knows no master of that name")))
@@ -196,18 +213,27 @@ impl Poller {
     }
 }
 
+/// Asks a sentinel for the configuration epoch of `master`. The reply has an address too, but the
+/// sentinel that leads a failover updates that address only when the failover has ended.
+async fn read_epoch(sentinel: &mut Node, master: &str) -> RedisResult<u64> {
+    let mut state: HashMap<String, Value> =
+        cmd("SENTINEL").arg(("MASTER", master)).query_async(&mut sentinel.commands).await?;
+    Ok(from_redis_value(state.remove("config-epoch").unwrap_or(Value::Nil))?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_primary_is_confirmed_as_of_the_oldest_answer_of_the_newest_majority() {
-        let server = |port| ConnectionAddr::Tcp("primary".to_owned(), port);
+        let server = |port| Primary { server: ConnectionAddr::Tcp("primary".to_owned(), port), epoch: 0 };
         let vote = |port, asked| Vote { named: Some((server(port), Tick::from_nanos(asked))), error: None };
         let confirmed = |votes: &[Vote]| confirmed_at(votes, &server(1)).map(Tick::as_nanos);
         assert_eq!(confirmed(&[vote(1, 30), vote(1, 10), vote(1, 20)]), Some(20));
         assert_eq!(confirmed(&[vote(1, 30), vote(1, 10), vote(2, 20)]), Some(10));
         assert_eq!(confirmed(&[vote(1, 30), Vote::default(), vote(2, 20)]), None);
         assert_eq!(confirmed(&[vote(1, 30), Vote::default()]), None);
+        assert!(confirmed_at(&[vote(1, 30)], &Primary { epoch: 2, ..server(1) }).is_none());
     }
 }
