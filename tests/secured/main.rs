@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test should fail where the problem occurs")]
 
+#[cfg(feature = "mysql")]
+mod mysql;
 mod postgres;
 mod zookeeper;
 
@@ -11,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use zklock::{Locks, LocksBuilder};
+use zklock::{Error, Locks, LocksBuilder};
 use zklock_testkit::SECURED_PASSWORD;
 
 /// How long a test waits for an event before it fails.
@@ -46,16 +48,18 @@ fn builder(url: &str) -> LocksBuilder {
 }
 
 /// Checks that both a service and an operator get a permanent error for `url`, which contains
-/// `cause`. If `connect` retried until its deadline, its error would be retryable.
-async fn expect_mistake(url: &str, cause: &str) {
+/// `cause`. If `connect` retried until its deadline, its error would be retryable. Returns the error
+/// of `connect`.
+async fn expect_mistake(url: &str, cause: &str) -> Error {
     let connecting = builder(url).await.unwrap_err();
     let listing = builder(url).admin().unwrap().list("/", None, 1).await.unwrap_err();
-    for error in [connecting, listing] {
+    for error in [&connecting, &listing] {
         assert!(error.to_string().contains(cause) && !error.is_retryable(), "{url}: {error:?}");
         let shown = format!("{error} {error:?} {:?}", builder(url));
         assert!(!shown.contains(SECURED_PASSWORD), "{shown}");
     }
     assert!(!String::from_utf8_lossy(&LOG.lock().unwrap()).contains(SECURED_PASSWORD));
+    connecting
 }
 
 /// Returns `url` without its options `names`. The first option must stay.

@@ -14,6 +14,7 @@ use crate::{DEADLINE, builder, expect_mistake, without};
 async fn locks_work_and_mistakes_are_named() {
     let postgres = SecuredPostgres::start().await.unwrap();
     mistakes_are_named(&postgres).await;
+    no_error_quotes_the_key(&postgres).await;
     the_mode_verify_ca_finds_a_provider(&postgres);
 
     let pool = PgPoolOptions::new().acquire_timeout(DEADLINE).connect(&postgres.url()).await.unwrap();
@@ -31,17 +32,22 @@ async fn mistakes_are_named(postgres: &SecuredPostgres) {
     let (url, foreign) = (postgres.url(), Certificates::create().unwrap());
     let with_foreign = |url: &str, name| url.replace(&postgres.certificates.file(name), &foreign.file(name));
     let plain = Postgres::shared().await.unwrap().url();
-    for (url, cause) in [
-        (with_foreign(&url, "ca.pem"), "invalid peer certificate"),
-        (url.replace("localhost", "127.0.0.1"), "not valid for name"),
-        (without(&url, &["sslcert", "sslkey"]), "requires a valid client certificate"),
-        (url.replace("/ca.pem", "/missing.pem"), "missing.pem\": No such file"),
-        (url.replace("/client.key", "/client.pem"), "no keys found"),
-        (url.replace(SECURED_PASSWORD, &format!("{SECURED_PASSWORD}x")), "password authentication failed"),
-        (url.replace("verify-full", "disable"), "no encryption"),
-        (format!("{plain}?sslmode=require"), "does not support TLS"),
+    // The kinds are those of release 5800c38.
+    for (url, kind, cause) in [
+        (with_foreign(&url, "ca.pem"), "unavailable", "invalid peer certificate"),
+        (url.replace("localhost", "127.0.0.1"), "unavailable", "not valid for name"),
+        (without(&url, &["sslcert", "sslkey"]), "refused", "requires a valid client certificate"),
+        (url.replace("/ca.pem", "/missing.pem"), "unavailable", "missing.pem\": No such file"),
+        (url.replace("/client.key", "/client.pem"), "unavailable", "no keys found"),
+        (
+            url.replace(SECURED_PASSWORD, &format!("{SECURED_PASSWORD}x")),
+            "refused",
+            "password authentication failed",
+        ),
+        (url.replace("verify-full", "disable"), "refused", "no encryption"),
+        (format!("{plain}?sslmode=require"), "unavailable", "does not support TLS"),
     ] {
-        expect_mistake(&url, cause).await;
+        assert_eq!(expect_mistake(&url, cause).await.kind(), kind, "{url}");
     }
     let url = url.replace("/app?", "/postgres?");
     let error = builder(&url).await.unwrap_err();
@@ -51,6 +57,24 @@ async fn mistakes_are_named(postgres: &SecuredPostgres) {
     let pool = PgPool::connect_lazy(&with_foreign(&url, "ca.pem")).unwrap();
     let error = hang(&Locks::builder("memory:").pool(pool).await.unwrap(), DEADLINE).await.unwrap_err();
     assert!(error.to_string().contains("invalid peer certificate") && !error.is_retryable(), "{error}");
+}
+
+async fn no_error_quotes_the_key(postgres: &SecuredPostgres) {
+    let with_key = |key: &str| postgres.url().replace(&postgres.certificates.file("client.key"), key);
+    // `expect_mistake` checks that the password, which here stands for the key, is not shown.
+    let key = format!("-----BEGIN PRIVATE KEY-----{SECURED_PASSWORD}-----END PRIVATE KEY-----");
+    expect_mistake(&with_key(&key), "takes the path of a file").await;
+
+    let file = postgres.certificates.file("one-line.key");
+    for ending in ["", "\\n"] {
+        std::fs::write(&file, format!("{key}{ending}")).unwrap();
+        let connecting = expect_mistake(&with_key(&file), "line breaks").await;
+        let pool = PgPool::connect_lazy(&with_key(&file)).unwrap();
+        let calling = hang(&Locks::builder("memory:").pool(pool).await.unwrap(), DEADLINE).await.unwrap_err();
+        // The parser would print the line as a list of bytes, in which 45 is a dash.
+        let shown = format!("{connecting} {connecting:?} {calling} {calling:?}");
+        assert!(!shown.contains("45, 45") && !shown.contains(SECURED_PASSWORD), "{shown}");
+    }
 }
 
 #[zk_lock(path = "/hang", transactional, locks = locks, timeout = timeout)]

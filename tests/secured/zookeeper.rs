@@ -1,6 +1,10 @@
 //! ZooKeeper with TLS, client certificates and SASL. The steps share a server, because a JVM is
 //! slow to start.
 
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
 use zklock::{Acl, Error};
 use zklock_testkit::{Certificates, SECURED_PASSWORD, SecuredZooKeeper, wait_until};
 
@@ -13,6 +17,7 @@ async fn locks_work_and_mistakes_are_named() {
     mistakes_are_named(&zookeeper).await;
     the_creator_acl_admits_only_the_same_identity(&zookeeper).await;
     one_mistaken_server_is_not_a_permanent_error(&zookeeper).await;
+    an_outage_on_a_unified_port_is_not_a_permanent_error(&zookeeper).await;
     a_lock_survives_a_restart(&zookeeper).await;
 }
 
@@ -52,10 +57,50 @@ async fn mistakes_are_named(zookeeper: &SecuredZooKeeper) {
         (format!("{url}x"), "rejected the SASL login"),
         (without(&url, &["sasl"]), "requires a login"),
         (plain_port, "does not use TLS on that port"),
-        (format!("zk://localhost:{}/shop", zookeeper.port()), "expects TLS"),
     ] {
         expect_mistake(&url, cause).await;
     }
+    // The kind is that of release 5800c38.
+    let error = expect_mistake(&format!("zk://localhost:{}/shop", zookeeper.port()), "expects TLS").await;
+    assert_eq!(error.kind(), "unavailable");
+}
+
+#[test]
+fn a_wrong_address_is_explained_without_its_password() {
+    for (path, cause) in [
+        ("/shop?tls_ca=a&tls_cert=b&sasl_user=me@corp&sasl_password=", "both tls_cert and tls_key"),
+        ("/shop%3Fsasl_user%3Dme%26sasl_password%3D", "percent escape"),
+        ("/shop&SASL_PASSWORD=", "must follow a `?`"),
+        ("/shop&sasl_pass=", "must follow a `?`"),
+    ] {
+        let error = builder(&format!("zk://host{path}{SECURED_PASSWORD}")).admin().unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains(SECURED_PASSWORD), "{error}");
+    }
+}
+
+/// A port with `client.portUnification` accepts both TLS and plain text. While its server has no
+/// quorum, it closes each session request. A relay to the server's two ports imitates that state.
+async fn an_outage_on_a_unified_port_is_not_a_permanent_error(zookeeper: &SecuredZooKeeper) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("zk://{}/shop", listener.local_addr().unwrap());
+    let relay = async {
+        loop {
+            let (mut client, mut first) = (listener.accept().await.unwrap().0, [0]);
+            let port = match (client.peek(&mut first).await, first) {
+                (Ok(1), [0x16]) => zookeeper.port(),
+                (Ok(1), [b'a'..=b'z']) => zookeeper.server.port(),
+                _ => continue,
+            };
+            let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    };
+    let admin = builder(&url).admin().unwrap();
+    let error = tokio::select! {
+        listed = admin.list("/", None, 1) => listed.unwrap_err(),
+        never = relay => never,
+    };
+    assert!(error.is_retryable() && !error.to_string().contains("TLS"), "{error}");
 }
 
 async fn the_creator_acl_admits_only_the_same_identity(zookeeper: &SecuredZooKeeper) {

@@ -15,7 +15,8 @@ pub struct Cause {
     reply: Option<Reply>,
 }
 
-/// The way in which a server that did respond declined a request.
+/// The way in which a server that did respond declined a request, or a mistake in the settings
+/// that keeps the process from asking it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     /// The server is a replica, or has been switched to read-only.
@@ -23,13 +24,25 @@ pub(super) enum Reply {
     /// The lock tables exist but are empty, and the next call fills them.
     #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
     Empty,
+    /// The settings of the connection are wrong, so retrying cannot help.
+    #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
+    Mistake,
     Other,
 }
 
 impl Cause {
     /// Wraps `error` so that it can be used as the source of an [`Error`].
     pub fn new(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { error: Arc::from(error.into()), is_idempotent: false, reply: None }
+        let error = error.into();
+        #[cfg(feature = "sqlx")]
+        let error = error.downcast_ref().and_then(without_pem).map_or(error, Into::into);
+        Self { error: Arc::from(error), is_idempotent: false, reply: None }
+    }
+
+    /// Returns the message of `error`, without any part of a private key.
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn message_of(error: &sqlx::Error) -> String {
+        without_pem(error).as_ref().unwrap_or(error).to_string()
     }
 
     /// Returns the wrapped error, which can be downcast to its concrete type.
@@ -52,6 +65,19 @@ impl Cause {
     #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
     pub(crate) fn read_only(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { reply: Some(Reply::ReadOnly), ..Self::new(error) }
+    }
+
+    /// Wraps the description of a mistake in the settings of a connection. An `Error::Unavailable`
+    /// with this source is not retryable. The error is not a `Config`, because earlier releases
+    /// reported these mistakes as `Unavailable`, and programs may match on that variant.
+    #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
+    pub(crate) fn mistake(description: String) -> Self {
+        Self { reply: Some(Reply::Mistake), ..Self::new(description) }
+    }
+
+    /// Returns whether this cause comes from `mistake`.
+    pub(super) fn is_mistake(&self) -> bool {
+        self.reply == Some(Reply::Mistake)
     }
 
     /// Like `answered`, for lock tables that are empty until the next call fills them.
@@ -102,6 +128,22 @@ impl Cause {
             self.error.downcast_ref(),
             Some(Error::Closed | Error::Config { .. } | Error::Refused { .. })
         )
+    }
+}
+
+/// Returns a replacement for `error` if it is about a damaged section of a PEM file. Such an error
+/// quotes a line of the file, which is the whole private key if the file has lost its line breaks.
+#[cfg(feature = "sqlx")]
+fn without_pem(error: &sqlx::Error) -> Option<sqlx::Error> {
+    const DAMAGED: &str = "a section of a PEM file is damaged; check that the file has its line breaks";
+
+    let is_quoted = |cause: &dyn fmt::Display| cause.to_string().contains("section");
+    match error {
+        sqlx::Error::Configuration(cause) if is_quoted(cause) => {
+            Some(sqlx::Error::Configuration(DAMAGED.into()))
+        }
+        sqlx::Error::Tls(cause) if is_quoted(cause) => Some(sqlx::Error::Tls(DAMAGED.into())),
+        _ => None,
     }
 }
 

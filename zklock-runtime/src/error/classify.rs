@@ -1,6 +1,6 @@
 //! Classifies errors: their kind, their path, and whether the call can be retried.
 
-use super::Error;
+use super::{Cause, Error};
 use crate::path::LockPath;
 
 impl Error {
@@ -11,7 +11,8 @@ impl Error {
     /// the result of the first attempt.
     /// [`Overrun`](Self::Overrun) is never retryable, because the same call would probably exceed
     /// its `timeout` again. [`Database`](Self::Database) is not retryable if the pool has been
-    /// closed, or if the database rejected the credentials or a privilege is missing.
+    /// closed, or if the database rejected the credentials or a privilege is missing. Neither
+    /// `Database` nor [`Unavailable`](Self::Unavailable) is retryable if the TLS settings are wrong.
     ///
     /// The result describes only the database. The body may have run before [`Lost`](Self::Lost) or
     /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone. If
@@ -27,8 +28,8 @@ impl Error {
             | Self::Lost { rolled_back: true, .. }
             | Self::Fenced { .. }
             | Self::NotCommitted { rolled_back: true, .. }
-            | Self::Deadlock { .. }
-            | Self::Unavailable { .. } => true,
+            | Self::Deadlock { .. } => true,
+            Self::Unavailable { source, .. } => !source.as_ref().is_some_and(Cause::is_mistake),
             Self::Database { source, .. } => !source.is_permanent(),
             Self::CommitUnknown { source, .. } => source.is_idempotent,
             Self::Overrun { .. }

@@ -11,7 +11,7 @@ impl Error {
     /// | 409 | `WrongKind` |
     /// | 422 | `KeyReused` |
     /// | 423 | `Busy` |
-    /// | 503 | `Lost`, `Closed`, and all other errors that are [retryable](Self::is_retryable) |
+    /// | 503 | `Lost`, `Closed`, `Unavailable`, and all other errors that are [retryable](Self::is_retryable) |
     /// | 504 | `Overrun` |
     /// | 500 | all other errors |
     ///
@@ -29,7 +29,7 @@ impl Error {
             Self::KeyReused { .. } => 422,
             Self::Busy { .. } => 423,
             Self::Overrun { .. } => 504,
-            Self::Lost { .. } | Self::Closed => 503,
+            Self::Lost { .. } | Self::Closed | Self::Unavailable { .. } => 503,
             _ if self.is_retryable() => 503,
             _ => 500,
         }

@@ -406,3 +406,14 @@ impl Limit {
 pub async fn connect_to_redis(url: &str) -> Result<(redis::aio::MultiplexedConnection, String, i64), Error> {
     crate::store::redis::connect_for_doctor(url).await
 }
+
+/// Sends a four-letter command to each ZooKeeper server of `url`, for the checks of `zklock doctor`.
+/// Returns each server's `host:port` with its answer, or with the reason why there is none.
+#[cfg(feature = "zookeeper")]
+pub async fn ask_zookeeper(
+    url: &str,
+    command: &'static str,
+) -> Result<Vec<(String, Result<String, String>)>, Error> {
+    let config = Locks::builder(url).zookeeper_config()?;
+    config.ask_servers(command).await
+}

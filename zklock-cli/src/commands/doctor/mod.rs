@@ -14,7 +14,6 @@ mod zookeeper;
 use std::{fmt::Write, process::ExitCode, time::Duration};
 
 use serde_json::json;
-use zklock::LocksBuilder;
 
 use self::report::{Level, Report};
 use super::Context;
@@ -35,13 +34,12 @@ const TIME_LIMIT: Duration = Duration::from_mins(1);
 pub(crate) struct Args {}
 
 pub(super) async fn execute(_: &Args, context: &Context) -> Result<ExitCode, Failure> {
-    let builder = context.store.builder()?;
     let admin = context.store.builder()?.admin()?;
     let mut report = Report::default();
     let listed = admin.list("/", None, 1).await;
     let is_reachable = !matches!(listed, Err(zklock::Error::Unavailable { .. }));
     if is_reachable
-        && tokio::time::timeout(TIME_LIMIT, check(&mut report, context.store.url()?, &builder)).await.is_err()
+        && tokio::time::timeout(TIME_LIMIT, check(&mut report, context.store.url()?)).await.is_err()
     {
         report.unreachable(format_args!("the checks did not finish within {TIME_LIMIT:?}"));
     }
@@ -60,12 +58,12 @@ pub(super) async fn execute(_: &Args, context: &Context) -> Result<ExitCode, Fai
     Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(code::FAILED) })
 }
 
-async fn check(report: &mut Report, url: &str, builder: &LocksBuilder) {
+async fn check(report: &mut Report, url: &str) {
     match Dialect::of_url(url) {
         Some(Dialect::Postgres) => postgres::check(report, url).await,
         Some(Dialect::Mysql) => mysql::check(report, url).await,
         Some(Dialect::Sqlite) => sqlite::check(report, url).await,
-        None if url.starts_with(['z', 'Z']) => zookeeper::check(report, builder).await,
+        None if url.starts_with(['z', 'Z']) => zookeeper::check(report, url).await,
         None => redis::check(report, url).await,
     }
 }

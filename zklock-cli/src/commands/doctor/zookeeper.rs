@@ -2,16 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use zklock::LocksBuilder;
+use zklock::__private::ask_zookeeper;
 
 use super::report::{Level, Report};
 
-pub(super) async fn check(report: &mut Report, builder: &LocksBuilder) {
-    let (states, settings) =
-        match tokio::try_join!(builder.ask_zookeeper("srvr"), builder.ask_zookeeper("conf")) {
-            Ok(answers) => answers,
-            Err(error) => return report.unreachable(error),
-        };
+pub(super) async fn check(report: &mut Report, url: &str) {
+    let (states, settings) = match tokio::try_join!(ask_zookeeper(url, "srvr"), ask_zookeeper(url, "conf")) {
+        Ok(answers) => answers,
+        Err(error) => return report.unreachable(error),
+    };
     let (mut modes, mut timeouts) = (Vec::new(), BTreeSet::new());
     for ((server, state), (_, settings)) in states.into_iter().zip(settings) {
         match state {

@@ -98,6 +98,8 @@ pub(super) fn without_secrets(url: &str) -> String {
         is_ipv6 = c == '[' || is_ipv6 && (c.is_ascii_hexdigit() || matches!(c, ':' | '.'));
         let may_precede_secret = match c {
             '?' | '#' | '=' => true,
+            // The percent escapes of `?` and `=`.
+            '%' => matches!(after.get(..2), Some("3F" | "3f" | "3D" | "3d")),
             ':' => !is_ipv6 && !starts_with_port(after),
             _ => c.is_whitespace() && !shown.trim().is_empty() && !after.trim().is_empty(),
         };
@@ -220,6 +222,7 @@ mod tests {
             assert_eq!(without_secrets(url), url);
         }
         assert_eq!(without_secrets("redis://me:pw@cache:6379/0?db=1"), "redis://..@cache:6379/0?..");
+        assert_eq!(without_secrets("zk://a/shop%3Fsasl_password%3Dpw"), "zk://a/shop%..");
     }
 
     proptest! {

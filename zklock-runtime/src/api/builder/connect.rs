@@ -158,14 +158,14 @@ impl LocksBuilder {
     }
 
     #[cfg(feature = "zookeeper")]
-    pub(super) fn zookeeper_config(&self) -> Result<Config, Error> {
+    pub(crate) fn zookeeper_config(&self) -> Result<Config, Error> {
         let server = &self.server;
         let session_timeout = checked_session_timeout(server.session_timeout)?;
         let address = Address::parse(&self.url).map_err(|reason| {
             // The parser's error message may quote the text after the last `@` as the host. If that
             // `@` could be inside a password, use a fixed message instead, so that no part of the
             // password is shown.
-            let reason = if address::has_ambiguous_login(&self.url) {
+            let reason = if address::has_ambiguous_login(&self.url) && !Address::has_at_only_in_options(&self.url) {
                 "its only options are tls_ca, tls_cert, tls_key, sasl_user and sasl_password; write an `@` in \
                  a value as %40, and pass other credentials to `auth`"
             } else {
@@ -187,19 +187,6 @@ impl LocksBuilder {
         };
         config.check_features()?;
         Ok(config)
-    }
-
-    /// Sends a four-letter command to each ZooKeeper server, over TLS if the URL asks for it.
-    /// Returns each server's `host:port` with its answer, or with the reason why there is none.
-    ///
-    /// This method exists for `zklock doctor`, and is not part of the public API.
-    #[cfg(feature = "zookeeper")]
-    #[doc(hidden)]
-    pub async fn ask_zookeeper(
-        &self,
-        command: &'static str,
-    ) -> Result<Vec<(String, Result<String, String>)>, Error> {
-        self.zookeeper_config()?.ask_servers(command).await
     }
 
     #[cfg(feature = "zookeeper")]

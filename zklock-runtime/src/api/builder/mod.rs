@@ -220,7 +220,10 @@ impl LocksBuilder {
     /// `sqlx::Sqlite`, each of which needs the cargo feature of the same name.
     #[cfg(feature = "sqlx")]
     pub fn pool<DB: crate::transaction::Database>(mut self, pool: sqlx::Pool<DB>) -> Self {
-        #[cfg(all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql")))]
+        #[cfg(all(
+            any(feature = "sqlx-tls", feature = "zookeeper-tls", feature = "redis"),
+            any(feature = "postgres", feature = "mysql")
+        ))]
         crate::store::sql::prepare_tls(&*pool.connect_options());
         self.databases.add(pool);
         self

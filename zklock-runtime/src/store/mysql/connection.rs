@@ -96,10 +96,20 @@ impl MySql {
     pub(super) async fn log_in(&self, asked: Tick) -> Result<MySqlConnection, Error> {
         self.options.now().connect().await.map_err(|error| match error_number(&error) {
             // The codes mean: no access to the database, wrong password, unknown database, host not
-            // allowed, access denied, account locked, and TLS required.
-            Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118 | 3159) => {
+            // allowed, access denied, and account locked.
+            Some(1044 | 1045 | 1049 | 1130 | 1698 | 3118) => {
                 Error::Refused { path: None, reason: error.to_string() }
             }
+            // The server requires TLS.
+            Some(3159) => Error::Unavailable {
+                servers: self.address(),
+                waited: asked.elapsed(),
+                source: Some(Cause::mistake(error.to_string())),
+            },
+            // sqlx was built without a feature that this login requires, or cannot parse a key.
+            _ if matches!(error, sqlx::Error::Configuration(_)) => Error::Config {
+                reason: format!("cannot connect to {}: {}", self.address(), Cause::message_of(&error)),
+            },
             _ => self
                 .options
                 .mistake(&self.address(), &error)

@@ -33,7 +33,7 @@ impl<DB: sqlx::Database> Options<DB> {
             Self::Own(options) => options.clone(),
             Self::OfPool(pool) => pool.connect_options(),
         };
-        #[cfg(feature = "sqlx-tls")]
+        #[cfg(any(feature = "sqlx-tls", feature = "zookeeper-tls", feature = "redis"))]
         super::prepare_tls(&*options);
         options
     }

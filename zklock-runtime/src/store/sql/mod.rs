@@ -18,7 +18,10 @@ pub(crate) use self::address::at_address;
 pub(crate) use self::home::Home;
 #[cfg(feature = "mysql")]
 pub(crate) use self::text::numbers;
-#[cfg(all(feature = "sqlx-tls", any(feature = "postgres", feature = "mysql")))]
+#[cfg(all(
+    any(feature = "sqlx-tls", feature = "zookeeper-tls", feature = "redis"),
+    any(feature = "postgres", feature = "mysql")
+))]
 pub(crate) use self::tls::prepare_tls;
 pub(super) use super::queue::server;
 

@@ -3,16 +3,19 @@
 //! zklock opens all of its own connections with a copy of the pool's options, so they are secured
 //! like the pool's connections.
 
-use std::{any::Any, io};
+use std::{any::Any, io, time::Duration};
 
 use sqlx::ConnectOptions;
 
 use super::home::Options;
-use crate::error::{Error, is_tls_mistake};
+use crate::error::{Cause, Error, is_tls_mistake};
 
 /// Installs a default provider for rustls if sqlx needs one to connect with `options`. sqlx brings
 /// its own provider, except in the mode that verifies the authority but not the host name.
-#[cfg(feature = "sqlx-tls")]
+///
+/// The application can enable TLS in sqlx itself, so this function exists whenever one of zklock's
+/// features adds a provider to rustls.
+#[cfg(any(feature = "sqlx-tls", feature = "zookeeper-tls", feature = "redis"))]
 pub(crate) fn prepare_tls(options: &dyn Any) {
     #[cfg(feature = "postgres")]
     if let Some(options) = options.downcast_ref::<sqlx::postgres::PgConnectOptions>()
@@ -29,18 +32,20 @@ pub(crate) fn prepare_tls(options: &dyn Any) {
 }
 
 impl<DB: sqlx::Database> Options<DB> {
-    /// Returns an [`Error::Config`] if connecting to `server` failed with `error` because of these
-    /// options, so that retrying cannot help.
+    /// Returns an error that is not retryable if connecting to `server` failed with `error` because
+    /// of these options.
     pub(in crate::store) fn mistake(&self, server: &str, error: &sqlx::Error) -> Option<Error> {
         let cause = match error {
-            sqlx::Error::Configuration(_) => error.to_string(),
+            sqlx::Error::Configuration(_) => Cause::message_of(error),
             _ if is_tls_mistake(error) => {
+                let error = Cause::message_of(error);
                 format!("{error}; check the TLS mode, the CA file, the host name and the client certificate")
             }
             sqlx::Error::Io(error) => unreadable_file(&*self.now(), error)?,
             _ => return None,
         };
-        Some(Error::Config { reason: format!("cannot connect to {server}: {cause}") })
+        let source = Some(Cause::mistake(cause));
+        Some(Error::Unavailable { servers: server.to_owned(), waited: Duration::ZERO, source })
     }
 }
 
@@ -71,6 +76,13 @@ fn unreadable_file(options: &dyn Any, error: &io::Error) -> Option<String> {
     url?.query_pairs().find_map(|(option, value)| {
         let path = value.strip_prefix("file: ").filter(|_| option.starts_with("ssl"))?;
         let is_cause = std::fs::read(path).is_err_and(|own| own.kind() == error.kind());
-        is_cause.then(|| format!("cannot read the {option} file {path:?}: {error}"))
+        is_cause.then(|| {
+            if path.contains("-----BEGIN") {
+                // Do not show the value, because it may be a private key.
+                format!("the option {option} takes the path of a file, not its content")
+            } else {
+                format!("cannot read the {option} file {path:?}: {error}")
+            }
+        })
     })
 }

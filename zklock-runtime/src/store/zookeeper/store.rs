@@ -227,7 +227,7 @@ async fn open(
         // The deadline may pass during the probe, so keep an error before it begins.
         last.get_or_insert_with(|| error.clone());
         match probe::explain(config, started, error).await {
-            error @ Error::Unavailable { .. } => *last = Some(error),
+            error @ Error::Unavailable { .. } if error.is_retryable() => *last = Some(error),
             error => return Err(error),
         }
         backoff.pause().await;

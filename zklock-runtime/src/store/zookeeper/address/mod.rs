@@ -67,6 +67,13 @@ impl Address {
         Err(message)
     }
 
+    /// Returns whether every `@` in `url` is part of the options for TLS and SASL. The errors of
+    /// [`parse`](Self::parse) never quote those options.
+    pub(crate) fn has_at_only_in_options(url: &str) -> bool {
+        url.split_once('?')
+            .is_some_and(|(location, query)| !location.contains('@') && is_about_security(query))
+    }
+
     /// Suggests a ZooKeeper address for a `url` whose scheme is missing or misspelled. A suggestion
     /// never includes options, so there is none for a `url` that asks for TLS or SASL.
     pub(crate) fn meant_by(url: &str) -> Option<String> {

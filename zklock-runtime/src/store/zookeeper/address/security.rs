@@ -75,9 +75,13 @@ pub(super) fn is_about_security(query: &str) -> bool {
     ["tls", "ssl", "sasl"].iter().any(|word| query.contains(word))
 }
 
-/// Returns whether `text` contains one of the options, such as `tls_ca=`.
+/// Returns whether `text` contains one of the options, such as `tls_ca=`, in any case. After an `&`,
+/// a misspelled option such as `sasl_pass=` counts too.
 pub(super) fn has_option(text: &str) -> bool {
-    NAMES.iter().any(|name| text.contains(&format!("{name}=")))
+    let text = text.to_ascii_lowercase();
+    let is_misspelled =
+        |part: &str| (part.starts_with("tls_") || part.starts_with("sasl_")) && part.contains('=');
+    NAMES.iter().any(|name| text.contains(&format!("{name}="))) || text.split('&').skip(1).any(is_misspelled)
 }
 
 /// Checks the value of the option `name`, and decodes its percent escapes.
@@ -126,6 +130,8 @@ mod tests {
             ("zk://a/x?sasl_user=me", "both sasl_user and sasl_password"),
             ("zk://a?sasl_user=me&sasl_password=x/shop", "path before the `?`"),
             ("zk://a/x&tls_ca=ca.pem", "must follow a `?`"),
+            ("zk://a/x&SASL_PASSWORD=pw", "must follow a `?`"),
+            ("zk://a/x&sasl_pass=pw", "must follow a `?`"),
             (
                 "zk://a/x,b/x?tls_ca=ca.pem",
                 "\"zk://a,b/x\" if that is what you meant, followed by the options",

@@ -6,12 +6,15 @@ use std::{
     time::Duration,
 };
 
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 use zookeeper_client as zk;
 
 #[cfg(feature = "zookeeper-tls")]
 use super::tls::Tls;
-use super::{io::Tasks, pause::PauseSwitch, probe};
+use super::{io::Tasks, pause::PauseSwitch, probe, socket};
 use crate::{
     background::clock::Tick,
     error::Error,
@@ -20,6 +23,12 @@ use crate::{
 
 /// The time limit for DNS lookups. The client library resolves any remaining names itself.
 const LOOK_UP: Duration = Duration::from_secs(1);
+
+/// How long [`may_be_sasl_race`] waits for a server to accept a connection.
+const ACCEPT_LIMIT: Duration = Duration::from_secs(2);
+
+/// The pause before an attempt is repeated because of [`may_be_sasl_race`].
+pub(super) const SASL_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Returns `host:port` for each server, plus each IP address of a host name that has several.
 ///
@@ -115,26 +124,40 @@ pub(crate) async fn connect(
 }
 
 /// Opens a session for an admin request, whose caller does not retry.
-///
-/// With SASL, a healthy server can fail an attempt. The client library sends its first SASL message
-/// without waiting for the session, and a busy Netty server may answer the two in the wrong order.
-/// The library then reports `NoHosts`, so this function tries again if a probe finds no other cause.
 pub(crate) async fn connect_for_request(config: &Config, tasks: &Tasks) -> Result<zk::Client, Error> {
     let servers = servers(&config.address).await;
-    let mut retries = if config.address.security().sasl.is_some() { 12 } else { 0 };
+    let mut retries = 12;
     loop {
         let started = Tick::now();
         let error = match connect(config, tasks, &Arc::default(), &servers).await {
             Ok(client) => return Ok(client),
             Err(error) => probe::explain(config, started, error).await,
         };
-        let is_unexplained = matches!(&error, Error::Unavailable { source: Some(source), .. }
-            if source.inner().downcast_ref() == Some(&zk::Error::NoHosts));
-        if retries == 0 || !is_unexplained {
+        if retries == 0 || !may_be_sasl_race(config, &servers, &error).await {
             return Err(error);
         }
         retries -= 1;
+        sleep(SASL_RETRY_PAUSE).await;
     }
+}
+
+/// Returns whether a healthy server may have caused `error`, so that another attempt is worthwhile.
+///
+/// The client library sends its first SASL message without waiting for the session, and a busy Netty
+/// server may answer the two in the wrong order. The library then reports `NoHosts`, as it does if
+/// all `servers` are down, so this function checks that one of them accepts connections.
+pub(super) async fn may_be_sasl_race(config: &Config, servers: &[String], error: &Error) -> bool {
+    let is_unexplained = matches!(error, Error::Unavailable { source: Some(source), .. }
+        if source.inner().downcast_ref() == Some(&zk::Error::NoHosts));
+    if config.address.security().sasl.is_none() || !is_unexplained {
+        return false;
+    }
+    for server in servers {
+        if matches!(timeout(ACCEPT_LIMIT, socket::open(server)).await, Ok(Ok(_))) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Explains `AuthFailed`, which a server also sends if it requires a login and received none.

@@ -24,6 +24,9 @@ use crate::{
 /// The pause between attempts to reach a server that does not reply.
 const PAUSE: Duration = Duration::from_secs(2);
 
+/// How long [`connect_to`] keeps starting new attempts.
+const SASL_PATIENCE: Duration = Duration::from_secs(1);
+
 /// Checks that all servers belong to one ensemble before a session is used. A server that does not
 /// respond is skipped once the connect attempt fails, or once half of the time until the deadline
 /// `until` has passed.
@@ -82,9 +85,7 @@ async fn unknown(session: &Session) -> Vec<String> {
 /// check is inconclusive for now.
 async fn check_server(session: &Session, server: &str) -> Option<bool> {
     let id_node = &session.id_node;
-    let theirs = connect::connect(&session.config, &session.tasks, &Arc::default(), &[server.to_owned()])
-        .await
-        .ok()?;
+    let theirs = connect_to(session, server).await?;
     match id(&theirs, &id_node.node).await {
         Ok(id) if id == Some(id_node.ensemble) => return Some(true),
         Ok(_) | Err(zk::Error::NoNode) => {}
@@ -103,6 +104,24 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
         Ok(id) if id == Some(id_node.ensemble) => Some(true),
         Ok(_) | Err(zk::Error::NoNode) => stands.then_some(false),
         Err(_) => None,
+    }
+}
+
+/// Opens a session on `server`. With SASL, a healthy server can fail an attempt. Such an attempt is
+/// repeated for a short time, because locks are granted while a skipped server is still unchecked.
+async fn connect_to(session: &Session, server: &str) -> Option<zk::Client> {
+    let (servers, started) = ([server.to_owned()], Tick::now());
+    loop {
+        let error = match connect::connect(&session.config, &session.tasks, &Arc::default(), &servers).await {
+            Ok(client) => return Some(client),
+            Err(error) => error,
+        };
+        if started.elapsed() > SASL_PATIENCE
+            || !connect::may_be_sasl_race(&session.config, &servers, &error).await
+        {
+            return None;
+        }
+        sleep(connect::SASL_RETRY_PAUSE).await;
     }
 }
 

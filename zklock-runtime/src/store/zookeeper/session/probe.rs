@@ -127,16 +127,28 @@ impl Transport {
     }
 }
 
-/// Returns an error if `server` answers an empty TLS `ClientHello` with a TLS alert. This check
-/// needs no TLS library. A plain port closes the connection without an answer.
+/// Returns an error if `server` answers an empty TLS `ClientHello` with a TLS alert, and does not
+/// answer in plain text. This check needs no TLS library. A plain port closes the connection after
+/// the `ClientHello` without an answer.
 async fn expects_tls(server: &str) -> Option<Error> {
     const EMPTY_HELLO: [u8; 9] = [0x16, 3, 1, 0, 4, 1, 0, 0, 0];
     const ALERT: [u8; 2] = [0x15, 3];
 
-    exchange(server, &EMPTY_HELLO, ALERT.len()).await.ok()?.starts_with(&ALERT).then(|| Error::Config {
-        reason: format!(
-            "ZooKeeper at {server} expects TLS; add the option tls_ca=FILE to the address, or use the \
-             server's plain port"
-        ),
+    if !exchange(server, &EMPTY_HELLO, ALERT.len()).await.ok()?.starts_with(&ALERT) {
+        return None;
+    }
+    // With `client.portUnification`, one port accepts both TLS and plain text. That port answers a
+    // four-letter command even while the server has no quorum. The line break makes the command as
+    // long as the header of a TLS record, for which a TLS port would otherwise wait.
+    let rejects_plain_text = match exchange(server, b"srvr\n", 1).await {
+        Ok(answer) => !answer.first().is_some_and(u8::is_ascii_alphabetic),
+        Err(error) => error.kind() == io::ErrorKind::ConnectionReset,
+    };
+    let advice =
+        "the port expects TLS; add the option tls_ca=FILE to the address, or use the server's plain port";
+    rejects_plain_text.then(|| Error::Unavailable {
+        servers: server.to_owned(),
+        waited: Duration::ZERO,
+        source: Some(Cause::mistake(advice.to_owned())),
     })
 }

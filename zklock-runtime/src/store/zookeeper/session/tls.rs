@@ -109,14 +109,20 @@ impl Tls {
     pub(super) async fn mistake(&self, server: &str) -> Option<Error> {
         // With TLS 1.3, a server rejects a client certificate only after the client has finished
         // the handshake, so the probe must wait for an answer.
-        let error = self.exchange(server, b"srvr").await.err()?;
-        if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref()) {
-            return self.explain(server, error);
-        }
+        //
         // A plain port closes the connection during the handshake, but so does a server that is
-        // overloaded. Only an answer in plain text proves the mistake.
-        let answer = socket::exchange(server, b"srvr", 1).await.ok()?;
-        answer.first()?.is_ascii_alphabetic().then(|| Error::Config {
+        // overloaded, so the server must also answer in plain text. A port that accepts both TLS
+        // and plain text may have dropped one handshake, so the mistake must show twice.
+        for _ in 0..2 {
+            let error = self.exchange(server, b"srvr").await.err()?;
+            if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref()) {
+                return self.explain(server, error);
+            }
+            if !socket::exchange(server, b"srvr", 1).await.ok()?.first()?.is_ascii_alphabetic() {
+                return None;
+            }
+        }
+        Some(Error::Config {
             reason: format!(
                 "ZooKeeper at {server} does not use TLS on that port; use the server's secureClientPort"
             ),
