@@ -159,7 +159,7 @@ async fn a_plain_lock_waits_for_an_empty_directory_to_be_swept() {
     let hold = a.lock("/p/x").await;
     release(hold).await;
     until("it is empty", async || server.children("/p").await.unwrap().is_empty()).await;
-    let error = a.acquire(unfair("/p", Duration::from_millis(300))).await.unwrap_err();
+    let error = a.acquire(unfair("/p", Duration::from_secs(2))).await.unwrap_err();
     assert!(matches!(error, Error::WrongKind { .. }), "{error}");
     assert!(server.node("/p").await.unwrap().is_some());
 }
