@@ -38,7 +38,7 @@ impl io::Write for Log {
 fn builder(url: &str) -> LocksBuilder {
     static INSTALL: Once = Once::new();
     INSTALL.call_once(|| {
-        tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).with_writer(|| Log).init()
+        tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).with_writer(|| Log).init();
     });
     Locks::builder(url)
         .connect_timeout(DEADLINE)

@@ -122,7 +122,7 @@ fn reason(result: Result<(), Problem>) -> LostReason {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_session_that_ends_stops_the_body_and_rolls_it_back() -> Outcome {
-    in_each_form(session_ends).await
+    Box::pin(in_each_form(session_ends)).await
 }
 
 async fn session_ends(form: Form) -> Outcome {
@@ -136,7 +136,7 @@ async fn session_ends(form: Form) -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g07_a_silent_server_stops_the_body_and_rolls_it_back() -> Outcome {
-    in_each_form(server_falls_silent).await
+    Box::pin(in_each_form(server_falls_silent)).await
 }
 
 async fn server_falls_silent(form: Form) -> Outcome {

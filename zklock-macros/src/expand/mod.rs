@@ -138,32 +138,7 @@ impl Expansion<'_> {
         };
         let (bind_spec, spec) = self.spec();
         let arguments = quote!(#spec, #given_locks, #path_of);
-        let enter = match plan.kind.as_ref().map(|kind| kind.expand(rt)) {
-            Some(kind) => quote!(#rt::enter_as(#kind, #arguments)),
-            None if is_list => quote!(#rt::enter_all(#arguments)),
-            None => quote!(#rt::enter(#arguments)),
-        };
-        let enter = match &plan.transaction {
-            _ if is_list || plan.kind.is_some() => enter,
-            // With these default options, the transaction can take the lock itself if the locks are
-            // stored in the same database. The runtime checks that condition.
-            Some(Transaction {
-                source: Source::Installed,
-                isolation: None,
-                unfenced: false,
-                requires_new: false,
-                ..
-            }) => {
-                let once = local("once");
-                let within = if plan.once.is_some() { quote!(within_once(&#once)) } else { quote!(within()) };
-                quote!({
-                    #[allow(unused_imports)]
-                    use #rt::Entrance as _;
-                    #enter.#within
-                })
-            }
-            _ => enter,
-        };
+        let enter = self.enter(&arguments);
         let replay_if_busy = self.replay_if_busy(&given_locks);
         let (bind_refusal, enter) = if replay_if_busy.is_some() {
             let refusal = local("refusal");
@@ -191,6 +166,38 @@ impl Expansion<'_> {
                 #ok(#out) => #out,
                 #err(#error) => return #fail,
             }
+        }
+    }
+
+    /// Generates the call of the runtime function that acquires the lock.
+    fn enter(&self, arguments: &TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        let is_list = matches!(plan.path, Path::List(_));
+        let enter = match plan.kind.as_ref().map(|kind| kind.expand(rt)) {
+            Some(kind) => quote!(#rt::enter_as(#kind, #arguments)),
+            None if is_list => quote!(#rt::enter_all(#arguments)),
+            None => quote!(#rt::enter(#arguments)),
+        };
+        match &plan.transaction {
+            _ if is_list || plan.kind.is_some() => enter,
+            // With these default options, the transaction can take the lock itself if the locks are
+            // stored in the same database. The runtime checks that condition.
+            Some(Transaction {
+                source: Source::Installed,
+                isolation: None,
+                unfenced: false,
+                requires_new: false,
+                ..
+            }) => {
+                let once = local("once");
+                let within = if plan.once.is_some() { quote!(within_once(&#once)) } else { quote!(within()) };
+                quote!({
+                    #[allow(unused_imports)]
+                    use #rt::Entrance as _;
+                    #enter.#within
+                })
+            }
+            _ => enter,
         }
     }
 

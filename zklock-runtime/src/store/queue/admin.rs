@@ -219,8 +219,8 @@ async fn read_page<S: AdminServer>(
     range: PathRange<'_>,
 ) -> Result<LockPage, S::Error> {
     let (mut queues, unread) = read_queues::<S>(connection, range).await?;
-    let queued: Vec<_> = queues.keys().map(String::as_str).collect();
-    let transactions = S::transactions(connection, range, &queued, unread.as_deref()).await?;
+    let paths: Vec<_> = queues.keys().map(String::as_str).collect();
+    let transactions = S::transactions(connection, range, &paths, unread.as_deref()).await?;
     for (path, holder) in transactions.holders {
         queues.entry(path).or_default().insert(0, (Kind::Fair, holder));
     }
