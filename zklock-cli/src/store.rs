@@ -11,9 +11,9 @@ use crate::{duration, failure::Failure};
 pub(crate) struct Store {
     /// The address of the lock store
     ///
-    /// Use the same address as your services. Its scheme is postgres, mysql, sqlite, redis, rediss
-    /// or zk. If the address contains a password, set the environment variable instead, because
-    /// other users can see the arguments of a process.
+    /// Use the same address as your services. Its scheme is postgres, mysql, sqlite, zk, redis,
+    /// rediss, redis+sentinel, redis+cluster or redis+unix. If the address contains a password, set
+    /// the environment variable instead, because other users can see the arguments of a process.
     #[arg(long, global = true, env = "ZKLOCK_URL", hide_env_values = true)]
     url: Option<String>,
     /// How long to try to connect to the lock store
