@@ -120,8 +120,12 @@ pub(crate) async fn g11_different_paths_are_different_locks(world: World) -> Out
     assert_eq!(paths.iter().collect::<HashSet<_>>().len(), paths.len());
     let mut guards = Vec::new();
     for path in &paths {
-        let guard = locks.mutex(path.clone()).timeout(None).try_until_answered().await?;
-        guards.push(guard.unwrap_or_else(|| panic!("{path:.60?} met another path's lock")));
+        // No lock is released meanwhile, so a path that met another path's lock would never be
+        // granted. A try would not do, because the deepest path can take longer than a try allows.
+        guards.push(
+            soon("a lock on a new path", locks.mutex(path.clone()).timeout(None).wait(None).acquire())
+                .await?,
+        );
     }
     for guard in guards {
         guard.release().await?;
