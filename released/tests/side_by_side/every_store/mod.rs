@@ -16,13 +16,16 @@ struct Site {
     database: String,
     /// Whether zklock creates its own tables.
     migrate: bool,
+    /// Whether the first service of a case is today's code on the tables of the release. It then
+    /// lacks its function on PostgreSQL, and takes every lock through the queue.
+    first_lacks_function: bool,
     /// Keeps a chroot or a folder alive until the test ends.
     _resource: Box<dyn std::any::Any>,
 }
 
 impl Site {
     fn new(locks: String, database: String, resource: impl std::any::Any) -> Self {
-        Self { locks, database, migrate: true, _resource: Box::new(resource) }
+        Self { locks, database, migrate: true, first_lacks_function: false, _resource: Box::new(resource) }
     }
 
     async fn zookeeper() -> Outcome<Self> {
@@ -59,9 +62,10 @@ impl Site {
         (self.locks == self.database).then(|| self.database.replace("data.db?", "data.db-locks?"))
     }
 
-    /// Returns whether a transaction can take a lock by itself, without a queue entry.
+    /// Returns whether a transaction of the first service can take a lock without a queue entry.
     fn has_transaction_locks(&self) -> bool {
-        self.locks == self.database && !self.locks.starts_with("sqlite:")
+        let must_queue = self.first_lacks_function && self.locks.starts_with("postgres");
+        self.locks == self.database && !self.locks.starts_with("sqlite:") && !must_queue
     }
 }
 
@@ -78,7 +82,7 @@ macro_rules! cases {
             let site = Site { migrate: false, ..Site::$store().await? };
             old::$service::create_tables(&site).await?;
             timeout(SOON, cases::$case::<old::$service, new::$service>(&site)).await??;
-            let site = Site { migrate: false, ..Site::$store().await? };
+            let site = Site { migrate: false, first_lacks_function: true, ..Site::$store().await? };
             old::$service::create_tables(&site).await?;
             timeout(SOON, cases::$case::<new::$service, old::$service>(&site)).await?
         }
