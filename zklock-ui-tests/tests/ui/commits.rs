@@ -1,6 +1,6 @@
 use zklock::*;
 
-#[path = "../recorder/mod.rs"]
+#[path = "../../../tests/recorder/mod.rs"]
 mod recorder;
 
 fn handle(_: Error) -> u32 {

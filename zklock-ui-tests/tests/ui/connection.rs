@@ -1,6 +1,6 @@
 use zklock::*;
 
-#[path = "../recorder/mod.rs"]
+#[path = "../../../tests/recorder/mod.rs"]
 mod recorder;
 
 #[zk_lock(path = "/a", transactional, crate = crate::recorder)]
