@@ -1,3 +1,5 @@
+//! Real Redis servers for tests: a single server, a primary behind Sentinel, and a Cluster.
+
 use std::env;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
