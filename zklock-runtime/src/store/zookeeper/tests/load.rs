@@ -114,9 +114,8 @@ async fn who_looks_for_a_node_whose_answer_was_lost_waits_for_its_turn_to_list()
     waiting.push(peer.start(fair("/x", SOON)));
     wait_for_queue(server, &chroot, "/x", 1).await;
     // These creates accumulate while the first reply is delayed, and are sent as one batch.
-    waiting.extend((0..100).map(|_| peer.start(fair("/a", 3 * SOON))));
+    waiting.extend(peer.start_all((0..100).map(|_| fair("/a", 3 * SOON))).await);
     let session = peer.session().unwrap();
-    session.tasks.run(async {}).await.unwrap();
     let lost = proxy.drop_request(Op::Multi, 1);
     let (lists, first) = (proxy.count(Op::GetChildren), proxy.hold_reply(Op::GetChildren, 1));
     answers.release();

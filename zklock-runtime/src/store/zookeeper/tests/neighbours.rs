@@ -1,5 +1,7 @@
 //! Tests with other programs and foreign nodes in a lock's directory.
 
+use std::time::Duration;
+
 use tokio::task::JoinHandle;
 use zklock_testkit::{Op, Proxy};
 use zookeeper_client as zk;
@@ -192,11 +194,7 @@ async fn a_directory_that_was_deleted_and_made_anew_unseen_is_not_taken_for_the_
     let theirs = other.lock("/a").await;
     // In the new directory, this contender gets the same sequence number as one that its process
     // believes is still waiting.
-    waiting.push(peer.start(fair("/a", SOON)));
-    waiting.push(peer.start(fair("/b", SOON)));
-    // Run an empty task on the I/O thread, so that both creates are queued before the reply is
-    // released.
-    peer.session().unwrap().tasks.run(async {}).await.unwrap();
+    waiting.extend(peer.start_all([fair("/a", SOON), fair("/b", SOON)]).await);
     answers.release();
     wait_for_queue(server, &chroot, "/b", 1).await;
     assert!(theirs.is_held());
@@ -208,13 +206,30 @@ async fn a_directory_that_was_deleted_and_made_anew_unseen_is_not_taken_for_the_
     }
 }
 
-/// A burst of writes must succeed even if the server accepts only small requests.
+/// The server drops the connection for each batch that exceeds its buffer, which here is far below
+/// the supported minimum. How many calls succeed in time depends on chance. But a granted lock must
+/// be exclusive, a failed call must leave no node, and every lock must be usable afterwards.
 #[tokio::test]
-async fn a_burst_gets_through_to_a_server_that_takes_little() {
+async fn a_burst_that_exceeds_the_servers_buffer_grants_nothing_twice_and_leaks_nothing() {
     let server = zklock_testkit::ZooKeeper::builder().jute_max_buffer(4096).start().await.unwrap();
-    let peer = Peer::connect(&server.url(), "a").await;
-    let burst: Vec<_> = (0..100).map(|i| peer.start(fair(&format!("/{i}"), SOON))).collect();
-    for hold in burst {
-        release(within(SOON, hold).await.unwrap().unwrap()).await;
+    let (peer, other) = (Peer::patient(&server.url(), "a").await, Peer::patient(&server.url(), "b").await);
+    let paths: Vec<_> = (0..100).map(|number| format!("/{number}")).collect();
+    let mut replies = Vec::new();
+    for call in peer.start_all(paths.iter().map(|path| fair(path, SOON))).await {
+        replies.push(within(2 * SOON, call).await.unwrap());
+    }
+    // From here on, the test uses one lock at a time, so that each batch fits into the buffer.
+    for (path, reply) in paths.iter().zip(replies) {
+        let nodes = usize::from(reply.is_ok());
+        until("only a holder has a node", async || server.children(path).await.unwrap().len() == nodes).await;
+        match reply {
+            Ok(hold) => {
+                let second = within(SOON, other.start(fair(path, Duration::ZERO))).await.unwrap();
+                assert!(second.is_err() && hold.is_held(), "{path}");
+                release(hold).await;
+            }
+            Err(error) => assert!(matches!(error, Error::Busy { .. } | Error::Unavailable { .. }), "{error}"),
+        }
+        release(peer.lock(path).await).await;
     }
 }

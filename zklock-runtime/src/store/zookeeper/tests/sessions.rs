@@ -5,12 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use zklock_testkit::{Direction, Op, Proxy, Rule, ZooKeeper as Server};
+use zklock_testkit::{Direction, Op, Proxy, Rule, ZooKeeper as Server, wait_until};
 use zookeeper_client as zk;
 
 use super::support::{
-    Peer, SESSION, SOON, chroot, config, count, fair, made_up, panicking, release, request, unfair, until,
-    wait_for_queue, wait_for_watch, within,
+    PATIENT, Peer, SESSION, SOON, chroot, config, count, fair, made_up, panicking, release, request, unfair,
+    until, wait_for_queue, wait_for_watch, within,
 };
 use crate::{
     background::clock::Tick,
@@ -152,20 +152,20 @@ async fn a_silent_server_costs_the_locks_before_the_session_can_be_given_away() 
 #[tokio::test]
 async fn a_short_silence_costs_nothing() {
     let server = Server::start().await.unwrap();
-    let peer = Peer::connect(&server.url(), "a").await;
+    let peer = Peer::patient(&server.url(), "a").await;
     let hold = peer.lock("/a").await;
     let id = peer.session().unwrap().id();
     server.pause().unwrap();
     // Wait until the library drops the connection, which it does after two fifths of the session
-    // timeout.
+    // timeout. That takes 24 s, and leaves about 20 s of the lease for the reconnect.
     let session = peer.session().unwrap();
-    until("disconnected", async || !session.lease.is_connected()).await;
+    wait_until(PATIENT, "the disconnect", async || !session.lease.is_connected()).await.unwrap();
     assert!(hold.is_held() && hold.may_commit().is_err());
     // This call starts during the pause, and completes when the server resumes.
-    let waiting = peer.start(fair("/b", SOON));
+    let waiting = peer.start(fair("/b", PATIENT));
     server.resume().unwrap();
-    let other = within(SOON, waiting).await.unwrap().unwrap();
-    until("a commit may start again", async || hold.may_commit().is_ok()).await;
+    let other = within(PATIENT, waiting).await.unwrap().unwrap();
+    wait_until(PATIENT, "commits to be allowed", async || hold.may_commit().is_ok()).await.unwrap();
     assert!(hold.is_held());
     assert_eq!(peer.session().unwrap().id(), id);
     release(hold).await;

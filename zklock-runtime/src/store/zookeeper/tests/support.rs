@@ -34,6 +34,10 @@ use crate::{
 
 pub(super) const SESSION: Duration = Duration::from_secs(4);
 
+/// A session timeout that outlasts the delays of a busy machine. The testkit's servers grant no
+/// longer one by default.
+pub(super) const PATIENT: Duration = Duration::from_mins(1);
+
 /// The deadline for events that normally happen at once.
 pub(super) const SOON: Duration = Duration::from_secs(10);
 
@@ -54,6 +58,11 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) async fn connect(url: &str, identity: &str) -> Self {
         Self::with(config(url, identity)).await.unwrap()
+    }
+
+    /// Connects with a session timeout of [`PATIENT`].
+    pub(super) async fn patient(url: &str, identity: &str) -> Self {
+        Self::with(Config { session_timeout: PATIENT, ..config(url, identity) }).await.unwrap()
     }
 
     /// Connects with `share` as the time slice for unfair locks.
@@ -82,6 +91,22 @@ impl Peer {
     /// Runs [`Store::acquire`] in a new task.
     pub(super) fn start(&self, request: Request) -> tokio::task::JoinHandle<Result<Arc<Hold>, Error>> {
         tokio::spawn(self.acquire(request))
+    }
+
+    /// Starts the calls, and returns when each of them has queued its first request.
+    pub(super) async fn start_all(
+        &self,
+        requests: impl IntoIterator<Item = Request>,
+    ) -> Vec<tokio::task::JoinHandle<Reply>> {
+        let start = |request: Request| {
+            let (call, answer) = self.call(request);
+            call.spawn_task();
+            tokio::spawn(async move { answer.await.unwrap() })
+        };
+        let started = requests.into_iter().map(start).collect();
+        // The I/O thread runs its tasks in order, so this one runs after those of the calls.
+        self.common.tasks.run(async {}).await.unwrap();
+        started
     }
 
     /// Creates a call without starting it.

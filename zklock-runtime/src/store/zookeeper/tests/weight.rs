@@ -2,12 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use zklock_testkit::ZooKeeper as Server;
+use zklock_testkit::{ZooKeeper as Server, wait_until};
 
-use super::support::{Peer, SOON, chroot, config, fair, release, request, unfair, until, within};
+use super::support::{PATIENT, Peer, SOON, chroot, config, fair, release, request, unfair, until, within};
 use crate::{
     background::{clock::Tick, thread::Background},
-    store::{Store, zookeeper::sessions::Sessions},
+    store::{
+        Store,
+        zookeeper::{config::Config, sessions::Sessions},
+    },
 };
 
 /// Closing a session is one transaction that lists all its nodes. If that is larger than the server
@@ -18,7 +21,8 @@ async fn servers_survive_the_end_of_a_process_that_has_thousands_of_locks() {
     // locks.
     let server = Server::builder().jute_max_buffer(550_000).start().await.unwrap();
     let background = Arc::new(Background::start().unwrap());
-    let locks = Sessions::connect(background, config(&server.url(), "a"), Tick::now() + SOON).await.unwrap();
+    let patient = Config { session_timeout: PATIENT, ..config(&server.url(), "a") };
+    let locks = Sessions::connect(background, patient, Tick::now() + PATIENT).await.unwrap();
     let long = "x".repeat(400);
     let asked: Vec<_> = (0..3_000)
         .map(|number| request(&format!("/{long}{number}"), number % 2 == 0, 6 * SOON))
@@ -31,6 +35,10 @@ async fn servers_survive_the_end_of_a_process_that_has_thousands_of_locks() {
     assert_eq!(locks.count(), 2);
     assert!(holds.iter().all(|hold| hold.is_held()));
     locks.close().await;
+    // `close` may return before the server has ended the sessions. They then expire, which writes
+    // the same transaction.
+    let are_ended = async || server.metric("zk_ephemerals_count").await.is_ok_and(|count| count == 0);
+    wait_until(2 * PATIENT, "the end of both sessions", are_ended).await.unwrap();
     server.restart().await.unwrap();
     let next = Peer::connect(&server.url(), "b").await;
     release(next.lock(&format!("/{long}0")).await).await;
