@@ -36,13 +36,13 @@ impl ReplySlot {
         self.sender().take()
     }
 
-    /// Records that no further reply is wanted.
+    /// Records that the call no longer wants the lock. An error can still be sent afterwards.
     pub(crate) fn close(&self) {
         self.is_over.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the call was answered or cancelled. This takes no mutex, so it is cheap to
-    /// check for a whole batch.
+    /// Returns whether the call was answered, has failed or was cancelled. This takes no mutex, so
+    /// it is cheap to check for a whole batch.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Relaxed)
     }

@@ -33,16 +33,21 @@ impl Call {
 
     /// Runs the call until it gets the lock, fails, times out or is cancelled. No explicit cleanup
     /// is needed, because dropping the `contend` future also deletes the nodes that it created.
-    async fn run(self: &Arc<Self>) {
+    pub(crate) async fn run(self: &Arc<Self>) {
         let until = self.until();
         let failed = tokio::select! {
+            // A cancelled call must send nothing, and a reply that has arrived counts even if the
+            // deadline has passed since.
+            biased;
+            () = self.reply.closed() => return,
             contended = self.contend() => match contended {
                 Ok(()) => return,
                 Err(error) => error,
             },
-            () = self.reply.closed() => return,
             () = async { tokio::time::sleep(until.remaining()).await } => self.timed_out(),
         };
+        // Make the batcher skip an unsent create while we look up the holder.
+        self.reply.close();
         self.reply.answer(Err(self.with_holder(failed).await));
     }
 

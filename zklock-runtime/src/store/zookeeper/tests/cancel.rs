@@ -8,6 +8,9 @@ use std::{
     time::Duration,
 };
 
+use tokio::task::coop::unconstrained;
+use zklock_testkit::{Op, Proxy};
+
 use super::support::{Peer, SOON, chroot, count, release, request, until, within};
 use crate::{
     background::clock::Tick,
@@ -16,7 +19,7 @@ use crate::{
     store::{
         Request, Store,
         zookeeper::{
-            call::{Call, attempt::Attempt, progress::Stage},
+            call::{Call, ONE_TRY, attempt::Attempt, progress::Stage},
             errors::AttemptError,
             mutex::{fair as fair_lock, unfair as unfair_lock},
         },
@@ -286,6 +289,75 @@ async fn nothing_keeps_a_call_whose_caller_has_left() {
     drop((call, answer));
     until("the call is freed", async || kept.strong_count() == 0).await;
     release(hold).await;
+}
+
+#[tokio::test]
+async fn a_call_that_is_cancelled_before_its_task_runs_sends_nothing() {
+    let (server, chroot) = chroot("unsent").await;
+    let proxy = Proxy::start(server.connect_string()).await.unwrap();
+    let peer = Peer::patient(&chroot.via(proxy.addr()).url(), "a").await;
+    let session = peer.session().unwrap();
+    within(SOON, session.answers()).await.unwrap();
+    // A create counts toward the session's weight for as long as its reply is held back.
+    let answers = proxy.hold_reply(Op::Multi, 1);
+    // Use many calls, because an unbiased `select!` would pass by chance with one.
+    for number in 0..20 {
+        let (call, answer) = peer.call(request(&format!("/{number}"), false, SOON));
+        drop(answer);
+        call.run().await;
+    }
+    assert!(session.weight.is_nothing());
+    answers.release();
+}
+
+/// The batcher skips a create only if its call is marked as over.
+#[tokio::test]
+async fn a_call_that_times_out_is_over_before_it_looks_up_the_holder() {
+    let (server, chroot) = chroot("looks-up").await;
+    let proxy = Proxy::start(server.connect_string()).await.unwrap();
+    let peer = Peer::patient(&chroot.via(proxy.addr()).url(), "a").await;
+    // This holds back the reply to the create, and also the replies to the later lookup.
+    let answers = proxy.hold_reply(Op::Multi, 1);
+    let wait = Duration::from_millis(50);
+    let (call, _answer) = peer.call(request("/a", true, wait));
+    let mut task = Box::pin(call.run());
+    if polled(&mut task).await.is_none() {
+        // This timer starts after that of the call, so it also fires after it.
+        tokio::time::sleep(wait).await;
+        polled(&mut task).await;
+    }
+    assert!(call.reply.is_over());
+    answers.release();
+}
+
+/// On a busy I/O thread, both the reply and the deadline can arrive before a call's task runs
+/// again. This test polls the tasks itself to get that order.
+#[tokio::test]
+async fn a_reply_that_has_arrived_counts_although_the_deadline_has_passed() {
+    let (_, chroot) = chroot("in-time").await;
+    let peer = Peer::patient(&chroot.url(), "a").await;
+    release(peer.lock("/other").await).await;
+    // Use many calls, because an unbiased `select!` would pass by chance with one.
+    let calls = (0..20).map(|number| peer.call(request(&format!("/{number}"), true, Duration::ZERO)));
+    let (calls, answers): (Vec<_>, Vec<_>) = calls.unzip();
+    let mut tasks = Vec::new();
+    for call in &calls {
+        // Tokio's task budget must not suspend a call, because the I/O thread has no such budget.
+        let mut task = Box::pin(unconstrained(call.run()));
+        if polled(&mut task).await.is_none() {
+            tasks.push(task);
+        }
+    }
+    // Replies arrive in order, so all creates have been answered once this returns.
+    release(peer.lock("/other").await).await;
+    // This timer starts after those of the calls, so it also fires after them.
+    tokio::time::sleep(ONE_TRY).await;
+    for task in tasks {
+        within(SOON, task).await;
+    }
+    for answer in answers {
+        release(answer.await.unwrap().unwrap()).await;
+    }
 }
 
 /// Waits until `call` is queued behind another caller.
