@@ -176,7 +176,7 @@ async fn g05_a_client_that_hangs_up_while_its_handler_releases() -> Outcome {
     // The next write request to the lock server is the release. Its form depends on the store.
     // Behind a pooler, the PostgreSQL store sends the full text instead of a prepared statement.
     let unprepared = Request::from("WITH gone AS (DELETE FROM zklock_line");
-    let requests = [Op::Multi.into(), Op::Delete.into(), Request::from(LEAVE), unprepared];
+    let requests = [Op::Multi.into(), Request::from(LEAVE), unprepared];
     let release = requests.map(|request| stage.lock_server.hold_request(request, 1));
     paused.go_on();
     soon("the release", async {
@@ -184,7 +184,6 @@ async fn g05_a_client_that_hangs_up_while_its_handler_releases() -> Outcome {
             fired = release[0].fired() => fired,
             fired = release[1].fired() => fired,
             fired = release[2].fired() => fired,
-            fired = release[3].fired() => fired,
         }
     })
     .await?;

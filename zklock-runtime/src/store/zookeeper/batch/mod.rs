@@ -3,7 +3,8 @@
 //!
 //! A lone write is sent at once, except that a delete which no session waits for may [`linger`]
 //! briefly. Normally one request is in flight. More are sent only for a delete that another session
-//! waits for, or when [`MANY`] writes are pending.
+//! waits for, or when [`MANY`] writes are pending. Writes are taken in the order of their arrival,
+//! so such a delete does not overtake a backlog.
 //!
 //! The sender spins while it lingers, and also briefly after a large batch to collect more writes.
 //! Spinning earns its place: without it, a single task completes about 22 % fewer calls.

@@ -4,8 +4,8 @@
 //! the call waits in a queue, the queue holds its [`claim`]. A releasing holder of the same session
 //! uses the claim to grant the lock directly, without waiting for the task to run.
 //!
-//! A call gets exactly one [`reply`], by its deadline (G13). Dropping the caller's future withdraws
-//! the call and deletes its node (G8).
+//! A call gets exactly one [`reply`], by its deadline (G13). Dropping the caller's future wakes the
+//! task, which withdraws the call and deletes its node (G8).
 
 pub(super) mod attempt;
 pub(super) mod claim;

@@ -21,6 +21,9 @@ use super::pause::{Pausable, PauseSwitch};
 ///
 /// Running the client on the caller's thread would save another wakeup. But if that thread were
 /// descheduled, the whole session would stall, including its heartbeats, and could lose its locks.
+///
+/// The task of each call runs here too, so a burst of calls delays the heartbeats until each of
+/// those tasks has been polled.
 pub(crate) struct Io {
     tasks: Tasks,
     /// Dropping this sender stops the thread.

@@ -63,10 +63,7 @@ pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<Contender, AttemptErr
         // Wait until the session's heartbeats are being answered. Before that we could not
         // grant the lock, so our node would only block other processes.
         session.answers().await?;
-        let (sender, answered) = oneshot::channel();
-        send_create(attempt, way, session.directories.enter(directory), uuid, move |tried| {
-            let _ = sender.send(tried);
-        });
+        let answered = send_create(attempt, way, session.directories.enter(directory), uuid)?;
         // The sender is dropped without a reply only if the I/O thread has stopped.
         let tried = answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?;
         match tried? {
@@ -204,23 +201,21 @@ impl NewNode {
     }
 }
 
-/// Sends one create request and passes the result to `then`. If the reply is lost, this first
-/// searches the server for the node. If `then` drops the result, the new node is deleted.
+/// Sends one create request, and returns a channel that receives the result. If the reply is lost,
+/// this first searches the server for the node. If the receiver is dropped, the new node is deleted.
 fn send_create(
     attempt: &Attempt<'_>,
     way: Way,
     presence: Presence,
     uuid: Uuid,
-    then: impl FnOnce(Tried) + Send + Sync + 'static,
-) {
+) -> Result<oneshot::Receiver<Tried>, AttemptError> {
     let session = attempt.session;
     let tag = attempt.tag(uuid);
     let directory = presence.path().clone();
     let prefix = names::prefix_in(&directory, uuid);
-    let reserved = match Reserved::of(session, &directory, true) {
-        Ok(reserved) => reserved,
-        Err(full) => return then(Err(full)),
-    };
+    let reserved = Reserved::of(session, &directory, true)?;
+    let (sender, receiver) = oneshot::channel();
+    let then = move |tried: Tried| drop(sender.send(tried));
     let asking = session.clone();
     let answered = move |answer: Result<NewNode, Failure>| match answer {
         Ok(new_node) => {
@@ -272,6 +267,7 @@ fn send_create(
             });
         }
     }
+    Ok(receiver)
 }
 
 /// Creates a node in the lock's queue with a plain create request, which does not write to the

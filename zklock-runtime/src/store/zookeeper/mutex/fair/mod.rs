@@ -6,7 +6,7 @@
 //! and [`position`]. This file does the I/O for a waiter: it lists the directory and watches the
 //! predecessor.
 
-pub(crate) mod create;
+mod create;
 pub(crate) mod directories;
 pub(crate) mod order;
 pub(crate) mod position;
@@ -30,7 +30,6 @@ use crate::{
         call::{attempt::Attempt, claim::Claimant, progress::Stage},
         errors::{AttemptError, refused},
         nodes::{
-            names,
             node::Node,
             watches::{self, Own, Turn, Watched},
         },

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{names, position};
+use super::position;
+use crate::store::zookeeper::nodes::names;
 
 /// Decides which of one session's callers gets a fair lock next. Each caller is identified by the
 /// sequence number of its node. This type does no I/O: [`FairQueue`](super::queue::FairQueue) acts

@@ -1,6 +1,6 @@
 //! Finds a node's position in the queue of a fair lock, from a directory listing.
 
-use super::names;
+use crate::store::zookeeper::nodes::names;
 
 /// A node's position in the queue of a fair lock, judging by the node names in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -103,7 +103,7 @@ pub(crate) async fn acquire(attempt: &Attempt<'_>) -> Result<(), AttemptError> {
                 } else {
                     For::First(queue.ask())
                 };
-                let answered = ask(attempt, queue.clone(), whom, tries.contention);
+                let answered = ask(attempt, queue.clone(), whom, tries.contention)?;
                 // The sender is dropped without a reply only if the I/O thread has stopped.
                 let create = answered.await.map_err(|_| AttemptError::Failed(Error::Closed))?;
                 match create? {
@@ -294,25 +294,19 @@ fn ask(
     queue: Arc<LocalQueue>,
     whom: For,
     contention: Contention,
-) -> oneshot::Receiver<Tried> {
+) -> Result<oneshot::Receiver<Tried>, AttemptError> {
     let (result, answered) = oneshot::channel();
     let session = attempt.session;
     // Use a new UUID for each request, so that a node left by an earlier request is not mistaken
     // for this one's.
     let uuid = crate::store::attempt::attempt();
-    let reserved = match Reserved::of(session, attempt.node(), false) {
-        Ok(reserved) => reserved,
-        Err(full) => {
-            let _ = result.send(Err(full));
-            return answered;
-        }
-    };
+    let reserved = Reserved::of(session, attempt.node(), false)?;
     let (session, path) = (session.clone(), attempt.node().clone());
     let create = Pending { session, queue, path, uuid, whom, result, _reserved: reserved };
     let write = Write::Unfair { path: create.path.clone(), tag: attempt.tag(uuid), unlike: contention.last };
     let session = create.session.clone();
     batch::write(&session, write, contention.is_likely, move |answer| create.settle(answer));
-    answered
+    Ok(answered)
 }
 
 /// The waiter that a node is created for.
