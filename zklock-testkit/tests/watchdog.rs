@@ -13,7 +13,8 @@ use zklock_testkit::{Error, MariaDb, Postgres, Signal, ZooKeeper, send_signal, w
 /// The environment variable that makes this executable act as the owner of servers in the `owner`
 /// test.
 const ROLE: &str = "TESTKIT_TEST_ROLE";
-const ENOUGH: Duration = Duration::from_secs(30);
+/// The deadline for each wait. It includes the removal of two databases from a busy disk.
+const ENOUGH: Duration = Duration::from_mins(3);
 
 #[tokio::test]
 async fn servers_end_when_their_owner_is_killed() -> Result<(), Error> {

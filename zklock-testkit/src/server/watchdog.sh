@@ -10,9 +10,19 @@ trap '' HUP INT
 folder=$1
 read -r _
 
+# Lists the processes that may be servers. Running `readlink` for every process is slow on a busy
+# machine, so GNU find narrows the list down. Other versions of find lack these options.
+candidates() {
+    if find / -maxdepth 0 -lname '' -printf '' 2>/dev/null; then
+        find /proc/[0-9]*/cwd -maxdepth 0 -lname "*/${folder##*/}/*" -printf '%h\n' 2>/dev/null
+    else
+        echo /proc/[0-9]*
+    fi
+}
+
 while :; do
     found=
-    for process in /proc/[0-9]*; do
+    for process in $(candidates); do
         case $(readlink "$process/cwd" 2>/dev/null) in
         "$folder"/*)
             if [ "$(readlink "$process/fd/0" 2>/dev/null)" = /dev/null ]; then
