@@ -125,17 +125,21 @@ fn hides_connection(ty: &Type, sig: &Signature) -> bool {
     has_bound(ty, sig, &EXECUTORS)
 }
 
-/// Returns `true` if `ty` is `&SeaOrmTx`, `&DatabaseTransaction`, or a reference to a type with a
-/// bound such as `ConnectionTrait`. The runtime can keep the lock only for a `&mut SeaOrmTx`, and
-/// not even for that type if it is inside an `Option`.
+/// Returns `true` if `ty` is `&SeaOrmTx`, `&DatabaseTransaction`, a `DatabaseExecutor`, an `impl
+/// IntoDatabaseExecutor`, or a reference to a type with a bound such as `ConnectionTrait`. The
+/// runtime can keep the lock only for a `&mut SeaOrmTx`, and not even for that type if it is inside
+/// an `Option`.
 fn hides_orm_connection(ty: &Type, sig: &Signature) -> bool {
     if let Some(inner) = optional(ty) {
         return mutable_referent(inner).is_some_and(|ty| is_named(ty, ORM_TX))
             || hides_orm_connection(inner, sig);
     }
-    let Type::Reference(reference) = ungrouped(ty) else { return false };
+    let Type::Reference(reference) = ungrouped(ty) else {
+        return is_named(ty, "DatabaseExecutor") || has_bound(ty, sig, &["IntoDatabaseExecutor"]);
+    };
     (is_named(&reference.elem, ORM_TX) && !is_mutable(reference))
         || is_named(&reference.elem, "DatabaseTransaction")
+        || is_named(&reference.elem, "DatabaseExecutor")
         || has_bound(&reference.elem, sig, &ORM_TRAITS)
 }
 
@@ -217,6 +221,10 @@ mod tests {
         assert_eq!(count(parse_quote!(fn f<C>(db: &C) where C: sea_orm::ConnectionTrait)), 1);
         assert_eq!(count(parse_quote!(fn f(db: &SeaOrmTx<'_, Postgres>))), 1);
         assert_eq!(count(parse_quote!(fn f(db: &sea_orm::DatabaseTransaction))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: DatabaseExecutor<'_>))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: &DatabaseExecutor<'_>))), 1);
+        assert_eq!(count(parse_quote!(fn f(db: impl IntoDatabaseExecutor<'_>))), 1);
+        assert_eq!(count(parse_quote!(fn f<'c, C: IntoDatabaseExecutor<'c>>(db: C))), 1);
         assert_eq!(count(parse_quote!(fn f(db: Option<&mut SeaOrmTx<'_, Postgres>>))), 1);
         assert_eq!(count(parse_quote!(fn f(db: Option<&SeaOrmTx<'_, Postgres>>))), 1);
         assert_eq!(count(parse_quote!(fn f(db: Option<&impl ConnectionTrait>))), 1);
