@@ -97,13 +97,16 @@ pub(crate) async fn g04_a_lock_is_kept_until_the_outer_commit<DB: Joins>(shop: &
     let called = call(shop, async |db| {
         DB::with_sea_orm(1, db.connection().await?).await?;
         DB::without_joining(2, db).await?;
+        let mut savepoint = db.begin().await?;
+        DB::without_joining(3, &mut savepoint).await?;
+        savepoint.commit().await?;
         let held = shop.locks.snapshot().held;
-        for path in ["/accounts/1", "/accounts/2"] {
+        for path in ["/accounts/1", "/accounts/2", "/accounts/3"] {
             assert!(held.iter().any(|lock| lock.path.as_str() == path), "{path} is not in {held:?}");
         }
         Ok(())
     });
     called.await.unwrap();
-    assert_eq!(ids(&shop.db).await, [1, 2]);
-    drop(shop.locks.all(["/accounts/1", "/accounts/2"]).acquire().await.unwrap());
+    assert_eq!(ids(&shop.db).await, [1, 2, 3]);
+    drop(shop.locks.all(["/accounts/1", "/accounts/2", "/accounts/3"]).acquire().await.unwrap());
 }

@@ -6,6 +6,7 @@ mod own_transaction;
 mod payments;
 mod savepoints;
 mod setup;
+mod snapshots;
 mod support;
 
 /// Runs each listed case, which takes a `Shop`, on all three databases.

@@ -1,6 +1,6 @@
 //! Commit, rollback, the fence, overruns and `once`.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Instant};
 
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, EntityTrait, SqlErr, TransactionTrait};
 use sea_orm_shop::{Shop, payment};
@@ -60,7 +60,9 @@ pub(crate) async fn g06_an_overrun_is_rolled_back<DB: Tested>(shop: &Shop<DB>) {
 
     // On a busy machine, the timeout can expire before the function has written anything.
     let has_written = Cell::new(false);
+    let start = Instant::now();
     let error = loop {
+        assert!(start.elapsed().as_secs() < 120, "the function never got to its first write");
         let error = hang::<DB>(&has_written).await.unwrap_err();
         if has_written.get() {
             break error;

@@ -1,6 +1,9 @@
 //! Tests the tokio-postgres recipe of `docs/data-layers.md`, and what that page says about it.
 
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
 
 use sea_orm_shop::Shop;
 use tokio_postgres::{Client, NoTls};
@@ -143,7 +146,9 @@ async fn overrun(setup: &str) {
     let scene = Scene::new().await;
     let has_written = Cell::new(false);
     // On a busy machine, the timeout can expire before the function has written anything.
+    let started = Instant::now();
     let (error, _client) = loop {
+        assert!(started.elapsed().as_secs() < 120, "the function never got to its first write");
         let mut client = scene.client().await;
         client.batch_execute(setup).await.unwrap();
         let error = scene.shop.locks.scope(Box::pin(hang(&mut client, &has_written))).await.unwrap_err();
@@ -157,6 +162,20 @@ async fn overrun(setup: &str) {
     // has stopped the statement.
     scene.deposit(5).await.unwrap();
     assert_eq!(scene.shop.balance(1).await, Ok(1005));
+}
+
+#[tokio::test]
+async fn g07_a_lost_lock_prevents_the_commit() {
+    let scene = Scene::new().await;
+    let (guard, mut client) = (scene.lock().await, scene.client().await);
+    let tx = begin(&mut client, &guard).await.unwrap();
+    tx.batch_execute(EMPTY_THE_ACCOUNT).await.unwrap();
+    scene.break_lock().await;
+    wait_until(DEADLINE, "the holder to notice the loss", async || guard.check().is_err()).await.unwrap();
+
+    let error = commit(tx, &guard).await.unwrap_err();
+    assert!(matches!(error.downcast_ref::<Error>(), Some(Error::Lost { .. })), "{error}");
+    assert_eq!(scene.shop.balance(1).await, Ok(1000));
 }
 
 #[tokio::test]
@@ -212,4 +231,21 @@ async fn a_transactional_function_does_not_fence_the_recipe() {
     tx.batch_execute(EMPTY_THE_ACCOUNT).await.unwrap();
     tx.commit().await.unwrap();
     assert_eq!(scene.shop.balance(1).await, Ok(0));
+}
+
+/// Shows the limit that the page describes: only the recipe waits for the writes of an inner function.
+#[tokio::test]
+async fn a_transactional_function_does_not_wait_for_an_inner_function() {
+    let scene = Scene::new().await;
+    let order = scene.shop.locks.mutex("/orders/1").timeout(DEADLINE).acquire().await.unwrap();
+    let mut client = scene.client().await;
+    let tx = begin(&mut client, &order).await.unwrap();
+    scene.shop.locks.scope(Box::pin(debit(&tx, 1, 300))).await.unwrap();
+
+    let (paid, ()) = tokio::join!(Box::pin(scene.shop.pay(1, 5, "a")), async {
+        // The payment has read the old balance, and its UPDATE now waits for the debit.
+        scene.wait_for_blocked_statement().await;
+        commit(tx, &order).await.unwrap();
+    });
+    assert_eq!((paid, scene.shop.balance(1).await), (Ok(995), Ok(995)));
 }
