@@ -21,6 +21,8 @@ mod order;
 mod overrun;
 #[path = "cases/rollback.rs"]
 mod rollback;
+#[path = "cases/server_limits.rs"]
+mod server_limits;
 #[path = "cases/shop.rs"]
 mod shop;
 #[path = "cases/snapshots.rs"]
