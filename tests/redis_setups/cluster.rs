@@ -18,8 +18,8 @@ const KEYS: &str = "{store0:zklock}:";
 async fn fail_over(replica: &Redis) -> Outcome {
     let is_done = async || {
         drop(replica.command("CLUSTER FAILOVER"));
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        replica.command("ROLE").is_ok_and(|role| role.starts_with("master"))
+        let promoted = replica.wait_for("INFO replication", "role:master");
+        matches!(tokio::time::timeout(Duration::from_secs(6), promoted).await, Ok(Ok(())))
     };
     Ok(wait_until(FAILOVER, "the failover", is_done).await?)
 }

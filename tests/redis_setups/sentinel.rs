@@ -16,13 +16,14 @@ use crate::{
 async fn fail_over(servers: &RedisSentinel, target: &Redis) -> Outcome {
     let (leader, port) = (&servers.sentinels[0], format!("\nport\n{}\n", target.port()));
     let is_done = async || {
-        tokio::time::sleep(Duration::from_millis(200)).await;
         let Ok(state) = leader.command("SENTINEL MASTER locks") else { return false };
         if !state.contains(&port) && !state.contains("failover_in_progress") {
             // The sentinel rejects this command until it has heard from the target.
             drop(leader.command("SENTINEL FAILOVER locks"));
         }
-        state.contains(&port)
+        // The sentinel can abandon a failover, so ask again if it does not name the target soon.
+        let named = leader.wait_for("SENTINEL MASTER locks", &port);
+        matches!(tokio::time::timeout(Duration::from_secs(1), named).await, Ok(Ok(())))
     };
     wait_until(FAILOVER, "the failover", is_done).await?;
     for sentinel in &servers.sentinels[1..] {
