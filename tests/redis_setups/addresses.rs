@@ -2,10 +2,11 @@
 
 use std::{process::Command, time::Duration};
 
-use zklock_testkit::{Folder, Redis, RedisCluster};
+use zklock::Locks;
+use zklock_testkit::{Folder, Redis, RedisCluster, wait_until};
 
 use crate::{
-    at, expect_error, lock_once,
+    FAILOVER, at, expect_error, lock_once,
     support::{Outcome, queued, soon},
 };
 
@@ -45,6 +46,7 @@ async fn a_server_and_a_sentinel_that_require_tls_and_their_own_passwords() -> O
         for (right, wrong, kind, cause) in [
             (&*ca, &*other_ca, "unavailable", "UnknownIssuer"),
             (&*ca, &*key, "config", "no certificate"),
+            (&*ca, "-----BEGIN%20PRIVATE%20KEY-----secret", "config", "takes the path of a file"),
             ("ours.pem", "missing.pem", "config", "missing.pem"),
             ("127.0.0.1", "localhost", "unavailable", "not valid for name"),
             ("data-secret", "wrong-secret", "refused", "WRONGPASS"),
@@ -56,6 +58,39 @@ async fn a_server_and_a_sentinel_that_require_tls_and_their_own_passwords() -> O
     }
     let from_sentinel = format!("127.0.0.1:{}: ", sentinel.port());
     expect_error(&watched.replace("watch-secret", "data-secret"), "refused", &from_sentinel).await
+}
+
+#[tokio::test]
+async fn calls_are_retryable_while_zklock_reconnects_with_the_wrong_authority() -> Outcome {
+    let folder = Folder::create("tls")?;
+    let ((ca, key), (other_ca, _)) = (certificate(&folder, "ours")?, certificate(&folder, "other")?);
+    let server = Redis::start_with_tls_and(ca.as_ref(), key.as_ref(), &[]).await?;
+    let trusted = folder.path().join("trusted.pem");
+    let url = format!("rediss://127.0.0.1:{}?ca={}", server.port(), trusted.display());
+
+    std::fs::copy(&other_ca, &trusted)?;
+    let locks = at(&url).connect_lazy()?;
+    expect_retryable_mistake(&locks).await?;
+    std::fs::copy(&ca, &trusted)?;
+    locks.mutex("/job").acquire().await?.release().await?;
+
+    // The running store reads the file again when it reconnects.
+    std::fs::copy(&other_ca, &trusted)?;
+    server.restart().await?;
+    expect_retryable_mistake(&locks).await
+}
+
+/// Waits until a call fails because of the server's certificate, and checks that it can be retried.
+async fn expect_retryable_mistake(locks: &Locks) -> Outcome {
+    let has_failed = async || {
+        let result = locks.mutex("/job").wait(Duration::from_millis(100)).acquire().await;
+        let Err(error) = result else { return false };
+        let text = error.to_string();
+        let is_mistake = text.contains("UnknownIssuer");
+        assert!(!is_mistake || error.is_retryable() && text.contains("cannot connect to"), "{text}");
+        is_mistake
+    };
+    Ok(wait_until(FAILOVER, "the rejection of the certificate", has_failed).await?)
 }
 
 #[tokio::test]

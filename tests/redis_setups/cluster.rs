@@ -5,7 +5,7 @@ use std::time::Duration;
 use zklock_testkit::{Redis, RedisCluster, wait_until};
 
 use crate::{
-    FAILOVER, at, expect_error,
+    FAILOVER, at, expect_error, expect_error_with,
     load::Load,
     lock_once,
     support::{Outcome, soon},
@@ -44,6 +44,11 @@ async fn g01_a_manual_failover_and_a_killed_primary_under_load() -> Outcome {
     load.finish().await
 }
 
+/// After the first node has failed, the other nodes have half of `session_timeout` to answer.
+fn patient(url: &str) -> zklock::LocksBuilder {
+    at(url).session_timeout(Duration::from_mins(1))
+}
+
 #[tokio::test]
 async fn g01_no_script_runs_on_a_half_migrated_slot() -> Outcome {
     let cluster = RedisCluster::start().await?;
@@ -68,7 +73,8 @@ async fn g01_no_script_runs_on_a_half_migrated_slot() -> Outcome {
         expect_error(&url, "unavailable", "being migrated").await?;
         // A node that lacks the user must not hide the migration.
         source.command("ACL SETUSER shop on >secret ~* &* +@all")?;
-        expect_error(&url.replace("//", "//shop:secret@"), "unavailable", "being migrated").await?;
+        expect_error_with(patient, &url.replace("//", "//shop:secret@"), "unavailable", "being migrated")
+            .await?;
         soon("the loss", old.lost()).await;
         assert_eq!(state()?, before);
         for key in source.command(&format!("CLUSTER GETKEYSINSLOT {slot} 100"))?.lines() {

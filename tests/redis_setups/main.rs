@@ -8,7 +8,11 @@ mod cluster;
 mod load;
 mod sentinel;
 
-use std::time::Duration;
+use std::{
+    io,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use zklock::{Locks, LocksBuilder};
 
@@ -33,12 +37,45 @@ async fn lock_once(url: &str) -> Outcome {
 /// Checks that connecting to `url` and listing its locks both fail with the error `kind`, and with
 /// a message that names `cause` but no password. All passwords in these tests contain `secret`.
 async fn expect_error(url: &str, kind: &str, cause: &str) -> Outcome {
-    let listed = at(url).admin()?.list("/", None, 1).await.map(drop);
-    for result in [at(url).await.map(drop), listed] {
+    expect_error_with(at, url, kind, cause).await
+}
+
+/// Like `expect_error`, with the settings of `builder`.
+async fn expect_error_with(builder: fn(&str) -> LocksBuilder, url: &str, kind: &str, cause: &str) -> Outcome {
+    let listed = builder(url).admin()?.list("/", None, 1).await.map(drop);
+    for result in [builder(url).await.map(drop), listed] {
         let error = result.err().ok_or_else(|| format!("{url} was accepted"))?;
         let text = format!("{error} {error:?}");
         assert!(error.kind() == kind && error.to_string().contains(cause), "{url}: {text}");
         assert!(!text.contains("secret"), "{text}");
+        let is_outage = kind == "unavailable" && !text.contains("certificate");
+        assert_eq!(error.is_retryable(), is_outage, "{url}: {text}");
     }
     Ok(())
+}
+
+static LOG: Mutex<String> = Mutex::new(String::new());
+
+/// Collects the warnings of all threads.
+struct Log;
+
+impl Log {
+    fn install() {
+        tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(|| Self).init();
+    }
+
+    fn count(text: &str) -> usize {
+        LOG.lock().unwrap_or_else(PoisonError::into_inner).matches(text).count()
+    }
+}
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        LOG.lock().unwrap_or_else(PoisonError::into_inner).push_str(&String::from_utf8_lossy(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

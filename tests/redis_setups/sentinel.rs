@@ -6,7 +6,7 @@ use zklock::{Error, Guard};
 use zklock_testkit::{Direction, Proxy, Redis, RedisSentinel, wait_until};
 
 use crate::{
-    FAILOVER, at, expect_error,
+    FAILOVER, Log, at, expect_error,
     load::Load,
     lock_once,
     support::{Outcome, soon},
@@ -130,4 +130,17 @@ async fn a_majority_of_the_sentinels_is_needed_and_mistakes_are_named() -> Outco
     assert!(matches!(refused, Err(Error::Unavailable { .. })), "{refused:?}");
     servers.sentinels[1].restart().await?;
     Ok(locks.mutex("/job").acquire().await.map(drop)?)
+}
+
+#[tokio::test]
+async fn an_incomplete_list_of_sentinels_is_logged_once() -> Outcome {
+    Log::install();
+    let servers = RedisSentinel::start().await?;
+    let url = servers.new_store()?;
+    lock_once(&url).await?;
+    assert_eq!(Log::count("the address lists"), 0);
+    let incomplete = url.replace(&format!("127.0.0.1:{},", servers.sentinels[0].port()), "");
+    lock_once(&incomplete).await?;
+    assert_eq!(Log::count("the address lists 2 of 3 sentinels"), 1);
+    Ok(())
 }

@@ -8,7 +8,7 @@ use tokio::{
 use zklock::{Acl, Error};
 use zklock_testkit::{Certificates, SECURED_PASSWORD, SecuredZooKeeper, wait_until};
 
-use crate::{DEADLINE, builder, expect_mistake, without};
+use crate::{DEADLINE, LOG, builder, expect_mistake, without};
 
 #[tokio::test]
 async fn locks_work_and_mistakes_are_named() {
@@ -19,6 +19,14 @@ async fn locks_work_and_mistakes_are_named() {
     one_mistaken_server_is_not_a_permanent_error(&zookeeper).await;
     an_outage_on_a_unified_port_is_not_a_permanent_error(&zookeeper).await;
     a_lock_survives_a_restart(&zookeeper).await;
+}
+
+/// `admin` parses the address, but does not connect.
+#[tokio::test]
+async fn a_chroot_that_resembles_an_option_is_accepted_with_a_warning() {
+    drop(builder("zk://zookeeper.invalid/shop&tls=true").admin().unwrap());
+    let log = String::from_utf8_lossy(&LOG.lock().unwrap()).into_owned();
+    assert!(log.contains("That text is part of the chroot"));
 }
 
 async fn services_exclude_each_other(zookeeper: &SecuredZooKeeper) {

@@ -27,6 +27,8 @@ pub(super) enum Reply {
     /// The settings of the connection are wrong, so retrying cannot help.
     #[allow(dead_code, reason = "only some stores need it, and each store is optional")]
     Mistake,
+    /// The settings were wrong at the last attempt, but zklock keeps reconnecting.
+    MistakeWhileReconnecting,
     Other,
 }
 
@@ -75,7 +77,16 @@ impl Cause {
         Self { reply: Some(Reply::Mistake), ..Self::new(description) }
     }
 
-    /// Returns whether this cause comes from `mistake`.
+    /// Returns the cause for a call that has waited while zklock keeps reconnecting. That call can
+    /// be retried even after a `mistake`, because a certificate may be written or renewed meanwhile.
+    pub(crate) fn while_reconnecting(mut self) -> Self {
+        if self.is_mistake() {
+            self.reply = Some(Reply::MistakeWhileReconnecting);
+        }
+        self
+    }
+
+    /// Returns whether this cause comes from `mistake`, and has not passed `while_reconnecting`.
     pub(super) fn is_mistake(&self) -> bool {
         self.reply == Some(Reply::Mistake)
     }

@@ -11,8 +11,10 @@ impl Error {
     /// the result of the first attempt.
     /// [`Overrun`](Self::Overrun) is never retryable, because the same call would probably exceed
     /// its `timeout` again. [`Database`](Self::Database) is not retryable if the pool has been
-    /// closed, or if the database rejected the credentials or a privilege is missing. Neither
-    /// `Database` nor [`Unavailable`](Self::Unavailable) is retryable if the TLS settings are wrong.
+    /// closed, or if the database rejected the credentials or a privilege is missing. If the TLS
+    /// settings are wrong, neither `Database` nor an [`Unavailable`](Self::Unavailable) from
+    /// `connect` is retryable. While zklock reconnects in the background, the `Unavailable` of a
+    /// call is retryable, whatever its cause.
     ///
     /// The result describes only the database. The body may have run before [`Lost`](Self::Lost) or
     /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone. If

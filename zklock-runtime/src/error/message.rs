@@ -221,7 +221,9 @@ fn unavailable(
             Reply::ReadOnly => {
                 "connect to the primary server, which accepts writes, or wait for a failover to finish"
             }
-            Reply::Mistake => return write!(f, "cannot connect to {servers}: {source}"),
+            Reply::Mistake | Reply::MistakeWhileReconnecting => {
+                return write!(f, "cannot connect to {servers}: {source}");
+            }
             Reply::Empty | Reply::Other => "correct the cause, or try again later if it is temporary",
         };
         return write!(f, "{servers} responded, but cannot grant locks ({source}); {advice}");

@@ -148,7 +148,7 @@ impl Shared {
             _ if progress.is_closed => Err(Error::Closed),
             (Some(store), _) => Ok(&**store),
             (None, Some(Error::Unavailable { servers, source, .. })) => {
-                Err(Error::Unavailable { servers, waited, source })
+                Err(Error::Unavailable { servers, waited, source: source.map(Cause::while_reconnecting) })
             }
             (None, error) => Err(Error::Unavailable {
                 servers: self.settings.address.clone(),

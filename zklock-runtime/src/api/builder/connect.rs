@@ -148,11 +148,10 @@ impl LocksBuilder {
         #[cfg(feature = "zookeeper")]
         let suggestion = Address::meant_by(&self.url)
             .filter(|_| !address::has_ambiguous_login(&self.url))
-            .map(|url| format!("{url:?}"));
+            .map_or_else(supported_urls, |url| format!("{url:?}"));
         #[cfg(not(feature = "zookeeper"))]
-        let suggestion: Option<String> = None;
-        let advice = address::advice(&self.url)
-            .unwrap_or_else(|| format!("write {}", suggestion.unwrap_or_else(supported_urls)));
+        let suggestion = supported_urls();
+        let advice = address::advice(&self.url).unwrap_or_else(|| format!("write {suggestion}"));
         let reason = format!("{:?} is not a supported lock store URL; {advice}", without_secrets(&self.url));
         Err(Error::Config { reason })
     }
@@ -175,6 +174,9 @@ impl LocksBuilder {
                 reason: format!("{:?} is not a ZooKeeper address: {reason}", without_secrets(&self.url)),
             }
         })?;
+        if address.has_option_in_chroot() {
+            warn_of_option_in_chroot();
+        }
         let config = Config {
             address,
             session_timeout,
@@ -267,6 +269,21 @@ impl LocksBuilder {
             databases: std::mem::take(&mut self.databases),
         }
     }
+}
+
+/// Logs a warning, once per process, because `connect_lazy` parses its address at every attempt. The
+/// warning does not quote the chroot, which may contain a password.
+#[cfg(feature = "zookeeper")]
+fn warn_of_option_in_chroot() {
+    static WARNING: std::sync::Once = std::sync::Once::new();
+    WARNING.call_once(|| {
+        crate::observe::tell(|| {
+            tracing::warn!(target: "zklock", "the path of the ZooKeeper address contains text that looks \
+                like an option, such as `&tls=true`. That text is part of the chroot and does not secure \
+                the connection; to turn TLS on, add `?tls_ca=FILE`. Before you change the path, stop all \
+                services that use it, or old and new processes will not exclude each other");
+        });
+    });
 }
 
 fn only_in_memory(option: &str) -> Error {

@@ -355,6 +355,10 @@ fn end_holds(holds: &[Holder], reason: LostReason) {
 impl State {
     /// Returns the locks that calls of this process have taken inside their transactions. These
     /// locks have no queue entry.
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "mysql")),
+        expect(clippy::unused_self, reason = "only PostgreSQL and MySQL have transaction locks")
+    )]
     fn holds_of_transactions(&self) -> Vec<Holder> {
         #[cfg(any(feature = "postgres", feature = "mysql"))]
         return self.reservations.values().filter_map(|reserved| reserved.holder.clone()).collect();
@@ -364,7 +368,7 @@ impl State {
 
     pub(super) fn unavailable(&self, server: &str, waited: Duration) -> Error {
         let source = match &self.last_error {
-            Some(Error::Unavailable { source, .. }) => source.clone(),
+            Some(Error::Unavailable { source, .. }) => source.clone().map(Cause::while_reconnecting),
             last_error => last_error.clone().map(Cause::new),
         };
         Error::Unavailable { servers: server.to_owned(), waited, source }

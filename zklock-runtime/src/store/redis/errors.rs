@@ -49,6 +49,8 @@ impl Address {
             ))
         } else if text.contains("not allowed in cluster mode") {
             self.unfit(IS_CLUSTER_NODE)
+        } else if let Some(advice) = tls_advice(&text) {
+            self.unavailable(Cause::mistake(located(&format!("{text}; {advice}"))))
         } else if is_single {
             self.unavailable(Cause::new(error))
         } else if error.code().is_some() {
@@ -67,7 +69,43 @@ impl Address {
     }
 }
 
+/// Returns advice if `text`, the message of a failed connection, says that a certificate was
+/// rejected or is missing.
+fn tls_advice(text: &str) -> Option<&'static str> {
+    if text.contains("invalid peer certificate") {
+        Some("check the host name and the server's certificate, and name its authority in the option `ca`")
+    } else if text.contains("fatal alert: CertificateRequired") {
+        Some("zklock presents no client certificate, so set `tls-auth-clients` to `no` or `optional`")
+    } else {
+        None
+    }
+}
+
 /// Returns whether an error of [`Address::not_connected`] lasts until a setting is corrected.
 pub(super) fn is_permanent(error: &Error) -> bool {
-    matches!(error, Error::Config { .. } | Error::Refused { .. })
+    match error {
+        Error::Unavailable { .. } => !error.is_retryable(),
+        _ => matches!(error, Error::Config { .. } | Error::Refused { .. }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::{super::address::parse, *};
+
+    /// With TLS 1.3, a real server rejects the client only after the handshake, so its alert races
+    /// with the reset of the connection. This test therefore supplies the errors itself.
+    #[test]
+    fn a_missing_client_certificate_is_permanent_and_a_reset_is_not() {
+        let server = ConnectionAddr::Tcp("a".to_owned(), 6379);
+        for url in ["rediss://a", "rediss+cluster://a", "rediss+sentinel://a/locks"] {
+            let address = parse(url).unwrap();
+            let failed = |text: &str| address.not_connected(&server, io::Error::other(text).into());
+            let error = failed("received fatal alert: CertificateRequired");
+            assert!(is_permanent(&error) && error.to_string().contains("tls-auth-clients"), "{error}");
+            assert!(failed("Connection reset by peer").is_retryable());
+        }
+    }
 }

@@ -56,6 +56,11 @@ impl Node {
 
 /// Reads the CA file. Each connection reads it anew, so a replaced file needs no restart.
 fn read_ca_file(file: &Path) -> Result<TlsCertificates, Error> {
+    // The other errors quote `file`, and pasted PEM text may include a private key.
+    if file.to_string_lossy().contains("-----BEGIN") {
+        let reason = "the option `ca` takes the path of a file, not its content".to_owned();
+        return Err(Error::Config { reason });
+    }
     let pem = std::fs::read(file).map_err(|error| unusable_ca_file(file, &error.to_string()))?;
     if !String::from_utf8_lossy(&pem).contains("BEGIN CERTIFICATE") {
         return Err(unusable_ca_file(file, "it contains no certificate in PEM format"));

@@ -10,7 +10,12 @@
 //! shows that it was not the primary in between. A [`Primary`] is therefore a server together with
 //! the sentinels' configuration epoch, and each new epoch starts a waiting period.
 
-use std::{collections::HashMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    io,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use redis::{ConnectionAddr, RedisConnectionInfo, RedisError, RedisResult, Value, cmd, from_redis_value};
 use tokio::{
@@ -27,6 +32,7 @@ use super::{
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
+    observe::tell,
 };
 
 /// Polls all sentinels for as long as one connection to the primary is in use.
@@ -72,6 +78,7 @@ impl Sentinels {
                 sentinel: sentinel.clone(),
                 login: login.clone(),
                 master: master.to_owned(),
+                listed: sentinels.len(),
                 session_timeout,
             };
             pollers.spawn(poller.run(sender.clone(), index));
@@ -162,6 +169,8 @@ struct Poller {
     sentinel: ConnectionAddr,
     login: RedisConnectionInfo,
     master: String,
+    /// The number of sentinels in the address.
+    listed: usize,
     session_timeout: Duration,
 }
 
@@ -195,7 +204,7 @@ impl Poller {
             Ok(Some((host, port))) => {
                 // A failover between the two questions pairs the old server with the new epoch.
                 // That is harmless, because the old server was still the primary at `asked`.
-                let epoch = read_epoch(&mut node, master).await;
+                let epoch = read_epoch(&mut node, master, self.listed).await;
                 let epoch = epoch.map_err(|error| address.not_connected(sentinel, error))?;
                 *connection = Some(node);
                 Ok((Primary { server: named_by(sentinel, &host, port), epoch }, asked))
@@ -215,10 +224,28 @@ impl Poller {
 
 /// Asks a sentinel for the configuration epoch of `master`. The reply has an address too, but the
 /// sentinel that leads a failover updates that address only when the failover has ended.
-async fn read_epoch(sentinel: &mut Node, master: &str) -> RedisResult<u64> {
+///
+/// The reply also says how many sentinels there are, which is compared with the number `listed`.
+async fn read_epoch(sentinel: &mut Node, master: &str, listed: usize) -> RedisResult<u64> {
     let mut state: HashMap<String, Value> =
         cmd("SENTINEL").arg(("MASTER", master)).query_async(&mut sentinel.commands).await?;
+    let others = state.remove("num-other-sentinels").and_then(|value| from_redis_value::<usize>(value).ok());
+    if let Some(others) = others.filter(|others| *others >= listed) {
+        warn_of_unlisted_sentinels(listed, others.saturating_add(1));
+    }
     Ok(from_redis_value(state.remove("config-epoch").unwrap_or(Value::Nil))?)
+}
+
+/// Logs a warning, once per process. An incomplete list is not an error, because a sentinel also
+/// counts the peers that have been retired.
+fn warn_of_unlisted_sentinels(listed: usize, known: usize) {
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        tell(|| {
+            tracing::warn!(target: "zklock", "the address lists {listed} of {known} sentinels; list all \
+                of them, or a lock can have two holders after a failover");
+        });
+    });
 }
 
 #[cfg(test)]

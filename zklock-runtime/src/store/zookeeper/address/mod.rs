@@ -5,7 +5,7 @@
 //! [`security`] parses the options for TLS and SASL.
 
 use self::{
-    security::{Security, has_option, is_about_security},
+    security::{Security, has_option, is_about_security, resembles_option},
     spelling::{SCHEME, guess, is_blank, is_escaped, is_quote, repeats_its_path},
 };
 
@@ -120,6 +120,12 @@ impl Address {
 
     pub(crate) fn chroot(&self) -> &str {
         &self.chroot
+    }
+
+    /// Returns whether the chroot contains text such as `&tls=true`. Such an address stays valid,
+    /// because earlier releases accepted it and running services may hold locks under that chroot.
+    pub(crate) fn has_option_in_chroot(&self) -> bool {
+        self.chroot.split('&').skip(1).any(resembles_option)
     }
 
     pub(crate) fn security(&self) -> &Security {

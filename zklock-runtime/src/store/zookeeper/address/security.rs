@@ -84,6 +84,11 @@ pub(super) fn has_option(text: &str) -> bool {
     NAMES.iter().any(|name| text.contains(&format!("{name}="))) || text.split('&').skip(1).any(is_misspelled)
 }
 
+/// Returns whether `text` looks like another client's option for TLS or SASL, such as `ssl=true`.
+pub(super) fn resembles_option(text: &str) -> bool {
+    text.split_once('=').is_some_and(|(name, _)| is_about_security(name))
+}
+
 /// Checks the value of the option `name`, and decodes its percent escapes.
 fn decode(name: &str, text: &str) -> Result<String, &'static str> {
     if text.is_empty() {
@@ -139,6 +144,22 @@ mod tests {
         ] {
             let message = Address::parse(url).unwrap_err();
             assert!(message.contains(reason) && !message.contains("must be stopped"), "{url}: {message}");
+        }
+    }
+
+    #[test]
+    fn a_chroot_that_resembles_an_option_is_kept_and_noticed() {
+        for (chroot, is_noticed) in [
+            ("/shop&tls=true", true),
+            ("/shop&a=b&SSL=1", true),
+            ("/shop&sslmode=require", true),
+            ("/shop&sasl=on", true),
+            ("/tls=true", false),
+            ("/shop&tls", false),
+            ("/shop&team=tls", false),
+        ] {
+            let address = Address::parse(&format!("zk://a{chroot}")).unwrap();
+            assert_eq!((address.chroot(), address.has_option_in_chroot()), (chroot, is_noticed));
         }
     }
 
