@@ -52,3 +52,19 @@ async fn a_mistyped_address_gets_a_hint() -> Outcome {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn g08_a_user_who_can_take_locks_but_not_release_them_is_refused() -> Outcome {
+    let server = running_redis(&[]).await?;
+    let url = server.url().replace("//", "//shop:secret@");
+    for command in ["ZREM", "HDEL"] {
+        server.command(&format!("ACL SETUSER shop on >secret ~* &* +@all -{command}"))?;
+        let error = at(&url).await.unwrap_err();
+        assert!(matches!(&error, Error::Refused { reason, .. } if reason.contains(command)), "{error}");
+    }
+    assert_eq!(server.command("EXISTS zklock:sessions")?, "0");
+    // A user who cannot take locks either blocks no path, and may still inspect them.
+    server.command("ACL SETUSER shop +@all -ZADD -ZREM")?;
+    assert!(at(&url).await?.inspect("/job").await?.is_empty());
+    Ok(())
+}

@@ -67,12 +67,25 @@ function commands.survey(most)
   return { time, overdue }
 end
 
+-- Returns whether the server says that this user may not run the command. A server that lacks
+-- `acl_check_cmd` cannot tell, so the result is then false.
+local function is_denied(...)
+  local has_answered, is_allowed = pcall(redis.acl_check_cmd, ...)
+  return has_answered and not is_allowed
+end
+
+-- Stores a new session. A user who may take locks but not release them is refused, because each of
+-- its locks would block its path for everyone. A user who may not take locks can still inspect them.
 function commands.open(lease, identity)
+  local missing = is_denied('ZREM', QUEUES, '') and 'ZREM' or is_denied('HDEL', SESSIONS, '') and 'HDEL'
+  if missing and not is_denied('ZADD', QUEUES, '0', '') then
+    return redis.error_reply('NOPERM this user could never release a lock; allow it to run ' .. missing)
+  end
   call('HSET', SERVER, 'beat:' .. own, '0', 'heard:' .. own, digits(now()))
   call('HSET', SESSIONS, own, lease .. ' ' .. identity)
 end
 
--- Ends a session, and removes about 500 of its lock requests from the queues. Returns 0 if more
+-- Ends a session, and removes up to 500 of its lock requests from the queues. Returns 0 if more
 -- remain, and otherwise 1. If `heartbeat` is given and the session has sent another heartbeat
 -- since, the session is alive and nothing is changed.
 function commands.finish(heartbeat)
@@ -81,13 +94,10 @@ function commands.finish(heartbeat)
   -- When memory is full, Redis rejects a script whose first write adds data. Start with a delete,
   -- so that the later writes are allowed.
   call('HDEL', SERVER, 'heard:' .. own)
-  local cursor, removed = '0', 0
-  repeat
-    local scan, ids = call('HSCAN', key, cursor, 'COUNT', '250'), {}
-    for at = 1, math.min(#scan[2], 2000), 2 do ids[#ids + 1] = scan[2][at] end
-    if #ids > 0 then remove(own, ids) end
-    cursor, removed = scan[1], removed + #ids
-  until cursor == '0' or removed >= 500
+  -- `HSCAN` would get slower with every call, because it would first pass over all the buckets that
+  -- earlier calls have emptied.
+  local ids = call('HRANDFIELD', key, '500')
+  if #ids > 0 then remove(own, ids) end
   if call('HLEN', key) > 0 then
     call('HSET', SERVER, 'beat:' .. own, ENDED)
     return 0
@@ -111,13 +121,14 @@ function commands.permits(path, permits)
   if permits then call('HSET', PERMITS, path, permits) else call('HDEL', PERMITS, path) end
 end
 
-function commands.paths()
-  local paths, is_listed = {}, {}
-  for _, session in ipairs(call('HKEYS', SESSIONS)) do
-    for _, member in ipairs(call('HVALS', PREFIX .. 'places:' .. session)) do
-      local path = parse(member)
-      if not is_listed[path] then paths[#paths + 1], is_listed[path] = path, true end
-    end
+-- Returns up to 1000 of the paths that have a queue, in order, starting after the path `after`. An
+-- empty result ends the list.
+function commands.paths(after)
+  local paths = {}
+  -- The byte \4 sorts after the three separators, so the range skips all members of `after`.
+  for _, member in ipairs(call('ZRANGEBYLEX', QUEUES, '(' .. after .. '\4', '+', 'LIMIT', '0', '1000')) do
+    local path = string.match(member, '^[^\1\2\3]*')
+    if path ~= paths[#paths] then paths[#paths + 1] = path end
   end
   return paths
 end

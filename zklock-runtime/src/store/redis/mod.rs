@@ -188,7 +188,18 @@ impl Server for Redis {
 
     #[cfg(feature = "sqlx")]
     async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
-        connection.run_admin(Uuid::nil(), "paths").await.ok()
+        // Redis serves no other client while a script runs, so read the paths in pages. The pages
+        // can miss only an entry that was added meanwhile, and its token is higher than all tokens
+        // that were issued before this call.
+        let mut paths: Vec<String> = Vec::new();
+        loop {
+            let after = paths.last().map_or("", String::as_str);
+            let page: Vec<String> = connection.run_admin(Uuid::nil(), ("paths", after)).await.ok()?;
+            if page.is_empty() {
+                return Some(paths);
+            }
+            paths.extend(page);
+        }
     }
 
     async fn inspect(
@@ -340,4 +351,36 @@ fn granted(entry: i64, ticket: i64) -> Status {
         number: ticket.unsigned_abs() & ((1 << 48) - 1),
     };
     Status { entry, ticket, turn: Turn::Granted(token) }
+}
+
+#[cfg(all(test, feature = "sqlx"))]
+mod tests {
+    use tokio::task::JoinSet;
+
+    use super::*;
+    use crate::Locks;
+
+    #[tokio::test]
+    async fn the_paths_in_use_are_read_in_pages_and_each_is_listed_once() {
+        let server = zklock_testkit::Redis::start(&[]).await.unwrap();
+        server.backdate(&server.url()).unwrap();
+        let lease = Duration::from_mins(1);
+        let builder = Locks::builder(&server.url()).session_timeout(lease);
+        let locks = builder.default_timeout(None).default_wait(None).await.unwrap();
+        // Many of these paths are prefixes of others, and the readers of `/0` fill more than a page.
+        let mut expected: Vec<_> = (0..2500).map(|id| format!("/{id}")).collect();
+        let readers: JoinSet<_> = (0..600).map(|_| locks.read("/0").acquire()).collect();
+        let holders: JoinSet<_> =
+            expected[1..].iter().map(|path| locks.mutex(path.clone()).acquire()).collect();
+        let (readers, holders) = (readers.join_all().await, holders.join_all().await);
+        assert!(readers.iter().all(Result::is_ok) && holders.iter().all(Result::is_ok));
+
+        let address = Arc::new(address::parse(&server.url()).unwrap());
+        let mut connection = Connection::open(&address, lease).await.unwrap();
+        let page: Vec<String> = connection.run_admin(Uuid::nil(), ("paths", "/0")).await.unwrap();
+        assert_eq!(page.len(), 1000);
+        let store = Redis { address, lease, connect_until: Tick::NEVER };
+        expected.sort();
+        assert_eq!(store.paths(&mut connection).await, Some(expected));
+    }
 }
