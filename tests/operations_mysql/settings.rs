@@ -1,5 +1,7 @@
 //! The defaults of a server or of a pool's connections never cause a wrong result.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use zklock::{
     Locks,
@@ -98,5 +100,22 @@ async fn a_connection_returns_with_its_settings_and_without_a_chained_transactio
     assert_eq!(sql(&url, "SELECT cents FROM account").await?, "-1");
     let settings = query_scalar::<_, String>("SELECT CONCAT(@@completion_type, ' ', @@net_write_timeout)");
     assert_eq!(settings.fetch_one(&pool).await?, "CHAIN 999");
+    Ok(())
+}
+
+/// A trigger stands in for a statement that is slow on one path. It sleeps in short steps, because
+/// the server ends a long `SLEEP` by itself when the client has disconnected.
+#[tokio::test]
+async fn g07_a_slow_path_does_not_cost_another_lock() -> Result<()> {
+    let url = database().await?;
+    let locks = Locks::connect(&url).await?;
+    let trigger = "CREATE TABLE attempts (id int) ENGINE = MEMORY; \
+                   CREATE TRIGGER crawl BEFORE INSERT ON zklock_line FOR EACH ROW IF NEW.path = '/slow' THEN \
+                   INSERT INTO attempts VALUES (1); FOR step IN 1..300 DO DO SLEEP(0.1); END FOR; END IF";
+    raw_sql(trigger).execute(&MySqlPool::connect(&url).await?).await?;
+    let leader = locks.mutex("/leader").timeout(None).acquire().await?;
+    assert!(locks.mutex("/slow").wait(Duration::from_secs(12)).acquire().await.is_err());
+    assert!(leader.is_held());
+    assert!(sql(&url, "SELECT COUNT(*) FROM attempts").await?.parse::<u32>()? > 1);
     Ok(())
 }

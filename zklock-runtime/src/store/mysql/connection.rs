@@ -29,6 +29,10 @@ const RESTORE_PAUSE: Duration = Duration::from_millis(250);
 pub(super) struct Connection {
     pub(super) inner: MySqlConnection,
     pub(super) ensemble: Ensemble,
+    /// The time limit for each statement of a batch. A batch locks the session's row, which
+    /// heartbeats update. A slow batch that kept running after this process gave up on it would
+    /// block those heartbeats.
+    pub(super) statement_timeout: Duration,
 }
 
 impl Deref for Connection {

@@ -41,7 +41,7 @@ impl MySql {
     /// successful call decides whether this and all later connections run the pool's
     /// `after_connect` hook.
     pub(super) async fn connect_to_tables(&self, connecting: Connecting) -> Result<Connection, Error> {
-        let asked = Tick::now();
+        let (asked, statement_timeout) = (Tick::now(), connecting.request_timeout);
         let unavailable = |error| self.unavailable(asked, error);
         let mut login = self.log_in(asked).await?;
         let mut hooked = match self.follow_pool(&mut login).await.map_err(unavailable)? {
@@ -51,7 +51,7 @@ impl MySql {
                     if self.location.set(Location::Login).is_ok() {
                         self.warn_if_pool_differs(&mut login).await.map_err(unavailable)?;
                     }
-                    return Ok(Connection { inner: login, ensemble });
+                    return Ok(Connection { inner: login, ensemble, statement_timeout });
                 }
                 Err(error) => self.fall_back_to_pool(&mut login, &error).await.ok_or(error)?,
             },
@@ -59,7 +59,7 @@ impl MySql {
         let _ = login.close().await;
         let ensemble = self.start(&mut hooked, connecting, asked).await?;
         let _ = self.location.set(Location::Hook);
-        Ok(Connection { inner: hooked, ensemble })
+        Ok(Connection { inner: hooked, ensemble, statement_timeout })
     }
 
     /// Decides which connection the lock store should use. `login` is a connection that was opened

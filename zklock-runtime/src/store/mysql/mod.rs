@@ -112,9 +112,9 @@ impl Server for MySql {
         session: Uuid,
         batch: &Batch,
     ) -> sqlx::Result<Reply> {
-        let ensemble = connection.ensemble;
+        let (ensemble, timeout) = (connection.ensemble, connection.statement_timeout);
         let ask = |leaves: &[i64]| {
-            let mut text = statements::begin();
+            let mut text = statements::begin_with_timeout(timeout);
             statements::batch(&mut text, session, ensemble, batch, leaves);
             text
         };

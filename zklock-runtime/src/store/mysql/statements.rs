@@ -4,7 +4,10 @@
 //! The rows of all statements in a message arrive in one list, so the first column of each row is a
 //! tag that identifies its statement.
 
-use std::fmt::{Display, Write};
+use std::{
+    fmt::{Display, Write},
+    time::Duration,
+};
 
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
@@ -45,16 +48,24 @@ pub(crate) const SETTINGS: &str = "SET SESSION autocommit = 1, completion_type =
      sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', foreign_key_checks = 1, unique_checks = 1, \
      character_set_results = utf8mb4";
 
-/// The time limits of the lock connection. A low `wait_timeout` would close the connection between
-/// two heartbeats, and a statement timeout would cut short the wait in [`begin_run`].
-const LIMITS: &str = "innodb_lock_wait_timeout = 2, wait_timeout = 28800\
-     /*M!100300 , max_statement_time = 0 *//*!50708 , max_execution_time = 0 */";
-
-/// Starts a transaction. With READ COMMITTED, each statement sees everything that was committed
-/// before it started.
+/// Starts a transaction without a statement timeout, which would cut short the wait in
+/// [`begin_run`].
 pub(super) fn begin() -> String {
+    begin_with_timeout(Duration::ZERO)
+}
+
+/// Starts a transaction in which the server aborts each statement that takes longer than `timeout`.
+/// Zero means no limit. MySQL applies the limit only to SELECT, and MariaDB to all statements.
+///
+/// With READ COMMITTED, each statement sees everything that was committed before it started. The
+/// `wait_timeout` is set because a low default would close the connection between two heartbeats.
+pub(super) fn begin_with_timeout(timeout: Duration) -> String {
     format!(
-        "{SETTINGS}, {LIMITS}; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION READ WRITE; "
+        "{SETTINGS}, innodb_lock_wait_timeout = 2, wait_timeout = 28800\
+         /*M!100300 , max_statement_time = {:.3} *//*!50708 , max_execution_time = {} */; \
+         SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION READ WRITE; ",
+        timeout.as_secs_f64(),
+        timeout.as_millis()
     )
 }
 
