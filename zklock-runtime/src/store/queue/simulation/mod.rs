@@ -270,7 +270,9 @@ fn g01_g05_g08_g09_hold_through_faults() {
 
 #[test]
 fn the_simulation_catches_deliberate_defects() {
-    for (defect, promise) in [(Defect::ExpiresEarly, "G1"), (Defect::AppliesLateBatches, "G8")] {
+    for (defect, promise) in
+        [(Defect::ExpiresEarly, "G1"), (Defect::AppliesLateBatches, "G8"), (Defect::GrantsOutOfOrder, "G9")]
+    {
         let mut violations = (0..1000).filter_map(|seed| simulate(seed, Some(defect)).violation);
         let found = violations.find(|violation| violation.starts_with(promise));
         println!("{defect:?}: {found:?}");

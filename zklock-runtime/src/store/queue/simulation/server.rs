@@ -32,6 +32,9 @@ pub(super) enum Defect {
     ExpiresEarly,
     /// The server executes a batch that a later one has overtaken.
     AppliesLateBatches,
+    /// The server ignores the waiters ahead of an entry, so a free path goes to the entry that asks
+    /// first.
+    GrantsOutOfOrder,
 }
 
 /// Everything that a backup of the server contains.
@@ -49,6 +52,7 @@ pub(super) struct Entry {
     session: Uuid,
     id: i64,
     kind: Kind,
+    is_granted: bool,
     pub(super) function: &'static str,
 }
 
@@ -87,6 +91,7 @@ impl World {
                 session,
                 id: join.entry,
                 kind: join.kind,
+                is_granted: false,
                 function: join.function,
             });
             let status = self.status(session, join.entry).unwrap();
@@ -106,8 +111,10 @@ impl World {
     }
 
     fn status(&mut self, session: Uuid, id: i64) -> Option<Status> {
-        let own = self.rows.entries.iter().find(|entry| (entry.session, entry.id) == (session, id))?;
-        let entries = self.rows.entries.iter();
+        let index = self.rows.entries.iter().position(|entry| (entry.session, entry.id) == (session, id))?;
+        let own = &self.rows.entries[index];
+        let sees_waiters = self.defect != Some(Defect::GrantsOutOfOrder);
+        let entries = self.rows.entries.iter().filter(|entry| sees_waiters || entry.is_granted);
         let ahead: Vec<_> =
             entries.filter(|entry| entry.path == own.path && entry.ticket < own.ticket).collect();
         let turn =
@@ -117,6 +124,8 @@ impl World {
             } else {
                 Turn::Behind { ahead: ahead.last()?.ticket, holder: "a process".to_owned() }
             };
+        let own = &mut self.rows.entries[index];
+        own.is_granted |= matches!(turn, Turn::Granted(_));
         Some(Status { entry: id, ticket: own.ticket, turn })
     }
 
