@@ -123,3 +123,11 @@ async fn a_hard_link_to_an_sqlite_database_is_reported() {
     std::fs::hard_link(site.file("shop.db"), site.file("copy.db")).unwrap();
     expect(&findings(&site, &site.url).await, &["warning second-tables"]);
 }
+
+#[tokio::test]
+async fn the_lock_file_of_an_sqlite_address_with_a_line_break_is_reported() {
+    let site = Site::new(Store::Sqlite).await;
+    connect(&site, "host").await.close().await;
+    std::fs::write(site.file("shop.db\n-locks"), "").unwrap();
+    expect(&findings(&site, &site.url).await, &[r#"warning second-tables: "shop.db\n-locks""#]);
+}

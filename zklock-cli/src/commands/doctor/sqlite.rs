@@ -27,6 +27,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
     locks.push("-locks");
     let locks = PathBuf::from(locks);
     check_files(report, &data, &locks);
+    check_mistyped_names(report, &data);
     if !locks.exists() {
         return report.add(
             Level::Warning,
@@ -73,6 +74,25 @@ fn check_files(report: &mut Report, data: &Path, locks: &Path) {
             "A user who may write the data may be unable to take locks. Copy the database's owner and mode with \
              `chown --reference` and `chmod --reference`.",
         );
+    }
+}
+
+/// Reports each lock file whose database name is that of `data` followed by whitespace. A service
+/// whose address ends with that whitespace keeps using such a file once it exists.
+fn check_mistyped_names(report: &mut Report, data: &Path) {
+    let (Some(folder), Some(name)) = (data.parent(), data.file_name()) else { return };
+    let name = name.to_string_lossy();
+    for file in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let other = file.file_name().to_string_lossy().into_owned();
+        if other.strip_suffix("-locks").is_some_and(|base| base != name && base.trim_end() == name) {
+            report.add(
+                Level::Warning,
+                "second-tables",
+                format_args!("{other:?} is a second lock file in {}", folder.display()),
+                "A process whose address ends with a blank or a line break does not share its locks with the \
+                 others. Stop all processes, correct the address, and delete this file.",
+            );
+        }
     }
 }
 
