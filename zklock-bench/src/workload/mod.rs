@@ -105,7 +105,7 @@ impl Workload {
             Self::Payment => "reading and updating a row, with hand-written locking and with zklock",
             Self::Redis => "zklock on Redis, compared with SET NX and the rslock crate",
             Self::Scale => "1 to 4,096 tasks, queues of 1 to 10,000, 0 to 10,000 held locks",
-            Self::Limits => "on each store, serving 10,000 waiters and listing 100,000 held locks",
+            Self::Limits => "on each store: 100 idle processes, 10,000 waiters and 100,000 held locks",
         }
     }
 

@@ -1,8 +1,11 @@
 //! Starts the lock stores that the `payment` and `limits` workloads run on.
 
-use std::{any::Any, fs::File};
+use std::{
+    any::Any,
+    fs::{self, File},
+};
 
-use zklock::sqlx::{Connection as _, Executor as _, MySqlConnection};
+use zklock::sqlx::{Connection as _, Executor as _, MySqlConnection, query_scalar};
 use zklock_testkit::{Folder, MariaDb, MySql, Postgres, Redis};
 
 use crate::{bench::Bench, contestant::Contestant};
@@ -22,6 +25,8 @@ pub(crate) enum Store {
 /// An empty store. Dropping this value stops the server that was started for the store.
 pub(super) struct Started {
     pub(super) url: String,
+    /// The process id of the server, if the store is a database server or Redis.
+    pub(super) process: Option<u32>,
     _server: Box<dyn Any>,
 }
 
@@ -44,6 +49,7 @@ impl Store {
     /// package it.
     pub(super) async fn start(self, bench: &Bench<'_>) -> anyhow::Result<Option<Started>> {
         let fsync = bench.setup.fsync;
+        let mut process = None;
         let (url, server): (String, Box<dyn Any>) = match self {
             Self::Memory => ("memory:".to_owned(), Box::new(())),
             Self::Zookeeper => {
@@ -51,10 +57,12 @@ impl Store {
             }
             Self::Postgres => {
                 let server = Postgres::builder().fsync(fsync).start().await?;
+                process = server.process_id();
                 (server.create_database("shop").await?, Box::new(server))
             }
             Self::Mariadb => {
                 let server = MariaDb::builder().fsync(fsync).start().await?;
+                process = server.process_id();
                 (server.create_database("shop").await?, Box::new(server))
             }
             Self::Mysql => {
@@ -68,6 +76,8 @@ impl Store {
                 if fsync {
                     connection.execute("SET GLOBAL innodb_flush_log_at_trx_commit = 1").await?;
                 }
+                let pid_file: String = query_scalar("SELECT @@pid_file").fetch_one(&mut connection).await?;
+                process = fs::read_to_string(pid_file).ok().and_then(|id| id.trim().parse().ok());
                 (format!("{}shop", server.url().trim_end_matches("mysql")), Box::new(server))
             }
             Self::Sqlite => {
@@ -79,9 +89,11 @@ impl Store {
             Self::Redis => {
                 let server = Redis::start(&[]).await?;
                 server.backdate(&server.url())?;
+                let info = server.command("INFO server")?;
+                process = info.lines().find_map(|line| line.strip_prefix("process_id:")?.parse().ok());
                 (server.url(), Box::new(server))
             }
         };
-        Ok(Some(Started { url, _server: server }))
+        Ok(Some(Started { url, process, _server: server }))
     }
 }
