@@ -4,7 +4,7 @@
 use anyhow::{Context, Result};
 use zklock::Locks;
 
-use crate::{database, eventually, pool_with, sql, user};
+use crate::{database, eventually, log, pool_with, sql, user};
 
 /// Logs in to the database at `login`, and switches to the one at `data` in the pool's hook.
 async fn switching(login: &str, data: &str) -> Result<Locks> {
@@ -64,4 +64,16 @@ async fn g01_tables_in_the_login_database_stay_in_use() -> Result<()> {
     assert_eq!(sql(&login, "SELECT path FROM zklock_line").await?, "/a");
     assert_eq!(sql(&data, "SHOW TABLES").await?, "");
     Ok(())
+}
+
+#[tokio::test]
+async fn a_hook_that_switches_to_another_database_is_logged() -> Result<()> {
+    log::start();
+    let (login, data) = (database().await?, database().await?);
+    // zklock skips this warning if its extra connection is slow, so connect until it appears.
+    eventually(async || {
+        switching(&login, &data).await?.close().await;
+        Ok(log::lines_with(&["hook switches to another database"]).pop().map(drop))
+    })
+    .await
 }

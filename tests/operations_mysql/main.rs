@@ -3,6 +3,8 @@
 
 mod holders;
 mod location;
+#[path = "../calls/log.rs"]
+mod log;
 mod new_paths;
 mod outage;
 mod restore;

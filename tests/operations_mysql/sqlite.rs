@@ -39,6 +39,19 @@ async fn g01_a_second_lock_file_for_the_same_data_is_refused() -> Result<()> {
 
 #[cfg(unix)]
 #[tokio::test]
+async fn a_hard_link_to_the_data_is_logged() -> Result<()> {
+    crate::log::start();
+    let folder = Folder::create("linked")?;
+    let data = folder.path().join("linked.db");
+    fs::write(&data, "")?;
+    fs::hard_link(&data, folder.path().join("copy.db"))?;
+    connect(&data).await?.close().await;
+    assert!(!crate::log::lines_with(&["linked.db has several hard links"]).is_empty());
+    Ok(())
+}
+
+#[cfg(unix)]
+#[tokio::test]
 async fn a_new_lock_file_gets_the_owner_of_the_data() -> Result<()> {
     use std::os::unix::fs::{MetadataExt, chown};
     let folder = Folder::create("owner")?;

@@ -10,7 +10,7 @@ use zklock::{
 };
 use zklock_testkit::{Postgres, Proxy, wait_until};
 
-use crate::{Outcome, PATIENCE, database, name_of, touch};
+use crate::{Outcome, PATIENCE, database, log, name_of, touch};
 
 const SCHEMAS: &str =
     "SELECT string_agg(schemaname, ' ' ORDER BY schemaname) FROM pg_tables WHERE tablename = 'zklock_line'";
@@ -88,6 +88,49 @@ async fn g01_a_running_service_keeps_its_tables_when_a_second_set_appears() -> O
     let connects = network.count("zklock_server FOR UPDATE");
     wait_until(PATIENCE, "renewals of the connection", async || connects.seen() >= 3).await?;
     assert_shared(&hooked, &in_app).await
+}
+
+#[tokio::test]
+async fn a_second_set_of_tables_is_logged() -> Outcome {
+    log::start();
+    let (server, url) = database().await?;
+    let schema = name_of(&url);
+    server.sql(&url, &format!("CREATE SCHEMA {schema}")).await?;
+    let warnings = || log::lines_with(&["have their own lock tables", schema]).len();
+    Locks::connect(&format!("{url}?options=-csearch_path%3D{schema}")).await?.close().await;
+    assert_eq!(warnings(), 0);
+    Locks::connect(&url).await?.close().await;
+    assert_eq!(warnings(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn tables_that_only_a_hook_finds_are_logged() -> Outcome {
+    log::start();
+    let (server, url) = database().await?;
+    let schema = name_of(&url);
+    server.sql(&url, &format!("CREATE SCHEMA {schema}")).await?;
+    Locks::connect(&format!("{url}?options=-csearch_path%3D{schema}")).await?.close().await;
+    with_hook(&url, &format!("SET search_path = {schema}")).await?.close().await;
+    assert!(!log::lines_with(&["hook selects the schema", schema]).is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_hook_that_hides_the_tables_is_logged() -> Outcome {
+    log::start();
+    let (server, url) = database().await?;
+    let name = name_of(&url);
+    server
+        .sql(&url, &format!("CREATE SCHEMA {name}; ALTER DATABASE {name} SET search_path = {name}"))
+        .await?;
+    Locks::connect(&url).await?.close().await;
+    // zklock skips this warning if its extra connection is slow, so connect until it appears.
+    let is_logged = async || {
+        with_hook(&url, "SET search_path = public").await.unwrap().close().await;
+        !log::lines_with(&["hook hides the lock tables", name]).is_empty()
+    };
+    Ok(wait_until(PATIENCE, "the warning", is_logged).await?)
 }
 
 #[zk_lock(path = "/accounts/{id}", locks = locks, transactional, timeout = "1m", wait = "1m")]

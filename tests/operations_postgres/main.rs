@@ -4,6 +4,8 @@
 mod function;
 mod holders;
 mod location;
+#[path = "../calls/log.rs"]
+mod log;
 mod outage;
 mod paused;
 mod restore;

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use zklock::{Locks, LostReason, sqlx::postgres::PgPoolOptions};
-use zklock_testkit::Proxy;
+use zklock::{
+    Locks, LostReason,
+    sqlx::{mysql::MySqlPoolOptions, postgres::PgPoolOptions},
+};
+use zklock_testkit::{MariaDb, Proxy};
 
 use crate::{
     store::{Store, at, on},
@@ -78,13 +81,39 @@ async fn g01_the_locks_follow_the_pool_to_another_server() -> Outcome {
     let pool =
         PgPoolOptions::new().max_lifetime(Duration::from_secs(1)).connect(&address.url(&old.url())).await?;
     let locks = Locks::database(pool).connect_timeout(SOON).default_timeout(None).await?;
+    assert_locks_follow(&locks, &address, "zklock_server FOR UPDATE", &new.url()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn g01_the_locks_follow_the_pool_to_another_mariadb_server() -> Outcome {
+    let (old, new) = (MariaDb::start().await?, MariaDb::start().await?);
+    let create_shop = async |server: &MariaDb| -> Outcome<String> {
+        server.sql(&server.url(), "CREATE DATABASE shop").await?;
+        Ok(format!("{}/shop", server.url().rsplit_once('/').ok_or("no database")?.0))
+    };
+    let (old_url, new_url) = (create_shop(&old).await?, create_shop(&new).await?);
+    let address = Proxy::start(&old_url).await?;
+    let pool =
+        MySqlPoolOptions::new().max_lifetime(Duration::from_secs(1)).connect(&address.url(&old_url)).await?;
+    let locks = Locks::database(pool).connect_timeout(SOON).default_timeout(None).await?;
+    assert_locks_follow(&locks, &address, "UPDATE zklock_server SET run", &new_url).await
+}
+
+/// Redirects `address` to the server at `new_url`, and checks that `locks` moves there. `on_connect`
+/// is a piece of SQL that every new lock connection sends.
+async fn assert_locks_follow(
+    locks: &Locks,
+    address: &Proxy,
+    on_connect: &'static str,
+    new_url: &str,
+) -> Outcome {
     let guard = locks.mutex("/job").acquire().await?;
     // Replacing the connection to the same server keeps the session and its locks.
-    let connects = address.count("zklock_server FOR UPDATE");
+    let connects = address.count(on_connect);
     until("two renewals", async || connects.seen() >= 2).await?;
     assert!(guard.is_held());
-    let other = at(&new.url()).await?;
-    address.redirect(&new.url());
+    let other = at(new_url).await?;
+    address.redirect(new_url);
     assert_eq!(soon("the loss", guard.lost()).await, LostReason::SessionExpired);
     let _guard = soon("the lock", locks.mutex("/job").acquire()).await?;
     queued(&other, "/job", 1).await

@@ -1,13 +1,14 @@
 //! Requests have a bounded size, and nothing is lost between them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use tokio::task::JoinSet;
 use zklock::{Guard, Locks, LostReason};
 use zklock_testkit::{Direction, Proxy};
 
 use crate::{
-    store::{Store, at, on},
-    support::{Outcome, soon},
+    store::{Store, at, on, running_redis},
+    support::{Outcome, soon, until},
 };
 
 async fn hold_many(locks: &Locks, count: u32) -> Outcome<Vec<Guard>> {
@@ -46,5 +47,27 @@ async fn g15_a_try_does_not_overtake_the_release_of_its_path() -> Outcome {
     drop((guards, last));
     // On a busy machine the reply may come too late, but it must never say that the lock is taken.
     assert!(!matches!(locks.mutex("/last").try_acquire().await, Ok(None)));
+    Ok(())
+}
+
+/// Ten polls take over two seconds at the slow rate, and a quarter of a second at the fast rate. A
+/// slow machine only makes them take longer.
+#[tokio::test]
+async fn waiters_on_many_paths_poll_slowly_before_the_first_wakeup() -> Outcome {
+    let server = running_redis(&[]).await?;
+    let (holder, waiter) = (at(&server.url()).await?, at(&server.url()).await?);
+    let _guards = hold_many(&holder, 1000).await?;
+    let _waiting: JoinSet<_> =
+        (0..1000).map(|item| waiter.mutex(format!("/{item}")).wait(None).acquire()).collect();
+    server.wait_for("ZCARD zklock:line", "2000").await?;
+    // The status query of one entry runs `ZSCORE` once.
+    let queries = || -> Option<u32> {
+        let stats = server.command("INFO commandstats").ok()?;
+        stats.split_once("cmdstat_zscore:calls=")?.1.split(',').next()?.parse().ok()
+    };
+    let start = Instant::now();
+    server.command("CONFIG RESETSTAT")?;
+    until("ten polls", async || queries() >= Some(10_000)).await?;
+    assert!(start.elapsed() >= Duration::from_secs(1), "{:?}", start.elapsed());
     Ok(())
 }
