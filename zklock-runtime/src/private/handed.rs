@@ -147,24 +147,40 @@ impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
     }
 }
 
+// The next two methods are generic, because a locked function may be generic over its database.
+// Method resolution would otherwise choose `Unwatched` for such a function, even on MySQL.
 #[cfg(feature = "mysql")]
-impl<'a> Snapshot<'a, sqlx::MySqlTransaction<'_>> {
-    /// Calls `watch` on the transaction's connection.
+impl<'a, DB: Database> Snapshot<'a, sqlx::Transaction<'_, DB>> {
+    /// Calls `watch` on the transaction's connection, if it is a MySQL connection.
     pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
-        Snapshot(&mut **self.0).watch(call)
+        watch_if_mysql::<DB>(self.0, call)
     }
 }
 
 #[cfg(all(feature = "mysql", feature = "sea-orm"))]
-impl<'a> Snapshot<'a, transaction::SeaOrmTx<'_, sqlx::MySql>> {
-    /// Calls `watch` on the underlying sqlx connection.
+impl<'a, DB: transaction::SeaOrmDatabase> Snapshot<'a, transaction::SeaOrmTx<'_, DB>> {
+    /// Calls `watch` on the underlying sqlx connection, if it is a MySQL connection.
     pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
         Box::pin(async move {
+            if DB::BACKEND != sea_orm::DbBackend::MySql {
+                return Ok(());
+            }
             let connection = self.0.connection().await.map_err(|error| Error::Database {
                 path: call.guard.path().clone(),
                 source: crate::error::Cause::new(error),
             })?;
-            Snapshot(connection).watch(call).await
+            watch_if_mysql::<DB>(connection, call).await
         })
+    }
+}
+
+#[cfg(feature = "mysql")]
+fn watch_if_mysql<'a, DB: Database>(
+    connection: &'a mut DB::Connection,
+    call: &'a Call,
+) -> super::Boxed<'a, Result<(), Error>> {
+    match (connection as &mut dyn std::any::Any).downcast_mut::<sqlx::MySqlConnection>() {
+        Some(connection) => Snapshot(connection).watch(call),
+        None => Box::pin(ready(Ok(()))),
     }
 }
