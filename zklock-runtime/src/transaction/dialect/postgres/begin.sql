@@ -41,8 +41,8 @@ SET enable_seqscan = off
 SET enable_bitmapscan = off
 SET jit = off
 AS $$
--- zklock calls this function right after BEGIN, to do everything that comes before the body of a
--- transactional call. The function runs with the rights and the search path of its caller.
+-- zklock calls this function right after BEGIN. It sets the time limits, advances the fence row, and
+-- can take the lock. The function runs with the rights and the search path of its caller.
 --
 -- PL/pgSQL sets up each expression anew in every transaction, so the usual case is written to
 -- evaluate as few expressions as possible.

@@ -243,3 +243,18 @@ impl fmt::Display for Hex<'_> {
         f.write_char('\'')
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use sha2::{Digest, Sha256};
+
+    use super::{DEFINITION, NAME};
+
+    /// A database keeps the function that it already has, so a changed definition would never reach
+    /// it under the same name.
+    #[test]
+    fn a_changed_definition_needs_a_new_name() {
+        let hash = format!("{:x}", Sha256::digest(DEFINITION.replace("\r\n", "\n")));
+        assert_eq!((NAME, &hash[..16]), ("zklock_begin_v1", "1a8ebb2fbe0d8a17"));
+    }
+}
