@@ -11,11 +11,20 @@ use self::order::{Before, Order, Waits};
 
 // These modules are private to the runtime, so the benchmark compiles its own copy. They do no I/O.
 #[path = "../zklock-runtime/src/store/zookeeper/nodes/names.rs"]
-mod names;
+pub(crate) mod names;
 #[path = "../zklock-runtime/src/store/zookeeper/mutex/fair/order.rs"]
 mod order;
 #[path = "../zklock-runtime/src/store/zookeeper/mutex/fair/position.rs"]
 mod position;
+
+/// The path under which `order` and `position` import `names` in the runtime.
+mod store {
+    pub(crate) mod zookeeper {
+        pub(crate) mod nodes {
+            pub(crate) use crate::names;
+        }
+    }
+}
 
 fn main() {
     divan::main();
