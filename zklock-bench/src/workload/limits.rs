@@ -41,12 +41,9 @@ const IDLE_TIME: Duration = Duration::from_secs(5);
 /// The longest time in milliseconds for which one script may block Redis.
 const MAX_SCRIPT_MILLIS: f64 = 50.0;
 
-/// zklock's script for admin requests. A process asks it for the paths in use only after five
-/// minutes, when it sweeps the fence rows, so this workload runs that query itself.
-const ADMIN_SCRIPT: &str = concat!(
-    include_str!("../../../zklock-runtime/src/store/redis/queue.lua"),
-    include_str!("../../../zklock-runtime/src/store/redis/admin.lua")
-);
+/// The folder with zklock's Redis scripts. They are read at run time, because a package cannot
+/// include the files of another crate.
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../zklock-runtime/src/store/redis");
 
 /// The cell of a measurement that does not apply to a store.
 const NOT_MEASURED: &str = "-";
@@ -222,10 +219,13 @@ async fn slowest_script(
     guards: Vec<Guard>,
 ) -> anyhow::Result<Vec<String>> {
     let Some(mut connection) = slow_log else { return Ok(vec![NOT_MEASURED.to_owned()]) };
+    // A process sends this query only when it sweeps the fence rows, after five minutes.
+    let read = |name| std::fs::read_to_string(format!("{SCRIPTS}/{name}")).context(name);
+    let script = read("queue.lua")? + &read("admin.lua")?;
     let mut paths: Vec<String> = Vec::new();
     loop {
         let mut query = cmd("EVAL");
-        query.arg((ADMIN_SCRIPT, 1, "zklock:line", "", "paths", paths.last().map_or("", String::as_str)));
+        query.arg((&script, 1, "zklock:line", "", "paths", paths.last().map_or("", String::as_str)));
         let page: Vec<String> = query.query_async(&mut connection).await?;
         if page.is_empty() {
             break;
