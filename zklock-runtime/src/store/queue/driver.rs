@@ -75,8 +75,8 @@ pub(super) struct Driver<S: Server> {
     /// drop them, in which case waiters must poll more often.
     gets_wakeups: bool,
     limits: Limits,
-    /// Whether the last batch failed with a transient error, such as a lock timeout.
-    had_transient_error: bool,
+    /// Whether the last batch timed out or failed with a transient error, such as a lock timeout.
+    needs_bare_heartbeat: bool,
     retry_delay: Duration,
 }
 
@@ -114,7 +114,7 @@ impl<S: Server> Driver<S> {
             blocked_since: None,
             gets_wakeups: false,
             limits: Limits::new(),
-            had_transient_error: false,
+            needs_bare_heartbeat: false,
             retry_delay: RETRY_DELAY[0],
         }
     }
@@ -174,9 +174,9 @@ impl<S: Server> Driver<S> {
         // ignore any delayed request from the previous connection, which has a lower number.
         let mut heartbeat_due = true;
         loop {
-            if std::mem::take(&mut self.had_transient_error) {
-                // The last batch was rolled back, including its heartbeat. Send a heartbeat on its
-                // own, which no other request can block, so that the session does not expire.
+            if std::mem::take(&mut self.needs_bare_heartbeat) {
+                // The last batch failed together with its heartbeat, and may fail again. Send a
+                // heartbeat on its own, which no other request can delay, to extend the lease.
                 self.send_batch(session, Batch::default(), true, false).await?;
             }
             let mut was_woken = false;
@@ -293,6 +293,7 @@ impl<S: Server> Driver<S> {
             Err(_) => {
                 // The batch may have timed out because it was too large.
                 self.limits.on_failure();
+                self.needs_bare_heartbeat = true;
                 return Err(End::Broken(self.unavailable(sent)));
             }
         };
@@ -354,7 +355,7 @@ impl<S: Server> Driver<S> {
                 self.shared.lock().full = Some(convert_error(error, &*self.server));
             }
             self.shared.on_no_reply();
-            self.had_transient_error = true;
+            self.needs_bare_heartbeat = true;
             self.limits.on_failure();
             sleep(self.retry_delay.min(self.session_timeout / 12)).await;
             self.retry_delay = (self.retry_delay * 2).min(RETRY_DELAY[1]);
