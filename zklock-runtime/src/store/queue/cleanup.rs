@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::{
     driver::{Driver, End},
     server::{Batch, Failure, Reply, Server, Turn},
-    session::{Session, convert_error, request_timeout},
+    session::{convert_error, request_timeout},
 };
 use crate::{background::clock::Tick, observe::tell, path::LockPath};
 
@@ -30,13 +30,13 @@ impl<S: Server> Driver<S> {
     /// exists, and if so, removes such entries. Each call handles at most one path.
     pub(super) async fn remove_orphans(
         &mut self,
-        session: &mut Session<S>,
+        connection: &mut S::Connection,
         batch: &Batch,
         reply: &Reply,
     ) -> Result<(), End> {
         let Some(path) = orphaned_path(batch, reply) else { return Ok(()) };
         let (asked, limit) = (Tick::now(), request_timeout(self.session_timeout));
-        let removed = timeout(limit, self.server.remove_orphans(&mut session.connection, path)).await;
+        let removed = timeout(limit, self.server.remove_orphans(connection, path)).await;
         // Leave it to the regular polling to find out whether the path is free now. An entry whose
         // row is locked could not be removed, so checking again at once could become a busy loop.
         self.after_cleanup(removed.ok(), asked)
@@ -54,7 +54,7 @@ impl<S: Server> Driver<S> {
     /// Sends one request that removes a dead process's session, or an earlier session of this
     /// process. A session with many queue entries needs several requests, so that heartbeats can be
     /// sent in between.
-    pub(super) async fn remove_session(&mut self, session: &mut Session<S>) -> Result<(), End> {
+    pub(super) async fn remove_session(&mut self, connection: &mut S::Connection) -> Result<(), End> {
         let (id, heartbeat) = match (self.dead.pop_front(), self.abandoned.front()) {
             (Some(dead), _) => (dead.session, Some(dead)),
             (None, Some(&(id, _))) => (id, None),
@@ -62,7 +62,7 @@ impl<S: Server> Driver<S> {
         };
         let asked = Tick::now();
         let number = heartbeat.as_ref().map(|dead| dead.number);
-        let end = self.server.end_session(&mut session.connection, id, number);
+        let end = self.server.end_session(connection, id, number);
         let ended = timeout(request_timeout(self.session_timeout), end).await.ok();
         // If the session still has queue entries, keep it on the list for another request.
         // Otherwise take it off, even after an error. A later heartbeat check finds a dead session

@@ -120,11 +120,12 @@ impl<S: Server> Driver<S> {
     }
 
     /// Runs until the store is closed, and then removes the session from the server.
-    pub(super) async fn run(mut self, mut session: Session<S>) {
+    pub(super) async fn run(mut self, mut session: Session, connection: S::Connection) {
         let (shared, session_timeout) = (self.shared.clone(), self.session_timeout);
         let drive = async {
-            loop {
-                let Err(end) = self.serve(&mut session).await;
+            let mut current = Some(connection);
+            while let Some(connection) = &mut current {
+                let Err(end) = self.serve(&mut session, connection).await;
                 match end {
                     End::Closed => break,
                     End::Expired => {
@@ -143,16 +144,21 @@ impl<S: Server> Driver<S> {
                         self.shared.on_disconnect(error);
                     }
                 }
-                if !self.resume(&mut session).await {
-                    break;
-                }
+                // Close the old connection before reconnecting. On MySQL, a statement that fails leaves
+                // its transaction open, and that transaction's row locks would block the heartbeats.
+                drop(current);
+                current = self.resume(&mut session).await;
             }
             // Remove the session, so that other processes get its locks without waiting for the
             // session timeout.
             let close = async {
-                if self.close(&mut session.connection, session.id).await.is_err()
-                    && let Ok((mut connection, _)) =
-                        self.server.connect(connecting(Purpose::Background, session_timeout)).await
+                if let Some(mut connection) = current
+                    && self.close(&mut connection, session.id).await.is_ok()
+                {
+                    return;
+                }
+                if let Ok((mut connection, _)) =
+                    self.server.connect(connecting(Purpose::Background, session_timeout)).await
                 {
                     let _ = self.close(&mut connection, session.id).await;
                 }
@@ -169,7 +175,11 @@ impl<S: Server> Driver<S> {
 
     /// Sends batches and applies their replies until the store is closed or the session or
     /// connection is lost.
-    async fn serve(&mut self, session: &mut Session<S>) -> Result<std::convert::Infallible, End> {
+    async fn serve(
+        &mut self,
+        session: &mut Session,
+        connection: &mut S::Connection,
+    ) -> Result<std::convert::Infallible, End> {
         // Start each connection with a heartbeat. Heartbeats are numbered, so this makes the server
         // ignore any delayed request from the previous connection, which has a lower number.
         let mut heartbeat_due = true;
@@ -177,7 +187,7 @@ impl<S: Server> Driver<S> {
             if std::mem::take(&mut self.needs_bare_heartbeat) {
                 // The last batch failed together with its heartbeat, and may fail again. Send a
                 // heartbeat on its own, which no other request can delay, to extend the lease.
-                self.send_batch(session, Batch::default(), true, false).await?;
+                self.send_batch(session, connection, Batch::default(), true, false).await?;
             }
             let mut was_woken = false;
             let next_heartbeat =
@@ -195,7 +205,7 @@ impl<S: Server> Driver<S> {
                 // Otherwise a process that always has work to send would never receive them.
                 biased;
                 connected = self.renewal.connected() => renewed = Some(connected),
-                wakeup = self.server.wakeup(&mut session.connection, self.shared.is_waiting()) => {
+                wakeup = self.server.wakeup(connection, self.shared.is_waiting()) => {
                     match wakeup.map_err(|error| End::Broken(convert_error(error, &*self.server)))? {
                         Some(granted) => {
                             let reply = Reply { statuses: vec![granted], ..Reply::default() };
@@ -213,7 +223,7 @@ impl<S: Server> Driver<S> {
                 return Err(End::Closed);
             }
             if let Some(connected) = renewed {
-                self.renew(session, connected).await;
+                self.renew(session, connection, connected).await;
                 if session.lease.has_ended() {
                     // The new connection leads to a server that does not have this session, and
                     // opening a new session there has failed.
@@ -242,14 +252,21 @@ impl<S: Server> Driver<S> {
                 }
                 let Batch { joins, leaves, checks, reconcile, .. } = &batch;
                 if reconcile.is_some() || !(joins.is_empty() && leaves.is_empty() && checks.is_empty()) {
-                    self.send_batch(session, batch, std::mem::take(&mut heartbeat_due), was_woken).await?;
+                    self.send_batch(
+                        session,
+                        connection,
+                        batch,
+                        std::mem::take(&mut heartbeat_due),
+                        was_woken,
+                    )
+                    .await?;
                 }
             }
             if self.next_removal() <= Tick::now() {
-                self.remove_session(session).await?;
+                self.remove_session(connection).await?;
             }
             if let Some(admin_request) = self.shared.next_admin_request() {
-                self.run_admin_request(session, admin_request).await?;
+                self.run_admin_request(session, connection, admin_request).await?;
             }
         }
     }
@@ -275,7 +292,8 @@ impl<S: Server> Driver<S> {
 
     async fn send_batch(
         &mut self,
-        session: &mut Session<S>,
+        session: &mut Session,
+        connection: &mut S::Connection,
         mut batch: Batch,
         heartbeat_due: bool,
         was_woken: bool,
@@ -286,7 +304,7 @@ impl<S: Server> Driver<S> {
         if heartbeat_due || !batch.joins.is_empty() {
             session.counter.stamp(&mut batch, sent);
         }
-        let reply = self.server.send_batch(&mut session.connection, session.id, &batch);
+        let reply = self.server.send_batch(connection, session.id, &batch);
         let reply = match timeout(limit, reply).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => return self.on_error(&batch, error).await,
@@ -311,7 +329,7 @@ impl<S: Server> Driver<S> {
         }
         if batch.heartbeat.is_some() {
             session.counter.acknowledge(&batch);
-            let confirmed = sent.min(S::confirmed_at(&session.connection));
+            let confirmed = sent.min(S::confirmed_at(connection));
             session.lease.confirm(confirmed + valid_for(self.session_timeout));
             session.lease.connected(true);
         }
@@ -335,7 +353,7 @@ impl<S: Server> Driver<S> {
         // Delete that request now, before the waiting calls see the reply. A short-lived program
         // may exit as soon as it learns that the lock is busy. The cleanup would then never run,
         // and the lock would stay blocked.
-        self.remove_orphans(session, &batch, &reply).await?;
+        self.remove_orphans(connection, &batch, &reply).await?;
         if self.shared.on_reply(&batch, reply) && !was_woken {
             self.gets_wakeups = false;
         }
@@ -375,7 +393,8 @@ impl<S: Server> Driver<S> {
 
     async fn run_admin_request(
         &mut self,
-        session: &mut Session<S>,
+        session: &mut Session,
+        connection: &mut S::Connection,
         admin_request: AdminRequest,
     ) -> Result<(), End> {
         let asked = Tick::now();
@@ -384,15 +403,10 @@ impl<S: Server> Driver<S> {
         }
         let reply = async {
             match &admin_request.command {
-                AdminCommand::Inspect(path) => {
-                    self.server.inspect(&mut session.connection, path).await.map(mark_holders)
-                }
+                AdminCommand::Inspect(path) => self.server.inspect(connection, path).await.map(mark_holders),
                 AdminCommand::Amend(amendment) => {
                     self.last_check = Tick::from_nanos(0);
-                    self.server
-                        .amend(&mut session.connection, session.id, amendment)
-                        .await
-                        .map(|()| Vec::new())
+                    self.server.amend(connection, session.id, amendment).await.map(|()| Vec::new())
                 }
             }
         };

@@ -98,10 +98,11 @@ impl QueueStore {
         // Connect on the background thread, because a connection stops working when the runtime
         // that created it shuts down.
         background.handle().spawn(async move {
-            let session = match Session::start(&*server, &identity, lease, connect_timeout).await {
-                Ok(session) => session,
-                Err(error) => return drop(started.send(Err(error))),
-            };
+            let (session, connection) =
+                match Session::start(&*server, &identity, lease, connect_timeout).await {
+                    Ok(started) => started,
+                    Err(error) => return drop(started.send(Err(error))),
+                };
             let Session { id, lease: session_lease, ensemble, .. } = &session;
             let shared = Shared::new(identity, server.address(), *id, session_lease.clone(), *ensemble);
             if started.send(Ok(shared.clone())).is_err() {
@@ -109,7 +110,7 @@ impl QueueStore {
                 // immediately.
                 shared.close();
             }
-            Driver::new(server, shared, lease, connect_timeout).run(session).await;
+            Driver::new(server, shared, lease, connect_timeout).run(session, connection).await;
             drop(alive);
         });
         let shared = opened.await.unwrap_or(Err(Error::Closed))?;

@@ -28,9 +28,9 @@ const PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)]
 type Connected<S> = Result<(<S as Server>::Connection, Ensemble), Error>;
 
 impl<S: Server> Driver<S> {
-    /// Reconnects with backoff, and opens a new session if the old one has expired. Returns false
-    /// if the store is closed in the meantime.
-    pub(super) async fn resume(&mut self, session: &mut Session<S>) -> bool {
+    /// Reconnects with backoff, and opens a new session if the old one has expired. Returns the new
+    /// connection, or `None` if the store is closed in the meantime.
+    pub(super) async fn resume(&mut self, session: &mut Session) -> Option<S::Connection> {
         // Start with a short time limit. If one attempt hangs, another can then still succeed
         // before this process loses its locks. A slow network may need longer, so the limit doubles
         // after each timeout, up to `connect_timeout`.
@@ -51,7 +51,7 @@ impl<S: Server> Driver<S> {
                 }
             }
             if shared.is_closed() {
-                return false;
+                return None;
             }
             purpose = if shared.has_callers() { Purpose::Call } else { Purpose::Background };
             let asked = Tick::now();
@@ -61,7 +61,7 @@ impl<S: Server> Driver<S> {
                 self.switch_to(session, connection, ensemble).await
             };
             let error = match timeout(limit, attempt).await {
-                Ok(Ok(())) => return true,
+                Ok(Ok(connection)) => return Some(connection),
                 Ok(Err(error)) => error,
                 Err(_) => {
                     let longest = self.connect_timeout;
@@ -75,12 +75,18 @@ impl<S: Server> Driver<S> {
 
     /// Switches to a connection that was opened while the old one still worked. If that fails, the
     /// driver keeps the old connection and tries again later.
-    pub(super) async fn renew(&mut self, session: &mut Session<S>, connected: Connected<S>) {
+    pub(super) async fn renew(
+        &mut self,
+        session: &mut Session,
+        current: &mut S::Connection,
+        connected: Connected<S>,
+    ) {
         let (asked, id) = (Tick::now(), session.id);
         let limit = request_timeout(self.session_timeout);
         let attempt = async {
             let (connection, ensemble) = connected?;
-            self.switch_to(session, connection, ensemble).await
+            *current = self.switch_to(session, connection, ensemble).await?;
+            Ok(())
         };
         match timeout(limit, attempt).await.unwrap_or_else(|_| Err(self.unavailable(asked))) {
             Ok(()) if session.id == id => {}
@@ -100,13 +106,13 @@ impl<S: Server> Driver<S> {
     }
 
     /// Continues the session on a new connection, or opens a new session if the server behind that
-    /// connection does not have the current one.
+    /// connection does not have the current one. Returns the connection.
     async fn switch_to(
         &mut self,
-        session: &mut Session<S>,
+        session: &mut Session,
         mut connection: S::Connection,
         ensemble: Ensemble,
-    ) -> Result<(), Error> {
+    ) -> Result<S::Connection, Error> {
         if !session.lease.has_ended() {
             // Send a heartbeat to find out whether the server still has the session. Heartbeats are
             // numbered, so this also makes the server ignore any delayed request from the previous
@@ -129,12 +135,11 @@ impl<S: Server> Driver<S> {
             self.last_heartbeat = Tick::now();
             self.shared.start_new_session(id, lease, ensemble);
         }
-        session.connection = connection;
         self.renewal.restart(&*self.server);
         // Check the waiting requests at once, because a notification that a lock is free may have
         // been lost with the previous connection.
         self.last_check = Tick::from_nanos(0);
-        Ok(())
+        Ok(connection)
     }
 
     /// Gives up a session that the server has lost or rolled back, and marks all of its locks as
@@ -143,7 +148,7 @@ impl<S: Server> Driver<S> {
     /// A server that was restored may still have the session and its queue entries, so the session
     /// is scheduled for removal. If it held locks, the removal is delayed by a quarter of the
     /// session timeout, so that the holders can stop before another process gets their locks.
-    pub(super) fn abandon(&mut self, session: &Session<S>) {
+    pub(super) fn abandon(&mut self, session: &Session) {
         if session.lease.has_ended() {
             return;
         }

@@ -16,24 +16,23 @@ use crate::{
     token::Ensemble,
 };
 
-/// A session on the server, and the connection that it currently uses.
-pub(super) struct Session<S: Server> {
-    pub(super) connection: S::Connection,
+/// A session on the server. It can outlive many connections.
+pub(super) struct Session {
     pub(super) id: Uuid,
     pub(super) counter: Counter,
     pub(super) lease: Arc<Lease>,
     pub(super) ensemble: Ensemble,
 }
 
-impl<S: Server> Session<S> {
+impl Session {
     /// Connects for the first time, frees the locks of dead processes, and opens a session. The time
     /// spent on dead processes has its own limit, and does not count against `connect_timeout`.
-    pub(super) async fn start(
+    pub(super) async fn start<S: Server>(
         server: &S,
         identity: &str,
         session_timeout: Duration,
         connect_timeout: Duration,
-    ) -> Result<Self, Error> {
+    ) -> Result<(Self, S::Connection), Error> {
         let asked = Tick::now();
         let silent =
             |_| Error::Unavailable { servers: server.address(), waited: asked.elapsed(), source: None };
@@ -51,13 +50,13 @@ impl<S: Server> Session<S> {
         watched.map_err(|error| convert_error(error, server))?;
         let open = async {
             let (id, lease) = Self::open(server, &mut connection, identity, session_timeout).await?;
-            Ok(Self { connection, id, counter, lease, ensemble })
+            Ok((Self { id, counter, lease, ensemble }, connection))
         };
         timeout(time_left, open).await.map_err(silent)?
     }
 
     /// Inserts the row of a new session, and returns its id and its lease.
-    pub(super) async fn open(
+    pub(super) async fn open<S: Server>(
         server: &S,
         connection: &mut S::Connection,
         identity: &str,
