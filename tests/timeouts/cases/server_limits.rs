@@ -58,9 +58,14 @@ async fn g06_a_higher_transaction_timeout_does_not_disable_the_limits() -> Outco
     until("the script to start", is_sleeping).await?;
     // From now on, zklock can neither cancel the script nor end the transaction.
     proxy.black_hole(Direction::Both);
-    let is_sleeper = format!("pid = {}", sleeper.ok_or("no backend runs the script")?);
-    let is_gone = async || matches!(find_backend(&mut observer, &is_sleeper).await, Ok(None));
-    until("the server to close the connection", is_gone).await?;
+    // Check the locks rather than the connection. Without zklock's function, a cancelled statement
+    // already releases them, and the connection stays open.
+    let has_locks = format!(
+        "pid = {} AND pid IN (SELECT pid FROM pg_locks WHERE locktype IN ('relation', 'advisory'))",
+        sleeper.ok_or("no backend runs the script")?
+    );
+    let is_released = async || matches!(find_backend(&mut observer, &has_locks).await, Ok(None));
+    until("the server to release the transaction's locks", is_released).await?;
 
     proxy.heal()?;
     let result = soon("the overrun", call).await?;
