@@ -1,8 +1,10 @@
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
+
+use tokio::net::TcpSocket;
 
 use crate::error::Error;
 use crate::random::random;
@@ -26,7 +28,7 @@ impl Port {
         for _ in 0..1000 {
             let number = draw(low, high);
             let Some(claim) = claim(number).map_err(Error::io("claiming a port"))? else { continue };
-            if TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok() {
+            if probe(number).is_ok() {
                 return Ok(Self { number, _claim: claim });
             }
         }
@@ -39,6 +41,16 @@ impl Port {
     pub(crate) fn number(&self) -> u16 {
         self.number
     }
+}
+
+/// Checks that no other program uses the port.
+///
+/// The probe must not listen. A child process that another thread is starting shares the socket
+/// until it calls `exec`, and a listening socket would keep the port busy for that long.
+fn probe(number: u16) -> io::Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, number).into())
 }
 
 /// Returns a random number in `low..high`.
@@ -78,5 +90,14 @@ mod tests {
         let number = port.number();
         drop(port);
         assert!(claim(number).unwrap().is_some());
+    }
+
+    #[test]
+    fn the_probe_rejects_a_port_that_has_a_listener() {
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        assert_eq!(
+            probe(listener.local_addr().unwrap().port()).unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
     }
 }
