@@ -119,3 +119,21 @@ async fn g07_a_slow_path_does_not_cost_another_lock() -> Result<()> {
     assert!(sql(&url, "SELECT COUNT(*) FROM attempts").await?.parse::<u32>()? > 1);
     Ok(())
 }
+
+/// Every batch carries the slow removal and fails, while the heartbeats keep the session alive.
+#[tokio::test]
+async fn g07_a_holder_notices_its_deleted_entry_while_a_removal_is_slow() -> Result<()> {
+    let url = database().await?;
+    let locks = Locks::connect(&url).await?;
+    let trigger = "CREATE TABLE attempts (id int) ENGINE = MEMORY; \
+                   CREATE TRIGGER crawl BEFORE DELETE ON zklock_line FOR EACH ROW IF OLD.path = '/slow' THEN \
+                   INSERT INTO attempts VALUES (1); FOR step IN 1..300 DO DO SLEEP(0.1); END FOR; END IF";
+    raw_sql(trigger).execute(&MySqlPool::connect(&url).await?).await?;
+    let leader = locks.mutex("/leader").timeout(None).acquire().await?;
+    drop(locks.mutex("/slow").acquire().await?);
+    let has_begun = async || sql(&url, "SELECT COUNT(*) > 0 FROM attempts").await.is_ok_and(|row| row == "1");
+    zklock_testkit::wait_until(Duration::from_mins(1), "the slow removal", has_begun).await?;
+    sql(&url, "DELETE FROM zklock_line WHERE path = '/leader'").await?;
+    tokio::time::timeout(Duration::from_mins(1), leader.lost()).await?;
+    Ok(())
+}

@@ -86,7 +86,7 @@ impl Cause {
         self
     }
 
-    /// Returns whether this cause comes from `mistake`, and has not passed `while_reconnecting`.
+    /// Returns whether the settings are wrong and zklock is not retrying in the background.
     pub(super) fn is_mistake(&self) -> bool {
         self.reply == Some(Reply::Mistake)
     }

@@ -147,7 +147,7 @@ impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
     }
 }
 
-// The next two methods are generic, because a locked function may be generic over its database.
+// The next two methods are generic, because a locked function may have the bound `DB: zklock::Database`.
 // Method resolution would otherwise choose `Unwatched` for such a function, even on MySQL.
 #[cfg(feature = "mysql")]
 impl<'a, DB: Database> Snapshot<'a, sqlx::Transaction<'_, DB>> {

@@ -31,7 +31,8 @@ pub(super) struct Connection {
     pub(super) ensemble: Ensemble,
     /// The time limit for each statement of a batch. A batch locks the session's row, which
     /// heartbeats update. A slow batch that kept running after this process gave up on it would
-    /// block those heartbeats.
+    /// block those heartbeats. The limit is not lower than the driver's own, so that a wait for a
+    /// locked row ends with its own error first.
     pub(super) statement_timeout: Duration,
 }
 

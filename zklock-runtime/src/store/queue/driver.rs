@@ -144,8 +144,8 @@ impl<S: Server> Driver<S> {
                         self.shared.on_disconnect(error);
                     }
                 }
-                // Close the old connection before reconnecting. On MySQL, a statement that fails leaves
-                // its transaction open, and that transaction's row locks would block the heartbeats.
+                // Close the old connection before reconnecting. On MySQL, a batch that has timed out never
+                // gets its ROLLBACK, so its row locks block the heartbeats until the connection closes.
                 drop(current);
                 current = self.resume(&mut session).await;
             }
@@ -185,9 +185,13 @@ impl<S: Server> Driver<S> {
         let mut heartbeat_due = true;
         loop {
             if std::mem::take(&mut self.needs_bare_heartbeat) {
-                // The last batch failed together with its heartbeat, and may fail again. Send a
-                // heartbeat on its own, which no other request can delay, to extend the lease.
+                // The last batch failed, and the next may fail too. Send a heartbeat without other
+                // work to extend the lease.
                 self.send_batch(session, connection, Batch::default(), true, false).await?;
+                // Also read our entries without other work. Otherwise a holder would not notice that
+                // its lock was broken for as long as the full batches keep failing.
+                let page = self.shared.lock().queues.reconciliation_only();
+                self.send_batch(session, connection, page, false, false).await?;
             }
             let mut was_woken = false;
             let next_heartbeat =

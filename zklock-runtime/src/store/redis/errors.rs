@@ -13,6 +13,9 @@ pub(super) const IS_CLUSTER_NODE: &str =
 pub(super) const IS_SENTINEL: &str =
     "it is a sentinel; write the address as \"redis+sentinel://host1,host2,host3/mymaster\"";
 
+const MISSING_PASSWORD: &str = "; the server requires a password. Write `:password@` or `user:password@` \
+                                before the host, or for a sentinel use the option `sentinel_password`";
+
 /// Returns whether the server rejected the login, or the user lacks a right.
 pub(super) fn is_refusal(error: &RedisError) -> bool {
     error.kind() == ErrorKind::AuthenticationFailed
@@ -40,7 +43,8 @@ impl Address {
         let is_single = matches!(self.topology, Topology::Single(_));
         let located = |text: &str| if is_single { text.to_owned() } else { format!("{server}: {text}") };
         if is_refusal(&error) {
-            Error::Refused { path: None, reason: located(&text) }
+            let advice = if error.code() == Some("NOAUTH") { MISSING_PASSWORD } else { "" };
+            Error::Refused { path: None, reason: located(&format!("{text}{advice}")) }
         } else if error.kind() == ErrorKind::RESP3NotSupported || text.contains("HELLO") {
             // Drop the server's message, because it repeats the arguments of the login command.
             self.unfit(located(

@@ -190,7 +190,8 @@ impl Server for Redis {
     async fn paths(&self, connection: &mut Connection) -> Option<Vec<String>> {
         // Redis serves no other client while a script runs, so read the paths in pages. The pages
         // can miss only an entry that was added meanwhile, and its token is higher than all tokens
-        // that were issued before this call.
+        // that were issued before this call. The sweep may therefore delete that path's fence row,
+        // because the floor that it raises still accepts the new token.
         let mut paths: Vec<String> = Vec::new();
         loop {
             let after = paths.last().map_or("", String::as_str);

@@ -225,7 +225,7 @@ impl Poller {
 /// Asks a sentinel for the configuration epoch of `master`. The reply has an address too, but the
 /// sentinel that leads a failover updates that address only when the failover has ended.
 ///
-/// The reply also says how many sentinels there are, which is compared with the number `listed`.
+/// Logs a warning if the sentinel knows of more than `listed` sentinels.
 async fn read_epoch(sentinel: &mut Node, master: &str, listed: usize) -> RedisResult<u64> {
     let mut state: HashMap<String, Value> =
         cmd("SENTINEL").arg(("MASTER", master)).query_async(&mut sentinel.commands).await?;

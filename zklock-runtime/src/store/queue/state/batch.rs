@@ -83,6 +83,11 @@ impl<W, H, D> QueueState<W, H, D> {
         batch
     }
 
+    /// Builds a batch that only asks for the next page of this session's entries.
+    pub(crate) fn reconciliation_only(&self) -> Batch {
+        Batch { reconcile: Some(self.page()), ..Batch::default() }
+    }
+
     /// Leaves all status checks out of the next batch. The following batches then check every path
     /// that this process waits for.
     pub(crate) fn postpone_checks(&mut self) {

@@ -36,8 +36,8 @@ impl Call {
     pub(crate) async fn run(self: &Arc<Self>) {
         let until = self.until();
         let failed = tokio::select! {
-            // A cancelled call must send nothing, and a reply that has arrived counts even if the
-            // deadline has passed since.
+            // Check for cancellation first, so that a cancelled call sends nothing. Check the deadline
+            // last, so that a response that has already arrived from the server still counts.
             biased;
             () = self.reply.closed() => return,
             contended = self.contend() => match contended {
