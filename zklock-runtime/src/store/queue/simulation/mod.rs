@@ -152,9 +152,9 @@ impl Simulation {
     /// Runs one process until its task is aborted, which stands for a kill.
     async fn process(self, index: usize) {
         let server = Arc::new(Link { simulation: self.clone(), process: index });
-        let session = loop {
+        let (session, connection) = loop {
             match Session::start(&*server, "process", SESSION_TIMEOUT, SESSION_TIMEOUT).await {
-                Ok(session) => break session,
+                Ok(started) => break started,
                 Err(_) => sleep(SESSION_TIMEOUT / 10).await,
             }
         };
@@ -171,7 +171,7 @@ impl Simulation {
             self.world().checks.resting += 1;
         };
         let driver = Driver::new(server, shared.clone(), SESSION_TIMEOUT, SESSION_TIMEOUT);
-        tokio::join!(driver.run(session), calls);
+        tokio::join!(driver.run(session, connection), calls);
     }
 
     async fn task(self, shared: Arc<Shared>) {
