@@ -14,7 +14,7 @@ impl Error {
     /// closed, or if the database rejected the credentials or a privilege is missing. If the TLS
     /// settings are wrong, neither `Database` nor an [`Unavailable`](Self::Unavailable) from
     /// `connect` is retryable. While zklock reconnects in the background, the `Unavailable` of a
-    /// call is retryable, whatever its cause.
+    /// call is retryable regardless of its cause.
     ///
     /// The result describes only the database. The body may have run before [`Lost`](Self::Lost) or
     /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone. If
