@@ -1,4 +1,5 @@
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -125,6 +126,7 @@ impl PostgresBuilder {
                 prepared.map_err(|error| Error::io("preparing PostgreSQL")(error.into()))??;
             match server.start().await {
                 Ok(()) => {
+                    mark_segment_for_removal(&server);
                     let url = format!("postgres://postgres@127.0.0.1:{}", server.port());
                     let version = fs::read_to_string(server.folder().join("data/PG_VERSION"));
                     let has_strategies =
@@ -187,6 +189,8 @@ impl PostgresBuilder {
             format!("port={port}"),
             format!("max_connections={}", self.max_connections),
             "shared_buffers=32MB".into(),
+            // By default, a killed server would leave files in `/dev/shm`. These are in its folder.
+            "dynamic_shared_memory_type=mmap".into(),
             "log_line_prefix=%m [%p] ".into(),
             "log_timezone=UTC".into(),
         ];
@@ -291,7 +295,8 @@ impl Postgres {
     /// Kills the server if it is running, restarts it with the same port and data, and waits until
     /// it accepts connections.
     pub async fn restart(&self) -> Result<(), Error> {
-        self.ours()?.restart().await
+        let server = self.ours()?;
+        server.restart().await.inspect(|()| mark_segment_for_removal(server))
     }
 
     /// Shuts the server down in the given mode, restarts it with the same port and data, and waits
@@ -305,7 +310,7 @@ impl Postgres {
             Shutdown::Immediate => Signal::QUIT,
         };
         server.process().end(signal, DEADLINE).await?;
-        server.start().await
+        server.start().await.inspect(|()| mark_segment_for_removal(server))
     }
 
     fn ours(&self) -> Result<&Server, Error> {
@@ -314,6 +319,25 @@ impl Postgres {
 
     fn url_of(&self, database: &str) -> String {
         with_database(&self.url, database)
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        // The server creates a new segment when it recovers from the crash of a backend.
+        self.server.iter().for_each(mark_segment_for_removal);
+    }
+}
+
+/// Tells the kernel to remove the server's System V shared memory segment when the server ends.
+///
+/// A killed server would leave its segment behind, and no PostgreSQL server can start on a machine
+/// that has reached the limit of 4,096 segments. A failure only leaks the segment, so it is ignored.
+fn mark_segment_for_removal(server: &Server) {
+    let lock_file = fs::read_to_string(server.folder().join("data/postmaster.pid")).unwrap_or_default();
+    // The seventh line has the segment's key and id.
+    if let Some(id) = lock_file.lines().nth(6).and_then(|line| line.split_whitespace().nth(1)) {
+        let _ = Command::new("ipcrm").args(["-m", id]).output();
     }
 }
 

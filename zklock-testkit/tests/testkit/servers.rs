@@ -119,6 +119,23 @@ async fn postgres_is_shut_down_and_comes_back() -> Result<(), Error> {
     Ok(())
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_killed_postgres_leaves_no_shared_memory() -> Result<(), Error> {
+    let postgres = Postgres::start().await?;
+    let process = postgres.process_id().expect("a running server").to_string();
+    let read = |path: &str| std::fs::read_to_string(path).expect(path);
+    let mappings = read(&format!("/proc/{process}/maps"));
+    assert!(!mappings.contains("/dev/shm/PostgreSQL"), "{mappings}");
+
+    // The fifth column is the process that created the segment.
+    let is_ours = |segment: &str| segment.split_whitespace().nth(4) == Some(&process);
+    let segments = || read("/proc/sysvipc/shm").lines().filter(|segment| is_ours(segment)).count();
+    let before = segments();
+    postgres.kill()?;
+    wait_until(ENOUGH, "the kernel to remove the segment", async || segments() < before).await
+}
+
 #[tokio::test]
 async fn postgres_applies_its_settings_and_can_be_paused() -> Result<(), Error> {
     let postgres =
