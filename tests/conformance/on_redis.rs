@@ -8,7 +8,7 @@ use std::{
 use zklock::{Error, Guard, Locks, LocksBuilder, LostReason};
 use zklock_testkit::{Direction, Folder, Proxy, Redis};
 
-use crate::support::{Outcome, SOON, TryUntilAnswered, queued, soon, until, until_slowly};
+use crate::support::{Outcome, SOON, TryUntilAnswered, queued, soon, until};
 
 /// The session timeout of a process whose lease a test outlasts.
 const LEASE: Duration = Duration::from_secs(3);
@@ -73,10 +73,8 @@ async fn g08_a_lock_is_renewed_while_it_is_held_and_no_longer() -> Outcome {
     queued(&near, PATH, 0).await?;
     near.close().await;
     let before = server.command("HGETALL zklock:server")?;
-    until_slowly("a heartbeat", async || {
-        server.command("HGETALL zklock:server").is_ok_and(|now| now != before)
-    })
-    .await?;
+    until("a heartbeat", async || server.command("HGETALL zklock:server").is_ok_and(|now| now != before))
+        .await?;
     assert_eq!(server.command("EXISTS zklock:line")?, "0");
     far.close().await;
     assert_eq!(server.command("KEYS *")?, "zklock:server");
@@ -255,10 +253,8 @@ async fn g01_a_replica_is_refused_and_waits_for_old_holders_when_it_takes_over()
     // the promotion.
     at(&replica.url()).await?.close().await;
     replica.command(&format!("REPLICAOF 127.0.0.1 {}", proxy.addr().port()))?;
-    until_slowly("the copy", async || {
-        replica.command("HLEN zklock:sessions").is_ok_and(|count| count == "1")
-    })
-    .await?;
+    until("the copy", async || replica.command("HLEN zklock:sessions").is_ok_and(|count| count == "1"))
+        .await?;
     let error = at(&replica.url()).await.unwrap_err();
     assert!(error.to_string().contains("read-only replica"), "{error}");
     proxy.black_hole(Direction::Both);

@@ -7,7 +7,7 @@ use zklock_testkit::{Direction, MariaDb, Proxy};
 
 use crate::{
     store::{Store, at, running_redis},
-    support::{Outcome, soon, until_slowly},
+    support::{Outcome, soon, until},
 };
 
 /// One request fits into a quarter of the session timeout, but the four or more round trips of a
@@ -36,7 +36,7 @@ async fn a_connection_that_fails_at_once_is_replaced_with_backoff() -> Outcome {
     let start = Instant::now();
     server.command("ACL SETUSER default -hexists")?;
     proxy.cut();
-    until_slowly("eight reconnects", async || connections() > Some(8)).await?;
+    until("eight reconnects", async || connections() > Some(8)).await?;
     assert!(start.elapsed() >= Duration::from_secs(2), "{:?}", start.elapsed());
     Ok(())
 }

@@ -8,7 +8,7 @@ use zklock_testkit::{Direction, Proxy};
 
 use crate::{
     store::{Store, at, on, running_redis},
-    support::{Outcome, hold_many, soon, until_slowly},
+    support::{Outcome, hold_many, soon, until},
 };
 
 on!(g07_a_deleted_entry_is_noticed_beyond_the_first_page_of_a_reconciliation: postgres, mariadb, sqlite, redis);
@@ -57,7 +57,7 @@ async fn waiters_on_many_paths_poll_slowly_before_the_first_wakeup() -> Outcome 
     };
     let start = Instant::now();
     server.command("CONFIG RESETSTAT")?;
-    until_slowly("ten polls", async || queries() >= Some(10_000)).await?;
+    until("ten polls", async || queries() >= Some(10_000)).await?;
     assert!(start.elapsed() >= Duration::from_secs(1), "{:?}", start.elapsed());
     Ok(())
 }

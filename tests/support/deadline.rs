@@ -20,18 +20,6 @@ pub(crate) async fn until(what: &str, condition: impl AsyncFnMut() -> bool) -> O
     Ok(zklock_testkit::wait_until(SOON, what, condition).await?)
 }
 
-/// Like [`until`], but checks only about ten times per second. Use it if each check starts a process.
-pub(crate) async fn until_slowly(what: &str, mut condition: impl AsyncFnMut() -> bool) -> Outcome {
-    until(what, async || {
-        let is_true = condition().await;
-        if !is_true {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        is_true
-    })
-    .await
-}
-
 /// Waits until the queue of `path` has this many contenders, the holder included.
 pub(crate) async fn queued(locks: &Locks, path: &str, contenders: usize) -> Outcome {
     let mut last = String::new();

@@ -23,7 +23,7 @@ pub(crate) use self::problem::Problem;
 pub(crate) use self::servers::{chroot, patient};
 pub(crate) use self::{
     alone::{alone, is_alone, run_alone},
-    deadline::{SOON, queued, soon, until, until_slowly},
+    deadline::{SOON, queued, soon, until},
     fuzz::{DropAt, Random, poll_times},
     locks_in_database::{LocksInDatabase, also_with_locks_in_database, are_locks_in_database},
     many::hold_many,

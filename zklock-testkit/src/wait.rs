@@ -6,7 +6,8 @@ use crate::error::Error;
 ///
 /// Use this function instead of a fixed sleep. It returns as soon as the condition holds, and its
 /// error names the condition. The condition is checked at once, then every 10 ms, and one last time
-/// after the deadline. A check that is still pending at the deadline is cancelled.
+/// after the deadline. The pause after a slow check, such as one that runs `psql`, is up to 200 ms. A
+/// check that is still pending at the deadline is cancelled.
 ///
 /// # Errors
 ///
@@ -32,9 +33,11 @@ pub async fn wait_until(
     mut condition: impl AsyncFnMut() -> bool,
 ) -> Result<(), Error> {
     const PAUSE: Duration = Duration::from_millis(10);
+    const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 
     let start = Instant::now();
     loop {
+        let asked = Instant::now();
         let last = start.elapsed() >= deadline;
         let answer = tokio::time::timeout(deadline.saturating_sub(start.elapsed()).max(PAUSE), condition());
         if answer.await.unwrap_or(false) {
@@ -43,7 +46,7 @@ pub async fn wait_until(
         if last {
             return Err(Error::Deadline { waited_for: what.into(), waited: start.elapsed() });
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep((asked.elapsed() * 2).clamp(PAUSE, LONGEST_PAUSE)).await;
     }
 }
 
