@@ -52,8 +52,6 @@ enum Store {
     /// PostgreSQL with 0.5 ms added to each round trip, and 2 ms to each commit.
     HostedPostgres,
     Mariadb,
-    /// MariaDB with 0.5 ms added to each round trip.
-    HostedMariadb,
     Sqlite,
     Redis,
     Zookeeper,
@@ -73,8 +71,7 @@ async fn main() -> anyhow::Result<()> {
             Store::HostedPostgres => {
                 payment::postgres(Hosting::Hosted, &workloads, plan, &mut payments).await
             }
-            Store::Mariadb => payment::mariadb(Hosting::Local, &workloads, plan, &mut payments).await,
-            Store::HostedMariadb => payment::mariadb(Hosting::Hosted, &workloads, plan, &mut payments).await,
+            Store::Mariadb => payment::mariadb(&workloads, plan, &mut payments).await,
             Store::Sqlite => payment::sqlite(&workloads, plan, &mut payments).await,
             Store::Redis => locks::redis(plan, &mut locks).await,
             Store::Zookeeper => locks::zookeeper(plan, &mut locks).await,

@@ -47,7 +47,7 @@ const COLUMNS: [&str; 8] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hosting {
     Local,
-    /// The network, and on PostgreSQL also the disk, are as slow as those of a hosted database.
+    /// The network and the disk are as slow as those of a hosted database.
     Hosted,
 }
 
@@ -67,15 +67,10 @@ pub(crate) async fn postgres(
     measure::<OnPostgres>(&name, &url, &or_default(workloads, SERVER_WORKLOADS)?, plan, summary).await
 }
 
-pub(crate) async fn mariadb(
-    hosting: Hosting,
-    workloads: &[Workload],
-    plan: Plan,
-    summary: &mut Summary,
-) -> anyhow::Result<()> {
+pub(crate) async fn mariadb(workloads: &[Workload], plan: Plan, summary: &mut Summary) -> anyhow::Result<()> {
     let server = MariaDb::builder().fsync(true).start().await?;
-    let (name, url) = hosting.apply("MariaDB", server.create_database("bench").await?, server.port())?;
-    measure::<OnMariaDb>(&name, &url, &or_default(workloads, SERVER_WORKLOADS)?, plan, summary).await
+    let url = server.create_database("bench").await?;
+    measure::<OnMariaDb>("MariaDB", &url, &or_default(workloads, SERVER_WORKLOADS)?, plan, summary).await
 }
 
 pub(crate) async fn sqlite(workloads: &[Workload], plan: Plan, summary: &mut Summary) -> anyhow::Result<()> {
