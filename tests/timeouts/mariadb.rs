@@ -24,6 +24,8 @@ mod rolled_back;
 mod shop;
 #[path = "cases/snapshots.rs"]
 mod snapshots;
+#[path = "cases/two_writers.rs"]
+mod two_writers;
 
 type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;

@@ -29,6 +29,8 @@ mod server_limits;
 mod shop;
 #[path = "cases/snapshots.rs"]
 mod snapshots;
+#[path = "cases/two_writers.rs"]
+mod two_writers;
 
 type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;

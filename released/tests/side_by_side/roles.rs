@@ -15,10 +15,10 @@ pub(crate) const TASK: &str = "ZKLOCK_TEST_CHILD_TASK";
 /// How many times each child increments the counter.
 pub(crate) const ROUNDS: usize = 50;
 
-/// The entry point of a child process. It does nothing in a normal test run.
 #[test]
+#[ignore = "the entry point of a child process"]
 fn child() -> Outcome {
-    let Ok(role) = env::var(ROLE) else { return Ok(()) };
+    let role = env::var(ROLE)?;
     let is_postgres = env::var(DATABASE)?.starts_with("postgres");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {

@@ -145,7 +145,7 @@ async fn take_under_a_guard(shop: &Shop, #[tx] tx: &mut Connection) -> Result<()
 }
 
 /// Asserts that `/goods/1` is still locked, because the work done under it is not committed yet.
-async fn assert_locked(shop: &Shop) {
+pub(super) async fn assert_locked(shop: &Shop) {
     let tried = tokio::spawn(shop.locks.mutex("/goods/1").try_until_answered());
     assert!(matches!(tried.await, Ok(Ok(None))), "the lock is free before the commit");
 }
@@ -438,7 +438,7 @@ async fn g07_close_rolls_back_a_transaction_and_its_joined_calls() -> Outcome {
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-async fn free(shop: &Shop) -> Outcome {
+pub(super) async fn free(shop: &Shop) -> Outcome {
     for path in ["/order", "/other", "/goods/1", "/goods/2"] {
         queued(&shop.locks, path, 0).await?;
     }
@@ -489,36 +489,6 @@ async fn g04_a_call_that_is_passed_a_transaction_keeps_its_lock_until_the_commit
     free(&shop).await
 }
 
-#[allow(deprecated, reason = "the transaction is one of the attribute's")]
-#[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks, transactional(requires_new, unfenced))]
-async fn write_in_both(
-    shop: &Shop,
-    outer: &mut Connection,
-    #[tx] tx: &mut Connection,
-) -> Result<(), Problem> {
-    insert(outer, 1, 1).await?;
-    insert(tx, 2, 1).await?;
-    Ok(())
-}
-
-#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
-async fn hand_to_a_transaction(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    write_in_both(shop, tx).await?;
-    assert_locked(shop).await;
-    Ok(())
-}
-
-#[tokio::test]
-async fn g04_a_call_with_two_transactions_keeps_its_lock_until_both_end() -> Outcome {
-    if !WRITES_SIDE_BY_SIDE {
-        return Ok(());
-    }
-    let shop = Shop::open(2).await?;
-    soon("a call", hand_to_a_transaction(&shop)).await?;
-    assert_eq!((shop.writer(1).await?, shop.writer(2).await?), (Some(1), Some(1)));
-    free(&shop).await
-}
-
 /// The first call of the process joins a caller's own transaction, so zklock has had no chance to
 /// create the fence table.
 #[tokio::test]
@@ -545,6 +515,5 @@ crate::support::also_with_locks_in_database! {
     g04_joining_a_foreign_transaction_without_a_fence_is_refused
     g07_close_rolls_back_a_transaction_and_its_joined_calls
     g04_a_call_that_is_passed_a_transaction_keeps_its_lock_until_the_commit
-    g04_a_call_with_two_transactions_keeps_its_lock_until_both_end
     g02_a_first_call_that_joins_creates_the_fence_table
 }

@@ -18,9 +18,10 @@ use crate::support::{Outcome, Problem, soon};
 /// How a body adds one to a balance. These tests use an order as the account, and its `written_by`
 /// column as the balance.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum By {
+pub(super) enum By {
     /// Reads the balance with a plain SELECT, then writes that value plus one.
     Reading,
+    #[allow(dead_code, reason = "the tests on SQLite do not use it")]
     ReadingLocked,
     Adding,
 }
@@ -46,7 +47,7 @@ async fn deposit(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> 
 }
 
 #[zk_lock(path = "/accounts/1", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
-async fn credit(
+pub(super) async fn credit(
     shop: &Shop,
     outer: &mut Connection,
     by: By,
@@ -57,7 +58,11 @@ async fn credit(
 
 /// Reads a row to take a snapshot, lets another transaction make a deposit, and then credits the
 /// account.
-async fn read_and_credit(shop: &Arc<Shop>, credits: &[By], outer: &mut Connection) -> Result<(), Problem> {
+pub(super) async fn read_and_credit(
+    shop: &Arc<Shop>,
+    credits: &[By],
+    outer: &mut Connection,
+) -> Result<(), Problem> {
     writer(outer, 2).await?;
     let other = shop.clone();
     // Spawn the deposit, so that it is outside this call chain and gets its own transaction.
@@ -70,22 +75,21 @@ async fn read_and_credit(shop: &Arc<Shop>, credits: &[By], outer: &mut Connectio
 }
 
 #[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
-async fn refund(shop: &Arc<Shop>, credits: &[By], #[tx] tx: &mut Connection) -> Result<(), Problem> {
+pub(super) async fn refund(
+    shop: &Arc<Shop>,
+    credits: &[By],
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
     read_and_credit(shop, credits, tx).await
 }
 
-#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional(isolation = "read committed"))]
-async fn refund_afresh(shop: &Arc<Shop>, credits: &[By], #[tx] tx: &mut Connection) -> Result<(), Problem> {
-    read_and_credit(shop, credits, tx).await
-}
-
-async fn refund_by_hand(shop: &Arc<Shop>, credits: &[By]) -> Result<(), Problem> {
+pub(super) async fn refund_by_hand(shop: &Arc<Shop>, credits: &[By]) -> Result<(), Problem> {
     let mut outer = shop.pool.begin().await?;
     read_and_credit(shop, credits, &mut outer).await?;
     Ok(outer.commit().await?)
 }
 
-async fn shop_with_an_account() -> Outcome<Arc<Shop>> {
+pub(super) async fn shop_with_an_account() -> Outcome<Arc<Shop>> {
     let shop = Arc::new(Shop::open(2).await?);
     insert(&mut *shop.pool.acquire().await?, 1, 0).await?;
     // Create the fence row now, because not every database can create it inside a caller's
@@ -126,36 +130,6 @@ async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-/// A statement that uses the latest committed value is correct regardless of the snapshot, so
-/// zklock must not refuse it.
-#[tokio::test]
-async fn g02_a_joined_call_that_reads_current_data_is_not_refused() -> Outcome {
-    if !WRITES_SIDE_BY_SIDE {
-        return Ok(());
-    }
-    let shop = shop_with_an_account().await?;
-    let mut balance = 1;
-    for credits in
-        [[By::Adding, By::Adding], [By::ReadingLocked, By::Adding], [By::Adding, By::ReadingLocked]]
-    {
-        soon("a refund", refund(&shop, &credits)).await?;
-        soon("a refund", refund_by_hand(&shop, &credits)).await?;
-        balance += 6;
-        assert_eq!(shop.writer(1).await?, Some(balance), "{credits:?}");
-    }
-    soon("a refund", refund_afresh(&shop, &[By::Reading, By::Reading])).await?;
-    assert_eq!(shop.writer(1).await?, Some(balance + 3));
-    // A plain read is fine too if no other holder has committed since the snapshot.
-    let mut outer = shop.pool.begin().await?;
-    writer(&mut outer, 2).await?;
-    for _ in 0..2 {
-        credit(&shop, &mut outer, By::Reading).await?;
-    }
-    outer.commit().await?;
-    assert_eq!(shop.writer(1).await?, Some(balance + 5));
-    soon("a clean pool", shop.pool_is_clean()).await
-}
-
 #[allow(deprecated, reason = "the transaction is one of the attribute's")]
 #[zk_lock(path = "/accounts/1", timeout = "60s", locks = shop.locks)]
 async fn credit_unmarked(shop: &Shop, outer: &mut Connection, by: By) -> Result<(), Problem> {
@@ -193,6 +167,5 @@ async fn g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update() 
 
 crate::support::also_with_locks_in_database! {
     g02_a_call_that_joins_after_a_read_loses_no_update
-    g02_a_joined_call_that_reads_current_data_is_not_refused
     g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    bench::Bench,
+    database::TestDatabase,
     lab::{FENCED, GRACE, Lab, UNFENCED, connection, dropped_after, soon, until},
     on_each_database,
 };
@@ -44,7 +44,7 @@ mod waiting {
     on_each_server!(an_abort_ends_a_wait_for_the_fence_row);
 }
 
-async fn a_begin_dropped_at_any_step_leaves_the_pool_clean<DB: Bench>() {
+async fn a_begin_dropped_at_any_step_leaves_the_pool_clean<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let mut finished = 0;
     for step in 0.. {
@@ -68,7 +68,7 @@ async fn a_begin_dropped_at_any_step_leaves_the_pool_clean<DB: Bench>() {
     assert!(finished > 3);
 }
 
-async fn a_commit_completes_once_it_has_been_polled<DB: Bench>() {
+async fn a_commit_completes_once_it_has_been_polled<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     for step in 0..40 {
         let (hold, mut released) = lab.hold("/a");
@@ -91,7 +91,7 @@ async fn a_commit_completes_once_it_has_been_polled<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn a_rollback_dropped_at_any_step_completes<DB: Bench>() {
+async fn a_rollback_dropped_at_any_step_completes<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     for step in 0..20 {
         let (hold, mut released) = lab.hold("/a");
@@ -112,15 +112,15 @@ async fn a_rollback_dropped_at_any_step_completes<DB: Bench>() {
     lab.assert_clean(1).await;
 }
 
-async fn a_dropped_body_with_a_long_statement_is_stopped<DB: Bench>() {
+async fn a_dropped_body_with_a_long_statement_is_stopped<DB: TestDatabase>() {
     dropped_with_a_statement::<DB>(FENCED).await;
 }
 
-async fn a_dropped_body_without_a_fence_is_stopped<DB: Bench>() {
+async fn a_dropped_body_without_a_fence_is_stopped<DB: TestDatabase>() {
     dropped_with_a_statement::<DB>(UNFENCED).await;
 }
 
-async fn dropped_with_a_statement<DB: Bench>(spec: crate::transaction::TxSpec) {
+async fn dropped_with_a_statement<DB: TestDatabase>(spec: crate::transaction::TxSpec) {
     let lab = Lab::<DB>::new().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin_as(&hold, spec).await.unwrap();
@@ -141,7 +141,7 @@ async fn dropped_with_a_statement<DB: Bench>(spec: crate::transaction::TxSpec) {
 
 /// The rollback must cancel only the statement. If it aborted the connection, it could not verify
 /// that the original transaction was still open.
-async fn a_rollback_during_a_statement_is_confirmed<DB: Bench>() {
+async fn a_rollback_during_a_statement_is_confirmed<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let mut cases = vec![(FENCED, false), (UNFENCED, false), (FENCED, true)];
     let mut tries = 20;
@@ -176,7 +176,7 @@ async fn a_rollback_during_a_statement_is_confirmed<DB: Bench>() {
     }
 }
 
-async fn a_panic_rolls_back<DB: Bench>() {
+async fn a_panic_rolls_back<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -193,7 +193,7 @@ async fn a_panic_rolls_back<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn an_abort_ends_a_running_statement<DB: Bench>() {
+async fn an_abort_ends_a_running_statement<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -218,7 +218,7 @@ async fn an_abort_ends_a_running_statement<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn an_abort_after_the_commit_is_not_an_error<DB: Bench>() {
+async fn an_abort_after_the_commit_is_not_an_error<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let tx = lab.begin(&hold).await.unwrap();
@@ -230,7 +230,7 @@ async fn an_abort_after_the_commit_is_not_an_error<DB: Bench>() {
 
 /// An open transaction keeps the fence row locked. A BEGIN that waits for the row must give up when
 /// its own hold ends.
-async fn a_begin_that_waits_for_the_fence_ends_with_its_hold<DB: Bench>() {
+async fn a_begin_that_waits_for_the_fence_ends_with_its_hold<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (first, _) = lab.hold("/a");
     let mut open = lab.begin(&first).await.unwrap();
@@ -282,7 +282,7 @@ async fn a_begin_that_waits_for_the_fence_ends_with_its_hold<DB: Bench>() {
 
 /// An abort must find a transaction whose first statement is still waiting for the fence row, and
 /// must leave the blocking transaction alone.
-async fn an_abort_ends_a_wait_for_the_fence_row<DB: Bench>() {
+async fn an_abort_ends_a_wait_for_the_fence_row<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     // Create the fence row beforehand. Otherwise the transaction under test would block on creating
     // the row, not on advancing it.
@@ -307,15 +307,15 @@ async fn an_abort_ends_a_wait_for_the_fence_row<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn a_runtime_shutdown_ends_its_transactions<DB: Bench>() {
+async fn a_runtime_shutdown_ends_its_transactions<DB: TestDatabase>() {
     runtime_ends::<DB>(false).await;
 }
 
-async fn a_runtime_shutdown_ends_its_statements<DB: Bench>() {
+async fn a_runtime_shutdown_ends_its_statements<DB: TestDatabase>() {
     runtime_ends::<DB>(true).await;
 }
 
-async fn runtime_ends<DB: Bench>(in_a_statement: bool) {
+async fn runtime_ends<DB: TestDatabase>(in_a_statement: bool) {
     let lab = Arc::new(Lab::<DB>::new().await);
     let (hold, mut released) = lab.hold("/a");
     let (begun, ready) = tokio::sync::oneshot::channel();
@@ -372,7 +372,7 @@ async fn a_body_that_does_not_yield_is_stopped_on_mariadb() {
     does_not_yield::<sqlx::MySql>(UNFENCED).await;
 }
 
-async fn does_not_yield<DB: Bench>(spec: crate::transaction::TxSpec) {
+async fn does_not_yield<DB: TestDatabase>(spec: crate::transaction::TxSpec) {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin_as(&hold, spec).await.unwrap();

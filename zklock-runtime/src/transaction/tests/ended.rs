@@ -5,7 +5,7 @@ use std::time::Duration;
 use sqlx::{Connection, Transaction};
 
 use super::{
-    bench::Bench,
+    database::TestDatabase,
     lab::{FENCED, GRACE, Lab, UNFENCED, connection, soon},
     on_each_database,
 };
@@ -40,7 +40,7 @@ on_each_database!(
     an_exhausted_pool_ends_at_the_deadline,
 );
 
-async fn a_commit_is_visible_to_other_connections<DB: Bench>() {
+async fn a_commit_is_visible_to_other_connections<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -51,7 +51,7 @@ async fn a_commit_is_visible_to_other_connections<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn an_unfenced_commit_is_visible_to_other_connections<DB: Bench>() {
+async fn an_unfenced_commit_is_visible_to_other_connections<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin_as(&hold, UNFENCED).await.unwrap();
@@ -61,7 +61,7 @@ async fn an_unfenced_commit_is_visible_to_other_connections<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn a_rollback_leaves_nothing<DB: Bench>() {
+async fn a_rollback_leaves_nothing<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -74,7 +74,7 @@ async fn a_rollback_leaves_nothing<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn a_swallowed_error_is_not_committed<DB: Bench>() {
+async fn a_swallowed_error_is_not_committed<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -90,9 +90,9 @@ async fn a_swallowed_error_is_not_committed<DB: Bench>() {
     lab.assert_clean(3).await;
 }
 
-/// Asserts the error that `commit` returns after `Bench::fail`, which ends the transaction on some
+/// Asserts the error that `commit` returns after `TestDatabase::fail`, which ends the transaction on some
 /// databases.
-fn assert_ended<DB: Bench>(error: &Error) {
+fn assert_ended<DB: TestDatabase>(error: &Error) {
     match error {
         Error::TransactionEnded { .. } if DB::ENDS_SILENTLY => assert!(!error.is_retryable()),
         Error::NotCommitted { .. } if !DB::ENDS_SILENTLY => {}
@@ -100,7 +100,7 @@ fn assert_ended<DB: Bench>(error: &Error) {
     }
 }
 
-async fn a_commit_by_the_body_is_reported<DB: Bench>() {
+async fn a_commit_by_the_body_is_reported<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     for (outcome, then) in [(vec![1, 2], ""), (vec![1], "BEGIN")] {
         lab.delete_rows().await;
@@ -125,7 +125,7 @@ async fn a_commit_by_the_body_is_reported<DB: Bench>() {
     }
 }
 
-async fn a_commit_through_a_transaction_parameter_is_reported<DB: Bench>() {
+async fn a_commit_through_a_transaction_parameter_is_reported<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -139,7 +139,7 @@ async fn a_commit_through_a_transaction_parameter_is_reported<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn a_rollback_is_not_confirmed_after_the_body_ended_the_transaction<DB: Bench>() {
+async fn a_rollback_is_not_confirmed_after_the_body_ended_the_transaction<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     for (text, then_begins) in [("COMMIT", false), ("COMMIT", true), ("ROLLBACK", false), ("ROLLBACK", true)]
     {
@@ -160,7 +160,7 @@ async fn a_rollback_is_not_confirmed_after_the_body_ended_the_transaction<DB: Be
 
 /// If the failure ended the transaction, later statements may have been autocommitted, so the
 /// rollback must not claim to have undone everything.
-async fn the_rollback_of_a_failed_transaction_reports_only_what_is_known<DB: Bench>() {
+async fn the_rollback_of_a_failed_transaction_reports_only_what_is_known<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -187,7 +187,7 @@ async fn an_implicit_commit_by_ddl_is_reported() {
     assert_eq!(lab.ids().await, [1]);
 }
 
-async fn a_nested_begin_creates_a_savepoint<DB: Bench>() {
+async fn a_nested_begin_creates_a_savepoint<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -213,7 +213,7 @@ async fn a_nested_begin_creates_a_savepoint<DB: Bench>() {
     lab.assert_clean(5).await;
 }
 
-async fn a_leaked_nested_transaction_prevents_the_commit<DB: Bench>() {
+async fn a_leaked_nested_transaction_prevents_the_commit<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -226,7 +226,7 @@ async fn a_leaked_nested_transaction_prevents_the_commit<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn a_cancelled_query_does_not_affect_the_commit<DB: Bench>() {
+async fn a_cancelled_query_does_not_affect_the_commit<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -244,7 +244,7 @@ async fn a_cancelled_query_does_not_affect_the_commit<DB: Bench>() {
 
 /// If a nested BEGIN is cancelled on PostgreSQL, sqlx rolls back the outer transaction, and later
 /// statements are autocommitted. zklock cannot undo that, but must not report success.
-async fn a_cancelled_nested_begin_causes_no_false_commit<DB: Bench>() {
+async fn a_cancelled_nested_begin_causes_no_false_commit<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -265,7 +265,7 @@ async fn a_cancelled_nested_begin_causes_no_false_commit<DB: Bench>() {
     lab.assert_clean(3).await;
 }
 
-async fn a_connection_parameter_commits_and_rolls_back<DB: Bench>()
+async fn a_connection_parameter_commits_and_rolls_back<DB: TestDatabase>()
 where
     DB::Connection: for<'t> TxParam<Database = DB, Param<'t> = DB::Connection>,
 {
@@ -281,7 +281,7 @@ where
     assert_eq!(lab.ids().await, [1]);
 }
 
-async fn a_transaction_parameter_commits_and_rolls_back<DB: Bench>() {
+async fn a_transaction_parameter_commits_and_rolls_back<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     for (id, keep) in [(1, true), (2, false)] {
         let (hold, _) = lab.hold("/a");
@@ -307,7 +307,7 @@ async fn a_transaction_parameter_commits_and_rolls_back<DB: Bench>() {
     lab.assert_clean(4).await;
 }
 
-async fn the_lock_outlasts_the_transaction<DB: Bench>() {
+async fn the_lock_outlasts_the_transaction<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     for commit in [true, false] {
         let (hold, mut released) = lab.hold("/a");
@@ -327,7 +327,7 @@ async fn the_lock_outlasts_the_transaction<DB: Bench>() {
     }
 }
 
-async fn a_nested_hold_keeps_the_outer_lock<DB: Bench>() {
+async fn a_nested_hold_keeps_the_outer_lock<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (outer, mut released) = lab.hold("/a");
     let hold = Hold::nested(&outer, options());
@@ -349,7 +349,7 @@ fn options() -> crate::options::LockOptions {
     }
 }
 
-async fn no_commit_after_the_deadline<DB: Bench>() {
+async fn no_commit_after_the_deadline<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     // Warm up the connection and the fence row, so that the deadline passes during the body and not
     // during BEGIN.
@@ -365,7 +365,7 @@ async fn no_commit_after_the_deadline<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn no_commit_after_the_loss<DB: Bench>() {
+async fn no_commit_after_the_loss<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -377,7 +377,7 @@ async fn no_commit_after_the_loss<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn every_isolation_begins_and_commits<DB: Bench>() {
+async fn every_isolation_begins_and_commits<DB: TestDatabase>() {
     const SPECS: [TxSpec; 4] = [
         TxSpec { isolation: Some(Isolation::ReadUncommitted), ..FENCED_ },
         TxSpec { isolation: Some(Isolation::ReadCommitted), ..FENCED_ },
@@ -396,7 +396,7 @@ async fn every_isolation_begins_and_commits<DB: Bench>() {
     lab.assert_clean(5).await;
 }
 
-async fn the_server_timeouts_follow_the_hold_limit<DB: Bench>() {
+async fn the_server_timeouts_follow_the_hold_limit<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     // Connect and create the fence row first, so that little of the limit passes before BEGIN.
     lab.begin(&lab.hold("/a").0).await.unwrap().commit().await.unwrap();
@@ -436,7 +436,7 @@ async fn the_server_timeouts_follow_the_hold_limit<DB: Bench>() {
     lab.assert_clean(1).await;
 }
 
-async fn a_hold_without_a_limit_sets_no_server_timeouts<DB: Bench>() {
+async fn a_hold_without_a_limit_sets_no_server_timeouts<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold_for("/a", None);
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -449,7 +449,7 @@ async fn a_hold_without_a_limit_sets_no_server_timeouts<DB: Bench>() {
     lab.assert_clean(1).await;
 }
 
-async fn an_exhausted_pool_ends_at_the_deadline<DB: Bench>() {
+async fn an_exhausted_pool_ends_at_the_deadline<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let taken = lab.pool.acquire().await.unwrap();
     let (hold, mut released) = lab.hold_for("/a", Some(Duration::from_millis(300)));

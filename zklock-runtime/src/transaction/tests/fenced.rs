@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    bench::Bench,
+    database::TestDatabase,
     lab::{FENCED, Lab, connection, soon},
     on_each_database,
 };
@@ -22,21 +22,22 @@ on_each_database!(
     a_row_of_another_ensemble_is_foreign_until_adopted,
     after_adoption_the_old_ensemble_is_refused_on_new_paths,
     adoption_of_one_path_leaves_the_others,
-    adoption_does_not_wait_for_a_transaction_on_an_own_row,
     rows_adopted_back_and_forth_reject_stale_tokens,
     a_row_that_vanished_is_created_again,
     a_cleaned_up_path_rejects_stale_tokens,
     a_clean_up_leaves_young_rows_and_other_ensembles,
-    a_clean_up_leaves_rows_that_are_in_use,
     a_missing_fence_table_is_reported_if_migration_is_off,
     a_long_key_is_hashed,
     a_newer_grant_waits_for_an_older_transaction,
     a_newer_grant_waits_at_every_isolation,
     concurrent_transactions_on_different_paths_all_commit,
-    concurrent_transactions_on_one_path_commit_or_are_fenced,
+    concurrent_transactions_on_one_path_commit_or_are_fenced;
+    except_on_sqlite:
+    adoption_does_not_wait_for_a_transaction_on_an_own_row,
+    a_clean_up_leaves_rows_that_are_in_use,
 );
 
-async fn pass<DB: Bench>(lab: &Lab<DB>, path: &str) -> i64 {
+async fn pass<DB: TestDatabase>(lab: &Lab<DB>, path: &str) -> i64 {
     static IDS: std::sync::atomic::AtomicI64 = std::sync::atomic::AtomicI64::new(1);
     let id = IDS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     let (hold, _) = lab.hold(path);
@@ -46,7 +47,7 @@ async fn pass<DB: Bench>(lab: &Lab<DB>, path: &str) -> i64 {
     id
 }
 
-async fn an_older_grant_is_fenced<DB: Bench>() {
+async fn an_older_grant_is_fenced<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (old, mut released) = lab.hold("/a");
     pass(&lab, "/a").await;
@@ -59,7 +60,7 @@ async fn an_older_grant_is_fenced<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn an_older_grant_is_fenced_however_late_it_wakes<DB: Bench>() {
+async fn an_older_grant_is_fenced_however_late_it_wakes<DB: TestDatabase>() {
     const STRICT: TxSpec =
         TxSpec { isolation: Some(Isolation::Serializable), unfenced: false, requires_new: false };
     let lab = Lab::<DB>::new().await;
@@ -72,7 +73,7 @@ async fn an_older_grant_is_fenced_however_late_it_wakes<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn the_same_grant_passes_twice<DB: Bench>() {
+async fn the_same_grant_passes_twice<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     for id in [1, 2] {
@@ -91,7 +92,7 @@ async fn the_same_grant_passes_twice<DB: Bench>() {
     assert_eq!(lab.ids().await, [1, 2]);
 }
 
-async fn another_grant_with_the_same_token_is_fenced<DB: Bench>() {
+async fn another_grant_with_the_same_token_is_fenced<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     // A second lab starts its tokens from the beginning, like in-memory locks after a restart with
     // the clock set back.
@@ -106,7 +107,7 @@ fn ensemble(name: u8) -> Ensemble {
     Ensemble::new(uuid::Uuid::from_bytes([name; 16]))
 }
 
-async fn a_row_of_another_ensemble_is_foreign_until_adopted<DB: Bench>() {
+async fn a_row_of_another_ensemble_is_foreign_until_adopted<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
     let under = |ensemble| lab.granted("/a", Some(Duration::from_secs(100)), ensemble, Lease::unlimited()).0;
@@ -125,7 +126,7 @@ async fn a_row_of_another_ensemble_is_foreign_until_adopted<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn rows_adopted_back_and_forth_reject_stale_tokens<DB: Bench>() {
+async fn rows_adopted_back_and_forth_reject_stale_tokens<DB: TestDatabase>() {
     for key in [None, Some("/a")] {
         let lab = Lab::<DB>::new().await;
         let (paused, _) = lab.hold("/a");
@@ -142,7 +143,7 @@ async fn rows_adopted_back_and_forth_reject_stale_tokens<DB: Bench>() {
     }
 }
 
-async fn after_adoption_the_old_ensemble_is_refused_on_new_paths<DB: Bench>() {
+async fn after_adoption_the_old_ensemble_is_refused_on_new_paths<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
     soon(adopt(&lab.pool, ensemble(7), None)).await.unwrap();
@@ -154,7 +155,7 @@ async fn after_adoption_the_old_ensemble_is_refused_on_new_paths<DB: Bench>() {
     }
 }
 
-async fn adoption_of_one_path_leaves_the_others<DB: Bench>() {
+async fn adoption_of_one_path_leaves_the_others<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
     pass(&lab, "/b").await;
@@ -165,10 +166,8 @@ async fn adoption_of_one_path_leaves_the_others<DB: Bench>() {
     }
 }
 
-async fn adoption_does_not_wait_for_a_transaction_on_an_own_row<DB: Bench>() {
-    if DB::ONE_WRITER {
-        return;
-    }
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+async fn adoption_does_not_wait_for_a_transaction_on_an_own_row<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
     let under = |path| lab.granted(path, None, ensemble(7), Lease::unlimited()).0;
@@ -179,7 +178,7 @@ async fn adoption_does_not_wait_for_a_transaction_on_an_own_row<DB: Bench>() {
     soon(tx.commit()).await.unwrap();
 }
 
-async fn a_row_that_vanished_is_created_again<DB: Bench>() {
+async fn a_row_that_vanished_is_created_again<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (old, _) = lab.hold("/a");
     pass(&lab, "/a").await;
@@ -193,7 +192,7 @@ async fn a_row_that_vanished_is_created_again<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn a_cleaned_up_path_rejects_stale_tokens<DB: Bench>() {
+async fn a_cleaned_up_path_rejects_stale_tokens<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (stale, _) = lab.hold("/a");
     let (stale_elsewhere, _) = lab.hold("/never-written");
@@ -212,7 +211,7 @@ async fn a_cleaned_up_path_rejects_stale_tokens<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn a_clean_up_leaves_young_rows_and_other_ensembles<DB: Bench>() {
+async fn a_clean_up_leaves_young_rows_and_other_ensembles<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
     assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::from_hours(1))).await.unwrap(), 0);
@@ -220,10 +219,8 @@ async fn a_clean_up_leaves_young_rows_and_other_ensembles<DB: Bench>() {
     assert_eq!(soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap(), 1);
 }
 
-async fn a_clean_up_leaves_rows_that_are_in_use<DB: Bench>() {
-    if DB::ONE_WRITER {
-        return;
-    }
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+async fn a_clean_up_leaves_rows_that_are_in_use<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     pass(&lab, "/a").await;
     pass(&lab, "/b").await;
@@ -234,7 +231,7 @@ async fn a_clean_up_leaves_rows_that_are_in_use<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn a_missing_fence_table_is_reported_if_migration_is_off<DB: Bench>() {
+async fn a_missing_fence_table_is_reported_if_migration_is_off<DB: TestDatabase>() {
     let mut lab = Lab::<DB>::new().await;
     lab.fence = std::sync::Arc::new(crate::transaction::Fence::new(false));
     let (hold, mut released) = lab.hold("/a");
@@ -267,7 +264,7 @@ async fn a_read_only_file_reports_the_missing_fence_table() {
     released.released().await;
 }
 
-async fn a_long_key_is_hashed<DB: Bench>() {
+async fn a_long_key_is_hashed<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let path = "/long".repeat(240);
     let (old, _) = lab.hold(&path);
@@ -277,11 +274,11 @@ async fn a_long_key_is_hashed<DB: Bench>() {
     pass(&lab, &format!("{path}er")).await;
 }
 
-async fn a_newer_grant_waits_for_an_older_transaction<DB: Bench>() {
+async fn a_newer_grant_waits_for_an_older_transaction<DB: TestDatabase>() {
     assert_newer_grant_waits(&Lab::<DB>::new().await, FENCED).await;
 }
 
-async fn a_newer_grant_waits_at_every_isolation<DB: Bench>() {
+async fn a_newer_grant_waits_at_every_isolation<DB: TestDatabase>() {
     const SPECS: [TxSpec; 4] = [
         TxSpec { isolation: Some(Isolation::ReadUncommitted), unfenced: false, requires_new: false },
         TxSpec { isolation: Some(Isolation::ReadCommitted), unfenced: false, requires_new: false },
@@ -296,7 +293,7 @@ async fn a_newer_grant_waits_at_every_isolation<DB: Bench>() {
 
 /// Checks that a newer transaction waits for an older one that is still open, and then sees its
 /// writes.
-async fn assert_newer_grant_waits<DB: Bench>(lab: &Lab<DB>, spec: TxSpec) {
+async fn assert_newer_grant_waits<DB: TestDatabase>(lab: &Lab<DB>, spec: TxSpec) {
     lab.delete_rows().await;
     pass(lab, "/a").await;
     let (older, _) = lab.hold("/a");
@@ -377,7 +374,7 @@ async fn endless_serialization_failures_are_reported() {
     lab.assert_clean(1000).await;
 }
 
-async fn concurrent_transactions_on_different_paths_all_commit<DB: Bench>() {
+async fn concurrent_transactions_on_different_paths_all_commit<DB: TestDatabase>() {
     let lab = std::sync::Arc::new(Lab::<DB>::new().await);
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..8 {
@@ -399,7 +396,7 @@ async fn concurrent_transactions_on_different_paths_all_commit<DB: Bench>() {
 
 /// Many transactions use one path without a real lock. The fence alone must either admit or reject
 /// each of them, and never admit two at a time.
-async fn concurrent_transactions_on_one_path_commit_or_are_fenced<DB: Bench>() {
+async fn concurrent_transactions_on_one_path_commit_or_are_fenced<DB: TestDatabase>() {
     let lab = std::sync::Arc::new(Lab::<DB>::new().await);
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..6 {

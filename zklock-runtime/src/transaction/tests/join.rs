@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use sqlx::{Connection, Transaction};
 
 use super::{
-    bench::Bench,
+    database::TestDatabase,
     lab::{FENCED, GRACE, Lab, connection, dropped_after, soon, until},
     on_each_database,
 };
@@ -23,7 +23,6 @@ on_each_database!(
     a_drop_while_the_parameter_opens_keeps_the_outer_transaction,
     a_drop_during_commit_keeps_the_outer_transaction,
     a_drop_while_the_parameter_closes_keeps_the_outer_transaction,
-    a_cancelled_nested_begin_keeps_the_outer_transaction,
     a_joined_rollback_leaves_no_savepoint,
     a_joined_savepoint_is_not_confused_with_a_deeper_one,
     an_ignored_error_in_a_joined_call_is_reported,
@@ -31,11 +30,12 @@ on_each_database!(
     a_joined_rollback_is_not_confirmed_after_the_body_ended_the_transaction,
     a_joined_call_locks_its_fence_row_until_the_outer_commit,
     a_fenced_joined_call_does_not_fail_the_outer_transaction,
+    joining_without_an_open_transaction_is_refused;
+    except_on_sqlite:
     a_joined_call_sees_the_commit_that_it_waited_for,
-    joining_without_an_open_transaction_is_refused,
 );
 
-async fn join<'a, DB: Bench>(
+async fn join<'a, DB: TestDatabase>(
     lab: &Lab<DB>,
     outer: &'a mut DB::Connection,
     hold: &Arc<Hold>,
@@ -45,7 +45,7 @@ async fn join<'a, DB: Bench>(
 
 /// Returns a lab whose fence table and rows already exist, because not every database can create
 /// them inside a joined transaction.
-async fn prepared<DB: Bench>() -> Lab<DB> {
+async fn prepared<DB: TestDatabase>() -> Lab<DB> {
     let lab = Lab::<DB>::new().await;
     for path in ["/outer", "/inner"] {
         let (hold, _) = lab.hold(path);
@@ -54,7 +54,7 @@ async fn prepared<DB: Bench>() -> Lab<DB> {
     lab
 }
 
-async fn a_joined_call_commits_with_the_outer_transaction<DB: Bench>() {
+async fn a_joined_call_commits_with_the_outer_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     for (id, path, commit) in [(1, "/inner", true), (2, "/never-seen", true), (3, "/inner", false)] {
         let (outer_hold, _) = lab.hold("/outer");
@@ -71,7 +71,7 @@ async fn a_joined_call_commits_with_the_outer_transaction<DB: Bench>() {
     lab.assert_clean(4).await;
 }
 
-async fn a_joined_rollback_keeps_the_outer_transaction<DB: Bench>() {
+async fn a_joined_rollback_keeps_the_outer_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     // The outer transaction is a plain `sqlx::Transaction`.
     let mut pooled = lab.pool.acquire().await.unwrap();
@@ -88,7 +88,7 @@ async fn a_joined_rollback_keeps_the_outer_transaction<DB: Bench>() {
     lab.assert_clean(4).await;
 }
 
-async fn a_drop_during_the_body_keeps_the_outer_transaction<DB: Bench>() {
+async fn a_drop_during_the_body_keeps_the_outer_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (outer_hold, _) = lab.hold("/outer");
     let (hold, _) = lab.hold("/inner");
@@ -106,7 +106,7 @@ async fn a_drop_during_the_body_keeps_the_outer_transaction<DB: Bench>() {
     lab.assert_clean(5).await;
 }
 
-async fn a_drop_during_begin_keeps_the_outer_transaction<DB: Bench>() {
+async fn a_drop_during_begin_keeps_the_outer_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let mut expected = Vec::new();
     let mut finished = 0;
@@ -132,7 +132,7 @@ async fn a_drop_during_begin_keeps_the_outer_transaction<DB: Bench>() {
 
 /// Cancels the creation of the nested `sqlx::Transaction` that a `&mut Transaction` parameter
 /// needs.
-async fn a_drop_while_the_parameter_opens_keeps_the_outer_transaction<DB: Bench>() {
+async fn a_drop_while_the_parameter_opens_keeps_the_outer_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let mut finished = 0;
     for steps in 1..400 {
@@ -155,7 +155,7 @@ async fn a_drop_while_the_parameter_opens_keeps_the_outer_transaction<DB: Bench>
     assert!(finished > 2);
 }
 
-async fn a_drop_during_commit_keeps_the_outer_transaction<DB: Bench>() {
+async fn a_drop_during_commit_keeps_the_outer_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     // Repeat many times, because a fast reply can arrive before the future is dropped.
     for (round, steps) in (1..=5).cycle().take(40).enumerate() {
@@ -197,7 +197,7 @@ async fn a_drop_during_commit_keeps_the_outer_transaction<DB: Bench>() {
 }
 
 /// Cancels the closing of the nested `sqlx::Transaction` behind a `&mut Transaction` parameter.
-async fn a_drop_while_the_parameter_closes_keeps_the_outer_transaction<DB: Bench>() {
+async fn a_drop_while_the_parameter_closes_keeps_the_outer_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     for (round, steps) in (1..=5).cycle().take(20).enumerate() {
         let id = 10 * i64::try_from(round).unwrap();
@@ -220,7 +220,7 @@ async fn a_drop_while_the_parameter_closes_keeps_the_outer_transaction<DB: Bench
 
 /// On PostgreSQL, a leftover savepoint could be mistaken for one of sqlx's later savepoints, which
 /// reuse its name.
-async fn a_joined_rollback_leaves_no_savepoint<DB: Bench>() {
+async fn a_joined_rollback_leaves_no_savepoint<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (outer_hold, _) = lab.hold("/outer");
     let mut outer = lab.begin(&outer_hold).await.unwrap();
@@ -234,7 +234,7 @@ async fn a_joined_rollback_leaves_no_savepoint<DB: Bench>() {
 
 /// A late error about a missing deeper savepoint must not make this call's transaction look as if
 /// it had ended.
-async fn a_joined_savepoint_is_not_confused_with_a_deeper_one<DB: Bench>() {
+async fn a_joined_savepoint_is_not_confused_with_a_deeper_one<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (hold, _) = lab.hold("/outer");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -246,24 +246,26 @@ async fn a_joined_savepoint_is_not_confused_with_a_deeper_one<DB: Bench>() {
 
 /// A nested BEGIN that the body cancels can roll back the call's own savepoint, but must not roll
 /// back the outer transaction.
-async fn a_cancelled_nested_begin_keeps_the_outer_transaction<DB: Bench>() {
-    if !DB::IN_PROCESS {
-        // On the server databases, sqlx itself rolls back the outer transaction, which that
-        // transaction's commit then reports.
-        return;
-    }
-    let lab = prepared::<DB>().await;
+///
+/// On the other databases, sqlx itself rolls back the outer transaction, which that transaction's
+/// commit then reports.
+#[cfg(feature = "sqlite")]
+#[tokio::test]
+async fn a_cancelled_nested_begin_keeps_the_outer_transaction() {
+    use sqlx::Sqlite;
+
+    let lab = prepared::<Sqlite>().await;
     for (id, commit) in [(1, true), (2, false)] {
         let mut pooled = lab.pool.acquire().await.unwrap();
         let mut outer = pooled.begin().await.unwrap();
-        DB::insert(&mut outer, id).await.unwrap();
+        Sqlite::insert(&mut outer, id).await.unwrap();
         let (hold, _) = lab.hold("/inner");
         let mut tx = join(&lab, &mut outer, &hold).await.unwrap();
-        DB::insert(connection(&mut tx), 10 + id).await.unwrap();
+        Sqlite::insert(connection(&mut tx), 10 + id).await.unwrap();
         // If BEGIN finishes within one poll, the nested transaction is rolled back normally. Repeat
         // until a BEGIN is really cancelled.
         while dropped_after(1, connection(&mut tx).begin()).await {}
-        DB::insert(connection(&mut tx), 20 + id).await.unwrap();
+        Sqlite::insert(connection(&mut tx), 20 + id).await.unwrap();
         if commit {
             let error = soon(tx.commit()).await.unwrap_err();
             assert!(matches!(error, Error::NotCommitted { .. }), "{error}");
@@ -275,7 +277,7 @@ async fn a_cancelled_nested_begin_keeps_the_outer_transaction<DB: Bench>() {
     assert_eq!(lab.ids().await, [1, 2]);
 }
 
-async fn an_ignored_error_in_a_joined_call_is_reported<DB: Bench>() {
+async fn an_ignored_error_in_a_joined_call_is_reported<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (outer_hold, _) = lab.hold("/outer");
     let (hold, _) = lab.hold("/inner");
@@ -299,7 +301,7 @@ async fn an_ignored_error_in_a_joined_call_is_reported<DB: Bench>() {
     lab.assert_clean(3).await;
 }
 
-async fn a_commit_by_a_joined_body_is_reported<DB: Bench>() {
+async fn a_commit_by_a_joined_body_is_reported<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (outer_hold, _) = lab.hold("/outer");
     let (hold, _) = lab.hold("/inner");
@@ -315,7 +317,7 @@ async fn a_commit_by_a_joined_body_is_reported<DB: Bench>() {
     lab.assert_clean(3).await;
 }
 
-async fn a_joined_rollback_is_not_confirmed_after_the_body_ended_the_transaction<DB: Bench>() {
+async fn a_joined_rollback_is_not_confirmed_after_the_body_ended_the_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     for (id, text) in [(1, "COMMIT"), (2, "ROLLBACK")] {
         let (outer_hold, _) = lab.hold("/outer");
@@ -373,7 +375,7 @@ async fn a_serialization_conflict_is_named_as_the_cause() {
     assert!(error.to_string().contains("in dispute"), "{error}");
 }
 
-async fn a_joined_call_locks_its_fence_row_until_the_outer_commit<DB: Bench>() {
+async fn a_joined_call_locks_its_fence_row_until_the_outer_commit<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (outer_hold, _) = lab.hold("/outer");
     let (hold, _) = lab.hold("/inner");
@@ -389,7 +391,7 @@ async fn a_joined_call_locks_its_fence_row_until_the_outer_commit<DB: Bench>() {
     soon(begin.await.unwrap().commit()).await.unwrap();
 }
 
-async fn a_fenced_joined_call_does_not_fail_the_outer_transaction<DB: Bench>() {
+async fn a_fenced_joined_call_does_not_fail_the_outer_transaction<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (stale, _) = lab.hold("/inner");
     let (newer, _) = lab.hold("/inner");
@@ -403,7 +405,7 @@ async fn a_fenced_joined_call_does_not_fail_the_outer_transaction<DB: Bench>() {
     assert_eq!(lab.ids().await, [1]);
 }
 
-async fn joining_without_an_open_transaction_is_refused<DB: Bench>() {
+async fn joining_without_an_open_transaction_is_refused<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (hold, _) = lab.hold("/inner");
     let mut pooled = lab.pool.acquire().await.unwrap();
@@ -413,10 +415,8 @@ async fn joining_without_an_open_transaction_is_refused<DB: Bench>() {
 
 /// At every isolation level, the body must see what was committed while the call waited for the
 /// fence row.
-async fn a_joined_call_sees_the_commit_that_it_waited_for<DB: Bench>() {
-    if DB::ONE_WRITER {
-        return;
-    }
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+async fn a_joined_call_sees_the_commit_that_it_waited_for<DB: TestDatabase>() {
     let lab = prepared::<DB>().await;
     let (mut one, mut other) = (lab.beside.acquire().await.unwrap(), lab.beside.acquire().await.unwrap());
     let mut first = one.begin().await.unwrap();

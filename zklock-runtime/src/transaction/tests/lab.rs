@@ -16,7 +16,7 @@ use sqlx::{Pool, pool::PoolOptions};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::bench::Bench;
+use super::database::TestDatabase;
 use crate::{
     background::{clock::Tick, thread::Background},
     error::Error,
@@ -36,7 +36,7 @@ pub(super) const LONG: Duration = Duration::from_secs(40);
 pub(super) const SHORT: Duration = Duration::from_secs(6);
 
 /// A test fixture with the parts of a `Locks` that transactions need, on a fresh database.
-pub(super) struct Lab<DB: Bench> {
+pub(super) struct Lab<DB: TestDatabase> {
     pub(super) options: Options<DB>,
     /// A pool with a single connection, so that any state left on the connection is visible to its
     /// next user.
@@ -48,7 +48,7 @@ pub(super) struct Lab<DB: Bench> {
     tokens: AtomicU64,
 }
 
-impl<DB: Bench> Lab<DB> {
+impl<DB: TestDatabase> Lab<DB> {
     pub(super) async fn new() -> Self {
         Self::on(DB::create().await)
     }
@@ -114,7 +114,7 @@ impl<DB: Bench> Lab<DB> {
     pub(super) async fn ids(&self) -> Vec<i64> {
         let mut connection = self.beside.acquire().await.unwrap();
         let mut ids = DB::ids(&mut connection).await.unwrap();
-        ids.retain(|&id| id != super::bench::SHARED);
+        ids.retain(|&id| id != super::database::SHARED);
         ids
     }
 
@@ -156,7 +156,7 @@ impl<DB: Bench> Lab<DB> {
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
 /// Returns the connection on which a call's body would work.
-pub(super) fn connection<'t, DB: Bench>(tx: &'t mut Tx<'_, DB>) -> &'t mut DB::Connection {
+pub(super) fn connection<'t, DB: TestDatabase>(tx: &'t mut Tx<'_, DB>) -> &'t mut DB::Connection {
     tx.connection().unwrap()
 }
 

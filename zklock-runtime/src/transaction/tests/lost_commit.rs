@@ -6,7 +6,7 @@ use sqlx::{ConnectOptions, Connection};
 use zklock_testkit::{Direction, Proxy};
 
 use super::{
-    bench::Bench,
+    database::TestDatabase,
     lab::{FENCED, GRACE, Lab, SHORT, UNFENCED, connection, soon, until},
     on_each_server,
 };
@@ -43,7 +43,7 @@ on_each_server!(
 
 /// Returns two labs on one database. All of the first lab's connections go through the returned
 /// proxy. The second lab connects directly, for inspecting the results.
-async fn behind_proxy<DB: Bench>() -> (Lab<DB>, Lab<DB>, Proxy) {
+async fn behind_proxy<DB: TestDatabase>() -> (Lab<DB>, Lab<DB>, Proxy) {
     let direct = Lab::<DB>::new().await;
     let proxy = Proxy::start(direct.options.to_url_lossy().as_str()).await.unwrap();
     let lab = Lab::on(DB::through_proxy(&direct.options, proxy.addr().port()));
@@ -53,7 +53,7 @@ async fn behind_proxy<DB: Bench>() -> (Lab<DB>, Lab<DB>, Proxy) {
     (lab, direct, proxy)
 }
 
-async fn a_commit_whose_reply_is_lost_is_resolved_as_committed<DB: Bench>() {
+async fn a_commit_whose_reply_is_lost_is_resolved_as_committed<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -67,7 +67,7 @@ async fn a_commit_whose_reply_is_lost_is_resolved_as_committed<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn a_commit_that_did_not_arrive_is_resolved_as_not_committed<DB: Bench>() {
+async fn a_commit_that_did_not_arrive_is_resolved_as_not_committed<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -82,7 +82,7 @@ async fn a_commit_that_did_not_arrive_is_resolved_as_not_committed<DB: Bench>() 
     lab.assert_clean(2).await;
 }
 
-async fn a_lost_unfenced_commit_is_unknown<DB: Bench>() {
+async fn a_lost_unfenced_commit_is_unknown<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     for (id, arrives) in [(1, true), (2, false)] {
         let (hold, mut released) = lab.hold("/a");
@@ -99,7 +99,7 @@ async fn a_lost_unfenced_commit_is_unknown<DB: Bench>() {
     }
 }
 
-async fn a_commit_without_a_reply_is_resolved_after_the_grace_period<DB: Bench>() {
+async fn a_commit_without_a_reply_is_resolved_after_the_grace_period<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold_for("/a", Some(SHORT));
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -112,7 +112,7 @@ async fn a_commit_without_a_reply_is_resolved_after_the_grace_period<DB: Bench>(
     released.released().await;
 }
 
-async fn a_commit_that_is_stuck_in_the_network_is_aborted<DB: Bench>() {
+async fn a_commit_that_is_stuck_in_the_network_is_aborted<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold_for("/a", Some(SHORT));
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -246,7 +246,7 @@ async fn a_poolers_connection_error_does_not_prove_a_failed_commit() {
 
 /// The pool's connections use another fence table than a fresh connection finds. A row that the
 /// fresh connection cannot find must not be taken as proof of a rollback.
-async fn a_missing_fence_row_does_not_prove_a_rollback<DB: Bench>() {
+async fn a_missing_fence_row_does_not_prove_a_rollback<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, _) = lab.hold("/a");
     lab.begin(&hold).await.unwrap().commit().await.unwrap();
@@ -269,7 +269,7 @@ async fn a_missing_fence_row_does_not_prove_a_rollback<DB: Bench>() {
     soon(tx.commit()).await.unwrap();
 }
 
-async fn an_unreachable_server_leaves_the_commit_unknown_and_the_lock_held<DB: Bench>() {
+async fn an_unreachable_server_leaves_the_commit_unknown_and_the_lock_held<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -285,7 +285,7 @@ async fn an_unreachable_server_leaves_the_commit_unknown_and_the_lock_held<DB: B
     assert_eq!(direct.ids().await, [1]);
 }
 
-async fn a_newer_grant_causes_no_wrong_outcome_for_a_lost_commit<DB: Bench>() {
+async fn a_newer_grant_causes_no_wrong_outcome_for_a_lost_commit<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -309,7 +309,7 @@ async fn a_newer_grant_causes_no_wrong_outcome_for_a_lost_commit<DB: Bench>() {
     assert_eq!(direct.ids().await, [1]);
 }
 
-async fn an_earlier_commit_of_the_same_grant_is_not_mistaken_for_a_lost_one<DB: Bench>() {
+async fn an_earlier_commit_of_the_same_grant_is_not_mistaken_for_a_lost_one<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (outer, _) = lab.hold("/a");
     let options = crate::options::LockOptions {
@@ -336,7 +336,7 @@ async fn an_earlier_commit_of_the_same_grant_is_not_mistaken_for_a_lost_one<DB: 
 
 /// On PostgreSQL only the body can end a transaction early, so the error can say that everything
 /// was rolled back. On MySQL, some writes may have been autocommitted.
-async fn reports_a_lost_reply_before_commit<DB: Bench>() {
+async fn reports_a_lost_reply_before_commit<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -355,7 +355,7 @@ async fn reports_a_lost_reply_before_commit<DB: Bench>() {
 
 /// The fence row shows a commit, but it was the body's own COMMIT and must not be reported as
 /// success.
-async fn reports_a_lost_reply_after_a_commit_by_the_body<DB: Bench>() {
+async fn reports_a_lost_reply_after_a_commit_by_the_body<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     for then_begins in [false, true] {
         for arrives in [true, false] {
@@ -384,7 +384,7 @@ async fn reports_a_lost_reply_after_a_commit_by_the_body<DB: Bench>() {
 
 /// If a nested BEGIN is cancelled on PostgreSQL, sqlx rolls back the whole transaction, and later
 /// statements are autocommitted.
-async fn reports_a_lost_reply_after_a_cancelled_nested_begin<DB: Bench>() {
+async fn reports_a_lost_reply_after_a_cancelled_nested_begin<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -408,7 +408,7 @@ async fn reports_a_lost_reply_after_a_cancelled_nested_begin<DB: Bench>() {
     lab.assert_clean(2).await;
 }
 
-async fn a_begin_on_a_failing_connection_leaves_nothing<DB: Bench>() {
+async fn a_begin_on_a_failing_connection_leaves_nothing<DB: TestDatabase>() {
     let statements = if DB::HAS_FUNCTION {
         ["BEGIN; ", "zklock_guard"]
     } else {
@@ -433,7 +433,7 @@ async fn a_begin_on_a_failing_connection_leaves_nothing<DB: Bench>() {
     }
 }
 
-async fn a_begin_dropped_on_a_slow_connection_leaves_nothing<DB: Bench>() {
+async fn a_begin_dropped_on_a_slow_connection_leaves_nothing<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     proxy.delay(Duration::from_millis(10), Direction::Both);
     let mut id = 0;
@@ -451,7 +451,7 @@ async fn a_begin_dropped_on_a_slow_connection_leaves_nothing<DB: Bench>() {
     }
 }
 
-async fn a_connection_that_goes_silent_during_the_body_ends_in_an_overrun<DB: Bench>() {
+async fn a_connection_that_goes_silent_during_the_body_ends_in_an_overrun<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold_for("/a", Some(SHORT));
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -469,7 +469,7 @@ async fn a_connection_that_goes_silent_during_the_body_ends_in_an_overrun<DB: Be
     assert!(direct.ids().await.is_empty());
 }
 
-async fn a_connection_that_goes_silent_before_the_body_ends_in_an_overrun<DB: Bench>() {
+async fn a_connection_that_goes_silent_before_the_body_ends_in_an_overrun<DB: TestDatabase>() {
     let (lab, direct, proxy) = behind_proxy::<DB>().await;
     let (hold, mut released) = lab.hold_for("/a", Some(SHORT));
     let mut tx = lab.begin(&hold).await.unwrap();
@@ -483,7 +483,7 @@ async fn a_connection_that_goes_silent_before_the_body_ends_in_an_overrun<DB: Be
     assert!(direct.is_free().await);
 }
 
-async fn a_connection_that_goes_silent_in_a_joined_call_ends_in_an_overrun<DB: Bench>() {
+async fn a_connection_that_goes_silent_in_a_joined_call_ends_in_an_overrun<DB: TestDatabase>() {
     for statement in ["SAVEPOINT _sqlx_savepoint_1", "RELEASE SAVEPOINT _sqlx_savepoint_1"] {
         let (lab, _direct, proxy) = behind_proxy::<DB>().await;
         let (outer_hold, _) = lab.hold("/outer");
@@ -504,7 +504,7 @@ async fn a_connection_that_goes_silent_in_a_joined_call_ends_in_an_overrun<DB: B
 
 /// A joined call's deadline passes while the guard savepoint is being released, because the reply
 /// is slow or the process is paused.
-async fn no_commit_after_the_deadline_of_a_joined_call<DB: Bench>() {
+async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
     for (spec, stopped) in [(FENCED, false), (UNFENCED, false), (UNFENCED, true)] {
         let (lab, direct, proxy) = behind_proxy::<DB>().await;
         let (outer_hold, _) = lab.hold("/outer");

@@ -1,7 +1,7 @@
 //! Tests of transactions against real databases. Most tests run on every database, and construct
 //! their holds directly without a lock store.
 
-mod bench;
+mod database;
 mod lab;
 
 mod cancelled;
@@ -29,10 +29,11 @@ macro_rules! on_each_server {
 }
 use on_each_server;
 
-/// Generates a test for each case on PostgreSQL, MariaDB and SQLite.
+/// Generates a test for each case on PostgreSQL, MariaDB and SQLite. The cases after
+/// `; except_on_sqlite:` need two transactions that write at the same time.
 macro_rules! on_each_database {
-    ($($case:ident),* $(,)?) => {
-        $crate::transaction::tests::on_each_server!($($case),*);
+    ($($case:ident),* $(; except_on_sqlite: $($server_case:ident),*)? $(,)?) => {
+        $crate::transaction::tests::on_each_server!($($case),* $($(, $server_case)*)?);
         #[cfg(feature = "sqlite")]
         mod sqlite {
             $(#[tokio::test] async fn $case() { super::$case::<sqlx::Sqlite>().await })*

@@ -9,7 +9,7 @@ use std::{
 use sqlx::pool::PoolOptions;
 
 use super::{
-    bench::Bench,
+    database::TestDatabase,
     lab::{FENCED, Lab, connection, soon, until},
     on_each_server,
 };
@@ -39,7 +39,7 @@ fn enter(locks: &Locks) -> Enter<'_> {
     private::enter_transaction(&SPEC, Some(locks), LockPath::new(PATH), None)
 }
 
-async fn begin<DB: Bench>(locks: &Locks, once: Option<Arc<Once>>) -> (Call, Tx<'static, DB>) {
+async fn begin<DB: TestDatabase>(locks: &Locks, once: Option<Arc<Once>>) -> (Call, Tx<'static, DB>) {
     let call = private::enter_transaction(&SPEC, Some(locks), LockPath::new(PATH), once.as_ref());
     let call = soon(call).await.unwrap();
     let tx = soon(private::begin_with(&call, FENCED, Installed, once)).await.unwrap();
@@ -48,7 +48,7 @@ async fn begin<DB: Bench>(locks: &Locks, once: Option<Arc<Once>>) -> (Call, Tx<'
 
 /// Retries until a call gets a transaction lock. On a busy machine, an attempt can time out and
 /// fall back to the queue.
-async fn take<DB: Bench>(locks: &Locks, once: Option<&Arc<Once>>) -> (Call, Tx<'static, DB>) {
+async fn take<DB: TestDatabase>(locks: &Locks, once: Option<&Arc<Once>>) -> (Call, Tx<'static, DB>) {
     for _ in 0..100 {
         let (call, tx) = begin(locks, once.cloned()).await;
         if locks.inspect(PATH).await.unwrap().iter().all(|entry| entry.name == "transaction") {
@@ -65,18 +65,18 @@ async fn queued(locks: &Locks, count: usize) {
     until(|| async { locks.inspect(PATH).await.unwrap().len() == count }).await;
 }
 
-async fn open<DB: Bench + LockDatabase>() -> (Lab<DB>, Locks) {
+async fn open<DB: TestDatabase + LockDatabase>() -> (Lab<DB>, Locks) {
     let lab = Lab::<DB>::new().await;
     let locks = Locks::database(lab.pool.clone()).await.unwrap();
     (lab, locks)
 }
 
-async fn pass<DB: Bench>(locks: &Locks) {
+async fn pass<DB: TestDatabase>(locks: &Locks) {
     let (_call, tx) = take::<DB>(locks, None).await;
     tx.commit().await.unwrap();
 }
 
-async fn g02_the_fence_row_gets_the_token_of_the_guard<DB: Bench + LockDatabase>() {
+async fn g02_the_fence_row_gets_the_token_of_the_guard<DB: TestDatabase + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
     // Run more than five times, because PostgreSQL may then switch to a generic plan.
     for _ in 0..8 {
@@ -93,7 +93,7 @@ async fn g02_the_fence_row_gets_the_token_of_the_guard<DB: Bench + LockDatabase>
     lab.assert_clean(1000).await;
 }
 
-async fn g02_a_higher_fence_row_refuses_a_transaction_lock<DB: Bench + LockDatabase>() {
+async fn g02_a_higher_fence_row_refuses_a_transaction_lock<DB: TestDatabase + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
     pass::<DB>(&locks).await;
     DB::run(&mut lab.beside.acquire().await.unwrap(), "UPDATE zklock_fence SET token = '\u{ffee}'")
@@ -105,7 +105,7 @@ async fn g02_a_higher_fence_row_refuses_a_transaction_lock<DB: Bench + LockDatab
     lab.assert_clean(1000).await;
 }
 
-async fn g04_a_body_sees_the_last_commit_at_every_isolation<DB: Bench + LockDatabase>() {
+async fn g04_a_body_sees_the_last_commit_at_every_isolation<DB: TestDatabase + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
     for (id, level) in (1..).zip(["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]) {
         let of = if DB::NAME == "PostgreSQL" { "CHARACTERISTICS AS" } else { "" };
@@ -130,7 +130,7 @@ async fn g04_a_body_sees_the_last_commit_at_every_isolation<DB: Bench + LockData
 
 /// On PostgreSQL, a failed statement undoes everything after the guard savepoint but keeps the
 /// lock, so the abort must still find the transaction.
-async fn g06_a_transaction_lock_can_be_aborted_after_a_failed_statement<DB: Bench + LockDatabase>() {
+async fn g06_a_transaction_lock_can_be_aborted_after_a_failed_statement<DB: TestDatabase + LockDatabase>() {
     let (_lab, locks) = open::<DB>().await;
     let (_call, mut tx) = take::<DB>(&locks, None).await;
     DB::run(connection(&mut tx), "SELECT nothing FROM nowhere").await.unwrap_err();
@@ -138,7 +138,7 @@ async fn g06_a_transaction_lock_can_be_aborted_after_a_failed_statement<DB: Benc
     queued(&locks, 0).await;
 }
 
-async fn g09_a_later_call_does_not_get_ahead_of_a_try<DB: Bench + LockDatabase>() {
+async fn g09_a_later_call_does_not_get_ahead_of_a_try<DB: TestDatabase + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
     let _only_connection = lab.pool.acquire().await.unwrap();
     let mut first = enter(&locks);
@@ -151,7 +151,7 @@ async fn g09_a_later_call_does_not_get_ahead_of_a_try<DB: Bench + LockDatabase>(
     drop(soon(later).await.unwrap().unwrap());
 }
 
-async fn g14_a_transaction_lock_claims_a_key_and_replays_it<DB: Bench + LockDatabase>() {
+async fn g14_a_transaction_lock_claims_a_key_and_replays_it<DB: TestDatabase + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
     let once =
         Arc::new(Once::named(&LockPath::new(PATH).unwrap().into(), "payment", "a key", None, None).unwrap());
@@ -171,7 +171,7 @@ async fn g14_a_transaction_lock_claims_a_key_and_replays_it<DB: Bench + LockData
     lab.assert_clean(1000).await;
 }
 
-async fn deleted_rows_are_created_again<DB: Bench + LockDatabase>() {
+async fn deleted_rows_are_created_again<DB: TestDatabase + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
     pass::<DB>(&locks).await;
     for text in ["DELETE FROM zklock_fence", "DROP TABLE zklock_fence"] {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    bench::Bench,
+    database::TestDatabase,
     lab::{FENCED, GRACE, Lab, Released, connection, soon},
     on_each_database,
 };
@@ -23,18 +23,18 @@ on_each_database!(
 
 const PATHS: [&str; 3] = ["/a", "/b", "/c"];
 
-fn several<DB: Bench>(lab: &Lab<DB>) -> (Arc<Hold>, Vec<Released>) {
+fn several<DB: TestDatabase>(lab: &Lab<DB>) -> (Arc<Hold>, Vec<Released>) {
     let (holds, released): (Vec<_>, Vec<_>) = PATHS.iter().map(|path| lab.hold(path)).unzip();
     (Hold::several(&holds), released)
 }
 
-async fn commit<DB: Bench>(lab: &Lab<DB>, hold: &Arc<Hold>, id: i64) {
+async fn commit<DB: TestDatabase>(lab: &Lab<DB>, hold: &Arc<Hold>, id: i64) {
     let mut tx = lab.begin(hold).await.unwrap();
     DB::insert(connection(&mut tx), id).await.unwrap();
     soon(tx.commit()).await.unwrap();
 }
 
-async fn each_path_of_several_is_fenced<DB: Bench>() {
+async fn each_path_of_several_is_fenced<DB: TestDatabase>() {
     const STRICT: TxSpec =
         TxSpec { isolation: Some(Isolation::Serializable), unfenced: false, requires_new: false };
     let lab = Lab::<DB>::new().await;
@@ -52,7 +52,7 @@ async fn each_path_of_several_is_fenced<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn each_path_of_several_fences_older_holders<DB: Bench>() {
+async fn each_path_of_several_fences_older_holders<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let old = PATHS.map(|path| lab.hold(path).0);
     commit(&lab, &several(&lab).0, 1).await;
@@ -63,7 +63,7 @@ async fn each_path_of_several_fences_older_holders<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn several_paths_are_fenced_in_a_joined_call<DB: Bench>() {
+async fn several_paths_are_fenced_in_a_joined_call<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     commit(&lab, &several(&lab).0, 1).await;
     commit(&lab, &lab.hold("/outer").0, 2).await;
@@ -93,7 +93,7 @@ async fn several_paths_are_fenced_in_a_joined_call<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn the_loss_of_one_path_refuses_the_commit<DB: Bench>() {
+async fn the_loss_of_one_path_refuses_the_commit<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     for (lost, expected) in PATHS.iter().enumerate() {
         let (hold, _) = several(&lab);
@@ -110,7 +110,7 @@ async fn the_loss_of_one_path_refuses_the_commit<DB: Bench>() {
     lab.assert_clean(1000).await;
 }
 
-async fn several_locks_are_kept_until_the_transaction_has_ended<DB: Bench>() {
+async fn several_locks_are_kept_until_the_transaction_has_ended<DB: TestDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (hold, mut released) = several(&lab);
     let mut tx = lab.begin(&hold).await.unwrap();

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{
-    bench::Bench,
+    database::TestDatabase,
     lab::{FENCED, Lab, soon},
     on_each_database,
 };
@@ -28,7 +28,7 @@ on_each_database!(
     rows_of_locks_in_memory_are_not_swept,
 );
 
-async fn open<DB: Bench + LockDatabase>(lab: &Lab<DB>) -> Locks {
+async fn open<DB: TestDatabase + LockDatabase>(lab: &Lab<DB>) -> Locks {
     soon(Locks::database(lab.beside.clone()).connect()).await.unwrap()
 }
 
@@ -36,13 +36,13 @@ async fn lock(locks: &Locks, path: &str) -> Guard {
     soon(locks.mutex(path).timeout(None).acquire()).await.unwrap()
 }
 
-async fn commit<DB: Bench>(lab: &Lab<DB>, hold: &Arc<Hold>) -> Result<(), Error> {
+async fn commit<DB: TestDatabase>(lab: &Lab<DB>, hold: &Arc<Hold>) -> Result<(), Error> {
     let options = LockOptions { kind: hold.kind(), timeout: None, wait: None, function: "tests::body" };
     soon(lab.begin(&Hold::nested(hold, options)).await?.commit()).await
 }
 
 /// Commits a transaction under `path`, and returns the key of the fence row that it leaves.
-async fn pass<DB: Bench>(lab: &Lab<DB>, locks: &Locks, path: &str) -> String {
+async fn pass<DB: TestDatabase>(lab: &Lab<DB>, locks: &Locks, path: &str) -> String {
     let guard = lock(locks, path).await;
     commit(lab, guard.hold()).await.unwrap();
     let key = guard.hold().fence_key();
@@ -50,31 +50,31 @@ async fn pass<DB: Bench>(lab: &Lab<DB>, locks: &Locks, path: &str) -> String {
     key
 }
 
-async fn run<DB: Bench>(lab: &Lab<DB>, text: impl Into<String>) {
+async fn run<DB: TestDatabase>(lab: &Lab<DB>, text: impl Into<String>) {
     DB::run(&mut lab.beside.acquire().await.unwrap(), text.into().leak()).await.unwrap();
 }
 
-async fn age_all_rows<DB: Bench>(lab: &Lab<DB>) {
+async fn age_all_rows<DB: TestDatabase>(lab: &Lab<DB>) {
     let long_ago = if DB::IN_PROCESS { "0" } else { "'2001-01-01'" };
     run(lab, format!("UPDATE zklock_fence SET updated_at = {long_ago}")).await;
 }
 
-async fn sweep<DB: Bench>(lab: &Lab<DB>, locks: &Locks) {
+async fn sweep<DB: TestDatabase>(lab: &Lab<DB>, locks: &Locks) {
     lab.fence.sweeps.lock().insert(pool_id(&lab.pool), Tick::now());
     soon(lab.fence.sweep_if_due(&lab.pool, locks.store()).unwrap()).await.unwrap();
 }
 
-async fn has_row<DB: Bench>(lab: &Lab<DB>, key: &str) -> bool {
+async fn has_row<DB: TestDatabase>(lab: &Lab<DB>, key: &str) -> bool {
     DB::read_row(&mut lab.beside.acquire().await.unwrap(), TABLE, key).await.unwrap().is_some()
 }
 
-async fn g02_a_sweep_refuses_stale_holders_and_no_live_one<DB: Bench + LockDatabase>() {
+async fn g02_a_sweep_refuses_stale_holders_and_no_live_one<DB: TestDatabase + LockDatabase>() {
     let lab = Lab::<DB>::new().await;
     let (locks, other) = (open(&lab).await, open(&lab).await);
     refuses_only_stale_holders(lab, locks, other).await;
 }
 
-async fn refuses_only_stale_holders<DB: Bench>(lab: Lab<DB>, locks: Locks, other: Locks) {
+async fn refuses_only_stale_holders<DB: TestDatabase>(lab: Lab<DB>, locks: Locks, other: Locks) {
     let (written, unwritten) = (lock(&other, "/written").await, lock(&other, "/unwritten").await);
     commit(&lab, written.hold()).await.unwrap();
     pass(&lab, &locks, "/it's-old").await;
@@ -90,7 +90,7 @@ async fn refuses_only_stale_holders<DB: Bench>(lab: Lab<DB>, locks: Locks, other
     lab.assert_clean(1000).await;
 }
 
-async fn a_transaction_starts_a_sweep_of_many_batches<DB: Bench + LockDatabase>() {
+async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDatabase>() {
     let lab = Lab::<DB>::new().await;
     let locks = open(&lab).await;
     pass(&lab, &locks, "/z").await;
@@ -112,7 +112,7 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: Bench + LockDatabase>(
 
 /// In-memory locks cannot see the holders in other processes, so a sweep could fence out a live
 /// holder.
-async fn rows_of_locks_in_memory_are_not_swept<DB: Bench>() {
+async fn rows_of_locks_in_memory_are_not_swept<DB: TestDatabase>() {
     let (lab, locks) = (Lab::<DB>::new().await, Locks::memory());
     pass(&lab, &locks, "/a").await;
     age_all_rows(&lab).await;

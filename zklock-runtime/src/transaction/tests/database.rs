@@ -13,7 +13,7 @@ use crate::transaction::database::{Database, Options};
 /// The id of the row that the test table `t (id, v)` starts with, and that tests contend for.
 pub(super) const SHARED: i64 = 0;
 
-pub(super) trait Bench: Database {
+pub(super) trait TestDatabase: Database {
     /// Creates a fresh database with the table `t`, and a user who has only an application's usual
     /// privileges.
     fn create() -> impl Future<Output = Options<Self>> + Send;
@@ -90,7 +90,7 @@ macro_rules! common {
 }
 
 #[cfg(feature = "postgres")]
-impl Bench for sqlx::Postgres {
+impl TestDatabase for sqlx::Postgres {
     async fn create() -> Options<Self> {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
         let url = server.create_database("transactions").await.unwrap();
@@ -137,7 +137,7 @@ impl Bench for sqlx::Postgres {
 }
 
 #[cfg(feature = "mysql")]
-impl Bench for sqlx::MySql {
+impl TestDatabase for sqlx::MySql {
     async fn create() -> Options<Self> {
         let server = zklock_testkit::MariaDb::shared().await.unwrap();
         let url = server.create_database("transactions").await.unwrap();
@@ -191,7 +191,7 @@ impl Bench for sqlx::MySql {
 }
 
 #[cfg(feature = "sqlite")]
-impl Bench for sqlx::Sqlite {
+impl TestDatabase for sqlx::Sqlite {
     async fn create() -> Options<Self> {
         use sqlx::ConnectOptions as _;
         static FOLDER: LazyLock<Folder> = LazyLock::new(|| Folder::create("sqlite").unwrap());

@@ -1,0 +1,77 @@
+//! Tests in which two transactions write at the same time, which SQLite does not allow.
+
+use std::sync::Arc;
+
+use zklock::zk_lock;
+
+use super::{
+    Connection,
+    joining::{assert_locked, free},
+    shop::{Shop, insert, writer},
+    snapshots::{By, credit, read_and_credit, refund, refund_by_hand, shop_with_an_account},
+};
+use crate::support::{Outcome, Problem, soon};
+
+#[allow(deprecated, reason = "the transaction is one of the attribute's")]
+#[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks, transactional(requires_new, unfenced))]
+async fn write_in_both(
+    shop: &Shop,
+    outer: &mut Connection,
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
+    insert(outer, 1, 1).await?;
+    insert(tx, 2, 1).await?;
+    Ok(())
+}
+
+#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional)]
+async fn hand_to_a_transaction(shop: &Shop, #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    write_in_both(shop, tx).await?;
+    assert_locked(shop).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g04_a_call_with_two_transactions_keeps_its_lock_until_both_end() -> Outcome {
+    let shop = Shop::open(2).await?;
+    soon("a call", hand_to_a_transaction(&shop)).await?;
+    assert_eq!((shop.writer(1).await?, shop.writer(2).await?), (Some(1), Some(1)));
+    free(&shop).await
+}
+
+#[zk_lock(path = "/order", timeout = "60s", locks = shop.locks, transactional(isolation = "read committed"))]
+async fn refund_afresh(shop: &Arc<Shop>, credits: &[By], #[tx] tx: &mut Connection) -> Result<(), Problem> {
+    read_and_credit(shop, credits, tx).await
+}
+
+/// A statement that uses the latest committed value is correct regardless of the snapshot, so
+/// zklock must not refuse it.
+#[tokio::test]
+async fn g02_a_joined_call_that_reads_current_data_is_not_refused() -> Outcome {
+    let shop = shop_with_an_account().await?;
+    let mut balance = 1;
+    for credits in
+        [[By::Adding, By::Adding], [By::ReadingLocked, By::Adding], [By::Adding, By::ReadingLocked]]
+    {
+        soon("a refund", refund(&shop, &credits)).await?;
+        soon("a refund", refund_by_hand(&shop, &credits)).await?;
+        balance += 6;
+        assert_eq!(shop.writer(1).await?, Some(balance), "{credits:?}");
+    }
+    soon("a refund", refund_afresh(&shop, &[By::Reading, By::Reading])).await?;
+    assert_eq!(shop.writer(1).await?, Some(balance + 3));
+    // A plain read is fine too if no other holder has committed since the snapshot.
+    let mut outer = shop.pool.begin().await?;
+    writer(&mut outer, 2).await?;
+    for _ in 0..2 {
+        credit(&shop, &mut outer, By::Reading).await?;
+    }
+    outer.commit().await?;
+    assert_eq!(shop.writer(1).await?, Some(balance + 5));
+    soon("a clean pool", shop.pool_is_clean()).await
+}
+
+crate::support::also_with_locks_in_database! {
+    g04_a_call_with_two_transactions_keeps_its_lock_until_both_end
+    g02_a_joined_call_that_reads_current_data_is_not_refused
+}
