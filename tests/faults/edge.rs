@@ -43,7 +43,7 @@ async fn g01_a_disconnected_holder_stops_before_the_next_grant() -> Outcome {
 async fn pair(server: Server, direction: Direction, fair: bool, cut_after: Duration) -> Outcome {
     const SESSION: Duration = Duration::from_secs(6);
     let case = format!("{server:?}, {direction:?}, fair: {fair}, cut after {cut_after:?}");
-    let url = server.place().await?;
+    let url = server.create_store().await?;
     let proxies = [Proxy::start(&url).await?, Proxy::start(&url).await?];
     let first = patient(&proxies[0].url(&url)).session_timeout(SESSION).connect().await?;
     let second = patient(&proxies[1].url(&url)).connect().await?;
@@ -99,7 +99,7 @@ async fn g03_a_race_of_the_wait_limit_and_the_grant_has_one_outcome() -> Outcome
 }
 
 async fn wait_against_grant(server: Server) -> Outcome {
-    let url = server.place().await?;
+    let url = server.create_store().await?;
     let [holder, waiter] = [patient(&url).connect().await?, patient(&url).connect().await?];
     let (mut granted, mut busy) = (0_usize, 0_usize);
     // The loop adjusts both times until the grant coincides with the end of the wait. They cannot

@@ -16,7 +16,7 @@ async fn g09_a_thousand_waiters_of_one_path_are_all_served() -> Outcome {
 
 async fn a_thousand_waiters(server: Server) -> Outcome {
     const EACH: usize = 500;
-    let url = server.place().await?;
+    let url = server.create_store().await?;
     let locks = [patient(&url).connect().await?, patient(&url).connect().await?];
     let register = Arc::new(Register::default());
     let first = locks[0].mutex("/busy").acquire().await?;
@@ -56,7 +56,7 @@ async fn g08_thousands_of_paths_in_one_session_leave_nothing() -> Outcome {
 
 async fn thousands_of_paths(server: Server) -> Outcome {
     let paths = size(2_000, 10_000);
-    let url = server.place().await?;
+    let url = server.create_store().await?;
     // Use a long session timeout, so that a busy machine does not lose the session.
     let connect = async || patient(&url).session_timeout(Duration::from_mins(1)).connect().await;
     let [locks, other] = [connect().await?, connect().await?];

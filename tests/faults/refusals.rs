@@ -20,7 +20,7 @@ async fn g13_connecting_is_bounded_by_its_own_limit() -> Outcome {
 }
 
 async fn connecting(server: Server) -> Outcome {
-    let url = server.place().await?;
+    let url = server.create_store().await?;
     let proxy = Proxy::start(&url).await?;
     let locks = || {
         let locks = patient(&proxy.url(&url)).session_timeout(Duration::from_mins(1));
@@ -145,8 +145,8 @@ async fn g13_a_connection_limit_is_reported_within_the_connect_timeout() -> Outc
 const CONNECTIONS: usize = 3;
 
 async fn no_more_connections(server: Server) -> Outcome {
-    let place = server.place().await?;
-    let (url, _zookeeper) = limited(server, &place).await?;
+    let store_url = server.create_store().await?;
+    let (url, _zookeeper) = limited(server, &store_url).await?;
     let address =
         url.split('/').nth(2).and_then(|server| server.rsplit('@').next()).ok_or("the URL has no host")?;
     let mut connected: Vec<Locks> = Vec::new();
@@ -166,7 +166,7 @@ async fn no_more_connections(server: Server) -> Outcome {
     // The existing connections keep working, and closing one makes room for a new client.
     let guard = soon("the lock", connected[0].mutex("/a").acquire()).await?;
     connected.swap_remove(1).close().await;
-    until_there_is_room(server, &place).await?;
+    until_the_connection_has_ended(server, &store_url).await?;
     let room = soon("a connection", patient(&url).connect_timeout(SOON).connect()).await?;
     assert!(room.mutex("/a").try_until_answered().await?.is_none());
     guard.release().await?;
@@ -176,8 +176,8 @@ async fn no_more_connections(server: Server) -> Outcome {
 
 /// Returns a URL that allows only [`CONNECTIONS`] connections. It leads to a dedicated ZooKeeper,
 /// or to a limited account in the database `place`.
-async fn limited(server: Server, place: &str) -> Outcome<(String, Option<ZooKeeper>)> {
-    let name = account(place);
+async fn limited(server: Server, store_url: &str) -> Outcome<(String, Option<ZooKeeper>)> {
+    let name = account(store_url);
     let (user, create) = match server {
         Server::ZooKeeper => {
             let own = ZooKeeper::builder().max_client_connections(CONNECTIONS.try_into()?).start().await?;
@@ -194,29 +194,29 @@ async fn limited(server: Server, place: &str) -> Outcome<(String, Option<ZooKeep
             format!("CREATE USER {name} WITH MAX_USER_CONNECTIONS {CONNECTIONS}; GRANT ALL ON * TO {name}"),
         ),
     };
-    server.sql(place, &create).await?;
-    Ok((place.replace(user, &format!("{name}@")), None))
+    server.sql(store_url, &create).await?;
+    Ok((store_url.replace(user, &format!("{name}@")), None))
 }
 
 /// Waits until the database has noticed the closed connection. Connecting earlier would fail,
 /// because zklock does not retry a refusal.
-async fn until_there_is_room(server: Server, place: &str) -> Outcome {
+async fn until_the_connection_has_ended(server: Server, store_url: &str) -> Outcome {
     let connections = match server {
         Server::ZooKeeper => return Ok(()),
         Server::Postgres => "pg_stat_activity WHERE usename",
         Server::MariaDb => "information_schema.processlist WHERE user",
     };
-    let count = format!("SELECT count(*) FROM {connections} = '{}'", account(place));
+    let count = format!("SELECT count(*) FROM {connections} = '{}'", account(store_url));
     until("the connection to end", async || {
-        server.sql(place, &count).await.is_ok_and(|open| open.parse() == Ok(CONNECTIONS - 1))
+        server.sql(store_url, &count).await.is_ok_and(|open| open.parse() == Ok(CONNECTIONS - 1))
     })
     .await
 }
 
 /// Returns the name of the limited account. Accounts are server-wide, so it is named after the
 /// test's database.
-fn account(place: &str) -> &str {
-    place.rsplit('/').next().unwrap_or_default()
+fn account(store_url: &str) -> &str {
+    store_url.rsplit('/').next().unwrap_or_default()
 }
 
 // The test of permissions is not listed, because it is specific to ZooKeeper.

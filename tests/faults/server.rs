@@ -27,7 +27,7 @@ impl Server {
     }
 
     /// Creates a new chroot or database, and returns its URL.
-    pub(crate) async fn place(self) -> Outcome<String> {
+    pub(crate) async fn create_store(self) -> Outcome<String> {
         Ok(match self {
             Self::ZooKeeper => chroot().await?.url(),
             Self::Postgres => Postgres::shared().await?.create_database("faults").await?,

@@ -53,8 +53,8 @@ struct Entry {
 /// Starts one process for each item of `rounds`, which gives its number of increments. A process
 /// with `usize::MAX` rounds is killed after its first few increments.
 async fn count(store: Store, mode: &str, rounds: &[usize]) -> Outcome<Vec<Entry>> {
-    let place = store.place("counting").await?;
-    if let Some(chroot) = &place.chroot
+    let storage = store.create("counting").await?;
+    if let Some(chroot) = &storage.chroot
         && mode.starts_with("fair")
     {
         let zookeeper = ZooKeeper::shared().await?;
@@ -63,13 +63,13 @@ async fn count(store: Store, mode: &str, rounds: &[usize]) -> Outcome<Vec<Entry>
         zookeeper.create_node(&format!("{}/counter", chroot.path()), b"").await?;
         zookeeper.create_node(&format!("{}/counter/stays", chroot.path()), b"").await?;
     }
-    let shop = Shop::open(&place.url, &place.database, Duration::from_secs(10)).await?;
+    let shop = Shop::open(&storage.url, &storage.database, Duration::from_secs(10)).await?;
     tables(&shop).await?;
     let mut children = Vec::new();
     for rounds in rounds {
         let settings = [
-            (URL, place.url.clone()),
-            (DATABASE, place.database.clone()),
+            (URL, storage.url.clone()),
+            (DATABASE, storage.database.clone()),
             // Only the process that is killed needs a short session timeout.
             (SESSION, if *rounds == usize::MAX { "6000" } else { "10000" }.to_owned()),
             (MODE, mode.to_owned()),
@@ -137,10 +137,10 @@ fn assert_queue_order(log: &[Entry]) {
     // A transaction lock has no position in the queue.
     let log: Vec<_> = log.iter().filter(|entry| entry.node != "transaction").collect();
     // The position is the sequence number at the end of a node's name, or the ticket number.
-    let place =
-        |entry: &Entry| entry.node.rsplit(['-', ' ']).next().and_then(|place| place.parse::<u64>().ok());
+    let position =
+        |entry: &Entry| entry.node.rsplit(['-', ' ']).next().and_then(|number| number.parse::<u64>().ok());
     for pair in log.windows(2) {
-        let (first, second) = (place(pair[0]), place(pair[1]));
+        let (first, second) = (position(pair[0]), position(pair[1]));
         assert!(first.is_some() && first < second, "overtaken: {pair:?}");
     }
 }

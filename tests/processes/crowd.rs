@@ -62,7 +62,7 @@ async fn g09_a_thousand_waiters_cost_each_process_one_connection_and_few_queries
     const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
     const COUNTED_FOR: Duration = Duration::from_secs(3);
 
-    let url = store.place("crowd").await?.url;
+    let url = store.create("crowd").await?.url;
     let mut proxies = Vec::new();
     for _ in 0..PROCESSES {
         proxies.push(Proxy::start(&url).await?);

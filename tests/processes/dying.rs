@@ -7,7 +7,7 @@ use crate::{
     child::Child,
     counting::tables,
     roles::{DATABASE, MODE, SESSION, Shop, URL},
-    store::{Place, Store},
+    store::{Storage, Store},
     support::{Outcome, TryUntilAnswered, soon},
 };
 
@@ -24,21 +24,21 @@ on_every_store! {
 const SLACK: Duration = Duration::from_secs(10);
 
 struct Stage {
-    place: Place,
+    storage: Storage,
     shop: Shop,
 }
 
 impl Stage {
     async fn set(store: Store) -> Outcome<Self> {
-        let place = store.place("dying").await?;
-        let shop = Shop::open(&place.url, &place.database, Duration::from_secs(10)).await?;
+        let storage = store.create("dying").await?;
+        let shop = Shop::open(&storage.url, &storage.database, Duration::from_secs(10)).await?;
         tables(&shop).await?;
-        Ok(Self { place, shop })
+        Ok(Self { storage, shop })
     }
 
     fn child(&self, role: &str, mode: &str, session: Duration) -> Outcome<Child> {
         let session = session.as_millis().to_string();
-        let Place { url, database, .. } = &self.place;
+        let Storage { url, database, .. } = &self.storage;
         Child::start(role, &[(URL, url), (DATABASE, database), (SESSION, &session), (MODE, mode)])
     }
 }

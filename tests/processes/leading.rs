@@ -20,7 +20,7 @@ use zklock_testkit::{Direction, Proxy, Signal, send_signal};
 use crate::{
     child::{Child, hear, say},
     roles::{DATABASE, MODE, SESSION, Shop, URL},
-    store::{Place, Store},
+    store::{Storage, Store},
     support::{Outcome, Problem, until},
 };
 
@@ -45,37 +45,37 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 const SLACK: Duration = Duration::from_secs(10);
 
 struct Stage {
-    place: Place,
+    storage: Storage,
     shop: Shop,
 }
 
 impl Stage {
     async fn set(store: Store) -> Outcome<Self> {
-        let place = store.place("leading").await?;
-        let shop = Shop::open(&place.url, &place.database, Duration::from_secs(10)).await?;
+        let storage = store.create("leading").await?;
+        let shop = Shop::open(&storage.url, &storage.database, Duration::from_secs(10)).await?;
         let table = "CREATE TABLE steps (id bigserial PRIMARY KEY, token text NOT NULL)";
         sqlx::query(table).execute(&shop.pool).await?;
-        Ok(Self { place, shop })
+        Ok(Self { storage, shop })
     }
 
     fn child(&self, url: &str, mode: &str) -> Outcome<Child> {
         let session = SESSION_TIMEOUT.as_millis().to_string();
         Child::start(
             "lead",
-            &[(URL, url), (DATABASE, &self.place.database), (SESSION, &session), (MODE, mode)],
+            &[(URL, url), (DATABASE, &self.storage.database), (SESSION, &session), (MODE, mode)],
         )
     }
 
-    /// Starts a candidate, and returns once the queue has at least `place` entries.
-    async fn stand_by(&self, place: usize, mode: &str) -> Outcome<Child> {
-        let child = self.child(&self.place.url, mode)?;
-        self.wait_for_queue(place).await?;
+    /// Starts a candidate, and returns once the queue has at least `position` entries.
+    async fn stand_by(&self, position: usize, mode: &str) -> Outcome<Child> {
+        let child = self.child(&self.storage.url, mode)?;
+        self.wait_for_queue(position).await?;
         Ok(child)
     }
 
-    async fn wait_for_queue(&self, place: usize) -> Outcome {
+    async fn wait_for_queue(&self, position: usize) -> Outcome {
         until("an entry in the queue", async || {
-            self.shop.locks.inspect("/indexer").await.is_ok_and(|queue| queue.len() >= place)
+            self.shop.locks.inspect("/indexer").await.is_ok_and(|queue| queue.len() >= position)
         })
         .await
     }
@@ -131,10 +131,10 @@ async fn a_paused_leader_writes_nothing_when_it_resumes(store: Store) -> Outcome
 
 async fn a_disconnected_leader_stops_before_the_next_term_begins(store: Store) -> Outcome {
     let stage = Stage::set(store).await?;
-    let proxy = Proxy::start(&stage.place.url).await?;
+    let proxy = Proxy::start(&stage.storage.url).await?;
     // The leader can still reach its database and is not fenced, so only its own lease timer can
     // stop it.
-    let first = stage.child(&proxy.url(&stage.place.url), BARE)?;
+    let first = stage.child(&proxy.url(&stage.storage.url), BARE)?;
     first.says("leads")?;
     first.says("works")?;
     let second = stage.stand_by(2, BARE).await?;

@@ -19,14 +19,14 @@ const SESSION: Duration = Duration::from_secs(30);
 #[tokio::test(flavor = "multi_thread")]
 async fn g02_after_a_move_with_a_stop_the_old_store_stays_refused() -> Outcome {
     for is_memory in [false, true] {
-        let place = Store::ZooKeeper.place("moving").await?;
-        let url = if is_memory { "memory:" } else { &place.url };
-        let new = Shop::open(&place.database, &place.database, SESSION).await?;
+        let storage = Store::ZooKeeper.create("moving").await?;
+        let url = if is_memory { "memory:" } else { &storage.url };
+        let new = Shop::open(&storage.database, &storage.database, SESSION).await?;
         tables(&new).await?;
-        let mut counted = stop(start("old", url, &place.database)?)?;
+        let mut counted = stop(start("old", url, &storage.database)?)?;
         new.locks.adopt_fence(&new.pool, None).await?;
-        counted += stop(start("new", url, &place.database)?)?;
-        has_moved(&new, url, &place.database, counted).await?;
+        counted += stop(start("new", url, &storage.database)?)?;
+        has_moved(&new, url, &storage.database, counted).await?;
     }
     Ok(())
 }
@@ -34,11 +34,11 @@ async fn g02_after_a_move_with_a_stop_the_old_store_stays_refused() -> Outcome {
 #[tokio::test(flavor = "multi_thread")]
 async fn g01_old_and_new_processes_count_exactly_beside_one_that_takes_both_locks() -> Outcome {
     for has_chroot in [true, false] {
-        let place = Store::ZooKeeper.place("moving").await?;
-        let url = if has_chroot { place.url.clone() } else { ZooKeeper::shared().await?.url() };
-        let shop = Shop::open(&place.database, &place.database, SESSION).await?;
+        let storage = Store::ZooKeeper.create("moving").await?;
+        let url = if has_chroot { storage.url.clone() } else { ZooKeeper::shared().await?.url() };
+        let shop = Shop::open(&storage.database, &storage.database, SESSION).await?;
         tables(&shop).await?;
-        let start = |release| start(release, &url, &place.database);
+        let start = |release| start(release, &url, &storage.database);
         let old = start("old")?;
         let both = start(if has_chroot { "both" } else { "both unfenced" })?;
         let mut counted = stop(old)?;
@@ -51,7 +51,7 @@ async fn g01_old_and_new_processes_count_exactly_beside_one_that_takes_both_lock
             shop.locks.adopt_fence(&shop.pool, None).await?;
         }
         counted += stop(new)?;
-        has_moved(&shop, &url, &place.database, counted).await?;
+        has_moved(&shop, &url, &storage.database, counted).await?;
     }
     Ok(())
 }

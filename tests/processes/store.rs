@@ -17,7 +17,7 @@ pub(crate) enum Store {
 
 /// A new database and a new lock store for one test.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Storage {
     pub(crate) database: String,
     /// The URL of the lock store.
     pub(crate) url: String,
@@ -26,7 +26,7 @@ pub(crate) struct Place {
 }
 
 impl Store {
-    pub(crate) async fn place(self, name: &str) -> Outcome<Place> {
+    pub(crate) async fn create(self, name: &str) -> Outcome<Storage> {
         let database = Postgres::shared().await?.create_database(name).await?;
         let (url, chroot, folder) = match self {
             Self::ZooKeeper => {
@@ -46,6 +46,6 @@ impl Store {
                 (format!("sqlite:{}", folder.path().join("shop.db").display()), None, Some(folder))
             }
         };
-        Ok(Place { database, url, chroot, _folder: folder })
+        Ok(Storage { database, url, chroot, _folder: folder })
     }
 }

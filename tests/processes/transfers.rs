@@ -40,8 +40,8 @@ fn time() -> Outcome<Duration> {
 }
 
 async fn g10_transfers_in_both_directions_neither_stall_nor_lose_money(store: Store) -> Outcome {
-    let place = store.place("transfers").await?;
-    let shop = Shop::open(&place.url, &place.database, Duration::from_secs(10)).await?;
+    let storage = store.create("transfers").await?;
+    let shop = Shop::open(&storage.url, &storage.database, Duration::from_secs(10)).await?;
     for text in [
         "CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint NOT NULL)",
         "CREATE TABLE moves (id bigserial PRIMARY KEY)",
@@ -50,7 +50,7 @@ async fn g10_transfers_in_both_directions_neither_stall_nor_lose_money(store: St
     }
     let fill = "INSERT INTO accounts SELECT id, $2 FROM generate_series(1, $1) id";
     sqlx::query(fill).bind(ACCOUNTS).bind(CENTS).execute(&shop.pool).await?;
-    let settings = [(URL, place.url.as_str()), (DATABASE, &place.database), (SESSION, "10000")];
+    let settings = [(URL, storage.url.as_str()), (DATABASE, &storage.database), (SESSION, "10000")];
     let children =
         (0..PROCESSES).map(|_| Child::start("transfer", &settings)).collect::<Outcome<Vec<_>>>()?;
     let watchdog = time()? + WATCHDOG;

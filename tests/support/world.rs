@@ -17,12 +17,12 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// An isolated lock store for one test.
 #[derive(Debug)]
 pub(crate) struct World {
-    place: Place,
+    storage: Storage,
     grace: Duration,
 }
 
 #[derive(Debug)]
-enum Place {
+enum Storage {
     /// All handles are clones of this `Locks`.
     Memory(Locks),
     #[cfg(feature = "zookeeper")]
@@ -43,23 +43,23 @@ struct Supports {
 }
 
 impl World {
-    fn new(place: Place) -> Self {
-        Self { place, grace: GRACE }
+    fn new(storage: Storage) -> Self {
+        Self { storage, grace: GRACE }
     }
 
     pub(crate) async fn memory() -> Outcome<Self> {
-        Ok(Self::new(Place::Memory(settings("memory:", GRACE).connect().await?)))
+        Ok(Self::new(Storage::Memory(settings("memory:", GRACE).connect().await?)))
     }
 
     #[cfg(feature = "zookeeper")]
     pub(crate) async fn zookeeper() -> Outcome<Self> {
-        Ok(Self::new(Place::ZooKeeper(ZooKeeper::shared().await?.chroot("conformance").await?)))
+        Ok(Self::new(Storage::ZooKeeper(ZooKeeper::shared().await?.chroot("conformance").await?)))
     }
 
     #[cfg(feature = "postgres")]
     pub(crate) async fn postgres() -> Outcome<Self> {
         let server = zklock_testkit::Postgres::shared().await?;
-        Ok(Self::new(Place::Database(server.create_database("conformance").await?)))
+        Ok(Self::new(Storage::Database(server.create_database("conformance").await?)))
     }
 
     /// Uses a single server, unless `ZKLOCK_TEST_REDIS` is `sentinel` or `cluster`.
@@ -80,31 +80,31 @@ impl World {
                 return Err(format!("ZKLOCK_TEST_REDIS is {other:?}; use `sentinel` or `cluster`").into());
             }
         };
-        Ok(Self::new(Place::Database(url)))
+        Ok(Self::new(Storage::Database(url)))
     }
 
     #[cfg(feature = "mysql")]
     pub(crate) async fn mariadb() -> Outcome<Self> {
         let server = zklock_testkit::MariaDb::shared().await?;
-        Ok(Self::new(Place::Database(server.create_database("conformance").await?)))
+        Ok(Self::new(Storage::Database(server.create_database("conformance").await?)))
     }
 
     #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
     pub(crate) fn at(url: String) -> Self {
-        Self::new(Place::Database(url))
+        Self::new(Storage::Database(url))
     }
 
     #[cfg(feature = "sqlite")]
     #[expect(clippy::unused_async, reason = "the constructors of all stores have the same signature")]
     pub(crate) async fn sqlite() -> Outcome<Self> {
-        Ok(Self::new(Place::Sqlite(zklock_testkit::Folder::create("conformance")?)))
+        Ok(Self::new(Storage::Sqlite(zklock_testkit::Folder::create("conformance")?)))
     }
 
     /// Gives all later handles a grace period that does not expire during a test. Use it where a
     /// body must stop by itself before its lock is released by force.
     pub(crate) async fn with_long_grace(mut self) -> Outcome<Self> {
         self.grace = 2 * SOON;
-        if let Place::Memory(locks) = &mut self.place {
+        if let Storage::Memory(locks) = &mut self.storage {
             *locks = settings("memory:", self.grace).connect().await?;
         }
         Ok(self)
@@ -117,29 +117,31 @@ impl World {
     /// Connects a new handle, as another process would. On every store except memory, it has its
     /// own session.
     pub(crate) async fn locks(&self) -> Outcome<Locks> {
-        match &self.place {
-            Place::Memory(locks) => Ok(locks.clone()),
+        match &self.storage {
+            Storage::Memory(locks) => Ok(locks.clone()),
             #[cfg(feature = "zookeeper")]
-            Place::ZooKeeper(chroot) => Ok(self.settings(&chroot.url()).connect().await?),
+            Storage::ZooKeeper(chroot) => Ok(self.settings(&chroot.url()).connect().await?),
             #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
-            Place::Database(url) => Ok(self.settings(url).connect().await?),
+            Storage::Database(url) => Ok(self.settings(url).connect().await?),
             #[cfg(feature = "sqlite")]
-            Place::Sqlite(folder) => Ok(self.settings(&in_folder(folder)).connect().await?),
+            Storage::Sqlite(folder) => Ok(self.settings(&in_folder(folder)).connect().await?),
         }
     }
 
     /// Like [`Self::locks`], but with the given session timeout. The memory store ignores it.
     #[cfg(feature = "zookeeper")]
     pub(crate) async fn locks_with(&self, session_timeout: Duration) -> Outcome<Locks> {
-        match &self.place {
-            Place::Memory(locks) => Ok(locks.clone()),
-            Place::ZooKeeper(chroot) => {
+        match &self.storage {
+            Storage::Memory(locks) => Ok(locks.clone()),
+            Storage::ZooKeeper(chroot) => {
                 Ok(self.settings(&chroot.url()).session_timeout(session_timeout).connect().await?)
             }
             #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
-            Place::Database(url) => Ok(self.settings(url).session_timeout(session_timeout).connect().await?),
+            Storage::Database(url) => {
+                Ok(self.settings(url).session_timeout(session_timeout).connect().await?)
+            }
             #[cfg(feature = "sqlite")]
-            Place::Sqlite(folder) => {
+            Storage::Sqlite(folder) => {
                 Ok(self.settings(&in_folder(folder)).session_timeout(session_timeout).connect().await?)
             }
         }
@@ -155,14 +157,14 @@ impl World {
     }
 
     fn supports(&self) -> Supports {
-        match self.place {
-            Place::Memory(_) => Supports { processes: false, mixed_fairness: false, ttl: false },
+        match self.storage {
+            Storage::Memory(_) => Supports { processes: false, mixed_fairness: false, ttl: false },
             #[cfg(feature = "zookeeper")]
-            Place::ZooKeeper(_) => Supports { processes: true, mixed_fairness: false, ttl: true },
+            Storage::ZooKeeper(_) => Supports { processes: true, mixed_fairness: false, ttl: true },
             #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
-            Place::Database(_) => Supports { processes: true, mixed_fairness: true, ttl: false },
+            Storage::Database(_) => Supports { processes: true, mixed_fairness: true, ttl: false },
             #[cfg(feature = "sqlite")]
-            Place::Sqlite(_) => Supports { processes: true, mixed_fairness: true, ttl: false },
+            Storage::Sqlite(_) => Supports { processes: true, mixed_fairness: true, ttl: false },
         }
     }
 
@@ -205,8 +207,8 @@ impl World {
     /// Returns the chroot if the store is ZooKeeper.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn chroot(&self) -> Option<&Chroot> {
-        match &self.place {
-            Place::ZooKeeper(chroot) => Some(chroot),
+        match &self.storage {
+            Storage::ZooKeeper(chroot) => Some(chroot),
             _ => None,
         }
     }

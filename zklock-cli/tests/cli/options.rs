@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::{Site, Store, finish, finish_try, wait_in_vain};
+use crate::support::{Site, Store, finish, finish_try, run_until_wait_expires};
 
 #[tokio::test]
 async fn the_url_option_overrides_the_environment() {
@@ -56,9 +56,9 @@ async fn errors_are_json_on_request_and_never_contain_control_characters() {
     let _guard = locks.mutex("/job").timeout(None).acquire().await.unwrap();
     let is_clean = |text: &str| !text.trim_end().contains(['\n', '\x1b', '\u{9b}', '\u{202e}']);
 
-    let text = wait_in_vain(&site, "").await.expect_code(75).stderr;
+    let text = run_until_wait_expires(&site, "").await.expect_code(75).stderr;
     assert!(is_clean(&text) && text.contains(r"\u{202e}b"), "{text:?}");
-    let json = wait_in_vain(&site, "--json").await.expect_code(75).stderr;
+    let json = run_until_wait_expires(&site, "--json").await.expect_code(75).stderr;
     assert!(is_clean(&json), "{json:?}");
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["error"], "busy");
     locks.close().await;

@@ -7,8 +7,8 @@ use tokio::time::sleep;
 use zklock_testkit::{Direction, Proxy};
 
 use crate::support::{
-    Finished, Running, STUBBORN, Site, Store, finish, finish_try, is_alive, run_past_timeout, wait_in_vain,
-    wait_until_reaped,
+    Finished, Running, STUBBORN, Site, Store, finish, finish_try, is_alive, run_past_timeout,
+    run_until_wait_expires, wait_until_reaped,
 };
 
 on_every_store!(
@@ -90,7 +90,7 @@ async fn a_busy_lock_has_its_own_exit_code(store: Store) {
 
     let busy = try_once(&site, "", "touch ran").await.expect_code(75);
     assert!(busy.stderr.contains(r#""error":"busy""#), "{busy:?}");
-    let waited = wait_in_vain(&site, "").await.expect_code(75);
+    let waited = run_until_wait_expires(&site, "").await.expect_code(75);
     assert!(waited.stderr.contains("\"/job\" was not granted"), "{waited:?}");
     let silent = try_once(&site, "-E 0", "touch ran").await.expect_code(0);
     assert!(!silent.stderr.contains("busy"), "{silent:?}");

@@ -173,7 +173,7 @@ pub(crate) async fn run_past_timeout(site: &Site, options: &str, script: &str) -
 
 /// Runs `zklock run` with a short `--wait` for a lock that is held. The run is repeated if a slow
 /// store did not reply within the wait.
-pub(crate) async fn wait_in_vain(site: &Site, options: &str) -> Finished {
+pub(crate) async fn run_until_wait_expires(site: &Site, options: &str) -> Finished {
     for wait in ["200ms", "2s", "10s", "1m"] {
         let finished = finish(site.run(&format!("--wait {wait} {options}"), "touch ran")).await;
         if finished.code != Some(125) && finished.stderr.contains("held by") {

@@ -128,7 +128,7 @@ fn a_long_hold_overlaps_more_than_its_neighbour() {
 }
 
 #[test]
-fn a_hold_that_nobody_confirmed_is_none() {
+fn an_unconfirmed_grant_does_not_count_as_a_hold() {
     let scenario = Scenario::default().asks("p0-0-1", false).asks("p1-0-1", false);
     let scenario = scenario.says(10, "p0-0-1", What::Granted { token: "01".into() });
     scenario.holds("p1-0-1", "02", 10, 30).is(&[]);

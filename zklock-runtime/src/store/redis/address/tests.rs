@@ -148,14 +148,14 @@ proptest! {
     }
 
     #[test]
-    fn no_refusal_tells_the_password(scheme in select(&SCHEMES[..]), before in "[ -~]{0,6}", after in "\\PC{0,20}") {
+    fn no_error_contains_the_password(scheme in select(&SCHEMES[..]), before in "[ -~]{0,6}", after in "\\PC{0,20}") {
         if let Err(reason) = parse(&format!("{scheme}://me:{before}secret@{after}")) {
             prop_assert!(!reason.contains("secret"), "{}", reason);
         }
     }
 
     #[test]
-    fn no_description_tells_a_password(password in "(Z|[@:/?#=&;, +%]){0,5}Z") {
+    fn no_description_contains_the_password(password in "(Z|[@:/?#=&;, +%]){0,5}Z") {
         for url in [
             format!("redis+sentinel://a/m?sentinel_password={password}"),
             format!("redis+sentinel://a/m&sentinel_password={}", password.replace('@', "")),
