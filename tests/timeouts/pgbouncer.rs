@@ -23,6 +23,10 @@ mod rollback;
 mod rolled_back;
 #[path = "cases/shop.rs"]
 mod shop;
+#[path = "cases/snapshots.rs"]
+mod snapshots;
+#[path = "cases/two_writers.rs"]
+mod two_writers;
 
 type Database = sqlx::Postgres;
 type Connection = sqlx::PgConnection;

@@ -6,7 +6,7 @@ use sqlx::{Connection, Transaction};
 
 use super::{
     database::TestDatabase,
-    lab::{FENCED, GRACE, Lab, connection, dropped_after, soon, until},
+    lab::{FENCED, GRACE, Lab, connection, dropped_after, soon},
     on_each_database,
 };
 use crate::{
@@ -431,7 +431,7 @@ async fn a_joined_call_sees_the_commit_that_it_waited_for<DB: TestDatabase>() {
         DB::ids(connection(&mut tx)).await.unwrap()
     };
     let committing = async {
-        until(|| lab.waits_for_the_fence()).await;
+        super::lab::until(|| lab.waits_for_the_fence()).await;
         first.commit().await.unwrap();
     };
     let (ids, ()) = tokio::join!(joining, committing);
