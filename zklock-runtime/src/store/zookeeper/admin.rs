@@ -9,21 +9,24 @@ use std::{
 use tokio::{runtime::Handle, time::timeout};
 use zookeeper_client as zk;
 
+#[cfg(feature = "sqlx")]
+use super::session::ensemble;
 use super::{
     config::Config,
     errors::{parent, refused},
     mutex::fair::position,
     nodes::{exists::is_held, tag::Tag},
-    session::{connect, ensemble, io::Io},
+    session::{connect, io::Io},
     shared::{entries, permits},
 };
+#[cfg(feature = "sqlx")]
+use crate::token::Ensemble;
 use crate::{
     error::Error,
     path::LockPath,
     store::admin::{
         AdminReply, AdminStore, EntryKind, LockEntry, LockPage, LockStatus, PathRange, count_holders,
     },
-    token::Ensemble,
 };
 
 /// The number of reads that are sent before their replies are awaited.
@@ -77,6 +80,7 @@ impl AdminStore for ZooKeeperAdmin {
 
 impl ZooKeeperAdmin {
     /// Returns the ensemble id, or `None` if it cannot be read at the root or below the chroot.
+    #[cfg(feature = "sqlx")]
     pub(crate) async fn ensemble(&self) -> Result<Option<Ensemble>, Error> {
         self.with_tree(|tree| async move {
             for client in tree.client.clone().chroot("/").into_iter().chain([tree.client]) {
