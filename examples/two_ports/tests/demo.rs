@@ -3,9 +3,13 @@
 
 mod process;
 
+use std::time::{Duration, Instant};
+
 use process::{Demo, demo, free_port, get, post, run_to_exit, send, until};
 use rustix::process::Signal;
 use tokio::net::TcpListener;
+use zklock::sqlx::{self, Connection, SqliteConnection};
+use zklock_testkit::Folder;
 
 #[tokio::test]
 async fn the_scripted_demo_passes() {
@@ -45,6 +49,21 @@ async fn an_unusable_address_is_reported_in_one_line() {
         assert_eq!(stderr.lines().count(), 1, "{url}: {stderr}");
         assert!(!stderr.contains("secret"), "{stderr}");
     }
+}
+
+/// Another demo process holds the same write lock for a moment while it creates the file.
+#[tokio::test]
+async fn the_demo_waits_five_seconds_for_a_new_database_that_is_locked() {
+    let folder = Folder::create("locked").unwrap();
+    let url = format!("sqlite:{}?mode=rwc", folder.path().join("orders.db").display());
+    let mut writer = SqliteConnection::connect(&url).await.unwrap();
+    sqlx::query("BEGIN IMMEDIATE").execute(&mut writer).await.unwrap();
+
+    let start = Instant::now();
+    let (code, _, stderr) = run_to_exit(demo(["--port", "0", "--database", &url])).await;
+    assert!(start.elapsed() >= Duration::from_secs(5), "{:?}: {stderr}", start.elapsed());
+    assert_eq!(code, Some(2));
+    assert!(stderr.ends_with("database is locked\n"), "{stderr}");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ mod sqlite;
 use std::{fmt::Display, time::Duration};
 
 use axum::Router;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use zklock::{
     Locks, MetricsObserver,
     sqlx::{ConnectOptions, Connection, pool::PoolOptions},
@@ -30,12 +30,7 @@ pub(crate) async fn open(url: &str, locks: Option<&str>) -> Result<(Locks, Route
     macro_rules! open {
         ($database:ident) => {{
             let options = $database::options(url).map_err(|error| unusable(url, &error))?;
-            // A pool would keep retrying a wrong address. One direct connection reports the mistake
-            // immediately.
-            let probe = timeout(CONNECT_TIMEOUT, options.connect()).await;
-            let probe =
-                probe.map_err(|_| unusable(url, &"no answer"))?.map_err(|error| unusable(url, &error))?;
-            probe.close().await.map_err(|error| unusable(url, &error))?;
+            probe(&options).await.map_err(|error| unusable(url, &error))?;
             let pool = PoolOptions::<$database::Db>::new()
                 .acquire_timeout(CONNECT_TIMEOUT)
                 .connect_lazy_with(options);
@@ -61,6 +56,23 @@ pub(crate) async fn open(url: &str, locks: Option<&str>) -> Result<(Locks, Route
              \"mysql://user@host/name\" or \"sqlite:file\"",
             without_password(url)
         )),
+    }
+}
+
+/// Opens one connection and closes it. This reports a wrong address immediately, whereas a pool
+/// would keep retrying it.
+async fn probe(options: &impl ConnectOptions<Connection: Sized>) -> Result<(), String> {
+    let start = Instant::now();
+    loop {
+        match timeout(CONNECT_TIMEOUT, options.connect()).await.map_err(|_| "no answer")? {
+            Ok(connection) => return connection.close().await.map_err(|error| error.to_string()),
+            // Another process may be creating the same SQLite file. SQLite's busy timeout does not
+            // apply to enabling the write-ahead log, so retry here.
+            Err(error) if sqlite::is_busy(&error) && start.elapsed() < CONNECT_TIMEOUT => {
+                sleep(Duration::from_millis(10)).await;
+            }
+            Err(error) => return Err(error.to_string()),
+        }
     }
 }
 
