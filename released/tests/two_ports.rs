@@ -9,3 +9,18 @@ mod demo_6e8f078;
 mod two_processes_16cb9a2;
 #[path = "../../target/released/6e8f078/examples/two_ports/tests/two_processes.rs"]
 mod two_processes_6e8f078;
+
+use std::path::Path;
+
+use zklock::sqlx::{
+    ConnectOptions, Connection,
+    sqlite::{SqliteConnectOptions, SqliteJournalMode},
+};
+
+/// Creates an empty SQLite database with the write-ahead log enabled. `scripts/test-released` adds
+/// a call of this function to one released test, and explains why.
+async fn create_with_wal(file: &Path) {
+    let options = SqliteConnectOptions::new().filename(file).create_if_missing(true);
+    let connection = options.journal_mode(SqliteJournalMode::Wal).connect().await.expect("a database");
+    connection.close().await.expect("the connection closes");
+}
