@@ -3,11 +3,14 @@
 
 mod process;
 
-use std::time::{Duration, Instant};
+use std::{
+    pin::pin,
+    time::{Duration, Instant},
+};
 
 use process::{Demo, demo, free_port, get, post, run_to_exit, send, until};
 use rustix::process::Signal;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, time::timeout};
 use zklock::sqlx::{self, Connection, SqliteConnection};
 use zklock_testkit::Folder;
 
@@ -51,19 +54,34 @@ async fn an_unusable_address_is_reported_in_one_line() {
     }
 }
 
-/// Another demo process holds the same write lock for a moment while it creates the file.
 #[tokio::test]
-async fn the_demo_waits_five_seconds_for_a_new_database_that_is_locked() {
-    let folder = Folder::create("locked").unwrap();
-    let url = format!("sqlite:{}?mode=rwc", folder.path().join("orders.db").display());
-    let mut writer = SqliteConnection::connect(&url).await.unwrap();
-    sqlx::query("BEGIN IMMEDIATE").execute(&mut writer).await.unwrap();
+async fn the_demo_starts_once_a_new_database_is_unlocked() {
+    let (_folder, url, writer) = locked_new_database().await;
+    let mut starting = pin!(Demo::start(1, ["--port", "0", "--database", &url]));
+    assert!(timeout(Duration::from_secs(1), &mut starting).await.is_err(), "the demo did not wait");
+    writer.close().await.unwrap();
+    let started = starting.await;
+    assert_eq!(post(started.ports[0], "/orders/42/pay").await.0, 200);
+}
 
+#[tokio::test]
+async fn the_demo_gives_up_on_a_locked_database_after_five_seconds() {
+    let (_folder, url, _writer) = locked_new_database().await;
     let start = Instant::now();
     let (code, _, stderr) = run_to_exit(demo(["--port", "0", "--database", &url])).await;
     assert!(start.elapsed() >= Duration::from_secs(5), "{:?}: {stderr}", start.elapsed());
     assert_eq!(code, Some(2));
     assert!(stderr.ends_with("database is locked\n"), "{stderr}");
+}
+
+/// Returns a new database and a connection that holds its write lock, as another demo process does
+/// for a moment while it creates the file.
+async fn locked_new_database() -> (Folder, String, SqliteConnection) {
+    let folder = Folder::create("locked").expect("a folder");
+    let url = format!("sqlite:{}?mode=rwc", folder.path().join("orders.db").display());
+    let mut writer = SqliteConnection::connect(&url).await.expect("a connection");
+    sqlx::query("BEGIN IMMEDIATE").execute(&mut writer).await.expect("the write lock");
+    (folder, url, writer)
 }
 
 #[tokio::test]
