@@ -73,7 +73,10 @@ impl<'a> Database<'a> {
     }
 
     pub(super) async fn truncate(&self) -> Result<(), Error> {
-        let names = self.table_names().await?;
+        let mut names = self.table_names().await?;
+        // MariaDB and MySQL truncate one table at a time. The store id must go first, or a call could
+        // write a fence row with the old id after the fence table has been emptied.
+        names.sort_by_key(|name| name != "zklock_server");
         let text = match &self.tables.host {
             Host::Postgres => format!("TRUNCATE {} RESTART IDENTITY", names.join(", ")),
             Host::Sqlite(_) => format!("BEGIN IMMEDIATE; {} COMMIT", each(&names, "DELETE FROM {}")),
