@@ -1,26 +1,11 @@
 //! Runs the tests of the released demos, which are built against today's code. The demo of 5800c38 is
 //! only built, because that of 16cb9a2 makes the same calls and has the same tests.
 
-#[path = "../../target/released/16cb9a2/examples/two_ports/tests/demo.rs"]
-mod demo_16cb9a2;
+#[path = "../../target/released/16f22fa/examples/two_ports/tests/demo.rs"]
+mod demo_16f22fa;
 #[path = "../../target/released/6e8f078/examples/two_ports/tests/demo.rs"]
 mod demo_6e8f078;
-#[path = "../../target/released/16cb9a2/examples/two_ports/tests/two_processes.rs"]
-mod two_processes_16cb9a2;
+#[path = "../../target/released/16f22fa/examples/two_ports/tests/two_processes.rs"]
+mod two_processes_16f22fa;
 #[path = "../../target/released/6e8f078/examples/two_ports/tests/two_processes.rs"]
 mod two_processes_6e8f078;
-
-use std::path::Path;
-
-use zklock::sqlx::{
-    ConnectOptions, Connection,
-    sqlite::{SqliteConnectOptions, SqliteJournalMode},
-};
-
-/// Creates an empty SQLite database with the write-ahead log enabled. `scripts/test-released` adds
-/// a call of this function to one released test, and explains why.
-async fn create_with_wal(file: &Path) {
-    let options = SqliteConnectOptions::new().filename(file).create_if_missing(true);
-    let connection = options.journal_mode(SqliteJournalMode::Wal).connect().await.expect("a database");
-    connection.close().await.expect("the connection closes");
-}

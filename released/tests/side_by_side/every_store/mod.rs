@@ -1,4 +1,4 @@
-//! Runs 5800c38 and 16cb9a2 side by side with today's code on every store.
+//! Runs every release since 5800c38 side by side with today's code on every store.
 //!
 //! `cases` has the checks, `service` adapts all versions to one trait, and this file runs each
 //! check on each store, with each release and today's code in both roles.
@@ -127,6 +127,7 @@ macro_rules! store {
 
             release!(v5800c38, $store, $service);
             release!(v16cb9a2, $store, $service);
+            release!(v16f22fa, $store, $service);
 
             #[tokio::test]
             async fn g01_old_and_new_processes_count_exactly() -> Outcome {
