@@ -11,6 +11,7 @@ use syn::{
 
 use crate::{
     errors::{Errors, suggestion},
+    java,
     kind::KindArg,
     once::OnceArgs,
     path::PathArg,
@@ -123,7 +124,8 @@ impl Args {
                 return Err(syn::Error::new(key.span(), message));
             }
             unknown => {
-                let message = format!("unknown option `{unknown}`{}", suggestion(unknown, &OPTIONS));
+                self.path_seen |= java::PATH_OPTIONS.contains(&unknown);
+                let message = format!("unknown option `{unknown}`{}", correction(unknown, &OPTIONS));
                 return Err(syn::Error::new(key.span(), message));
             }
         }
@@ -182,7 +184,7 @@ impl Transactional {
             unknown => {
                 let message = format!(
                     "unknown option `{unknown}` of `transactional`{}",
-                    suggestion(unknown, &TRANSACTIONAL)
+                    correction(unknown, &TRANSACTIONAL)
                 );
                 return Err(syn::Error::new(key.span(), message));
             }
@@ -213,6 +215,11 @@ impl Isolation {
         let message = format!("unknown isolation level `{}`{}", text.value(), suggestion(&given, &names));
         Err(syn::Error::new(text.span(), message))
     }
+}
+
+/// Returns the end of the error message about the option `unknown`.
+fn correction(unknown: &str, known: &[&str]) -> String {
+    java::advice(unknown).map_or_else(|| suggestion(unknown, known), str::to_owned)
 }
 
 /// The first token of an entry in a list of options.

@@ -4,7 +4,7 @@
 //!
 //! 1. **Parse.** `args` parses the options, with help from `path`, `values`, `duration`, `kind` and `once`.
 //!    `function` parses the signature and leaves the body as tokens. `injected` removes the `#[tx]`
-//!    and `#[guard]` parameters from the signature.
+//!    and `#[guard]` parameters from the signature. `java` explains what replaces Java's options.
 //! 2. **Plan.** `plan` checks the options against each other and against the function. It uses
 //!    `template` for paths and keys, `boxed` for `#[async_trait]` methods, and `unmarked` for
 //!    connections that lack `#[tx]`.
@@ -24,6 +24,7 @@ mod function;
 #[cfg(test)]
 mod golden;
 mod injected;
+mod java;
 mod kind;
 mod manual;
 mod once;
@@ -106,7 +107,9 @@ fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     let tokens = function.body.as_ref().map(|body| body.tokens.clone()).unwrap_or_default();
     let injected = Injected::take(&mut function.sig, &tokens, &mut errors);
     let krate = args.krate.clone();
-    match (Plan::new(args, &function, &injected, &mut errors), &function.body) {
+    let is_stacked = java::report_stack(&mut function.attrs, &mut errors);
+    let plan = if is_stacked { None } else { Plan::new(args, &function, &injected, &mut errors) };
+    match (plan, &function.body) {
         (Some(plan), Some(body)) => expand::expand(&plan, &function, body),
         _ => errors.append_to(expand::without_lock(krate.as_ref(), &function, &injected)),
     }

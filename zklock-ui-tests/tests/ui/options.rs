@@ -5,7 +5,7 @@ async fn misspelled() -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/a", retries = 3)]
+#[zk_lock(path = "/a", backoff = 3)]
 async fn unknown() -> Result<(), Error> {
     Ok(())
 }

@@ -1,0 +1,64 @@
+//! Diagnoses habits from Java's annotations, and says what to write instead.
+
+use syn::{Attribute, Meta};
+
+use crate::errors::Errors;
+
+/// The options with which Java's annotations name their lock.
+pub(crate) const PATH_OPTIONS: [&str; 3] = ["key", "keys", "value"];
+
+/// Returns the end of the error message for an `option` that Java's annotations have. Both
+/// `lease_time` and `leaseTime` are recognized.
+pub(crate) fn advice(option: &str) -> Option<&'static str> {
+    Some(match option.replace('_', "").to_lowercase().as_str() {
+        option if PATH_OPTIONS.contains(&option) => {
+            "; name the lock with `path = \"/orders/{id}\"`, or an idempotency key with `once = \"{key}\"`"
+        }
+        "leasetime" | "lockatmostfor" => {
+            "; limit how long the lock is held with `timeout = \"30s\"`, which also stops the body"
+        }
+        "waittime" => "; limit the wait for the lock with `wait = \"2s\"`",
+        "isorder" => "; waiters are served in order unless you write `fair = false`",
+        "propagation" => {
+            "; write `transactional(pool = outer)` to join the transaction of the parameter `outer`, or \
+             `transactional(requires_new)` to begin a separate one"
+        }
+        "rollbackfor" | "norollbackfor" => {
+            "; every `Err` rolls back unless you write `transactional(commit_if = function)`"
+        }
+        "retry" | "retries" => {
+            "; `wait = \"10s\"` keeps trying to get the lock. To run a failed body again, call the function \
+             in a loop and test its error with `zklock::is_retryable`"
+        }
+        _ => return None,
+    })
+}
+
+/// Reports stacked attributes that cannot work, and returns whether it did. `below` are the
+/// attributes that follow the one being expanded. The lock attributes among them are then removed,
+/// so that they cause no further errors.
+///
+/// The first attribute takes the `#[tx]` parameter, so no later one can be `transactional`. Other
+/// stacks act as nested calls, and released programs may rely on that.
+pub(crate) fn report_stack(below: &mut Vec<Attribute>, errors: &mut Errors) -> bool {
+    let Some(stacked) = below.iter().find(|attr| is_lock(attr) && is_transactional(attr)) else {
+        return false;
+    };
+    errors.at(
+        stacked,
+        "this function already has a `#[zk_lock]`; to lock several paths, write one attribute with a \
+         list, as in `path = [\"/accounts/{from}\", \"/accounts/{to}\"]`",
+    );
+    below.retain(|attr| !is_lock(attr));
+    true
+}
+
+fn is_lock(attr: &Attribute) -> bool {
+    attr.path().segments.last().is_some_and(|last| last.ident == "zk_lock" || last.ident == "lock")
+}
+
+fn is_transactional(attr: &Attribute) -> bool {
+    let Meta::List(list) = &attr.meta else { return false };
+    let tokens: Vec<_> = list.tokens.clone().into_iter().map(|token| token.to_string()).collect();
+    tokens.split(|token| token == ",").filter_map(<[_]>::first).any(|option| option == "transactional")
+}

@@ -1,0 +1,33 @@
+use zklock::{sqlx::SqliteConnection, *};
+
+#[zk_lock(key = "/a", lease_time = 30, waitTime = 2, isOrder = true, retry = 3)]
+async fn options() -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", propagation = REQUIRED, transactional(propagation = NESTED, rollbackFor = Error))]
+async fn spring(#[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a")]
+#[zk_lock(path = "/b", transactional)]
+async fn stacked(#[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", transactional)]
+#[zklock::lock(path = "/b", transactional)]
+#[zk_lock(path = "/c", transactional)]
+async fn all_transactional(#[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+// Earlier releases accepted this stack, so it causes no error.
+#[zk_lock(path = "/a", transactional)]
+#[zk_lock(path = "/b")]
+async fn nested(#[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+fn main() {}
