@@ -105,8 +105,8 @@ pub use zklock_runtime::{
 /// **Feature `postgres`, `mysql` or `sqlite`:**
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{
-    Database, LockDatabase, OnceCall, Replay, TestTransaction, TxParam, fence_table_sql, lock_tables_sql,
-    once_table_sql, track_replay,
+    Database, LockDatabase, OnceCall, Replay, Source, TestTransaction, TxParam, fence_table_sql,
+    lock_tables_sql, once_table_sql, track_replay,
 };
 /// **Feature `sea-orm`:**
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]

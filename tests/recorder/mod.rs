@@ -105,11 +105,17 @@ pub mod __private {
         async move { Ok(Call(Some(zklock::__private::enter(spec, locks, path).await?))) }
     }
 
+    pub fn via<T, S>(_: Kind, _: Option<&Locks>, _: &TxSpec, _: &S, _: Option<&Once>) -> Via {
+        let _ = std::marker::PhantomData::<T>;
+        Via::Queue
+    }
+
     pub fn enter_transaction<'a>(
+        _: Kind,
         spec: &'static Spec,
         locks: Option<&'a Locks>,
         path: Result<zklock::LockPath, Error>,
-        _: Option<&Once>,
+        _: Via,
     ) -> impl Future<Output = Result<Call, Error>> + Send + use<'a> {
         enter(spec, locks, path)
     }
@@ -224,7 +230,7 @@ pub mod __private {
     }
 
     pub fn begin<T: TxParam, S: Source>(
-        _: &Call,
+        _: &mut Call,
         spec: &'static TxSpec,
         source: S,
     ) -> impl Future<Output = Result<Tx, Error>> {

@@ -36,20 +36,38 @@ impl Service {
                     ),
                 }
             };
+            let kind = ::zklock::__private::Kind::Fair;
+            let via = ::zklock::__private::via::<
+                PgConnection,
+                _,
+            >(
+                kind,
+                ::zklock::__private::core::option::Option::None,
+                const {
+                    &::zklock::__private::TxSpec {
+                        isolation: ::zklock::__private::core::option::Option::None,
+                        unfenced: false,
+                        requires_new: false,
+                    }
+                },
+                &::zklock::__private::Installed,
+                ::zklock::__private::core::option::Option::None,
+            );
             let out = match ::zklock::__private::enter_transaction(
+                    kind,
                     spec,
                     ::zklock::__private::core::option::Option::None,
                     path,
-                    ::zklock::__private::core::option::Option::None,
+                    via,
                 )
                 .await
             {
-                ::zklock::__private::core::result::Result::Ok(call) => {
+                ::zklock::__private::core::result::Result::Ok(mut call) => {
                     match ::zklock::__private::begin::<
                         PgConnection,
                         _,
                     >(
-                            &call,
+                            &mut call,
                             const {
                                 &::zklock::__private::TxSpec {
                                     isolation: ::zklock::__private::core::option::Option::None,

@@ -12,19 +12,23 @@ impl Service {
                 template: ::zklock::__private::core::option::Option::None,
             }
         };
-        let out = match ::zklock::__private::enter(
+        let kind = ::zklock::__private::Kind::Fair;
+        let via = ::zklock::__private::Via::Queue;
+        let out = match ::zklock::__private::enter_transaction(
+                kind,
                 spec,
                 ::zklock::__private::core::option::Option::None,
                 path,
+                via,
             )
             .await
         {
-            ::zklock::__private::core::result::Result::Ok(call) => {
+            ::zklock::__private::core::result::Result::Ok(mut call) => {
                 match ::zklock::__private::begin::<
                     PgConnection,
                     _,
                 >(
-                        &call,
+                        &mut call,
                         const {
                             &::zklock::__private::TxSpec {
                                 isolation: ::zklock::__private::core::option::Option::None,

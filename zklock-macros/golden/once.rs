@@ -62,24 +62,42 @@ impl Service {
                 ),
             }
         };
+        let kind = ::zklock::__private::Kind::Fair;
+        let via = ::zklock::__private::via::<
+            PgConnection,
+            _,
+        >(
+            kind,
+            ::zklock::__private::core::option::Option::None,
+            const {
+                &::zklock::__private::TxSpec {
+                    isolation: ::zklock::__private::core::option::Option::None,
+                    unfenced: false,
+                    requires_new: false,
+                }
+            },
+            &::zklock::__private::Installed,
+            once.as_ref().ok(),
+        );
         let mut refusal = <::zklock::__private::Refusal as ::zklock::__private::core::default::Default>::default();
         let out = match refusal
             .defer(
                 ::zklock::__private::enter_transaction(
+                    kind,
                     spec,
                     ::zklock::__private::core::option::Option::None,
                     ::zklock::__private::path_of(&once),
-                    once.as_ref().ok(),
+                    via,
                 ),
             )
             .await
         {
-            ::zklock::__private::core::result::Result::Ok(call) => {
+            ::zklock::__private::core::result::Result::Ok(mut call) => {
                 match ::zklock::__private::begin_once::<
                     PgConnection,
                     _,
                 >(
-                        &call,
+                        &mut call,
                         const {
                             &::zklock::__private::TxSpec {
                                 isolation: ::zklock::__private::core::option::Option::None,

@@ -23,20 +23,40 @@ impl Service {
                 template: ::zklock::__private::core::option::Option::Some("/orders/{id}"),
             }
         };
-        let out = match ::zklock::__private::enter(
+        let kind = ::zklock::__private::Kind::Unfair;
+        let via = ::zklock::__private::via::<
+            Transaction<'_, Postgres>,
+            _,
+        >(
+            kind,
+            ::zklock::__private::core::option::Option::Some(locks),
+            const {
+                &::zklock::__private::TxSpec {
+                    isolation: ::zklock::__private::core::option::Option::Some(
+                        ::zklock::__private::Isolation::Serializable,
+                    ),
+                    unfenced: true,
+                    requires_new: false,
+                }
+            },
+            &&(self.db),
+            ::zklock::__private::core::option::Option::None,
+        );
+        let out = match ::zklock::__private::enter_transaction(
+                kind,
                 spec,
                 ::zklock::__private::core::option::Option::Some(locks),
                 path,
+                via,
             )
             .await
         {
-            ::zklock::__private::core::result::Result::Ok(call) => {
-                let guard = &call;
+            ::zklock::__private::core::result::Result::Ok(mut call) => {
                 match ::zklock::__private::begin::<
                     Transaction<'_, Postgres>,
                     _,
                 >(
-                        &call,
+                        &mut call,
                         const {
                             &::zklock::__private::TxSpec {
                                 isolation: ::zklock::__private::core::option::Option::Some(
@@ -51,6 +71,7 @@ impl Service {
                     .await
                 {
                     ::zklock::__private::core::result::Result::Ok(mut tx) => {
+                        let guard = &call;
                         let out = match ::zklock::__private::open::<
                             Transaction<'_, Postgres>,
                         >(&mut tx)

@@ -63,11 +63,24 @@ pub(crate) enum Source {
     Reference(Expr),
     /// The name of a `&mut` parameter, which holds a transaction to join.
     Join(Expr),
+    /// The name of a parameter with a generic type, which holds either a pool or a transaction.
+    Generic(Ident),
     /// Any other expression. The generated code borrows it as a pool.
     Pool(Expr),
 }
 
 impl Source {
+    /// Returns `true` if the source may be a pool, and can be examined before the lock is granted. An
+    /// expression that calls a function is evaluated only under the lock, because its value may depend
+    /// on what the previous holder did.
+    pub(crate) fn is_known_before_lock(&self) -> bool {
+        match self {
+            Self::Installed | Self::Generic(_) => true,
+            Self::Join(_) => false,
+            Self::Reference(pool) | Self::Pool(pool) => is_place(pool),
+        }
+    }
+
     /// Returns `true` if the call joins the caller's transaction instead of beginning one.
     pub(crate) fn joins(&self) -> bool {
         match self {
@@ -305,6 +318,7 @@ fn transaction<'a>(
                 Source::Pool(pool)
             }
             Some(name) if is_mutable_parameter(sig, name) => Source::Join(pool),
+            Some(name) if is_generic_parameter(sig, name) => Source::Generic(name.clone()),
             _ => Source::Pool(pool),
         },
     };
@@ -356,6 +370,37 @@ fn is_mutable_parameter(sig: &Signature, name: &Ident) -> bool {
         pat.ident == *name
             && matches!(ungrouped(&param.ty), Type::Reference(reference) if is_mutable(reference))
     })
+}
+
+/// Returns `true` if `sig` has a parameter called `name` whose type is `impl Trait` or a type parameter.
+fn is_generic_parameter(sig: &Signature, name: &Ident) -> bool {
+    let is_generic = |ty: &Type| match ty {
+        Type::ImplTrait(_) => true,
+        Type::Path(ty) => sig.generics.type_params().any(|param| ty.path.is_ident(&param.ident)),
+        _ => false,
+    };
+    sig.inputs.iter().any(|input| {
+        let FnArg::Typed(param) = input else { return false };
+        matches!(&*param.pat, Pat::Ident(pat) if pat.ident == *name) && is_generic(ungrouped(&param.ty))
+    })
+}
+
+/// Returns `true` if `expr` only names, shares or clones a variable or a field.
+fn is_place(expr: &Expr) -> bool {
+    match expr {
+        Expr::Path(_) => true,
+        Expr::Field(field) => is_place(&field.base),
+        Expr::Group(group) => is_place(&group.expr),
+        Expr::Paren(paren) => is_place(&paren.expr),
+        Expr::Reference(reference) => reference.mutability.is_none() && is_place(&reference.expr),
+        Expr::Unary(unary) => matches!(unary.op, syn::UnOp::Deref(_)) && is_place(&unary.expr),
+        Expr::MethodCall(call) => {
+            ["clone", "as_ref", "get_ref"].iter().any(|name| call.method == name)
+                && call.args.is_empty()
+                && is_place(&call.receiver)
+        }
+        _ => false,
+    }
 }
 
 impl Shape {

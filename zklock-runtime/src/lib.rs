@@ -18,8 +18,7 @@
 //! | `background` | The background thread, its timers and the clock. |
 //! | `backoff`, `debug`, `error`, `kind`, `observe`, `options`, `sync`, `token`, `path` | The basic types that all layers share. |
 //!
-//! Two exceptions are deliberate. `observe` reads holds and the clock in order to describe them,
-//! and `api::once` calls `private` so that it runs the same steps as the attribute.
+//! The one exception is `observe`, which reads holds and the clock in order to describe them.
 //!
 //! Comments refer to zklock's promises by number, G1 to G15. `docs/concepts/promises.md` in the repository
 //! defines them.
@@ -76,6 +75,6 @@ pub use token::{Ensemble, FencingToken};
 #[cfg(feature = "postgres")]
 pub use transaction::begin_function_sql;
 #[cfg(feature = "sqlx")]
-pub use transaction::{Database, Replay, TestTransaction, TxParam, fence_table_sql, once_table_sql};
+pub use transaction::{Database, Replay, Source, TestTransaction, TxParam, fence_table_sql, once_table_sql};
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
 pub use transaction::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};

@@ -42,6 +42,10 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> Token
         let is_joined = |name: &Ident| source.joins_parameter(&name.to_string());
         candidates.retain(|each| each.is_mutable && !each.name.as_ref().is_some_and(is_joined));
     }
+    // A generic `pool` argument is moved into the transaction, so the body cannot use it.
+    if let Some(Transaction { source: Source::Generic(pool), .. }) = &plan.transaction {
+        candidates.retain(|each| each.name.as_ref() != Some(pool));
+    }
     let name = function.sig.ident.unraw().to_string();
     let expansion = Expansion { plan, name, candidates, rt: runtime(plan.krate.as_ref()) };
     let body = match &plan.shape {
@@ -106,15 +110,16 @@ impl Expansion<'_> {
             }
             None => (TokenStream::new(), quote!(#core::option::Option::None)),
         };
-        let lend_guard = plan.guard.map(|_| quote!(let #guard = &#call;));
         let bind_guard =
             plan.guard.map(|param| bind(param, &respan(&quote!(#rt::guard(#guard)), param.ty.span())));
         let held = match &plan.transaction {
             None => {
+                let lend_guard = self.lend_guard();
                 let body = self.body(brace, &quote!(#bind_guard), body);
                 self.check_snapshots(
                     &call,
                     quote! {
+                        #lend_guard
                         let #out = #rt::run(&#call, #body).await;
                         // Only the error branch awaits. The body's result is never held across an
                         // await, so it does not have to be `Send`.
@@ -141,6 +146,8 @@ impl Expansion<'_> {
         let (bind_spec, spec) = self.spec();
         let arguments = quote!(#spec, #given_locks, #path_of);
         let enter = self.enter(&arguments);
+        let bind_via = plan.transaction.as_ref().map(|transaction| self.bind_via(transaction, &given_locks));
+        let mutable = plan.transaction.as_ref().map(|_| quote!(mut));
         let replay_if_busy = self.replay_if_busy(&given_locks);
         let (bind_refusal, enter) = if replay_if_busy.is_some() {
             let refusal = local("refusal");
@@ -156,10 +163,10 @@ impl Expansion<'_> {
             #once
             #bind_locks
             #bind_spec
+            #bind_via
             #bind_refusal
             let #out = match #enter.await {
-                #ok(#call) => {
-                    #lend_guard
+                #ok(#mutable #call) => {
                     #held
                 }
                 #replay_if_busy
@@ -172,32 +179,24 @@ impl Expansion<'_> {
         }
     }
 
+    /// Generates the reference through which the body reaches its `#[guard]` parameter, if it has one.
+    fn lend_guard(&self) -> Option<TokenStream> {
+        let [guard, call] = ["guard", "call"].map(local);
+        self.plan.guard.map(|_| quote!(let #guard = &#call;))
+    }
+
     /// Generates the call of the runtime function that acquires the lock.
     fn enter(&self, arguments: &TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;
+        if plan.transaction.is_some() {
+            let [kind, via] = ["kind", "via"].map(local);
+            return quote!(#rt::enter_transaction(#kind, #arguments, #via));
+        }
         if let Some(kind) = &plan.kind {
             let kind = kind.expand(rt);
             return quote!(#rt::enter_as(#kind, #arguments));
         }
-        // With the default options, the transaction can take the lock itself if the locks are stored in
-        // the same database. The runtime checks that condition.
-        let Some(Transaction {
-            source: Source::Installed,
-            isolation: None,
-            unfenced: false,
-            requires_new: false,
-            ..
-        }) = &plan.transaction
-        else {
-            return quote!(#rt::enter(#arguments));
-        };
-        let once = local("once");
-        let once = if plan.once.is_some() {
-            quote!(#once.as_ref().ok())
-        } else {
-            quote!(#rt::core::option::Option::None)
-        };
-        quote!(#rt::enter_transaction(#arguments, #once))
+        quote!(#rt::enter(#arguments))
     }
 
     /// Wraps the user's body in an async block that first binds the injected parameters.

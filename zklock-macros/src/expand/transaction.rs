@@ -22,17 +22,8 @@ impl Expansion<'_> {
             ["call", "tx", "slot", "lent", "error", "out", "once"].map(local);
         let core = quote!(#rt::core);
         let (ok, err) = (quote!(#core::result::Result::Ok), quote!(#core::result::Result::Err));
-        let Transaction { param, connection, source, isolation, unfenced, requires_new, commit_if } =
-            transaction;
-        let isolation = if let Some(isolation) = isolation {
-            let level = Ident::new(isolation.level, Span::call_site());
-            quote!(#core::option::Option::Some(#rt::Isolation::#level))
-        } else {
-            quote!(#core::option::Option::None)
-        };
-        let spec = quote! {
-            const { &#rt::TxSpec { isolation: #isolation, unfenced: #unfenced, requires_new: #requires_new } }
-        };
+        let Transaction { param, connection, source, commit_if, .. } = transaction;
+        let (spec, lend_guard) = (self.transaction_spec(transaction), self.lend_guard());
         let (source, pool) = self.source(source);
         // Wrapping the function in a closure makes the compiler report a mismatched signature only
         // once.
@@ -47,9 +38,9 @@ impl Expansion<'_> {
         // not a connection, the compiler then merges the errors into one that points at the type.
         let on_type = |tokens: TokenStream| respan(&tokens, connection.span());
         let begin = if self.plan.once.is_some() {
-            quote!(#rt::begin_once::<#connection, _>(&#call, #spec, #source, #once).await)
+            quote!(#rt::begin_once::<#connection, _>(&mut #call, #spec, #source, #once).await)
         } else {
-            quote!(#rt::begin::<#connection, _>(&#call, #spec, #source).await)
+            quote!(#rt::begin::<#connection, _>(&mut #call, #spec, #source).await)
         };
         let begin = match pool {
             Some(span) => respan(&begin, span),
@@ -86,12 +77,55 @@ impl Expansion<'_> {
         quote! {
             match #begin {
                 #ok(mut #tx) => {
+                    #lend_guard
                     let #out = #run;
                     #rt::finish(#call, #tx, #out).await
                 }
                 #err(#error) => #rt::abandon(#call, #error).await,
             }
         }
+    }
+
+    /// Generates the constant with the options of `transactional(..)`.
+    fn transaction_spec(&self, transaction: &Transaction<'_>) -> TokenStream {
+        let (rt, Transaction { isolation, unfenced, requires_new, .. }) = (&self.rt, transaction);
+        let core = quote!(#rt::core);
+        let isolation = if let Some(isolation) = isolation {
+            let level = Ident::new(isolation.level, Span::call_site());
+            quote!(#core::option::Option::Some(#rt::Isolation::#level))
+        } else {
+            quote!(#core::option::Option::None)
+        };
+        quote! {
+            const { &#rt::TxSpec { isolation: #isolation, unfenced: #unfenced, requires_new: #requires_new } }
+        }
+    }
+
+    /// Generates the statements that ask the runtime how to acquire the lock. `locks` is the optional
+    /// `Locks`.
+    pub(super) fn bind_via(&self, transaction: &Transaction<'_>, locks: &TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        let [kind, via, once] = ["kind", "via", "once"].map(local);
+        let given_kind = match &plan.kind {
+            Some(kind) => kind.expand(rt),
+            None if plan.fair => quote!(#rt::Kind::Fair),
+            None => quote!(#rt::Kind::Unfair),
+        };
+        let once = if plan.once.is_some() {
+            quote!(#once.as_ref().ok())
+        } else {
+            quote!(#rt::core::option::Option::None)
+        };
+        let chosen = if transaction.source.is_known_before_lock() {
+            let (spec, connection) = (self.transaction_spec(transaction), &transaction.connection);
+            let (source, pool) = self.source(&transaction.source);
+            let span = pool.unwrap_or_else(|| connection.span());
+            let source = respan(&quote!(&#source), span);
+            respan(&quote!(#rt::via::<#connection, _>(#kind, #locks, #spec, #source, #once)), span)
+        } else {
+            quote!(#rt::Via::Queue)
+        };
+        quote!(let #kind = #given_kind; let #via = #chosen;)
     }
 
     /// Generates the match arm for a `once` call that did not get its lock. Such a call still
@@ -119,6 +153,7 @@ impl Expansion<'_> {
         match source {
             Source::Installed => (quote!(#rt::Installed), None),
             Source::Reference(source) => (quote!(#source), Some(source.span())),
+            Source::Generic(source) => (quote!(#source), Some(source.span())),
             Source::Join(source) => (respan(&quote!(&mut *#source), source.span()), Some(source.span())),
             Source::Pool(source) => (respan(&quote!(&(#source)), source.span()), Some(source.span())),
         }

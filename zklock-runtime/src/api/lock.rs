@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    call::acquire::{self, Acquiring, Via, Written},
+    call::acquire::{Acquiring, LockRequest, Via, Written},
     error::Error,
     handle::{guard::Guard, locks::Locks},
     kind::Kind,
@@ -170,6 +170,11 @@ impl Lock {
         self.function(kind.name())
     }
 
+    pub(super) fn request(self) -> Result<LockRequest, Error> {
+        let written = Written { wait_is_default: self.wait_is_default, template: None };
+        Ok(LockRequest { locks: self.locks, paths: self.paths?, options: self.options, written })
+    }
+
     fn refuse(&mut self, reason: String) {
         self.paths = Err(Error::Config { reason });
     }
@@ -230,8 +235,7 @@ impl Lock {
     /// This method is cancel safe. Dropping the future removes the request from the queue, and
     /// releases the lock if it was granted at that moment.
     pub async fn acquire(self) -> Result<Guard, Error> {
-        let written = Written { wait_is_default: self.wait_is_default, template: None };
-        let waits = match acquire::start_all(self.locks, self.paths?, self.options, written, Via::Queue) {
+        let waits = match self.request()?.start(Via::Queue) {
             Acquiring::Ready(result) => return result,
             Acquiring::Pending(waits) => waits,
         };

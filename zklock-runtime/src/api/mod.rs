@@ -7,6 +7,7 @@
 //!   the same interface (G15).
 //! - `lock` acquires mutexes, read-write locks and semaphores without the attribute.
 //! - `leader` builds leader election on a fair mutex without a timeout (G1, G9).
+//! - `transaction` runs a closure in a transaction under a lock (G2, G4).
 //! - `once` runs a transaction at most once per idempotency key (G14).
 //! - `resume` passes a lock with a TTL from one process to another.
 //! - `fences` lets operators clean up and adopt fence rows (G2).
@@ -25,3 +26,5 @@ pub(crate) mod lock_database;
 pub(crate) mod once;
 pub(crate) mod outcome;
 pub(crate) mod resume;
+#[cfg(feature = "sqlx")]
+mod transaction;

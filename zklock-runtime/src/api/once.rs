@@ -6,9 +6,12 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     api::lock::Lock,
+    call::transactional::{
+        closure,
+        once::{IS_REPLAYED, answers, set_replayed},
+    },
     error::Error,
-    private::{self, Call},
-    transaction::{Database, Once, Source, TxSpec},
+    transaction::{Database, Once, Source},
 };
 
 /// A transaction that commits at most once per idempotency key. Create one with [`Lock::once`], and
@@ -111,7 +114,6 @@ impl OnceCall {
         T: Serialize + DeserializeOwned,
         E: From<Error>,
     {
-        const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
         set_replayed(false);
         let Self { lock, name, function, key, same, keep } = self;
         let mut once =
@@ -123,37 +125,7 @@ impl OnceCall {
             }
             once.rename(&function);
         }
-        let (once, locks) = (Arc::new(once), lock.locks.clone());
-        let answers = private::answers::<Result<T, E>>();
-        let mut refusal = private::Refusal::default();
-        let call = match refusal.defer(lock.acquire()).await {
-            Ok(guard) => Call::new(guard, false),
-            Err(error @ Error::Busy { .. }) => {
-                let replay =
-                    private::replay_without_lock(Some(&locks), source.origin(), Ok(once), &answers, error);
-                return refusal.finish(replay.await)?;
-            }
-            Err(error) => return Err(error.into()),
-        };
-        if private::guard(&call).hold().kind().is_shared() {
-            let reason =
-                "`Lock::once` needs an exclusive lock to fence its transaction; use a mutex or a write lock";
-            return Err(Error::config(reason).into());
-        }
-        let mut tx = match private::begin_with::<DB, _>(&call, SPEC, source, Some(once)).await {
-            Ok(tx) => tx,
-            Err(error) => {
-                return Err(private::abandon::<()>(call, error).await.err().unwrap_or(Error::Closed).into());
-            }
-        };
-        let verdict = if let Some(earlier) = private::earlier(&call, &mut tx, &answers) {
-            earlier
-        } else {
-            let output = private::run(&call, body(tx.connection()?)).await;
-            let verdict = private::judge(&call, output, Result::is_ok);
-            private::note(&call, &mut tx, &answers, verdict).await
-        };
-        private::finish(call, tx, verdict).await?
+        closure::run(lock.request()?, source, Some((Arc::new(once), answers())), body).await
     }
 }
 
@@ -184,15 +156,4 @@ pub async fn track_replay<F: Future>(call: F) -> (F::Output, bool) {
     // Pass the flag on, in case this function runs inside another `track_replay`.
     set_replayed(is_replayed);
     (output, is_replayed)
-}
-
-tokio::task_local! {
-    /// Whether the latest `once` call inside [`track_replay`] returned a stored result.
-    static IS_REPLAYED: Cell<bool>;
-}
-
-/// Tells the enclosing [`track_replay`], if there is one, whether the latest `once` call returned a
-/// stored result.
-pub(crate) fn set_replayed(is_replayed: bool) {
-    let _ = IS_REPLAYED.try_with(|flag| flag.set(is_replayed));
 }

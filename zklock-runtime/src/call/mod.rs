@@ -6,11 +6,17 @@
 //! 3. `run_body` polls the body only while the lock is held, and drops the body when the lock is
 //!    lost or its `timeout` elapses (G3, G6, G7).
 //!
+//! `transactional` adds the steps of a call that has a transaction. `granted` has the state that the
+//! steps pass on.
+//!
 //! `chain` connects the steps. It records which locks and transactions the running future is nested
 //! in.
 
 pub(crate) mod acquire;
 pub(crate) mod chain;
+pub(crate) mod granted;
 pub(crate) mod install;
 pub(crate) mod nested_wait;
 pub(crate) mod run_body;
+#[cfg(feature = "sqlx")]
+pub(crate) mod transactional;

@@ -8,11 +8,9 @@
 use std::{any::type_name, future::ready, marker::PhantomData, panic::UnwindSafe};
 
 use super::Call;
-use crate::{
-    call::chain::{self, OpenTransaction},
-    error::Error,
-    transaction::{Database, Tx},
-};
+#[cfg(feature = "mysql")]
+use crate::transaction::Database;
+use crate::{call::chain, error::Error};
 
 /// Keeps the lock of the running call for each enclosing transaction that `arguments` can reach.
 pub fn keep_lock(arguments: &[Argument]) {
@@ -174,21 +172,6 @@ fn watch<'a, DB: Database>(
 ) -> super::Boxed<'a, Result<(), Error>> {
     Box::pin(async move {
         let watched = crate::transaction::watch_snapshot::<DB>(connection, &call.frame).await;
-        watched.map_err(super::transaction::before_the_body)
+        watched.map_err(crate::call::transactional::begin::before_the_body)
     })
-}
-
-/// Checks before COMMIT that no call whose argument hid a MySQL connection had an outdated snapshot.
-#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only for MySQL"))]
-pub(super) async fn check_snapshot<DB: Database>(
-    call: &Call,
-    tx: &mut Tx<'_, DB>,
-    open: Option<&OpenTransaction>,
-) -> Result<(), Error> {
-    #[cfg(feature = "mysql")]
-    if let Some(open) = open.filter(|open| !open.borrowers.is_empty()) {
-        let fence = call.guard.locks().databases().fence();
-        Box::pin(crate::transaction::check_borrowers(tx, open.unchecked_locks(), fence)).await?;
-    }
-    Ok(())
 }

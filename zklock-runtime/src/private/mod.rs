@@ -3,9 +3,8 @@
 //!
 //! For a function without a transaction, the generated code builds the `path`, calls `enter` to
 //! acquire the lock, `run` to poll the body while the lock is held, and `leave` to release the lock
-//! (G3, G5). A transactional function also calls `begin` and `finish` from `transaction`, which
-//! commit before the lock is released (G4). `once` adds the steps for idempotency keys (G14), and
-//! `handed` deals with connections that are passed to the function as arguments.
+//! (G3, G5). `transaction` adapts the steps of `call::transactional`, `once` builds idempotency keys,
+//! and `handed` deals with connections that are passed to the function as arguments.
 
 use std::{
     fmt::Display,
@@ -35,8 +34,8 @@ pub use self::{
         once_all, path_of, paths_of, returns, same, with_name, without_lock,
     },
     transaction::{
-        Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close, finish, open,
-        param,
+        Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,
+        enter_transaction, finish, open, param, via,
     },
 };
 
@@ -44,15 +43,19 @@ pub use self::{
 pub use crate::observe::Refusal;
 pub use crate::{
     api::outcome::{Commits, FromLockError},
-    call::run_body::{Interrupted, Run},
+    call::{
+        acquire::Via,
+        granted::Call,
+        run_body::{Interrupted, Run},
+    },
     handle::locks::Locks,
     kind::Kind,
     path::{IntoLockPath, Part, list::Paths},
 };
 use crate::{
     call::{
-        acquire::{self, Acquiring, Via, Written},
-        chain::{Frame, OwnedFrame},
+        acquire::{Acquiring, LockRequest, Written},
+        granted::end,
     },
     error::Error,
     handle::guard::Guard,
@@ -143,20 +146,6 @@ pub fn missing<T>() -> T {
     unreachable!("the annotation does not compile")
 }
 
-/// A call of an annotated function that has acquired its lock.
-#[derive(Debug)]
-pub struct Call {
-    guard: Guard,
-    /// Records this call's lock and transaction, so that nested calls can find them.
-    frame: OwnedFrame,
-}
-
-#[cfg(feature = "sqlx")]
-pub(crate) use self::{
-    once::replay_without_lock,
-    transaction::{begin_with, judge},
-};
-
 #[cfg(feature = "sqlx")]
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -177,28 +166,7 @@ pub fn enter_as<'a>(
     locks: Option<&'a Locks>,
     paths: Result<impl Into<Paths>, Error>,
 ) -> Enter<'a> {
-    Enter(Entering::Unstarted { kind, spec, locks, paths: paths.map(Into::into), via: Via::Queue })
-}
-
-/// Does the same as [`enter`], but allows the call's own transaction to take the locks. The macro
-/// calls this function if the transaction uses the default pool and the default isolation level.
-#[cfg(feature = "sqlx")]
-#[cfg_attr(
-    not(any(feature = "postgres", feature = "mysql")),
-    expect(unused_variables, unused_mut, clippy::let_and_return, reason = "SQLite has no transaction locks")
-)]
-pub fn enter_transaction<'a>(
-    spec: &'a Spec,
-    locks: Option<&'a Locks>,
-    paths: Result<impl Into<Paths>, Error>,
-    once: Option<&std::sync::Arc<Once>>,
-) -> Enter<'a> {
-    let mut entering = enter(spec, locks, paths);
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    if let Entering::Unstarted { via, .. } = &mut entering.0 {
-        *via = Via::Transaction(once.cloned());
-    }
-    entering
+    Enter(Entering::Unstarted { kind, spec, locks, paths: paths.map(Into::into) })
 }
 
 /// A future that acquires the lock for an annotated function.
@@ -209,7 +177,7 @@ pub fn enter_transaction<'a>(
 pub struct Enter<'a>(Entering<'a>);
 
 enum Entering<'a> {
-    Unstarted { kind: Kind, spec: &'a Spec, locks: Option<&'a Locks>, paths: Result<Paths, Error>, via: Via },
+    Unstarted { kind: Kind, spec: &'a Spec, locks: Option<&'a Locks>, paths: Result<Paths, Error> },
     Waiting(BoxFuture<Result<Guard, Error>>),
     Done,
 }
@@ -219,14 +187,12 @@ impl Future for Enter<'_> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut waits = match mem::replace(&mut self.0, Entering::Done) {
-            Entering::Unstarted { kind, spec, locks, paths, via } => {
-                match start(kind, spec, locks, paths, via) {
-                    Acquiring::Ready(result) => {
-                        return Poll::Ready(result.map(|guard| Call::new(guard, true)));
-                    }
-                    Acquiring::Pending(waits) => waits,
+            Entering::Unstarted { kind, spec, locks, paths } => match start(kind, spec, locks, paths) {
+                Acquiring::Ready(result) => {
+                    return Poll::Ready(result.map(|guard| Call::new(guard, true)));
                 }
-            }
+                Acquiring::Pending(waits) => waits,
+            },
             Entering::Waiting(waits) => waits,
             Entering::Done => panic!("future polled after completion"),
         };
@@ -240,26 +206,28 @@ impl Future for Enter<'_> {
 
 impl_debug!(Enter<'_>);
 
-fn start(kind: Kind, spec: &Spec, locks: Option<&Locks>, paths: Result<Paths, Error>, via: Via) -> Acquiring {
-    let found = paths.and_then(|paths| Ok((paths, locks.cloned().map_or_else(Locks::default_of_call, Ok)?)));
-    let (paths, locks) = match found {
-        Ok(found) => found,
-        Err(error) => return Acquiring::Ready(Err(error)),
-    };
-    let defaults = locks.defaults();
-    let (timeout, wait) = (spec.timeout.or(defaults.timeout), spec.wait.or(defaults.wait));
-    let options = LockOptions { kind, timeout, wait, function: spec.function };
-    let written = Written { wait_is_default: matches!(spec.wait, Limit::Default), template: spec.template };
-    acquire::start_all(locks, paths, options, written, via)
+fn start(kind: Kind, spec: &Spec, locks: Option<&Locks>, paths: Result<Paths, Error>) -> Acquiring {
+    match spec.request(kind, locks, paths) {
+        Ok(request) => request.start(Via::Queue),
+        Err(error) => Acquiring::Ready(Err(error)),
+    }
 }
 
-impl Call {
-    pub(crate) fn new(guard: Guard, just_granted: bool) -> Self {
-        // Link this call to its enclosing locked calls now, not at the first poll of the user's
-        // function. The code that begins the transaction runs before that poll, and must see the
-        // transactions of the enclosing calls.
-        let frame = Frame::call(guard.locks().clone(), guard.hold().clone(), just_granted);
-        Self { guard, frame: OwnedFrame(frame) }
+impl Spec {
+    /// Finds the `Locks` of a call, and fills in its defaults.
+    fn request(
+        &self,
+        kind: Kind,
+        locks: Option<&Locks>,
+        paths: Result<Paths, Error>,
+    ) -> Result<LockRequest, Error> {
+        let (paths, locks) = (paths?, locks.cloned().map_or_else(Locks::default_of_call, Ok)?);
+        let defaults = locks.defaults();
+        let (timeout, wait) = (self.timeout.or(defaults.timeout), self.wait.or(defaults.wait));
+        let options = LockOptions { kind, timeout, wait, function: self.function };
+        let written =
+            Written { wait_is_default: matches!(self.wait, Limit::Default), template: self.template };
+        Ok(LockRequest { locks, paths, options, written })
     }
 }
 
@@ -294,17 +262,6 @@ pub fn leave<R>(
         // The error path is rare. Boxing it keeps its size out of every call's future.
         Err(error) => Err(Box::pin(end(call, error))),
     }
-}
-
-/// Releases the lock after a failure, and waits for the release before it returns `error` to the
-/// caller.
-async fn end(call: Call, error: Error) -> Error {
-    let hold = call.guard.hold().clone();
-    let locks = call.guard.locks().clone();
-    observe::outcome(call.guard.span(), error.kind());
-    drop(call);
-    locks.wait_for_release(&hold).await;
-    error
 }
 
 impl Limit {

@@ -1,26 +1,25 @@
-//! The functions that the macro calls for `once`. They build the idempotency key, claim it, and
-//! then return the stored result or store a new one.
+//! The functions that the macro calls for `once`. They build the idempotency key, and adapt the
+//! steps of `call::transactional::once`.
 
 pub mod returns;
 pub mod same;
 
-use std::{fmt::Display, marker::PhantomData, sync::Arc, time::Duration};
+use std::{fmt::Display, marker::PhantomData, sync::Arc};
 
-use super::{
-    Boxed, Call,
-    transaction::{self, Connections, End, Verdict},
+use super::{Boxed, Call, transaction::Connections};
+pub use crate::{
+    call::transactional::once::{Answers, answers, earlier, note},
+    transaction::{Once, OnceSpec, Replay},
 };
-pub use crate::transaction::{Once, OnceSpec, Replay};
 use crate::{
-    api::once::set_replayed,
-    call::chain,
-    error::{Cause, Error},
+    call::transactional::{
+        begin::begin,
+        once::{replay_without_lock, set_replayed},
+    },
+    error::Error,
     handle::locks::Locks,
     path::{LockPath, list::Paths},
-    transaction::{
-        Database, NOTHING, NotStorable, Origin, Record, State, Tx, TxParam, TxSpec, finished_record, keep,
-        replay,
-    },
+    transaction::{Tx, TxParam, TxSpec},
 };
 
 /// Builds the idempotency key of a call. `key` and `same` have one value for each `Part::Value` of
@@ -79,7 +78,7 @@ pub fn paths_of(once: &Result<Arc<Once>, Error>, paths: Result<Paths, Error>) ->
 
 /// Begins the transaction of a call, and claims its idempotency key.
 pub fn begin_once<'f, 'a: 'f, T, S>(
-    call: &'f Call,
+    call: &'f mut Call,
     spec: &'static TxSpec,
     source: S,
     once: Result<Arc<Once>, Error>,
@@ -89,45 +88,9 @@ where
     S: Connections<'a, T::Database>,
 {
     match once {
-        Ok(once) => transaction::begin_with::<T::Database, S>(call, *spec, source, Some(once)),
+        Ok(once) => Box::pin(begin(call, *spec, source.origin(), Some(once))),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }
-}
-
-/// The functions that serialize and deserialize a result of type `R`. Only [`answers`] requires `R:
-/// Replay`, so a missing impl causes a single compiler error.
-pub struct Answers<R> {
-    keep: fn(&R) -> Result<String, NotStorable>,
-    replay: fn(&Record) -> Result<R, serde_json::Error>,
-}
-
-impl_debug!([R] Answers<R>);
-
-/// Returns the serialization functions for the return type `R`.
-pub fn answers<R: Replay>() -> Answers<R> {
-    Answers { keep: keep::<R>, replay: replay::<R> }
-}
-
-/// Returns the stored result if the key has been used before. Returns `None` if this is the first
-/// call, whose body should run.
-pub fn earlier<R, DB: Database>(
-    _call: &Call,
-    tx: &mut Tx<'_, DB>,
-    answers: &Answers<R>,
-) -> Option<Result<Verdict<R>, Error>> {
-    let claim = tx.claim()?;
-    let record = match std::mem::replace(&mut claim.state, State::Skipped) {
-        State::Repeats(record) => record,
-        runs @ State::Runs { .. } => {
-            claim.state = runs;
-            return None;
-        }
-        State::Nested => return Some(Err(nested(&claim.once))),
-        // Unreachable, because this function is called once per call, before a result is stored.
-        State::Ends(_) | State::Over | State::Skipped => return Some(Err(Error::Closed)),
-    };
-    let value = stored_result::<R, DB>(&claim.once, &record, answers);
-    Some(value.map(|value| Verdict { value, end: End::Repeat }))
 }
 
 /// Returns whether a call that failed to get its lock with `error` should try [`without_lock`].
@@ -149,136 +112,4 @@ where
     S: Connections<'a, T::Database>,
 {
     replay_without_lock::<T::Database, R>(locks, source.origin(), once, answers, busy)
-}
-
-/// Implements [`without_lock`]. This version is generic over the database type instead of the type
-/// of the `#[tx]` parameter, so that it can be used without the attribute.
-pub(crate) fn replay_without_lock<'f, DB: Database, R: 'f>(
-    locks: Option<&Locks>,
-    origin: Origin<'_, DB>,
-    once: Result<Arc<Once>, Error>,
-    answers: &'f Answers<R>,
-    busy: Error,
-) -> Boxed<'f, Result<R, Error>> {
-    let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
-    let pool = match origin {
-        Origin::Installed => locks.as_ref().and_then(|locks| locks.databases().pool()),
-        Origin::Pool(pool) => Some(pool),
-        // Skip the lookup if the call would have joined the caller's transaction. A failed query
-        // could abort that transaction. A successful query could fix the transaction's snapshot
-        // before the caller holds any lock.
-        Origin::Outer(_) | Origin::Pending(_) => None,
-    };
-    // If this call is nested inside other locks, limit the lookup to a quarter of their remaining
-    // time, so that the enclosing calls still have time to roll back.
-    let mut time_limit = LOOKUP_TIMEOUT;
-    if let Some(frame) = chain::current() {
-        frame.each_hold(|hold| time_limit = time_limit.min(hold.remaining().unwrap_or(Duration::MAX) / 4));
-    }
-    Box::pin(async move {
-        let (Some(locks), Some(pool), Ok(once)) = (locks, pool, once) else { return Err(busy) };
-        let fence = locks.databases().fence().clone();
-        let Some(record) = finished_record(pool, fence, once.clone(), time_limit).await else {
-            return Err(busy);
-        };
-        stored_result::<R, DB>(&once, &record, answers).inspect(|_| set_replayed(true))
-    })
-}
-
-/// The time limit for looking up the stored result of an idempotency key after the call has failed
-/// to get its lock.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Checks that `record` belongs to the same request as `once`, and deserializes its result.
-///
-/// The record proves the first call's commit, because it was written in the same transaction. A
-/// record without a result proves that only where the body cannot commit by accident, through DDL.
-fn stored_result<R, DB: Database>(once: &Once, record: &Record, answers: &Answers<R>) -> Result<R, Error> {
-    let (path, key) = (&once.first_path, once.shown_key());
-    let reused = |reason| Error::KeyReused { path: path.clone(), key: key.to_owned(), reason };
-    if record.function != once.function {
-        return Err(reused(format!(
-            "the key belongs to `{}`, and this is `{}` (if the function was renamed, set its `name` to \
-             {:?}, or run: UPDATE zklock_once SET function_name = '{}' WHERE function_name = '{}')",
-            record.function,
-            once.function,
-            record.function,
-            once.function.replace('\'', "''"),
-            record.function.replace('\'', "''")
-        )));
-    }
-    if let (Some(first), Some(now)) = (&record.parameters, &once.parameters)
-        && first != now
-    {
-        return Err(reused("the first call had other parameters".to_owned()));
-    }
-    if !once.has_path(&record.path) {
-        tracing::warn!(
-            target: "zklock", path = %once.path, first = record.path, key = once.key, function = once.function,
-            "this call's `once` key was first used under another path. The call is skipped and returns the \
-             stored result of the first call; if the two calls are different requests, add the value that \
-             distinguishes them to the key"
-        );
-    }
-    if DB::COMMITS_BY_DDL && record.answer.is_none() {
-        return Err(Error::TransactionEnded {
-            path: path.clone(),
-            source: Cause::new(format!(
-                "the first call with the `once` key {key:?} was partly committed and did not finish; \
-                 repair its data, then delete the key's row from `zklock_once`"
-            )),
-        });
-    }
-    (answers.replay)(record).map_err(|error| {
-        Error::config(format!(
-            "the stored result for the `once` key {key:?} of lock \"{path}\" cannot be read as the \
-             current return type of `{}`; keep that type compatible with stored results: {error}",
-            once.function
-        ))
-    })
-}
-
-fn nested(once: &Once) -> Error {
-    Error::config(format!(
-        "`{}` was called inside of itself under lock \"{}\" with the same `once` key {:?}. The outer \
-         call has no result to repeat yet; give the inner call another key",
-        once.function,
-        once.first_path,
-        once.shown_key()
-    ))
-}
-
-/// Stores the body's result in the `once` record, if the transaction is going to commit.
-pub async fn note<R, DB: Database>(
-    call: &Call,
-    tx: &mut Tx<'_, DB>,
-    answers: &Answers<R>,
-    verdict: Result<Verdict<R>, Error>,
-) -> Result<Verdict<R>, Error> {
-    let Verdict { value, end } = verdict?;
-    let is_own = tx.running().is_some();
-    let Some(claim) = tx.claim().filter(|_| matches!(end, End::Commit)) else {
-        return Ok(Verdict { value, end });
-    };
-    let (once, table) = (claim.once.clone(), claim.table.clone());
-    claim.state = State::Over;
-    let answer = (answers.keep)(&value).map_err(|why| {
-        Error::config(format!(
-            "the result of `{}` under lock \"{}\" cannot be stored for `once`, so it was not committed: \
-             {why}",
-            once.function, once.first_path
-        ))
-    })?;
-    if DB::COMMITS_BY_DDL && is_own {
-        claim.state = State::Ends(answer);
-    } else if answer != NOTHING || DB::COMMITS_BY_DDL {
-        let hold = call.guard.hold();
-        let noted = tokio::select! {
-            biased;
-            noted = DB::store_result(tx.connection()?, &table, &once, &answer) => noted,
-            reason = hold.ended() => return Err(hold.error(reason)),
-        };
-        noted.map_err(|error| crate::transaction::not_stored(hold, error))?;
-    }
-    Ok(Verdict { value, end })
 }

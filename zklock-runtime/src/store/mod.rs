@@ -118,7 +118,7 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
 
     /// Returns the `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that
     /// database may be able to take this store's locks itself, without going through the queue.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    #[cfg(feature = "sqlx")]
     fn takes(&self) -> Option<std::any::TypeId> {
         None
     }

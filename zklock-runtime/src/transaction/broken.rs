@@ -15,7 +15,8 @@ use super::{
 };
 use crate::{
     error::{Error, LostReason},
-    handle::guard::Guard,
+    path::LockPath,
+    store::admin::AdminStore,
 };
 
 /// The time limit for finding the note. After that, the call reports a connection failure.
@@ -29,12 +30,13 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// writes than the old one.
 pub(crate) async fn break_error<DB: Database>(
     running: Arc<Running<DB>>,
-    guard: &Guard,
+    path: &LockPath,
+    admin: Option<Arc<dyn AdminStore>>,
     error: Option<Error>,
 ) -> Option<Error> {
     let is_uncommitted =
         matches!(error, None | Some(Error::NotCommitted { .. } | Error::TransactionEnded { .. }));
-    if !is_uncommitted || !was_broken(&running, guard).await {
+    if !is_uncommitted || !was_broken(&running, admin).await {
         return None;
     }
     let rolled_back = match error {
@@ -48,12 +50,11 @@ pub(crate) async fn break_error<DB: Database>(
             verdict => verdict == Some(Verdict::NotCommitted),
         },
     };
-    Some(Error::Lost { path: guard.path().unshared(), reason: LostReason::NodeGone, rolled_back })
+    Some(Error::Lost { path: path.unshared(), reason: LostReason::NodeGone, rolled_back })
 }
 
-async fn was_broken<DB: Database>(running: &Running<DB>, guard: &Guard) -> bool {
+async fn was_broken<DB: Database>(running: &Running<DB>, admin: Option<Arc<dyn AdminStore>>) -> bool {
     let Some(row) = running.row.as_ref().filter(|_| running.may_have_been_broken()) else { return false };
-    let locks = guard.locks();
-    let Some(admin) = locks.store().admin(locks.reaper()) else { return false };
+    let Some(admin) = admin else { return false };
     tokio::time::timeout(LOOKUP_TIMEOUT, admin.has_break_note(row.writer, row.attempt)).await == Ok(true)
 }

@@ -9,21 +9,37 @@ use std::{
 use sqlx::Pool;
 use tokio::sync::Semaphore;
 
-use super::{Database, Fence, WeakTestTransaction};
+use super::{Database, Fence, WeakTestTransaction, tables::pool_id};
+use crate::store::Store;
 
 /// The database state of a `Locks`: the installed pools, which `transactional` uses by default, any
 /// test transactions, and the fence cache.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Databases {
     /// At most one `Pool<DB>` for each database type.
     pools: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
     /// For each pool, one permit per connection that may wait for a lock inside the database.
     waiters: HashMap<TypeId, Arc<Semaphore>>,
-    /// Whether `wait_in_database` was turned off.
-    never_waits: bool,
+    /// The builder's `wait_in_database` option.
+    waits_in_database: bool,
+    /// The builder's `transaction_locks` option.
+    allows_transaction_locks: bool,
     /// The registered test transactions. Each is a [`WeakTestTransaction`].
     test_transaction: Vec<Arc<dyn Any + Send + Sync>>,
     fence: Arc<Fence>,
+}
+
+impl Default for Databases {
+    fn default() -> Self {
+        Self {
+            pools: HashMap::new(),
+            waiters: HashMap::new(),
+            waits_in_database: true,
+            allows_transaction_locks: true,
+            test_transaction: Vec::new(),
+            fence: Arc::default(),
+        }
+    }
 }
 
 impl Databases {
@@ -60,13 +76,26 @@ impl Databases {
     }
 
     pub(crate) fn wait_in_database(&mut self, waits: bool) {
-        self.never_waits = !waits;
+        self.waits_in_database = waits;
+    }
+
+    pub(crate) fn transaction_locks(&mut self, are_allowed: bool) {
+        self.allows_transaction_locks = are_allowed;
+    }
+
+    /// Returns whether transactions on `pool` may take the locks of `store` themselves. Only the
+    /// installed pool and its clones qualify, because another pool with the same URL may select a
+    /// different schema or role.
+    pub(crate) fn offers_transaction_locks<DB: Database>(&self, store: &dyn Store, pool: &Pool<DB>) -> bool {
+        self.allows_transaction_locks
+            && store.takes() == Some(TypeId::of::<DB>())
+            && self.pool::<DB>().is_some_and(|installed| pool_id(&installed) == pool_id(pool))
     }
 
     /// Returns the permits for waiting inside the database, or `None` if calls must not wait there.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn waiters<DB: Database>(&self) -> Option<Arc<Semaphore>> {
-        self.waiters.get(&TypeId::of::<DB>()).filter(|_| !self.never_waits).cloned()
+        self.waiters.get(&TypeId::of::<DB>()).filter(|_| self.waits_in_database).cloned()
     }
 
     pub(crate) fn pool<DB: Database>(&self) -> Option<Pool<DB>> {

@@ -82,7 +82,7 @@ pub use self::{
     database::Database,
     once::{Once, OnceSpec, Replay},
     param::TxParam,
-    source::Source,
+    source::{Installed, Source},
     test_transaction::TestTransaction,
 };
 
@@ -119,7 +119,7 @@ pub const fn begin_function_sql() -> &'static str {
     dialect::BEGIN_FUNCTION
 }
 
-type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The options of `transactional(..)`, which the macro emits as a constant.
 #[derive(Clone, Copy, Debug)]

@@ -8,6 +8,11 @@ use super::{BoxFuture, database::Database};
 use crate::error::Error;
 
 /// The source of a call's connection: a pool, or an open transaction to join.
+///
+/// A function with the parameter `db: impl Source<'_, Postgres>` and the option
+/// `transactional(pool = db)` can be called in both ways. Given a `&PgPool`, it begins and commits a
+/// transaction of its own. Given a `&mut PgConnection` or a `&mut Transaction`, it joins the open
+/// transaction. This trait cannot be implemented outside zklock.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot provide a transaction on `{DB}`",
     label = "neither a pool nor a `&mut` transaction",
@@ -18,10 +23,17 @@ use crate::error::Error;
     note = "with the feature `sea-orm`, pass a `DatabaseConnection` to begin a new transaction, or declare \
             `outer: &mut SeaOrmTx<'_, Postgres>` and write `pool = outer` to join an open one"
 )]
-pub trait Source<'a, DB: Database> {
+pub trait Source<'a, DB: Database>: Send {
     /// Converts the source into an [`Origin`].
     #[doc(hidden)]
     fn origin(self) -> Origin<'a, DB>;
+
+    /// Returns the pool on which the call begins its own transaction, or `None` if the call joins a
+    /// transaction. The argument is the pool of the call's `Locks`.
+    #[doc(hidden)]
+    fn own_pool(&self, _installed: Option<Pool<DB>>) -> Option<Pool<DB>> {
+        None
+    }
 }
 
 /// The kinds of [`Source`], without their concrete types.
@@ -39,12 +51,31 @@ pub enum Origin<'a, DB: Database> {
     Pending(BoxFuture<'a, Result<&'a mut DB::Connection, Error>>),
 }
 
+/// Stands for the default connection pool when `transactional` has no `pool = ..`. The default is
+/// the pool that the `Locks` has for the database type.
+#[derive(Clone, Copy, Debug)]
+pub struct Installed;
+
+impl<'a, DB: Database> Source<'a, DB> for Installed {
+    fn origin(self) -> Origin<'a, DB> {
+        Origin::Installed
+    }
+
+    fn own_pool(&self, installed: Option<Pool<DB>>) -> Option<Pool<DB>> {
+        installed
+    }
+}
+
 macro_rules! pool {
     ($($source:ty),*) => {$(
         #[diagnostic::do_not_recommend]
         impl<'a, DB: Database> Source<'a, DB> for $source {
             fn origin(self) -> Origin<'a, DB> {
                 Origin::Pool(Pool::<DB>::clone(&self))
+            }
+
+            fn own_pool(&self, _: Option<Pool<DB>>) -> Option<Pool<DB>> {
+                Some(Pool::<DB>::clone(self))
             }
         }
     )*};

@@ -250,6 +250,18 @@ impl LocksBuilder {
         self
     }
 
+    /// Sets whether a transaction may take its lock itself, if the locks are stored in its own
+    /// PostgreSQL, MariaDB or MySQL database. The default is `true`.
+    ///
+    /// Such a transaction lock ends as soon as its connection breaks, even if the body is still running.
+    /// With `false`, every call uses the queue table. That is several times slower, but the lock then
+    /// outlasts a broken connection, which matters if the body also acts outside the database.
+    #[cfg(feature = "sqlx")]
+    pub fn transaction_locks(mut self, are_allowed: bool) -> Self {
+        self.databases.transaction_locks(are_allowed);
+        self
+    }
+
     /// Sets how long the lock store waits for a heartbeat from this process before it releases the
     /// process's locks. The default is 10 seconds. If `timeout` is less than 1 second,
     /// [`connect`](Self::connect) returns [`Error::Config`].

@@ -36,6 +36,21 @@ use crate::{
 
 pub(crate) use self::many::start_all;
 
+/// The locks that a call wants, with the defaults of its `Locks` filled in.
+#[derive(Clone, Debug)]
+pub(crate) struct LockRequest {
+    pub(crate) locks: Locks,
+    pub(crate) paths: Paths,
+    pub(crate) options: LockOptions,
+    pub(crate) written: Written,
+}
+
+impl LockRequest {
+    pub(crate) fn start(self, via: Via) -> Acquiring {
+        start_all(self.locks, self.paths, self.options, self.written, via)
+    }
+}
+
 /// The result of starting to acquire a lock: either the final result, or a future to await.
 pub(crate) enum Acquiring {
     Ready(Result<Guard, Error>),
@@ -46,14 +61,16 @@ pub(crate) enum Acquiring {
 /// Selects how a lock is acquired.
 #[derive(Debug)]
 #[cfg_attr(not(any(feature = "postgres", feature = "mysql")), derive(Clone, Copy))]
-pub(crate) enum Via {
+pub enum Via {
     /// The call joins the store's queue for the path.
     Queue,
     /// If possible, the lock is taken inside the call's own database transaction and is released
-    /// when that transaction ends. Otherwise the call joins the store's queue. The value is the
-    /// call's idempotency key, if it has one.
+    /// when that transaction ends. Otherwise the call joins the store's queue.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
-    Transaction(Option<Arc<crate::transaction::Once>>),
+    Transaction {
+        /// The call's idempotency key, if it has one.
+        once: Option<Arc<crate::transaction::Once>>,
+    },
 }
 
 impl Via {
@@ -65,16 +82,14 @@ impl Via {
     )]
     fn ask(self, locks: &Locks, request: Request, list: Option<(&Paths, LockOptions)>) -> Granting {
         match self {
-            // A transaction lock needs a pooled connection, so a nested call could wait for the
-            // connection that an enclosing call is using. Nested calls therefore use the queue.
             #[cfg(any(feature = "postgres", feature = "mysql"))]
-            Self::Transaction(once) if Chain::of(chain::current().as_ref()).enclosing_holds().is_empty() => {
+            Self::Transaction { once } => {
                 let single = || (request.path.clone().into(), request.options);
                 let (paths, options) = list.map_or_else(single, |(paths, options)| (paths.clone(), options));
                 let wanted = crate::transaction::Wanted { paths, options, once, grace: locks.grace() };
                 wanted.acquire(locks.store(), locks.databases(), request)
             }
-            _ => locks.store().acquire(request),
+            Self::Queue => locks.store().acquire(request),
         }
     }
 }

@@ -56,9 +56,8 @@ use crate::{
 };
 
 /// What a `Locks` caches about the fence tables of its pools.
-#[derive(Default)]
 pub(crate) struct Fence {
-    never_migrates: bool,
+    migrates: bool,
     known: Mutex<Known>,
     pub(crate) local: local::LocalLocks,
     pub(crate) tables: Tables,
@@ -112,15 +111,30 @@ pub(crate) enum NotReady {
     Failed(sqlx::Error),
 }
 
+impl Default for Fence {
+    fn default() -> Self {
+        Self::new(true)
+    }
+}
+
 impl Fence {
     /// Creates an empty cache. `migrate` says whether missing tables are created automatically.
     pub(crate) fn new(migrate: bool) -> Self {
-        Self { never_migrates: !migrate, ..Self::default() }
+        Self {
+            migrates: migrate,
+            known: Mutex::default(),
+            local: local::LocalLocks::default(),
+            tables: Tables::default(),
+            sweeps: Mutex::default(),
+            writers: WriterQueues::default(),
+            shortages: Shortages::default(),
+            hasher: RandomState::new(),
+        }
     }
 
     /// Returns whether missing tables are created automatically.
     pub(crate) fn migrates(&self) -> bool {
-        !self.never_migrates
+        self.migrates
     }
 
     /// Creates the fence row unless it is already known to exist. This runs before BEGIN, because

@@ -20,6 +20,10 @@ macro_rules! pool {
                     Err(error) => Origin::Pending(Box::pin(ready(Err(error)))),
                 }
             }
+
+            fn own_pool(&self, _: Option<sqlx::Pool<DB>>) -> Option<sqlx::Pool<DB>> {
+                sea_orm_pool(self).ok()
+            }
         }
     )*};
 }

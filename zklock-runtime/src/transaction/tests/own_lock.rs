@@ -15,9 +15,10 @@ use super::{
 };
 use crate::{
     LockDatabase, Locks,
+    call::transactional,
     path::LockPath,
-    private::{self, Call, Enter, Installed, Limit, Spec},
-    transaction::{Once, State, Tx, tables::TABLE},
+    private::{self, Call, Kind, Limit, Spec, Via},
+    transaction::{BoxFuture, Once, Origin, State, Tx, tables::TABLE},
 };
 
 on_each_server!(
@@ -35,14 +36,13 @@ const PATH: &str = "/it's";
 const SPEC: Spec =
     Spec { function: "tests::body", fair: true, timeout: Limit::None, wait: Limit::None, template: None };
 
-fn enter(locks: &Locks) -> Enter<'_> {
-    private::enter_transaction(&SPEC, Some(locks), LockPath::new(PATH), None)
+fn enter(locks: &Locks, once: Option<Arc<Once>>) -> BoxFuture<'static, Result<Call, crate::Error>> {
+    private::enter_transaction(Kind::Fair, &SPEC, Some(locks), LockPath::new(PATH), Via::Transaction { once })
 }
 
 async fn begin<DB: TestDatabase>(locks: &Locks, once: Option<Arc<Once>>) -> (Call, Tx<'static, DB>) {
-    let call = private::enter_transaction(&SPEC, Some(locks), LockPath::new(PATH), once.as_ref());
-    let call = soon(call).await.unwrap();
-    let tx = soon(private::begin_with(&call, FENCED, Installed, once)).await.unwrap();
+    let mut call = soon(enter(locks, once.clone())).await.unwrap();
+    let tx = soon(transactional::begin::begin(&mut call, FENCED, Origin::Installed, once)).await.unwrap();
     (call, tx)
 }
 
@@ -99,8 +99,8 @@ async fn g02_a_higher_fence_row_refuses_a_transaction_lock<DB: TestDatabase + Lo
     DB::run(&mut lab.beside.acquire().await.unwrap(), "UPDATE zklock_fence SET token = '\u{ffee}'")
         .await
         .unwrap();
-    let call = soon(enter(&locks)).await.unwrap();
-    let refused = private::begin_with::<DB, _>(&call, FENCED, Installed, None).await;
+    let mut call = soon(enter(&locks, None)).await.unwrap();
+    let refused = transactional::begin::begin::<DB>(&mut call, FENCED, Origin::Installed, None).await;
     assert!(matches!(refused, Err(crate::Error::Fenced { .. })), "{refused:?}");
     lab.assert_clean(1000).await;
 }
@@ -141,7 +141,7 @@ async fn g06_a_transaction_lock_can_be_aborted_after_a_failed_statement<DB: Test
 async fn g09_a_later_call_does_not_get_ahead_of_a_try<DB: TestDatabase + LockDatabase>() {
     let (lab, locks) = open::<DB>().await;
     let _only_connection = lab.pool.acquire().await.unwrap();
-    let mut first = enter(&locks);
+    let mut first = enter(&locks, None);
     assert!(Pin::new(&mut first).poll(&mut Context::from_waker(Waker::noop())).is_pending());
     let later = tokio::spawn(locks.mutex(PATH).timeout(None).acquire());
     queued(&locks, 2).await;
@@ -228,7 +228,7 @@ async fn g03_a_grant_whose_reply_is_late_is_discarded() {
         std::future::pending().await
     };
     let _call = tokio::select! {
-        call = soon(enter(&locks)) => call.unwrap(),
+        call = soon(enter(&locks, None)) => call.unwrap(),
         never = delay => never,
     };
     assert!(locks.inspect(PATH).await.unwrap().iter().any(|entry| entry.name.starts_with("ticket")));

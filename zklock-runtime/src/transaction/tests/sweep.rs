@@ -11,12 +11,13 @@ use super::{
 use crate::{
     LockDatabase, Locks,
     background::clock::Tick,
+    call::{granted::Call, transactional::begin::begin},
     error::Error,
     handle::guard::Guard,
     hold::{Hold, Lease},
     options::LockOptions,
-    private::{self, Call},
     transaction::{
+        Origin,
         fence::BATCH,
         tables::{TABLE, pool_id},
     },
@@ -101,8 +102,8 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDat
     run(&lab, copy).await;
     age_all_rows(&lab).await;
     locks.databases().fence().sweeps.lock().insert(pool_id(&lab.pool), Tick::now());
-    let call = Call::new(lock(&locks, "/new").await, false);
-    let tx = private::begin_with::<DB, _>(&call, FENCED, &lab.pool, None).await.unwrap();
+    let mut call = Call::new(lock(&locks, "/new").await, false);
+    let tx = begin(&mut call, FENCED, Origin::Pool(lab.pool.clone()), None).await.unwrap();
     tx.commit().await.unwrap();
     // `/z` is the last key, so the sweep has finished once its row is gone.
     super::lab::until(|| async { !has_row(&lab, "/z").await }).await;

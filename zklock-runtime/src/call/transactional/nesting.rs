@@ -3,8 +3,8 @@
 use sqlx::Pool;
 
 use crate::{
+    call::granted::Call,
     error::Error,
-    private::Call,
     transaction::{self, Database, Running, Tx, TxSpec},
 };
 
@@ -51,10 +51,28 @@ pub(super) fn nesting_error<DB: Database>(call: &Call, spec: TxSpec, tx: &Tx<'_,
     })
 }
 
-/// Refuses `unfenced` when joining a transaction that zklock did not begin. zklock cannot keep the
+/// Refuses the options that a joined call cannot honour.
+///
+/// That includes `unfenced` when joining a transaction that zklock did not begin. zklock cannot keep the
 /// lock until such a transaction ends, so only the fence row would make the next holder's
 /// transaction wait.
-pub(super) fn check_joining<DB: Database>(call: &Call, connection: &DB::Connection) -> Result<(), Error> {
+pub(super) fn check_joining<DB: Database>(
+    call: &Call,
+    spec: TxSpec,
+    connection: &DB::Connection,
+) -> Result<(), Error> {
+    // The macro refuses these options itself, unless the `pool` argument is generic.
+    if spec.requires_new || spec.isolation.is_some() {
+        let option = if spec.requires_new { "requires_new" } else { "isolation" };
+        return Err(Error::config(format!(
+            "`{}` has the option `{option}`, so it cannot join the transaction that it was given; pass a \
+             pool, or remove the option",
+            call.guard.hold().function()
+        )));
+    }
+    if !spec.unfenced {
+        return Ok(());
+    }
     let connection = transaction::connection_id::<DB>(connection);
     call.frame.with_transaction_on(connection, |_, _| ()).ok_or_else(|| {
         Error::config(format!(

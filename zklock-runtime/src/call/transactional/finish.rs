@@ -1,12 +1,19 @@
 //! Ends the transaction of a call, releases its lock, and decides what the caller is told.
 
-use super::{End, Verdict};
+use std::sync::Arc;
+
+use super::{
+    once::set_replayed,
+    verdict::{End, Verdict},
+};
 use crate::{
-    api::once::set_replayed,
+    call::{
+        chain::OpenTransaction,
+        granted::{Call, end},
+    },
     error::Error,
     handle::guard::Guard,
     observe,
-    private::{Call, end, handed::check_snapshot},
     transaction::{self, Database, Running, State, Tx},
 };
 
@@ -61,8 +68,7 @@ async fn roll_back<R, DB: Database>(
     if let Some(running) = running.clone().filter(|running| running.may_have_been_broken())
         && status.is_ok()
         && !is_repeat
-        && let Some(lost) =
-            transaction::break_error(running, &call.guard, value.as_ref().err().cloned()).await
+        && let Some(lost) = break_error(running, &call.guard, value.as_ref().err().cloned()).await
     {
         is_undone |= lost.is_rolled_back() && DB::UNDOES_ALL;
         value = Err(lost);
@@ -88,6 +94,16 @@ async fn roll_back<R, DB: Database>(
     };
     let error = transaction::after_rollback(hold, error, is_undone);
     Err(failed(call, error, is_repeatable(has_key, running.as_deref())).await)
+}
+
+/// Returns `Error::Lost` in place of `error` if an operator has broken the lock of `guard`.
+async fn break_error<DB: Database>(
+    running: Arc<Running<DB>>,
+    guard: &Guard,
+    error: Option<Error>,
+) -> Option<Error> {
+    let admin = guard.locks().store().admin(guard.locks().reaper());
+    transaction::break_error(running, guard.path(), admin, error).await
 }
 
 /// Reports a rollback after which the call returns its body's own error or a stored result.
@@ -163,7 +179,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
         return Ok(());
     };
     if let Some(running) = running.clone() {
-        let lookup = Box::pin(transaction::break_error(running, &call.guard, Some(error.clone())));
+        let lookup = Box::pin(break_error(running, &call.guard, Some(error.clone())));
         error = lookup.await.unwrap_or(error);
     }
     if let Some(open) = open
@@ -172,6 +188,21 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
         open.inside.undone();
     }
     Err(Box::pin(failed(call, error, is_repeatable(has_key, running.as_deref()))).await)
+}
+
+/// Checks before COMMIT that no call whose argument hid a MySQL connection had an outdated snapshot.
+#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only for MySQL"))]
+async fn check_snapshot<DB: Database>(
+    call: &Call,
+    tx: &mut Tx<'_, DB>,
+    open: Option<&OpenTransaction>,
+) -> Result<(), Error> {
+    #[cfg(feature = "mysql")]
+    if let Some(open) = open.filter(|open| !open.borrowers.is_empty()) {
+        let fence = call.guard.locks().databases().fence();
+        Box::pin(crate::transaction::check_borrowers(tx, open.unchecked_locks(), fence)).await?;
+    }
+    Ok(())
 }
 
 /// Makes the call's writes part of its caller's transaction. `Ok` proves only that the call's
@@ -209,7 +240,7 @@ struct Joining {
 
 impl Drop for Joining {
     fn drop(&mut self) {
-        let Some(Call { guard, frame }) = self.call.take() else { return };
+        let Some(Call { guard, frame, .. }) = self.call.take() else { return };
         observe::tell(|| observe::outcome(guard.span(), self.outcome));
         let Some(connection) = self.connection else { return };
         let mut guard = Some(guard);

@@ -1,0 +1,108 @@
+//! The closure form, and a `pool` argument that takes a pool or a transaction.
+
+use std::sync::Arc;
+
+use axum::{Router, extract::State, routing::post};
+use zklock::{Error, Locks, Source, zk_lock};
+
+use super::{
+    Connection, Database,
+    site::{PATH, Site, change},
+};
+use crate::support::{Outcome, Problem};
+
+/// Uses each closure form, with closures that borrow local variables.
+async fn change_four_times(site: &Site, key: &str) -> Result<usize, Problem> {
+    let mut seen = Vec::new();
+    site.locks
+        .all([PATH, "/other"])
+        .transaction(async |tx: &mut Connection| {
+            seen.push(key);
+            change(tx).await?;
+            site.locks.mutex("/inner").transaction_on(tx, async |tx| change(tx).await).await
+        })
+        .await?;
+    site.locks
+        .mutex(PATH)
+        .transaction_on(&site.pool, async |tx| {
+            seen.push(key);
+            change(tx).await
+        })
+        .await?;
+    site.locks
+        .mutex(PATH)
+        .once("change", key)
+        .run(&site.pool, async |tx| {
+            change(tx).await?;
+            Ok(seen.len())
+        })
+        .await
+}
+
+async fn handler(State(site): State<Arc<Site>>, key: String) -> String {
+    format!("{:?}", change_four_times(&site, &key).await)
+}
+
+#[tokio::test]
+async fn a_closure_commits_in_a_spawned_task_and_fits_a_handler() -> Outcome {
+    let site = Arc::new(Site::open(2).await?);
+    let _: Router = Router::new().route("/", post(handler)).with_state(site.clone());
+    assert_eq!(tokio::spawn(handler(State(site.clone()), "key".to_owned())).await?, "Ok(2)");
+    tokio::spawn(site.locks.mutex(PATH).transaction(change)).await??;
+    assert_eq!(site.changes().await?, 5);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_closure_that_fails_or_shares_its_lock_commits_nothing() -> Outcome {
+    let site = Site::open(2).await?;
+    let failed = site.locks.mutex(PATH).transaction(async |tx: &mut Connection| {
+        change(tx).await?;
+        Err::<(), _>(Problem::Own("declined"))
+    });
+    assert!(matches!(failed.await, Err(Problem::Own("declined"))));
+    let shared = site.locks.read("/shared").transaction(change).await;
+    assert!(matches!(shared, Err(Problem::Lock(Error::Config { .. }))), "{shared:?}");
+    assert_eq!(site.changes().await?, 0);
+    Ok(())
+}
+
+#[zk_lock(path = "/stock", locks = locks, once = "{key}", transactional(pool = db))]
+async fn either(
+    locks: &Locks,
+    db: impl Source<'_, Database>,
+    key: u32,
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
+    change(tx).await
+}
+
+#[zk_lock(path = "/stock", locks = locks, transactional(pool = db, isolation = "serializable"))]
+async fn isolated<'a, S: Source<'a, Database>>(
+    locks: &Locks,
+    db: S,
+    #[tx] tx: &mut Connection,
+) -> Result<(), Problem> {
+    change(tx).await
+}
+
+#[tokio::test]
+async fn one_function_begins_a_transaction_or_joins_one() -> Outcome {
+    let site = Site::open(2).await?;
+    let calls = tokio::spawn(async move {
+        either(&site.locks, &site.pool, 1).await?;
+        isolated(&site.locks, site.pool.clone()).await?;
+        let mut outer = site.pool.begin().await?;
+        either(&site.locks, &mut outer, 2).await?;
+        outer.rollback().await?;
+        assert_eq!(site.changes().await?, 2);
+        let mut outer = site.pool.begin().await?;
+        either(&site.locks, &mut *outer, 2).await?;
+        let refused = isolated(&site.locks, &mut outer).await.unwrap_err();
+        assert!(refused.to_string().contains("has the option `isolation`"), "{refused}");
+        outer.commit().await?;
+        site.changes().await
+    });
+    assert_eq!(calls.await??, 3);
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! Runs the steps of a transactional call around a closure.
+
+use std::sync::Arc;
+
+use super::{
+    acquire,
+    begin::begin,
+    finish::finish,
+    once::{Answers, earlier, note, replay_without_lock},
+    route,
+    verdict::judge,
+};
+use crate::{
+    call::{acquire::LockRequest, granted::end},
+    error::Error,
+    observe::Refusal,
+    transaction::{BoxFuture, Database, Once, Source, TxSpec},
+};
+
+const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
+
+/// An idempotency key, and the functions that store and read its result of type `R`.
+type Key<R> = (Arc<Once>, Answers<R>);
+
+/// Acquires the lock, runs `body` in a transaction from `source`, and commits if `body` returns `Ok`.
+pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
+    request: LockRequest,
+    source: impl Source<'a, DB>,
+    key: Option<Key<Result<T, E>>>,
+    body: impl AsyncFnOnce(&mut DB::Connection) -> Result<T, E>,
+) -> Result<T, E> {
+    let (once, answers) = key.unzip();
+    let (locks, kind) = (request.locks.clone(), request.options.kind);
+    if kind.is_shared() {
+        let method = if once.is_some() { "once" } else { "transaction" };
+        let reason = format!(
+            "`Lock::{method}` needs an exclusive lock to fence its transaction; use a mutex or a write lock"
+        );
+        return Err(Error::config(reason).into());
+    }
+    let via = route::via(&locks, kind, SPEC, &source, once.as_ref());
+    let mut refusal = Refusal::default();
+    let mut call = match (refusal.defer(acquire(request, via)).await, &once, &answers) {
+        (Ok(call), ..) => call,
+        (Err(busy @ Error::Busy { .. }), Some(once), Some(answers)) => {
+            let replay = replay_without_lock(Some(&locks), source.origin(), Ok(once.clone()), answers, busy);
+            return refusal.finish(replay.await)?;
+        }
+        (Err(error), ..) => return Err(error.into()),
+    };
+    // The box hides the lifetimes of this future. With them, the compiler could fail to prove that
+    // the caller's future is `Send`.
+    let begun: BoxFuture<'_, _> = Box::pin(begin(&mut call, SPEC, source.origin(), once));
+    let mut tx = match begun.await {
+        Ok(tx) => tx,
+        Err(error) => return Err(Box::pin(end(call, error)).await.into()),
+    };
+    let stored = answers.as_ref().and_then(|answers| earlier(&call, &mut tx, answers));
+    let verdict = if let Some(stored) = stored {
+        stored
+    } else {
+        let output = call.guard.supervise_in(call.frame.clone(), body(tx.connection()?)).await;
+        let verdict = judge(&call, output, Result::is_ok);
+        match &answers {
+            Some(answers) => note(&call, &mut tx, answers, verdict).await,
+            None => verdict,
+        }
+    };
+    finish(call, tx, verdict).await?
+}
