@@ -243,7 +243,9 @@ impl IntoResponse for Problem {
             Self::Declined => (402, "declined", false),
             Self::Lock(error) => {
                 tracing::warn!(%error, "a locked call failed");
-                (error.http_status(), error.kind(), error.is_retryable())
+                // After `Closed`, the client's next attempt reaches another instance.
+                let may_retry = error.is_retryable() || matches!(error, zklock::Error::Closed);
+                (error.http_status(), error.kind(), may_retry)
             }
             Self::Query(error) => {
                 tracing::error!(%error, "a query failed");

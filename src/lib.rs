@@ -69,7 +69,7 @@
 //! | `redis` | locks in Redis and Valkey | |
 //! | `sea-orm` | SeaORM 2 in transactions, together with a database feature | `SeaOrmTx`, `sea_orm_pool`, `Error::from_db_err` |
 //! | `metrics` | recording to the `metrics` crate | `MetricsObserver` |
-//! | `axum` | HTTP responses | `IntoResponse` for [`Error`] |
+//! | `axum` | axum's types in annotated handlers | `IdempotencyKey`, `IntoResponse` for [`Error`] |
 //!
 //! You can combine any of the features. `transactional`, `once` and every item that takes a pool need
 //! one of the three database features. Each of those also re-exports sqlx as `zklock::sqlx`, so that
@@ -89,6 +89,9 @@ pub use zklock_macros::zk_lock as lock;
 /// **Feature `zookeeper`:**
 #[cfg(feature = "zookeeper")]
 pub use zklock_runtime::Acl;
+/// **Feature `axum`:**
+#[cfg(feature = "axum")]
+pub use zklock_runtime::IdempotencyKey;
 /// **Feature `metrics`:**
 #[cfg(feature = "metrics")]
 pub use zklock_runtime::MetricsObserver;
@@ -101,6 +104,7 @@ pub use zklock_runtime::{
     Admin, CallInfo, Cause, Commits, Deletes, Ensemble, EntryKind, Error, Event, FencingToken, FromLockError,
     Guard, Health, HeldLock, HoldPhase, Lock, LockEntry, LockPage, LockPath, LockStatus, Locks, LocksBuilder,
     LostReason, Observer, QueueEntry, Resume, ResumeToken, Snapshot, Term, TestClock, WaitingLock,
+    is_retryable,
 };
 /// **Feature `postgres`, `mysql` or `sqlite`:**
 #[cfg(feature = "sqlx")]

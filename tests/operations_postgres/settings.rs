@@ -25,7 +25,7 @@ async fn g14_an_encoding_without_a_character_keeps_results_and_affects_no_other_
     let locks = Locks::database(PgPool::connect(&format!("{url}_l")).await?).await?;
     assert_eq!(echo(&locks, "é").await?, echo(&locks, "é").await?);
     let refused = echo(&locks, "€").await.unwrap_err().downcast::<Error>()?;
-    assert!(!refused.is_retryable(), "{refused}");
+    assert!(!refused.is_retryable() && refused.http_status() == 400, "{refused}");
     let mut keys = 0..;
     let is_labelled =
         async || echo(&locks, &format!("{:?}", keys.next())).await.unwrap().1.starts_with("zk:");

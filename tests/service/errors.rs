@@ -99,7 +99,7 @@ async fn an_http_response_is_problem_json_without_internal_details() {
         (Error::Overrun { path: path(), held: Duration::ZERO, rolled_back: true }, 504, false),
         (Error::CommitUnknown { path: path(), source: Cause::new("internal") }, 500, false),
         (Error::KeyReused { path: path(), key: "internal".into(), reason: "internal".into() }, 422, false),
-        (Error::Closed, 503, false),
+        (Error::Closed, 503, true),
     ] {
         let kind = error.kind();
         let (head, body) = error.into_response().into_parts();

@@ -82,16 +82,19 @@ async fn the_response_and_the_manual_agree_with_is_retryable() {
         assert!(answer(&row["committed"]).is_none_or(|answer| answer == may_have_committed), "{row:?}");
         assert!(row["HTTP"].contains(&error.http_status().to_string()), "{row:?}");
         assert!(is_retryable || !error.to_string().contains("safe to retry"), "{error}");
+        // The client's next attempt reaches another instance, whose `Locks` is open.
+        let may_retry = is_retryable || matches!(error, Error::Closed);
+        assert_eq!(zklock::is_retryable(&error), is_retryable, "{error}");
         let (head, body) = error.into_response().into_parts();
         let body: serde_json::Value =
             serde_json::from_slice(&axum::body::to_bytes(body, 1024).await.unwrap()).unwrap();
         let detail = body["detail"].as_str().unwrap();
-        assert_eq!(head.headers.contains_key("retry-after"), is_retryable, "{body}");
-        assert_eq!(body["retryable"], is_retryable, "{body}");
+        assert_eq!(head.headers.contains_key("retry-after"), may_retry, "{body}");
+        assert_eq!(body["retryable"], may_retry, "{body}");
         assert_eq!(detail.contains("may have taken effect"), may_have_committed, "{body}");
         assert_eq!(
             detail.contains("safe to send it again") || detail.contains("Try again"),
-            is_retryable,
+            may_retry,
             "{body}"
         );
     }

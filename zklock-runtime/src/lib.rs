@@ -51,6 +51,8 @@ mod transaction;
 
 pub use api::admin::Admin;
 pub use api::builder::LocksBuilder;
+#[cfg(feature = "axum")]
+pub use api::idempotency_key::IdempotencyKey;
 pub use api::leader::Term;
 pub use api::lock::Lock;
 #[cfg(feature = "sqlx")]
@@ -60,7 +62,7 @@ pub use api::once::{OnceCall, track_replay};
 pub use api::outcome::{Commits, FromLockError};
 pub use api::resume::{Resume, ResumeToken};
 pub use background::clock::TestClock;
-pub use error::{Cause, Error, LostReason};
+pub use error::{Cause, Error, LostReason, is_retryable};
 pub use handle::guard::Guard;
 pub use handle::locks::Locks;
 #[cfg(feature = "metrics")]

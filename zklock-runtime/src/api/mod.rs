@@ -18,6 +18,8 @@ pub(crate) mod admin;
 pub(crate) mod builder;
 #[cfg(feature = "sqlx")]
 pub(crate) mod fences;
+#[cfg(feature = "axum")]
+pub(crate) mod idempotency_key;
 pub(crate) mod leader;
 pub(crate) mod lock;
 #[cfg(feature = "sqlx")]

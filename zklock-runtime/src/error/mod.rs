@@ -5,6 +5,8 @@
 //! `message` has the text of each error. An error never claims that writes were rolled back unless
 //! that is known (G12).
 
+#[cfg(feature = "axum")]
+mod axum;
 #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "each store reports only some causes"))]
 mod cause;
 mod classify;
@@ -13,14 +15,17 @@ pub(crate) mod code;
 mod http;
 pub(crate) mod message;
 mod repeatable;
+mod retry;
 #[cfg(feature = "sea-orm")]
 mod sea_orm;
 
 use std::{convert::Infallible, error::Error as StdError, time::Duration};
 
-pub use self::cause::Cause;
+#[cfg(feature = "axum")]
+pub(crate) use self::axum::KEY_HEADER;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::cause::is_tls_mistake;
+pub use self::{cause::Cause, retry::is_retryable};
 use crate::path::LockPath;
 
 /// The reason why a locked call failed, or why its outcome is unknown.
@@ -277,6 +282,7 @@ impl Error {
 
 impl StdError for Error {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        retry::visit(self);
         match self {
             Self::NotCommitted { source, .. }
             | Self::CommitUnknown { source, .. }

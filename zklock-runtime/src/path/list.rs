@@ -13,6 +13,9 @@ pub struct Paths {
     others: Vec<LockPath>,
 }
 
+const EMPTY: &str = "there is no path in the list; pass at least one path to lock";
+const TOO_MANY: &str = " paths are too many for one call";
+
 impl Paths {
     /// The maximum number of paths in one call. Each path needs its own request, and the first
     /// paths stay locked until the last one is granted.
@@ -26,16 +29,19 @@ impl Paths {
         paths.dedup();
         if paths.len() > Self::MAX_PATHS {
             return Err(Error::config(format!(
-                "{} paths are too many for one call, which can lock at most {}; lock a single path that represents all of them",
+                "{}{TOO_MANY}, which can lock at most {}; lock a single path that represents all of them",
                 paths.len(),
                 Self::MAX_PATHS
             )));
         }
         let mut paths = paths.into_iter();
-        let first = paths
-            .next()
-            .ok_or_else(|| Error::config("there is no path in the list; pass at least one path to lock"))?;
+        let first = paths.next().ok_or_else(|| Error::config(EMPTY))?;
         Ok(Self { first, others: paths.collect() })
+    }
+
+    /// Returns whether `reason` is a message with which `new` refuses the length of a list.
+    pub(crate) fn is_refusal(reason: &str) -> bool {
+        reason == EMPTY || reason.trim_start_matches(char::is_numeric).starts_with(TOO_MANY)
     }
 
     pub(crate) fn first(&self) -> &LockPath {

@@ -1,0 +1,17 @@
+use zklock::sqlx;
+use zklock_testkit::MariaDb;
+
+#[path = "cases/retrying.rs"]
+mod retrying;
+
+type Db = sqlx::MySql;
+type Connection = sqlx::MySqlConnection;
+
+/// A statement that fails at once if another transaction has updated `orders`.
+const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
+
+/// Returns the URL of a new database, which exists as long as the second value.
+pub(crate) async fn database() -> anyhow::Result<(String, impl Sized)> {
+    let server = MariaDb::shared().await?;
+    Ok((server.create_database("handlers").await?, server))
+}

@@ -1,0 +1,41 @@
+use zklock::{Locks, sqlx, zk_lock};
+use zklock_testkit::Postgres;
+
+#[path = "cases/retrying.rs"]
+mod retrying;
+
+type Db = sqlx::Postgres;
+type Connection = sqlx::PgConnection;
+
+/// A statement that fails at once if another transaction has updated `orders`.
+const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
+
+/// Returns the URL of a new database, which exists as long as the second value.
+pub(crate) async fn database() -> anyhow::Result<(String, impl Sized)> {
+    let server = Postgres::shared().await?;
+    Ok((server.create_database("handlers").await?, server))
+}
+
+#[zk_lock(path = "/orders", locks = locks, transactional(isolation = "repeatable read"))]
+async fn update(
+    locks: &Locks,
+    rival: Option<&sqlx::PgPool>,
+    #[tx] tx: &mut Connection,
+) -> anyhow::Result<()> {
+    sqlx::query("SELECT id FROM orders").execute(&mut *tx).await?;
+    if let Some(rival) = rival {
+        sqlx::query("UPDATE orders SET id = id + 1").execute(rival).await?;
+    }
+    sqlx::query("UPDATE orders SET id = id + 1").execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_serialization_failure_in_the_body_is_retryable() -> anyhow::Result<()> {
+    let pool = sqlx::PgPool::connect(&database().await?.0).await?;
+    sqlx::query("CREATE TABLE orders AS SELECT 1 AS id").execute(&pool).await?;
+    let locks = Locks::database(pool.clone()).default_timeout(None).await?;
+    let error = update(&locks, Some(&pool)).await.unwrap_err();
+    assert!(error.is::<sqlx::Error>() && zklock::is_retryable(&*error), "{error}");
+    update(&locks, None).await
+}
