@@ -15,15 +15,20 @@ use std::{
     sync::atomic::Ordering,
 };
 
-use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::types::Oid, raw_sql};
+use sqlx::{
+    AssertSqlSafe, PgConnection, Postgres, Row as _,
+    postgres::{PgRow, types::Oid},
+    raw_sql,
+};
 
-use super::{Identity, Origin, advance::record_default, fence::Text, schemas::IS_SPLIT};
+use super::{Identity, Origin, advance::record_default, fence::Text, schemas::IS_SPLIT, start_time};
 use crate::{
     error::code::{code, pg},
     store::{
         postgres::{Keys, label, token},
         sql::numbers,
     },
+    token::FencingToken,
     transaction::{
         database::GUARD,
         function::{Arguments, Called, Version},
@@ -123,14 +128,12 @@ pub(super) async fn call(
 ) -> sqlx::Result<Reply> {
     let reply = |called| Reply { called, lock: None };
     let refused = |lock| Reply { called: Called::Ran(Claimed::Refused), lock };
-    let text = message(identity, arguments, lock);
-    let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
+    let (values, token) = match send(connection, identity, arguments, lock).await {
         Err(error) if is_missing(&error) => return Ok(reply(Called::Missing)),
-        rows => rows?,
+        sent => sent?,
     };
-    let values: Vec<Option<String>> = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
-    let values: Vec<_> = values.iter().map(|value| value.as_deref().unwrap_or_default()).collect();
-    let ["ready", run, number, isolation, started, database, xid, table, role, ..] = values[..] else {
+    let values: Vec<_> = values.iter().map(String::as_str).collect();
+    let ["ready", _, _, isolation, started, database, xid, table, role, ..] = values[..] else {
         return Ok(match values[..] {
             ["refused"] => refused(None),
             ["busy"] => refused(Some(TakeOutcome::Busy)),
@@ -158,25 +161,54 @@ pub(super) async fn call(
         // write to the table.
         raw_sql("SET LOCAL enable_seqscan = off").execute(connection).await?;
     }
-    let lock = match lock {
-        Some(lock) => Some(TakeOutcome::Taken {
-            token: token(parse(run)?, parse(number)?)?.fencing(lock.expected.ensemble, 0),
-            is_claimed: arguments.once.is_some() && claimed == Claimed::First,
-        }),
-        None => None,
-    };
-    Ok(Reply { called: Called::Ran(claimed), lock })
+    let is_claimed = arguments.once.is_some() && claimed == Claimed::First;
+    Ok(Reply {
+        called: Called::Ran(claimed),
+        lock: token.map(|token| TakeOutcome::Taken { token, is_claimed }),
+    })
+}
+
+/// Returns the function's result, and the token of the locks if the function has taken any.
+async fn send(
+    connection: &mut PgConnection,
+    identity: &Identity,
+    arguments: Arguments<'_>,
+    lock: Option<&Attempt<'_, Postgres>>,
+) -> sqlx::Result<(Vec<String>, Option<FencingToken>)> {
+    let limits = std::mem::take(&mut *identity.limits.lock()).values;
+    let text = message(identity, &limits, arguments, lock, None);
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
+    let mut values = result(&rows)?;
+    let (Some(lock), [_, run, number, ..]) = (lock, &values[..]) else { return Ok((values, None)) };
+    let token = token(parse(run)?, parse(number)?)?.fencing(lock.expected.ensemble, 0);
+    if !start_time::is_in_order(&rows[0], lock.targets)? {
+        let text = message(identity, &limits, arguments, Some(lock), Some(token));
+        values = result(&start_time::begin_again(connection, lock, &holder_label(lock), &text).await?)?;
+    }
+    Ok((values, Some(token)))
+}
+
+fn result(rows: &[PgRow]) -> sqlx::Result<Vec<String>> {
+    let values: Vec<Option<String>> = rows.last().ok_or(sqlx::Error::RowNotFound)?.try_get("result")?;
+    Ok(values.into_iter().map(Option::unwrap_or_default).collect())
 }
 
 fn parse<T: FromStr<Err = ParseIntError>>(number: &str) -> sqlx::Result<T> {
     number.parse().map_err(|error: ParseIntError| sqlx::Error::Decode(error.into()))
 }
 
-fn message(identity: &Identity, arguments: Arguments<'_>, lock: Option<&Attempt<'_, Postgres>>) -> String {
+/// Returns the statements that call the function. If the locks of `lock` have already been `granted`, the
+/// function only writes that token to their fence rows.
+fn message(
+    identity: &Identity,
+    limits: &[String; 2],
+    arguments: Arguments<'_>,
+    lock: Option<&Attempt<'_, Postgres>>,
+    granted: Option<FencingToken>,
+) -> String {
     let Arguments { version, row, .. } = arguments;
-    let limits = std::mem::take(&mut *identity.limits.lock());
     let or_null = |limit: &str| if limit.is_empty() { "NULL".to_owned() } else { Literal(limit).to_string() };
-    let [statement, idle] = limits.values.each_ref().map(|limit| or_null(limit));
+    let [statement, idle] = limits.each_ref().map(|limit| or_null(limit));
     // The first version takes single values where the current one takes arrays.
     let array = |items: String| if version == Version::First { items } else { format!("ARRAY[{items}]") };
     let each = |lock: &Attempt<'_, Postgres>, item: fn(&Target<'_>) -> String| {
@@ -190,33 +222,41 @@ fn message(identity: &Identity, arguments: Arguments<'_>, lock: Option<&Attempt<
     // Writing to a `String` cannot fail.
     let _ = write!(
         text,
-        "SELECT {}('{}', {statement}, {idle}, {}, {fence_keys}, {}, {}, {}, {}, {}, ",
+        "{}('{}', {statement}, {idle}, {}, {fence_keys}, {}, {}, {}, {}, {}, ",
         name(&row.table, version),
         identity.key,
         Literal(&row.table),
         Hex(&row.ensemble),
-        Hex(&row.token),
+        Hex(&granted.map_or(row.token, |token| token.to_bytes())),
         Hex(&row.attempt),
         Hex(&row.writer),
         lock.is_some() || row.server_table.is_some(),
     );
+    let lock = lock.filter(|_| granted.is_none());
     let _ = match lock {
-        Some(lock @ &Attempt { targets, expected, process, function, .. }) => write!(
+        Some(lock @ &Attempt { expected, .. }) => write!(
             text,
             "{}, {}, '{}', '{{{}}}', {}",
             each(lock, |target| format!("'{}'::int8", Keys::of(target.path).held)),
             each(lock, |target| Literal(target.path.as_str()).to_string()),
             expected.session,
             numbers(&expected.leaving),
-            Literal(&label(expected.session, Keys::of(targets[0].path).held, process, function)),
+            Literal(&holder_label(lock)),
         ),
         None => text.write_str("NULL, NULL, NULL, NULL, NULL"),
     };
     if version == Version::Current {
         let _ = write!(text, ", '{}'", lock.map_or(0, |lock| lock.wait.as_millis()));
     }
-    let _ = write!(text, "); SAVEPOINT {GUARD}");
-    text
+    text.push_str(") AS result");
+    if let Some(lock) = lock {
+        text = start_time::with_proof(&text, lock.targets);
+    }
+    format!("SELECT {text}; SAVEPOINT {GUARD}")
+}
+
+fn holder_label(lock: &Attempt<'_, Postgres>) -> String {
+    label(lock.expected.session, Keys::of(lock.targets[0].path).held, lock.process, lock.function)
 }
 
 /// Returns whether the function or its schema is gone, or this role may no longer call it.
@@ -233,7 +273,7 @@ fn is_missing(error: &sqlx::Error) -> bool {
 
 /// Formats text as an SQL expression whose meaning no setting of the session can change. Most texts
 /// need no escaping, and the server parses a plain literal faster than the hex form of [`Text`].
-struct Literal<'a>(&'a str);
+pub(super) struct Literal<'a>(pub(super) &'a str);
 
 impl fmt::Display for Literal<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -15,6 +15,7 @@ mod limits;
 mod once;
 mod own_lock;
 mod schemas;
+mod start_time;
 mod sync;
 
 use std::{
@@ -157,8 +158,7 @@ impl Driver for Postgres {
         let by_index = limits.fenced && is_serializable;
         identity.by_index.store(by_index, Ordering::Relaxed);
         *identity.limits.lock() = PendingLimits::new(limits, connection);
-        let version = connection.server_version_num().unwrap_or(0);
-        let checked = version >= 14_00_00 && !CHECK_IS_REFUSED.load(Ordering::Relaxed);
+        let checked = can_check_client(connection);
         match begin(connection, identity, limits, checked).await {
             Err(error) if checked && pg::is(&error, &[pg::INVALID_PARAMETER_VALUE]) => {
                 CHECK_IS_REFUSED.store(true, Ordering::Relaxed);
@@ -335,6 +335,13 @@ impl Driver for Postgres {
 /// client's transaction only ends a little later.
 static CHECK_IS_REFUSED: AtomicBool = AtomicBool::new(false);
 
+/// Makes the server end a running statement soon after its client has gone.
+const CHECK_CLIENT: &str = "; SET LOCAL client_connection_check_interval = 50";
+
+fn can_check_client(connection: &PgConnection) -> bool {
+    connection.server_version_num() >= Some(14_00_00) && !CHECK_IS_REFUSED.load(Ordering::Relaxed)
+}
+
 async fn begin(
     connection: &mut PgConnection,
     identity: &Identity,
@@ -351,7 +358,7 @@ async fn begin(
         text.push_str("; SET LOCAL enable_seqscan = off");
     }
     if checked {
-        text.push_str("; SET LOCAL client_connection_check_interval = 50");
+        text.push_str(CHECK_CLIENT);
     }
     if !limits.fenced {
         let _ = write!(text, "; SELECT pg_advisory_xact_lock({})", identity.key);

@@ -1,0 +1,71 @@
+//! Keeps `now()` from going back from one holder of a path to the next (G4).
+//!
+//! `now()` is the time of BEGIN, and a transaction lock is taken after BEGIN. Another transaction can
+//! begin later and still hold the path first. A body that orders its rows by `now()` would then write
+//! a row that looks older than that of the previous holder.
+//!
+//! The statement that takes the locks therefore also looks for proof that this has not happened.
+//! Without such proof, the transaction begins again while its connection keeps the locks. One repeat
+//! is always enough, because the second BEGIN follows the grant.
+
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow, raw_sql};
+
+use super::{CHECK_CLIENT, can_check_client, function::Literal};
+use crate::{
+    store::postgres::Keys,
+    transaction::own_lock::{Attempt, Target},
+};
+
+/// Returns a select list with the expression `call`, which takes the locks and advances the fence rows
+/// of `targets`, and with the columns that [`is_in_order`] reads.
+///
+/// The subquery runs after `call`, but sees the fence rows as they were when the statement started.
+/// `updated_at` is the `now()` of the holder that wrote a row. `xmax` is the transaction that replaced
+/// the row, and has the age zero if no other holder came in between. A row that the subquery does not
+/// see must have been inserted by `call`, which the connection's statistics show.
+pub(super) fn with_proof(call: &str, targets: &[Target<'_>]) -> String {
+    let table = &targets[0].row.table;
+    let keys: Vec<_> = targets.iter().map(|target| Literal(&target.row.key).to_string()).collect();
+    let inserts = format!("pg_stat_get_xact_tuples_inserted({}::regclass)", Literal(table));
+    format!(
+        "{inserts} AS inserts_before, {call}, {inserts} AS inserts_after, \
+         ARRAY(SELECT true FROM {table} WHERE path IN ({}) AND updated_at < now() AND age(xmax) = 0) AS in_order",
+        keys.join(", ")
+    )
+}
+
+/// Returns whether `reply` proves that the transaction began after the previous holder of each path.
+pub(super) fn is_in_order(reply: &PgRow, targets: &[Target<'_>]) -> sqlx::Result<bool> {
+    let inserted = reply.try_get::<i64, _>("inserts_after")? - reply.try_get::<i64, _>("inserts_before")?;
+    let updated = reply.try_get::<Vec<bool>, _>("in_order")?.len();
+    Ok(usize::try_from(inserted).is_ok_and(|inserted| inserted + updated == targets.len()))
+}
+
+/// Replaces the open transaction with a new one that has the same locks and the holder's `label`, and
+/// runs `statements` in it.
+///
+/// Session locks bridge the gap between the two transactions. They are taken and released in one
+/// message, so neither a pooler nor a paused client can prolong them.
+pub(super) async fn begin_again(
+    connection: &mut PgConnection,
+    attempt: &Attempt<'_, Postgres>,
+    label: &str,
+    statements: &str,
+) -> sqlx::Result<Vec<PgRow>> {
+    let keys: Vec<_> = attempt.targets.iter().map(|target| Keys::of(target.path).held).collect();
+    let [keep, lock, release] = ["pg_advisory_lock", "pg_advisory_xact_lock", "pg_advisory_unlock"]
+        .map(|name| keys.iter().map(|key| format!("{name}('{key}'::int8)")).collect::<Vec<_>>().join(", "));
+    let check = if can_check_client(connection) { CHECK_CLIENT } else { "" };
+    let text = format!(
+        "SELECT {keep}; ROLLBACK; BEGIN{check}; \
+         SELECT {lock}, {release}, set_config('application_name', {}, true); {statements}",
+        Literal(label)
+    );
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await;
+    if let Err(sqlx::Error::Database(_)) = rows {
+        // A cancellation can leave the session locks behind. Closing the connection would not release
+        // them behind a pooler. The BEGIN gives the caller a transaction to roll back, as it expects.
+        raw_sql(AssertSqlSafe(format!("ROLLBACK; BEGIN; SELECT {release}"))).execute(connection).await?;
+    }
+    rows
+}
