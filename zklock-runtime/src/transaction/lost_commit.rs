@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::time::{Instant, timeout_at};
+
 use super::{
     abort::Running,
     database::{Database, Verdict},
@@ -10,6 +12,10 @@ use super::{
 
 /// How long one lookup waits for the transaction to end by itself.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many fence rows a lookup reads at most. A longer list has no transaction locks, so it keeps its
+/// locks during the lookup, and no waiter can overwrite its rows.
+const MAX_ROWS: usize = 16;
 
 /// Finds out whether a COMMIT whose reply was lost took effect. Returns `None` if it is not even
 /// certain that the transaction has ended.
@@ -21,28 +27,46 @@ pub(crate) async fn resolve<DB: Database>(running: &Arc<Running<DB>>) -> Option<
     // The transaction may still be open, if the server has not noticed that its client is gone.
     // Abort it and look again. The abort does not undo a COMMIT that is already executing.
     running.stop().await.ok()?;
-    Some(query_outcome(running).await.unwrap_or(Verdict::Unknown))
+    // The first lookup may also have waited for the next holder of the first path, so start with the
+    // last path now.
+    let mut rows = fence_rows(running);
+    rows.reverse();
+    Some(query_rows(running, rows).await.unwrap_or(Verdict::Unknown))
 }
 
-/// Looks up the outcome once. The query runs on zklock's background thread, because the caller's
-/// runtime may be shutting down.
+/// Looks up the outcome once.
 pub(super) async fn query_outcome<DB: Database>(running: &Arc<Running<DB>>) -> Option<Verdict> {
-    running.row.as_ref()?;
+    query_rows(running, fence_rows(running)).await
+}
+
+fn fence_rows<DB: Database>(running: &Running<DB>) -> Vec<Row> {
+    running.rows().take(MAX_ROWS).cloned().collect()
+}
+
+/// Reads `rows` until one of them shows the outcome. The next holder of a path overwrites its fence
+/// row, but the transaction wrote all rows together, so any other row is proof too.
+///
+/// The queries run on zklock's background thread, because the caller's runtime may be shutting down.
+async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) -> Option<Verdict> {
+    rows.first()?;
     let task_running = running.clone();
     let task = running.background().handle().spawn(async move {
-        let row = task_running.row.as_ref()?;
-        let options = task_running.options();
-        let verdict = DB::resolve(&options, &task_running.identity, row);
-        match tokio::time::timeout(QUERY_TIMEOUT, verdict).await {
-            Ok(Ok(verdict)) => verdict,
-            Ok(Err(error)) => {
-                tracing::warn!(target: "zklock", key = row.key, %error, "a transaction was \
-                    interrupted, and zklock could not look up whether it was committed; the error of the \
-                    call says whether a retry is safe");
-                None
+        let (options, deadline) = (task_running.options(), Instant::now() + QUERY_TIMEOUT);
+        let mut verdict = None;
+        for row in &rows {
+            match timeout_at(deadline, DB::resolve(&options, &task_running.identity, row)).await {
+                Ok(Ok(proven @ Some(Verdict::Committed | Verdict::NotCommitted))) => return proven,
+                Ok(Ok(ended @ Some(Verdict::Unknown | Verdict::MaybePartial))) => verdict = ended,
+                Ok(Ok(None)) | Err(_) => break,
+                Ok(Err(error)) => {
+                    tracing::warn!(target: "zklock", key = row.key, %error, "a transaction was \
+                        interrupted, and zklock could not look up whether it was committed; the error of the \
+                        call says whether a retry is safe");
+                    break;
+                }
             }
-            Err(_) => None,
         }
+        verdict
     });
     let verdict = task.await.ok().flatten();
     if matches!(verdict, Some(Verdict::Committed | Verdict::MaybePartial)) {
