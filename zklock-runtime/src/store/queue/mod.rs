@@ -14,12 +14,14 @@
 //! - `cleanup` removes dead sessions, and `survey` finds them while a program connects (G8).
 //! - `expiry` ends this process's holds when its lease runs out (G1, G7) and detects dead processes
 //!   (G8).
-//! - `reservation` coordinates the queue with transaction locks.
+//! - `reservation` and `hold_back` coordinate the queue with transaction locks.
 
 mod cleanup;
 mod driver;
 mod expiry;
 mod failure;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod hold_back;
 mod limits;
 mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]

@@ -13,22 +13,29 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
 use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 
 use super::{
+    hold_back::HoldBacks,
     shared::{Holder, Shared, State},
     waiters::Waiting,
 };
 use crate::{
     background::clock::Tick,
+    backoff::Backoff,
     hold::Hold,
     path::{LockPath, list::Paths},
     store::Request,
     token::Ensemble,
 };
+
+/// How long calls use the queue after an attempt has found transaction locks unsupported. The cause can
+/// pass, as when one connection of the pool led to a standby during a failover.
+const UNSUPPORTED_PAUSE: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(5));
 
 /// A call's position among the calls of this process that want a transaction lock on the same path.
 /// A list of paths has its position on its first path, as it would in the queue. The reservation
@@ -46,8 +53,10 @@ pub(crate) enum Turn {
     /// The call may ask the database. `is_held` says that another call of this process holds one of
     /// the paths, so that an attempt would have to wait.
     Attempt { expected: Expected, is_held: bool },
-    /// An earlier call of this process is still waiting, or this process has entries in the queue.
+    /// An earlier call of this process is still waiting.
     Wait,
+    /// This process has entries in the queue, which must drain before an attempt can succeed.
+    HoldBack,
     /// The call must use the queue.
     Queue,
 }
@@ -70,7 +79,7 @@ impl Reservation {
     pub(super) fn with_standby(shared: &Arc<Shared>, paths: Paths, request: Request) -> Option<Standby> {
         let (changed, (joined, receiver)) = (Arc::new(Notify::new()), oneshot::channel());
         let mut state = shared.lock();
-        if state.is_closed || state.is_unfit {
+        if state.must_queue() {
             return None;
         }
         let reservations = &mut state.reservations;
@@ -89,19 +98,30 @@ impl Reservation {
         let Some(candidates) = candidates.filter(|candidates| candidates.contains_key(&self.id)) else {
             return Turn::Queue;
         };
-        if state.is_closed || state.is_unfit {
+        if state.must_queue() {
             return Turn::Queue;
         }
-        if candidates.keys().next() != Some(&self.id)
-            || self.paths.iter().any(|path| state.queues.is_wanted(path))
-        {
+        if candidates.keys().next() != Some(&self.id) {
             return Turn::Wait;
+        }
+        if self.paths.iter().any(|path| state.queues.is_wanted(path)) {
+            return Turn::HoldBack;
         }
         let leaving = self.paths.iter().flat_map(|path| state.queues.leaving_from(path)).collect();
         Turn::Attempt {
             expected: Expected { session: state.session, ensemble: state.ensemble, leaving },
             is_held: self.paths.iter().filter_map(reserved).any(|reserved| !reserved.holders.is_empty()),
         }
+    }
+
+    /// Returns whether the call should wait for the queue to drain, instead of joining it.
+    pub(crate) fn may_hold_back(&self) -> bool {
+        self.shared.lock().reservations.hold_backs.is_promising(self.paths.first())
+    }
+
+    /// Records that the call has held back, and must use the queue all the same.
+    pub(crate) fn on_failed_hold_back(&self) {
+        self.shared.lock().reservations.hold_backs.on_failure(self.paths.first());
     }
 
     /// Completes when an earlier reservation on the first path has been granted or has ended, or
@@ -116,6 +136,8 @@ impl Reservation {
     /// to the `expected` session.
     pub(crate) fn register(&self, holds: &[Arc<Hold>], expected: &Expected) -> bool {
         let mut state = self.shared.lock();
+        state.reservations.pause = None;
+        state.reservations.hold_backs.on_transaction_lock(self.paths.first());
         for hold in holds {
             let reserved = state.reservations.paths.entry(hold.path().clone()).or_default();
             reserved
@@ -137,14 +159,26 @@ impl Reservation {
         &self.shared.identity
     }
 
-    /// Stops calls from taking locks inside their transactions, unless the `expected` session has
+    /// Makes calls use the queue for a while, unless the `expected` session has
     /// already been replaced. A transaction calls this when it cannot confirm that its database
     /// stores the locks. The lock store then opens a new connection, because the pool may have moved
     /// to another server.
     pub(crate) fn mark_unsupported(&self, expected: &Expected) {
         let mut state = self.shared.lock();
-        state.is_unfit |= state.session == expected.session;
+        if state.session != expected.session || state.must_queue() {
+            return;
+        }
+        state.is_unfit = true;
+        let mut backoff = state.reservations.pause.take().map_or(UNSUPPORTED_PAUSE, |pause| pause.backoff);
+        state.reservations.pause = Some(Pause { until: Tick::now() + backoff.next_pause(), backoff });
         self.shared.work.notify_one();
+    }
+}
+
+impl State {
+    fn must_queue(&self) -> bool {
+        let is_running = |pause: &Pause| Tick::now() < pause.until;
+        self.is_closed || self.is_unfit && self.reservations.pause.as_ref().is_some_and(is_running)
     }
 }
 
@@ -187,6 +221,16 @@ impl Standby {
 pub(super) struct Reservations {
     paths: HashMap<LockPath, Reserved>,
     last_id: u64,
+    hold_backs: HoldBacks,
+    /// The latest pause since a call last got a transaction lock.
+    pause: Option<Pause>,
+}
+
+/// A time during which no call attempts a transaction lock.
+#[derive(Debug)]
+struct Pause {
+    until: Tick,
+    backoff: Backoff,
 }
 
 impl Reservations {

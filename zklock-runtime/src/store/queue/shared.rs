@@ -68,7 +68,7 @@ pub(super) struct State {
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(super) reservations: Reservations,
     /// Set after an attempt to take a lock inside a user's transaction has shown that this database
-    /// does not support it. For the rest of the session, all calls wait in the queue instead.
+    /// does not support it. Calls then use the queue, and try again only after a pause.
     pub(super) is_unfit: bool,
     /// Set when a transaction of this process has released a path for which other local tasks wait.
     /// The server sends no notification for that, so their status must be checked now.

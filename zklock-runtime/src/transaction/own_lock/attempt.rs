@@ -47,7 +47,7 @@ pub(crate) trait OwnLock: Database {
         attempt: &Attempt<'_, Self>,
     ) -> impl Future<Output = sqlx::Result<TakeOutcome>> + Send;
 
-    /// Returns whether every later attempt would fail with the same error, because of a missing
+    /// Returns whether later attempts are likely to fail with the same error, because of a missing
     /// server feature or privilege.
     fn is_permanent(error: &sqlx::Error) -> bool;
 }
@@ -234,8 +234,8 @@ impl<DB: OwnLock> Contest<DB> {
             Ok(TakeOutcome::NoFunction(called)) => self.fence.record_call(&self.pool, *called),
             Ok(TakeOutcome::Unsupported) => self.reservation.mark_unsupported(expected),
             Err(error) => {
-                // After a permanent error, such as a missing privilege, later calls always wait in the
-                // lock's queue. An error about `zklock_fence` or `zklock_once` is not permanent. The
+                // After a permanent error, such as a missing privilege, calls use the lock's queue for
+                // a while. An error about `zklock_fence` or `zklock_once` is not permanent. The
                 // table may just be missing, and `begin` then creates it or reports the problem.
                 let is_recoverable =
                     |text: &str| text.contains("zklock_fence") || text.contains("zklock_once");

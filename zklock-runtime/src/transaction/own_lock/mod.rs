@@ -47,6 +47,9 @@ const UNFAIR_WAIT: Duration = Duration::from_millis(400);
 /// a busy path would never get back to transaction locks.
 const HOLD_BACK: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
 
+/// The longest time for which a call holds back. Callers that use the queue get ahead of it meanwhile.
+const MAX_HOLD_BACK: Duration = Duration::from_millis(50);
+
 /// The limits for the time that a call spends on attempts, which can hang on an unresponsive
 /// connection or a locked row. Between them, the call's `wait` applies. An attempt that times out has
 /// to close its connection, so a very short limit would waste connections.
@@ -142,35 +145,51 @@ impl<DB: OwnLock> Contest<DB> {
     }
 
     async fn contend(&self, reply: &Sender<Arc<Hold>>) -> Option<Arc<Hold>> {
-        let mut backoff = HOLD_BACK;
+        let (mut backoff, mut until, mut has_held_back) = (HOLD_BACK, self.until, false);
         loop {
-            match self.reservation.turn() {
-                Turn::Queue => return None,
-                Turn::Wait => {}
+            let must_hold_back = match self.reservation.turn() {
+                Turn::Queue => break,
+                Turn::Wait => false,
+                Turn::HoldBack => true,
                 Turn::Attempt { expected, is_held } => {
                     // A waiter needs one free connection, and must leave another one for the bodies.
                     let waiters = self.waiters.as_ref().filter(|_| self.free_connections() > 1);
                     let permit =
                         waiters.filter(|_| Tick::now() < self.until).and_then(|all| all.try_acquire().ok());
-                    if permit.is_some() || !is_held {
+                    if permit.is_none() && is_held {
+                        false
+                    } else {
                         match self.attempt(&expected, permit.is_some()).await {
                             Ok(hold) => return Some(hold),
-                            Err(Missed::Busy) => {}
+                            Err(Missed::Busy) => true,
                             Err(Missed::Failed) => return None,
                         }
                     }
                 }
+            };
+            if must_hold_back && !has_held_back && Tick::now() < until {
+                if !self.reservation.may_hold_back() {
+                    return None;
+                }
+                (until, has_held_back) = (until.min(Tick::now() + MAX_HOLD_BACK), true);
             }
-            if Tick::now() < self.until && !reply.is_closed() {
+            if Tick::now() < until && !reply.is_closed() {
                 tokio::select! {
                     () = self.reservation.changed() => {}
-                    () = sleep(backoff.next_pause().min(self.until.remaining())) => {}
+                    () = sleep(backoff.next_pause().min(until.remaining())) => {}
                 }
             }
-            if Tick::now() >= self.until || reply.is_closed() {
+            if reply.is_closed() {
                 return None;
             }
+            if Tick::now() >= until {
+                break;
+            }
         }
+        if has_held_back {
+            self.reservation.on_failed_hold_back();
+        }
+        None
     }
 
     /// Returns the number of connections that the pool has idle or may still open.
