@@ -62,6 +62,7 @@ impl Expansion<'_> {
         };
         let rename = name.as_ref().map(|name| quote!(let #binding = #rt::with_name(#binding, #name);));
         let (answers, codec) = (local("answers"), self.codec());
+        let or_equal = self.or_equal(&answers);
         quote! {
             let #binding = #once(
                 const { &#rt::OnceSpec {
@@ -82,7 +83,24 @@ impl Expansion<'_> {
             );
             #rename
             let #answers = #codec;
+            #or_equal
         }
+    }
+
+    /// Generates the statement that lets `answers` use the `PartialEq` of the result, if it has one. A
+    /// return type with `impl` cannot be named, so it gets no such statement.
+    fn or_equal(&self, answers: &Ident) -> Option<TokenStream> {
+        let (rt, (output, _), returns) = (&self.rt, self.plan.shape.output(), local("returns"));
+        (!mentions(output.to_token_stream(), "impl")).then(|| {
+            quote! {
+                let #answers = {
+                    #[allow(unused_imports)]
+                    use #rt::equal::{ZklockCannotCompare as _, ZklockComparesError as _, ZklockComparesValue as _};
+                    let #returns = &&#rt::Returns::<#output>(#rt::core::marker::PhantomData);
+                    #rt::equal::or_equal(#answers, [#returns.equal_value(), #returns.equal_error()])
+                };
+            }
+        })
     }
 
     /// Generates a slice with the text of each placeholder of `same`. The type of the value selects

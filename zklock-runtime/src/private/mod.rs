@@ -31,8 +31,8 @@ pub use self::{
     command::*,
     handed::{Argument, Fallback, Probe, Referent, Snapshot, Unwatched, keep_lock},
     once::{
-        Answers, Once, OnceSpec, Replay, Returns, Same, answers, begin_once, earlier, is_busy, note, once,
-        once_all, path_of, paths_of, returns, same, with_name, without_lock,
+        Answers, Once, OnceSpec, Replay, Returns, Same, answers, begin_once, earlier, equal, is_busy, note,
+        once, once_all, path_of, paths_of, returns, same, with_name, without_lock,
     },
     transaction::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close, finish, open,

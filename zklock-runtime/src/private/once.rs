@@ -1,6 +1,7 @@
 //! The functions that the macro calls for `once`. They build the idempotency key, claim it, and
 //! then return the stored result or store a new one.
 
+pub mod equal;
 pub mod returns;
 pub mod same;
 
@@ -51,7 +52,7 @@ pub fn once_all(
 #[derive(Debug)]
 pub struct Same<'a, T: ?Sized>(pub &'a T);
 
-/// Stands for the return type `R` in the traits in [`returns`].
+/// Stands for the return type `R` in the traits in [`returns`] and [`equal`].
 #[derive(Debug)]
 pub struct Returns<R>(pub PhantomData<R>);
 
@@ -99,13 +100,22 @@ where
 pub struct Answers<R> {
     keep: fn(&R) -> Result<String, NotStorable>,
     replay: fn(&Record) -> Result<R, serde_json::Error>,
+    /// These functions may still accept a result that `keep` has refused.
+    if_equal: Option<[equal::IfEqual<R>; 2]>,
+}
+
+impl<R> Answers<R> {
+    fn serialize(&self, result: &R) -> Result<String, NotStorable> {
+        (self.keep)(result)
+            .or_else(|why| self.if_equal.iter().flatten().find_map(|if_equal| if_equal(result)).ok_or(why))
+    }
 }
 
 impl_debug!([R] Answers<R>);
 
 /// Returns the serialization functions for the return type `R`.
 pub fn answers<R: Replay>() -> Answers<R> {
-    Answers { keep: keep::<R>, replay: replay::<R> }
+    Answers { keep: keep::<R>, replay: replay::<R>, if_equal: None }
 }
 
 /// Returns the stored result if the key has been used before. Returns `None` if this is the first
@@ -262,7 +272,7 @@ pub async fn note<R, DB: Database>(
     };
     let (once, table) = (claim.once.clone(), claim.table.clone());
     claim.state = State::Over;
-    let answer = (answers.keep)(&value).map_err(|why| {
+    let answer = answers.serialize(&value).map_err(|why| {
         Error::config(format!(
             "the result of `{}` under lock \"{}\" cannot be stored for `once`, so it was not committed: \
              {why}",

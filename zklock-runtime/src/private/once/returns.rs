@@ -10,7 +10,7 @@ use crate::transaction::{keep, replay, serialize};
 
 /// Precedes the JSON of a stored error. No JSON starts like this, so an earlier release cannot mistake
 /// the error for a success.
-const ERROR: &str = "Err:";
+pub(super) const ERROR: &str = "Err:";
 
 /// Applies to a `Result` whose error can be stored.
 pub trait ZklockStoresErrors<R> {
@@ -33,6 +33,7 @@ where
                 Some(error) => serde_json::from_str(error).map(Err),
                 None => replay(record),
             },
+            if_equal: None,
         }
     }
 }

@@ -5,6 +5,9 @@
 //! from `None`, and one struct from another with the same fields. It ignores the order in maps and
 //! sequences, because two equal hash sets iterate in different orders. It cannot see a field that is
 //! never serialized.
+//!
+//! Decimal numbers count by their value, because their types change their spelling when they are parsed. For
+//! example, a decimal type may write a negated zero as `"-0.00"`, and read it back without the sign.
 
 use std::{
     fmt::{self, Display},
@@ -48,7 +51,8 @@ pub(super) fn check<T: Serialize>(
     Err(NotStorable(
         "the value would come back changed from JSON. Look for a field with `#[serde(skip_deserializing)]`, \
          an untagged enum whose variants overlap, or `Some` of a value that JSON writes as `null`, \
-         such as `Some(())`"
+         such as `Some(())`. If the change is harmless, implement `PartialEq`: `#[zk_lock]` stores a result \
+         that equals its restored copy"
             .to_owned(),
     ))
 }
@@ -98,7 +102,7 @@ impl Serializer for Fingerprint {
 
     simple! {
         serialize_bool(value: bool); serialize_char(value: char);
-        serialize_str(value: &str); serialize_bytes(value: &[u8]);
+        serialize_bytes(value: &[u8]);
         serialize_i8(value: i8); serialize_i16(value: i16); serialize_i32(value: i32);
         serialize_i64(value: i64); serialize_i128(value: i128);
         serialize_u8(value: u8); serialize_u16(value: u16); serialize_u32(value: u32);
@@ -122,14 +126,30 @@ impl Serializer for Fingerprint {
             SerializeStructVariant;
     }
 
+    fn serialize_str(self, value: &str) -> Hashed {
+        Ok(hash(("serialize_str", shortest_decimal(value).unwrap_or(value))))
+    }
+
     fn serialize_f32(self, value: f32) -> Hashed {
         self.serialize_f64(value.into())
     }
 
     fn serialize_f64(self, value: f64) -> Hashed {
-        let bits = value.is_finite().then(|| hash(value.to_bits()));
+        // Adding zero turns -0.0 into 0.0, and changes no other value.
+        let bits = value.is_finite().then(|| hash((value + 0.0).to_bits()));
         bits.ok_or_else(|| NotStorable(format!("{value} cannot be written as JSON")))
     }
+}
+
+/// Returns a decimal number without the trailing zeros of its fraction and without the sign of a zero.
+/// Returns `None` for any other text.
+fn shortest_decimal(text: &str) -> Option<&str> {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    if !text.strip_prefix('-').unwrap_or(text).splitn(2, '.').all(is_digits) {
+        return None;
+    }
+    let short = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text };
+    Some(if short == "-0" { "0" } else { short })
 }
 
 /// The fingerprint of a value with several parts, while they are being serialized.

@@ -1,0 +1,66 @@
+//! Accepts a `once` result that serializes differently after a JSON round trip, but still equals the
+//! original by its own `PartialEq`.
+//!
+//! The macro calls `equal_value` and `equal_error` on `&&Returns::<R>(..)`. Method resolution falls back
+//! on [`ZklockCannotCompare`] for a type without `PartialEq`.
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{Answers, Replay, Returns, returns::ERROR};
+
+/// Returns the text to store for a result, if the result equals the copy that is restored from it.
+pub type IfEqual<R> = fn(&R) -> Option<String>;
+
+/// Makes `answers` store each result that one of `if_equal` accepts.
+pub fn or_equal<R>(mut answers: Answers<R>, if_equal: [IfEqual<R>; 2]) -> Answers<R> {
+    answers.if_equal = Some(if_equal);
+    answers
+}
+
+/// Applies to a result whose stored value can be compared.
+pub trait ZklockComparesValue<R> {
+    /// Returns a function that compares the stored value.
+    fn equal_value(&self) -> IfEqual<R>;
+}
+
+impl<R: Replay<Kept: PartialEq>> ZklockComparesValue<R> for &Returns<R> {
+    fn equal_value(&self) -> IfEqual<R> {
+        |result| json_if_equal(result.kept()?)
+    }
+}
+
+/// Applies to a `Result` whose error can be stored and compared.
+pub trait ZklockComparesError<R> {
+    /// Returns a function that compares an error which `commit_if` commits.
+    fn equal_error(&self) -> IfEqual<R>;
+}
+
+impl<T, E> ZklockComparesError<Result<T, E>> for &Returns<Result<T, E>>
+where
+    T: Serialize + DeserializeOwned,
+    E: Serialize + DeserializeOwned + PartialEq,
+{
+    fn equal_error(&self) -> IfEqual<Result<T, E>> {
+        |result| Some(format!("{ERROR}{}", json_if_equal(result.as_ref().err()?)?))
+    }
+}
+
+/// Applies to all remaining types.
+pub trait ZklockCannotCompare<R> {
+    /// Returns a function that accepts no value.
+    fn equal_value(&self) -> IfEqual<R> {
+        |_| None
+    }
+
+    /// Returns a function that accepts no error.
+    fn equal_error(&self) -> IfEqual<R> {
+        |_| None
+    }
+}
+
+impl<R> ZklockCannotCompare<R> for Returns<R> {}
+
+fn json_if_equal<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
+    let text = serde_json::to_string(value).ok()?;
+    (serde_json::from_str::<T>(&text).ok()? == *value).then_some(text)
+}
