@@ -240,3 +240,18 @@ async fn one_node_is_enough_if_the_others_are_gone_or_only_two_are_listed() -> O
     proxies[1].black_hole(Direction::Both);
     Ok(at(&url(&ports[..2])).await?.mutex("/job").acquire().await?.release().await?)
 }
+
+#[tokio::test]
+async fn a_redirect_without_a_host_name_is_reported_as_a_wrong_setting() -> Outcome {
+    let cluster = RedisCluster::start().await?;
+    let (_, owner) = cluster.locate("{zklock}:")?;
+    for node in &cluster.nodes {
+        node.command("CONFIG SET cluster-preferred-endpoint-type hostname")?;
+    }
+    let nodes = [1, 0, 2].map(|step| format!("127.0.0.1:{}", cluster.nodes[(owner + step) % 3].port()));
+    for listed in 1..=3 {
+        let url = format!("redis+cluster://{}", nodes[..listed].join(","));
+        expect_error(&url, "mistake", "cluster-announce-hostname").await?;
+    }
+    Ok(())
+}

@@ -48,6 +48,9 @@ pub(super) async fn ask(address: &Address, node: &mut Node) -> Result<Connection
 /// name may lead to another node on each connection.
 pub(super) async fn open_owner(address: &Address, mut server: ConnectionAddr) -> Result<Node, Error> {
     for _ in 0..MAX_HOPS {
+        if let Some(error) = missing_host(address, &server) {
+            return Err(error);
+        }
         let mut node = open(address, &server).await?;
         let Err(error) = probe(address, &mut node).await else { return Ok(node) };
         if error.code() == Some("ASK") {
@@ -58,6 +61,15 @@ pub(super) async fn open_owner(address: &Address, mut server: ConnectionAddr) ->
         server = redirect(address, &server, error)?;
     }
     Err(address.unavailable(Cause::answered("the nodes disagree about who serves the slot of zklock's keys")))
+}
+
+/// Returns an error if a redirect has named `server` with the host `?`. Such a redirect still counts as
+/// a vote, because it shows that another node may have replaced the primary.
+pub(super) fn missing_host(address: &Address, server: &ConnectionAddr) -> Option<Error> {
+    let reason = "the cluster redirects to a node without a host name; set `cluster-announce-hostname` on \
+                  every node, or set `cluster-preferred-endpoint-type` to `ip`";
+    matches!(server, ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } if host == "?")
+        .then(|| address.unavailable(Cause::mistake(reason.to_owned())))
 }
 
 /// Runs a write that changes nothing. A read would not do, because a primary that is cut off still

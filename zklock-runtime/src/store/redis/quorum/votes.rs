@@ -2,7 +2,7 @@
 
 use redis::ConnectionAddr;
 
-use super::primary::Primary;
+use super::{cluster::missing_host, primary::Primary};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error},
@@ -104,6 +104,11 @@ impl Votes {
         }
         if may_succeed {
             return None;
+        }
+        if let Some(error) =
+            self.list.iter().find_map(|vote| missing_host(address, &vote.named.as_ref()?.0.server))
+        {
+            return Some(error);
         }
         let answers = self.describe(|_| true).join("; ");
         let reason = format!("no majority of the {} names the same primary ({answers})", self.noun());
