@@ -5,11 +5,13 @@ use zklock_testkit::{MariaDb, PgBouncer, Postgres, Redis};
 
 use crate::{
     admin::{connect, read_only_url},
+    paused::sql,
     support::{Site, Store, finish},
 };
 
 on_every_store!(a_store_in_use_has_no_problems);
 on_stores!([postgres = Postgres, mariadb = MariaDb]: leftovers_and_missing_rights_are_reported);
+on_stores!([postgres = Postgres, mariadb = MariaDb]: missing_rights_on_the_fence_and_once_tables_are_reported);
 
 /// Runs `doctor` on `url`, and returns each finding as `level check: message`.
 async fn findings(site: &Site, url: &str) -> Vec<String> {
@@ -79,6 +81,25 @@ async fn leftovers_and_missing_rights_are_reported(store: Store) {
     // The advice for an entry without a session works.
     finish(site.zklock("break /job --yes")).await.expect_code(0);
     assert!(!findings(&site, &url).await.iter().any(|line| line.contains("orphan")));
+}
+
+async fn missing_rights_on_the_fence_and_once_tables_are_reported(store: Store) {
+    let (site, elsewhere) = (Site::new(store).await, Site::new(Store::Sqlite).await);
+    connect(&elsewhere, "host").await.close().await;
+    sql(store, &site, &finish(site.zklock("schema")).await.expect_code(0).stdout).await;
+    let url = read_only_url(store, &site).await;
+    let role = url.split(['/', ':']).nth(3).unwrap();
+    sql(store, &site, &format!("GRANT INSERT ON zklock_fence TO {role}")).await;
+    let expected = [
+        "warning table-rights: this login lacks UPDATE, DELETE on zklock_fence",
+        "note table-rights: this login lacks INSERT, UPDATE, DELETE on zklock_once",
+    ];
+    expect(&findings(&site, &url).await, &expected);
+
+    let report = finish(elsewhere.zklock(&format!("doctor --database {url}"))).await.stdout;
+    let grants: String = report.lines().filter(|line| line.trim_start().starts_with("GRANT")).collect();
+    sql(store, &site, &grants).await;
+    assert!(!findings(&site, &url).await.iter().any(|line| line.contains("table-rights")));
 }
 
 #[tokio::test]

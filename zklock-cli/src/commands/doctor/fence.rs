@@ -23,6 +23,7 @@ const REDIS_ID: &[u8; 16] = b"zklock: redis v1";
 pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&Database>) {
     let own = store.url().ok().and_then(Database::at).filter(|own| own.dialect != Dialect::Sqlite);
     let Some(searched) = database.or(own.as_ref()) else { return };
+    super::privileges::check(report, searched).await;
     let counts = match count_rows_by_store(searched).await {
         Ok(counts) => counts,
         // A service without transactions has no fence table.

@@ -6,6 +6,7 @@
 mod fence;
 mod mysql;
 mod postgres;
+mod privileges;
 mod redis;
 mod report;
 mod sql;

@@ -70,27 +70,16 @@ async fn check_server(report: &mut Report, connection: &mut MySqlConnection) -> 
     Ok(())
 }
 
-/// Finds missing tables and rights. `EXPLAIN` needs the same rights as the statement that it
-/// explains, but does not run it.
+/// Finds missing tables and rights.
 async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
     let (mut missing, mut lacking) = (Vec::new(), Vec::new());
     for (table, column) in TABLES {
-        let mut rights = Vec::new();
-        for (right, statement) in [
-            ("SELECT", format!("SELECT {column} FROM {table} WHERE 0")),
-            ("INSERT", format!("INSERT INTO {table} ({column}) SELECT 0 FROM DUAL WHERE 0")),
-            ("UPDATE", format!("UPDATE {table} SET {column} = 0 WHERE 0")),
-            ("DELETE", format!("DELETE FROM {table} WHERE 0")),
-        ] {
-            match connection.rows(&format!("EXPLAIN {statement}")).await.err().as_ref().and_then(error_number)
-            {
-                Some(1146) if right == "SELECT" => missing.push(table),
-                Some(1142 | 1143) => rights.push(right),
-                _ => {}
-            }
+        let access = Access::test(connection, table, column).await;
+        if access.is_missing {
+            missing.push(table);
         }
-        if !rights.is_empty() {
-            lacking.push((table, rights));
+        if !access.lacking.is_empty() {
+            lacking.push((table, access.lacking));
         }
     }
     if !missing.is_empty() {
@@ -101,13 +90,10 @@ async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
             CREATE_THEM,
         );
     }
-    let login = connection.rows("SELECT DATABASE(), CURRENT_USER()").await.unwrap_or_default().concat();
-    let [database, account] = &login[..] else { return report.skipped("rights", "the user cannot be read") };
-    let (user, host) = account.rsplit_once('@').unwrap_or((account, "%"));
-    let [database, user, host] = [database, user, host].map(|name| format!("`{}`", name.replace('`', "``")));
-    let grant = |(table, rights): &(&str, Vec<&str>)| {
-        format!("\nGRANT {} ON {database}.{table} TO {user}@{host};", rights.join(", "))
+    let Some(login) = Login::read(connection).await else {
+        return report.skipped("rights", "the user cannot be read");
     };
+    let grant = |(table, rights): &(&str, Vec<&str>)| format!("\n{}", login.grant(table, rights));
     if lacking.iter().any(|(table, rights)| *table == "zklock_line" && rights.contains(&"INSERT")) {
         let advice = CHECK_THE_SERVICE.to_owned() + &lacking.iter().map(grant).collect::<String>();
         return report.add(Level::Note, "rights", "this user cannot take locks", &advice);
@@ -115,6 +101,55 @@ async fn check_tables(report: &mut Report, connection: &mut MySqlConnection) {
     for lack @ (table, rights) in &lacking {
         let message = format!("this user lacks {} on {table}", rights.join(", "));
         report.add(Level::Warning, "rights", message, &(GRANT_THEM.to_owned() + &grant(lack)));
+    }
+}
+
+/// What keeps the user from using a table.
+#[derive(Default)]
+pub(super) struct Access {
+    pub(super) is_missing: bool,
+    pub(super) lacking: Vec<&'static str>,
+}
+
+impl Access {
+    /// `EXPLAIN` needs the same rights as the statement that it explains, but does not run it.
+    pub(super) async fn test(connection: &mut MySqlConnection, table: &str, column: &str) -> Self {
+        let mut access = Self::default();
+        for (right, statement) in [
+            ("SELECT", format!("SELECT {column} FROM {table} WHERE 0")),
+            ("INSERT", format!("INSERT INTO {table} ({column}) SELECT 0 FROM DUAL WHERE 0")),
+            ("UPDATE", format!("UPDATE {table} SET {column} = 0 WHERE 0")),
+            ("DELETE", format!("DELETE FROM {table} WHERE 0")),
+        ] {
+            match connection.rows(&format!("EXPLAIN {statement}")).await.err().as_ref().and_then(error_number)
+            {
+                Some(1146) if right == "SELECT" => access.is_missing = true,
+                Some(1142 | 1143) => access.lacking.push(right),
+                _ => {}
+            }
+        }
+        access
+    }
+}
+
+/// The database and the account of a connection, quoted for SQL.
+pub(super) struct Login {
+    database: String,
+    account: String,
+}
+
+impl Login {
+    pub(super) async fn read(connection: &mut MySqlConnection) -> Option<Self> {
+        let login = connection.rows("SELECT DATABASE(), CURRENT_USER() LIMIT 1").await.ok()?.concat();
+        let [database, account] = &login[..] else { return None };
+        let (user, host) = account.rsplit_once('@').unwrap_or((account, "%"));
+        let [database, user, host] =
+            [database, user, host].map(|name| format!("`{}`", name.replace('`', "``")));
+        Some(Self { database, account: format!("{user}@{host}") })
+    }
+
+    pub(super) fn grant(&self, table: &str, rights: &[&str]) -> String {
+        format!("GRANT {} ON {}.{table} TO {};", rights.join(", "), self.database, self.account)
     }
 }
 
