@@ -6,9 +6,10 @@
 //!
 //! Each `Locks` also has a wait graph (in `deadlock`), which detects deadlocks among the calls of
 //! this process (G10). `health` and `shutdown` add the methods for readiness probes and for a
-//! graceful shutdown.
+//! graceful shutdown, and `flush` waits for the releases that run in the background.
 
 pub(crate) mod deadlock;
+mod flush;
 pub(crate) mod guard;
 mod health;
 pub(crate) mod locks;

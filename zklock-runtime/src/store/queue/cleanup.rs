@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use super::{
     driver::{Driver, End},
+    expiry::longest_nap,
     server::{Batch, Failure, Reply, Server, Turn},
     session::{convert_error, request_timeout},
 };
@@ -39,6 +40,37 @@ impl<S: Server> Driver<S> {
         // Leave it to the regular polling to find out whether the path is free now. An entry whose
         // row is locked could not be removed, so checking again at once could become a busy loop.
         self.after_cleanup(removed.ok(), asked)
+    }
+
+    /// Finds the dead sessions among the heartbeats in `reply`, whose request was `sent` at that time.
+    pub(super) async fn find_dead(
+        &mut self,
+        connection: &mut S::Connection,
+        own: Uuid,
+        reply: &Reply,
+        sent: Tick,
+    ) -> Result<(), End> {
+        let (replied, nap) = (Tick::now(), longest_nap(self.session_timeout));
+        let gap = sent.since(std::mem::replace(&mut self.last_heartbeat, sent));
+        // This process has been running for at most this part of the gap.
+        let awake = gap.min(std::mem::take(&mut self.shared.lock().awake) + nap);
+        // Only a gap during which this process was running suggests an outage. If a freeze restarted the
+        // timeouts too, processes that run only for moments would never expire a dead holder. G1 holds
+        // either way, because a holder's lease ends before its heartbeat is a session timeout old.
+        if awake > self.session_timeout / 2 {
+            self.liveness.forget();
+        }
+        self.dead = self.liveness.observe(reply.heartbeats.clone(), own, sent, replied).into();
+        if !self.dead.is_empty() {
+            log!(info: sessions = self.dead.len(), "zklock is expiring the sessions of dead processes and \
+                releasing their locks; no action is needed");
+        }
+        // A process that was frozen may be frozen again as soon as its calls see the reply, so it starts
+        // with the removals.
+        while awake < gap && !self.dead.is_empty() && replied.elapsed() < nap / 4 {
+            self.remove_session(connection).await?;
+        }
+        Ok(())
     }
 
     /// Returns when a dead or abandoned session is next due for removal.

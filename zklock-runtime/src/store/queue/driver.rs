@@ -338,15 +338,7 @@ impl<S: Server> Driver<S> {
             self.last_page = replied;
         }
         if batch.watch > 0 {
-            if sent.since(self.last_heartbeat) > self.session_timeout / 2 {
-                self.liveness.forget();
-            }
-            self.last_heartbeat = sent;
-            self.dead = self.liveness.observe(reply.heartbeats.clone(), session.id, sent, replied).into();
-            if !self.dead.is_empty() {
-                log!(info: sessions = self.dead.len(), "zklock is expiring the sessions of dead processes \
-                    and releasing their locks; no action is needed");
-            }
+            self.find_dead(connection, session.id, &reply, sent).await?;
         }
         // The lock may be blocked by a leftover request whose process no longer has a session.
         // Delete that request now, before the waiting calls see the reply. A short-lived program

@@ -79,15 +79,21 @@ impl Liveness {
 /// Marks all locks of this process as lost when the server has not acknowledged a heartbeat in
 /// time. This future runs concurrently with the code that talks to the server, so a stalled
 /// connection cannot delay it.
+///
+/// It also measures how long the process is awake, by adding up its own sleeps. A freeze of any length
+/// then counts as one sleep.
 pub(super) async fn watch_lease(shared: &Shared, session_timeout: Duration) {
     let mut has_lapsed = false;
+    let nap = async |time: Duration| {
+        let time = time.min(longest_nap(session_timeout));
+        sleep(time).await;
+        shared.lock().awake += time;
+    };
     loop {
         let lease = shared.lease();
         if lease.verdict(Tick::now()).is_none() {
             has_lapsed = false;
-            // Wake up at least once a second, because timers do not advance while the machine is
-            // suspended.
-            sleep(lease.valid_until().remaining().min(Duration::from_secs(1))).await;
+            nap(lease.valid_until().remaining()).await;
             continue;
         }
         if !has_lapsed {
@@ -97,8 +103,14 @@ pub(super) async fn watch_lease(shared: &Shared, session_timeout: Duration) {
         if lease.valid_until().elapsed() >= session_timeout.saturating_sub(valid_for(session_timeout)) {
             shared.end_releases();
         }
-        sleep(Duration::from_millis(50)).await;
+        nap(Duration::from_millis(50)).await;
     }
+}
+
+/// Returns the longest sleep of [`watch_lease`]. It is at most a second, because timers do not advance
+/// while the machine is suspended.
+pub(super) fn longest_nap(session_timeout: Duration) -> Duration {
+    (session_timeout / 10).min(Duration::from_secs(1))
 }
 
 #[cfg(test)]

@@ -51,6 +51,9 @@ pub(super) struct State {
     pub(super) lease: Arc<Lease>,
     pub(super) ensemble: Ensemble,
     pub(super) last_reply: Tick,
+    /// Roughly how long this process has run since it last read the heartbeats of the others. Time
+    /// during which the process was frozen does not count.
+    pub(super) awake: Duration,
     pub(super) last_error: Option<Error>,
     pub(super) limits: Limits,
     /// The error of the last batch that failed to add entries. This field and the next two are reset
@@ -112,6 +115,7 @@ impl Shared {
             lease,
             ensemble,
             last_reply: Tick::now(),
+            awake: Duration::ZERO,
             last_error: None,
             limits: Limits::new(),
             join_error: None,

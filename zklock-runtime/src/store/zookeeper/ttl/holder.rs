@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use tokio::{
-    sync::oneshot,
+    sync::{oneshot, watch},
     time::{sleep, timeout},
 };
 use uuid::Uuid;
@@ -43,8 +43,11 @@ pub(super) async fn grant(mut ttl_lock: TtlLock, ensemble: Ensemble) -> Result<O
         lease: lease.clone(),
     };
     let (end, ended) = oneshot::channel();
-    let hold =
-        Hold::new(grant, Box::new(Holder { uuid: nodes.pair.uuid, detach: ttl_lock.ending.detach, end }));
+    let deletes = nodes.common.recipe.deletes.clone();
+    let hold = Hold::new(
+        grant,
+        Box::new(Holder { uuid: nodes.pair.uuid, detach: ttl_lock.ending.detach, end, deletes }),
+    );
     let tasks = nodes.common.tasks.clone();
     tasks.spawn(keep(ttl_lock, lease, Arc::downgrade(&hold), ended));
     Ok(Some(hold))
@@ -98,11 +101,16 @@ struct Holder {
     uuid: Uuid,
     detach: bool,
     end: oneshot::Sender<Ending>,
+    deletes: watch::Sender<()>,
 }
 
 impl Contender for Holder {
     fn release(self: Box<Self>, done: Done) {
-        let _ = self.end.send(Ending { detach: self.detach, done: Some(done) });
+        let _ = self.end.send(Ending {
+            detach: self.detach,
+            done: Some(done),
+            pending: Some(self.deletes.subscribe()),
+        });
     }
 
     fn resume_id(&self) -> Option<Uuid> {

@@ -103,7 +103,7 @@ async fn attempt_resume(
         expires: asked + left,
         _open: common.recipe.persistent.subscribe(),
     };
-    let ttl_lock = TtlLock { nodes, ending: Ending { detach: true, done: None } };
+    let ttl_lock = TtlLock { nodes, ending: Ending { detach: true, ..Ending::default() } };
     Ok(holder::grant(ttl_lock, session.id_node.ensemble)
         .await?
         .map_or(Tried::Owned(Duration::ZERO), Tried::Granted))

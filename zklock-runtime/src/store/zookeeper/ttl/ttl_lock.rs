@@ -34,13 +34,17 @@ pub(super) struct TtlLock {
 pub(super) struct Ending {
     pub(super) detach: bool,
     pub(super) done: Option<Done>,
+    /// Counts the release as pending from its start, so that `Locks::flush` cannot miss it.
+    pub(super) pending: Option<watch::Receiver<()>>,
 }
 
 impl Drop for TtlLock {
     fn drop(&mut self) {
-        let (mut nodes, Ending { detach, done }) = (self.nodes.clone(), std::mem::take(&mut self.ending));
+        let (mut nodes, Ending { detach, done, pending }) =
+            (self.nodes.clone(), std::mem::take(&mut self.ending));
         let common = &self.nodes.common;
-        let (pending, patience) = (common.recipe.deletes.subscribe(), common.config.session_timeout);
+        let pending = pending.unwrap_or_else(|| common.recipe.deletes.subscribe());
+        let patience = common.config.session_timeout;
         common.tasks.spawn(async move {
             let servers = nodes.common.config.address.servers();
             let (path, expires) = (nodes.pair.path.clone(), nodes.expires);

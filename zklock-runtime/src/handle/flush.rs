@@ -1,0 +1,48 @@
+//! Waits for the releases that run in the background.
+
+use std::time::Duration;
+
+use crate::{handle::locks::Locks, hold::State};
+
+/// How often `flush` checks for pending releases. Polling spares every release the cost of a
+/// notification that few programs need.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+impl Locks {
+    /// Waits up to `limit` until no release of this `Locks` is pending, and returns whether that has
+    /// happened in time. Locks that are still held are not affected.
+    ///
+    /// A locked function can return before the store has removed its lock, and so can dropping a
+    /// [`Guard`](crate::Guard). If the platform then freezes the process, as AWS Lambda does after each
+    /// response, the lock stays taken for `session_timeout`. Call this method before you respond.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// drop(locks.mutex("/tokens/refresh").acquire().await.unwrap());
+    /// assert!(locks.flush(std::time::Duration::from_secs(1)).await);
+    /// # });
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. The releases continue if the future is dropped.
+    pub async fn flush(&self, limit: Duration) -> bool {
+        let deadline = self.clock().now() + limit;
+        while self.has_pending_release() {
+            if self.clock().now() >= deadline {
+                return false;
+            }
+            self.background().sleep_until(deadline.min(self.clock().now() + POLL_INTERVAL)).await;
+        }
+        true
+    }
+
+    /// A released lock stays with the reaper until its transaction has ended, and then passes to the
+    /// store. The reaper must therefore be asked first.
+    fn has_pending_release(&self) -> bool {
+        self.reaper().holds().iter().any(|hold| hold.state() != State::Held)
+            || self.store().deletes().pending > 0
+    }
+}
