@@ -227,7 +227,7 @@ fn message(
         identity.key,
         Literal(&row.table),
         Hex(&row.ensemble),
-        Hex(&granted.map_or(row.token, |token| token.to_bytes())),
+        Hex(&granted.map_or(row.token, FencingToken::to_bytes)),
         Hex(&row.attempt),
         Hex(&row.writer),
         lock.is_some() || row.server_table.is_some(),

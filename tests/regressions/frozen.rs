@@ -1,0 +1,98 @@
+//! Processes that a platform freezes between requests.
+
+use std::{process::Stdio, time::Duration};
+
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    process::Command,
+};
+use zklock_testkit::{Direction, MariaDb, Postgres, Proxy, Redis, Signal, ZooKeeper, send_signal};
+
+use crate::{Outcome, PATIENCE, patient};
+
+const URL: &str = "ZKLOCK_TEST_FROZEN_URL";
+const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The stores with a queue share this code, and ZooKeeper expires sessions by itself.
+#[tokio::test]
+async fn g08_a_process_that_runs_only_for_moments_expires_a_dead_holder_but_no_live_one() -> Outcome {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("frozen").await?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["--exact", "frozen::instance", "--ignored", "--nocapture"]).env(URL, &url);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let (mut input, mut output) =
+        (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()).lines());
+    let id = child.id().unwrap();
+    let mut gets_the_lock = async || -> Outcome<bool> {
+        input.write_all(b"\n").await?;
+        send_signal(id, Signal::Continue)?;
+        loop {
+            if let Some((_, is_granted)) = output.next_line().await?.unwrap().split_once("granted: ") {
+                send_signal(id, Signal::Stop)?;
+                return Ok(is_granted.parse()?);
+            }
+        }
+    };
+    gets_the_lock().await?;
+    // The test plays the holder, so that no other process expires any session.
+    let hold = "DELETE FROM zklock_line; INSERT INTO zklock_session VALUES (gen_random_uuid(), 1, 2000, 'holder'); \
+                INSERT INTO zklock_line (path, ticket, session, place, function) \
+                SELECT '/job', 0, id, 1, 'f' FROM zklock_session WHERE identity = 'holder'";
+    server.sql(&url, hold).await?;
+    let freeze = || tokio::time::sleep(SESSION_TIMEOUT * 5 / 8);
+    for _ in 0..2 {
+        freeze().await;
+        server.sql(&url, "UPDATE zklock_session SET beat = beat + 1 WHERE identity = 'holder'").await?;
+        assert!(!gets_the_lock().await?);
+    }
+    for _ in 0..12 {
+        freeze().await;
+        if gets_the_lock().await? {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the dead holder has kept its lock")
+}
+
+#[tokio::test]
+#[ignore = "runs only as a child process of another test"]
+async fn instance() -> Outcome {
+    let Ok(url) = std::env::var(URL) else { return Ok(()) };
+    let locks = patient(&url).session_timeout(SESSION_TIMEOUT).await?;
+    while std::io::stdin().read_line(&mut String::new())? > 0 {
+        let is_granted = locks.mutex("/job").wait(Duration::ZERO).acquire().await.is_ok();
+        locks.flush(PATIENCE).await;
+        println!("granted: {is_granted}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn flush_waits_until_the_store_has_removed_the_released_locks() -> Outcome {
+    let (redis, chroot) = (Redis::start(&[]).await?, ZooKeeper::shared().await?.chroot("flush").await?);
+    let postgres = Postgres::shared().await?.create_database("flush").await?;
+    let mariadb = MariaDb::shared().await?.create_database("flush").await?;
+    for url in [postgres, mariadb, redis.url(), chroot.url()] {
+        let proxy = Proxy::start(&url).await?;
+        // A new Redis grants no lock for most of a session timeout, so that timeout must be short.
+        let connect =
+            |url: &str| patient(url).session_timeout(Duration::from_secs(10)).connect_timeout(PATIENCE);
+        let (locks, other) = (connect(&proxy.url(&url)).await?, connect(&url).await?);
+        let kept = locks.mutex("/kept").acquire().await?;
+        let mut all = vec![("/fair", locks.mutex("/fair")), ("/unfair", locks.mutex("/unfair").fair(false))];
+        if url == chroot.url() {
+            all.push(("/ttl", locks.mutex("/ttl").ttl(PATIENCE)));
+        }
+        for (path, lock) in all {
+            let guard = lock.acquire().await?;
+            proxy.black_hole(Direction::Both);
+            drop(guard);
+            assert!(!locks.flush(Duration::from_millis(5)).await, "{url} {path}");
+            proxy.let_through();
+            assert!(locks.flush(PATIENCE).await && other.inspect(path).await?.is_empty(), "{url} {path}");
+        }
+        assert!(kept.is_held());
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! PostgreSQL's `now()` does not go back from one holder of a path to the next.
+
+use zklock::{
+    Locks,
+    sqlx::{self, PgConnection, PgPool},
+    zk_lock,
+};
+use zklock_testkit::{Postgres, Proxy, wait_until};
+
+use crate::{Outcome, PATIENCE, patient};
+
+/// Returns `now()` in microseconds, and the settings of the transaction if it has transaction locks.
+#[zk_lock(path = ["/accounts/{id}" for id in ids], fair = false, locks = locks, transactional)]
+async fn book(
+    locks: &Locks,
+    ids: &[u32],
+    work: impl Future<Output = ()>,
+    #[tx] tx: &mut PgConnection,
+) -> Outcome<(i64, Option<String>)> {
+    work.await;
+    let about = "SELECT (extract(epoch FROM now()) * 1000000)::int8, \
+                 (SELECT string_agg(name || setting, ' ' ORDER BY name) FROM pg_settings \
+                  WHERE name ~ '_timeout$|_check_interval$' AND current_setting('application_name') LIKE 'zk:%')";
+    Ok(sqlx::query_as(about).fetch_one(tx).await?)
+}
+
+#[tokio::test]
+async fn g04_a_call_that_is_overtaken_after_begin_has_the_later_time() -> Outcome {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("start_time").await?;
+    let (proxy, pool) = (Proxy::start(&url).await?, PgPool::connect(&url).await?);
+    let slow = patient(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
+    let fast = patient(&url).pool(pool.clone()).await?;
+    book(&slow, &[0], async {}).await?;
+    let count =
+        async |query: &'static str| sqlx::query_scalar::<_, i64>(query).fetch_one(&pool).await.unwrap();
+    let mut id = 0;
+    for case in 0..8 {
+        let [is_list, is_known, waits] = [1, 2, 4].map(|bit| case & bit != 0);
+        // On a busy machine, a call can fall back on the queue, so repeat until neither has done so.
+        let overtake = async || {
+            id += 1;
+            let (own, list) = ([id], [0, id]);
+            let ids = if is_list { &list[..] } else { &own };
+            if is_known {
+                book(&fast, ids, async {}).await.unwrap();
+            }
+            let call = proxy.hold_request("zklock_begin_v2(", 1);
+            let work = async {
+                if waits {
+                    call.release();
+                    wait_until(PATIENCE, "a waiter", async || count(WAITERS).await > 0).await.unwrap();
+                }
+            };
+            let (second, first) = tokio::join!(book(&slow, ids, async {}), async {
+                call.fired().await.unwrap();
+                // If the slow call has fallen back on the queue, it already holds the path.
+                let first = tokio::select! {
+                    first = book(&fast, &own, work) => Some(first.unwrap()),
+                    _ = wait_until(PATIENCE, "an entry", async || count(ENTRIES).await > 0) => None,
+                };
+                call.release();
+                first
+            });
+            let (Some((earlier, Some(usual))), (later, Some(settings))) = (first, second.unwrap()) else {
+                return false;
+            };
+            assert!(earlier < later, "list: {is_list}, known: {is_known}, waits: {waits}");
+            assert_eq!(settings, usual);
+            true
+        };
+        wait_until(PATIENCE, "two transaction locks", overtake).await?;
+    }
+    Ok(wait_until(PATIENCE, "no advisory locks", async || count(ADVISORY_LOCKS).await == 0).await?)
+}
+
+const ENTRIES: &str = "SELECT count(*) FROM zklock_line";
+const WAITERS: &str =
+    "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
+const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks JOIN pg_database d ON d.oid = database \
+                              WHERE locktype = 'advisory' AND datname = current_database()";
+
+#[tokio::test]
+async fn g01_a_call_begins_again_once_after_the_clock_stepped_back_and_keeps_its_locks() -> Outcome {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("start_time").await?;
+    let proxy = Proxy::start(&url).await?;
+    let locks = patient(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
+    let other = patient(&url).await?;
+    book(&locks, &[1], async {}).await?;
+    for (step, expected) in [("0", 1), ("1 day", 2)] {
+        let is_counted = async || {
+            server
+                .sql(&url, &format!("UPDATE zklock_fence SET updated_at = now() + '{step}'"))
+                .await
+                .unwrap();
+            let calls = proxy.count("zklock_begin_v2(");
+            let is_held = async {
+                assert!(other.mutex("/accounts/2").wait(std::time::Duration::ZERO).acquire().await.is_err());
+            };
+            book(&locks, &[1, 2], is_held).await.unwrap().1.is_some() && calls.seen() == expected
+        };
+        wait_until(PATIENCE, "the expected number of calls", is_counted).await?;
+    }
+    Ok(())
+}
