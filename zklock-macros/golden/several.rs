@@ -38,6 +38,20 @@ impl Service {
             &[],
         );
         let answers = ::zklock::__private::answers();
+        let answers = {
+            #[allow(unused_imports)]
+            use ::zklock::__private::equal::{
+                ZklockCannotCompare as _, ZklockComparesError as _,
+                ZklockComparesValue as _,
+            };
+            let returns = &&::zklock::__private::Returns::<
+                Result<(), AppError>,
+            >(::zklock::__private::core::marker::PhantomData);
+            ::zklock::__private::equal::or_equal(
+                answers,
+                [returns.equal_value(), returns.equal_error()],
+            )
+        };
         let spec = const {
             &::zklock::__private::Spec {
                 function: ::zklock::__private::core::concat!(
