@@ -1,6 +1,7 @@
 //! The functions that the macro calls for `once`. They build the idempotency key, and adapt the
 //! steps of `call::transactional::once`.
 
+pub mod equal;
 pub mod returns;
 pub mod same;
 
@@ -50,7 +51,7 @@ pub fn once_all(
 #[derive(Debug)]
 pub struct Same<'a, T: ?Sized>(pub &'a T);
 
-/// Stands for the return type `R` in the traits in [`returns`].
+/// Stands for the return type `R` in the traits in [`returns`] and [`equal`].
 #[derive(Debug)]
 pub struct Returns<R>(pub PhantomData<R>);
 

@@ -18,13 +18,25 @@ use crate::{
 pub struct Answers<R> {
     pub(crate) keep: fn(&R) -> Result<String, NotStorable>,
     pub(crate) replay: fn(&Record) -> Result<R, serde_json::Error>,
+    /// These functions may still accept a result that `keep` has refused.
+    pub(crate) if_equal: Option<[IfEqual<R>; 2]>,
+}
+
+/// Returns the text to store for a result, if the result equals the copy that is restored from it.
+pub(crate) type IfEqual<R> = fn(&R) -> Option<String>;
+
+impl<R> Answers<R> {
+    fn serialize(&self, result: &R) -> Result<String, NotStorable> {
+        (self.keep)(result)
+            .or_else(|why| self.if_equal.iter().flatten().find_map(|if_equal| if_equal(result)).ok_or(why))
+    }
 }
 
 impl_debug!([R] Answers<R>);
 
 /// Returns the serialization functions for the return type `R`.
 pub fn answers<R: Replay>() -> Answers<R> {
-    Answers { keep: keep::<R>, replay: replay::<R> }
+    Answers { keep: keep::<R>, replay: replay::<R>, if_equal: None }
 }
 
 /// Returns the stored result if the key has been used before. Returns `None` if this is the first
@@ -164,7 +176,7 @@ pub async fn note<R, DB: Database>(
     };
     let (once, table) = (claim.once.clone(), claim.table.clone());
     claim.state = State::Over;
-    let answer = (answers.keep)(&value).map_err(|why| {
+    let answer = answers.serialize(&value).map_err(|why| {
         Error::config(format!(
             "the result of `{}` under lock \"{}\" cannot be stored for `once`, so it was not committed: \
              {why}",

@@ -51,6 +51,9 @@ pub(super) struct State {
     pub(super) lease: Arc<Lease>,
     pub(super) ensemble: Ensemble,
     pub(super) last_reply: Tick,
+    /// Roughly how long this process has run since it last read the heartbeats of the others. Time
+    /// during which the process was frozen does not count.
+    pub(super) awake: Duration,
     pub(super) last_error: Option<Error>,
     pub(super) limits: Limits,
     /// The error of the last batch that failed to add entries. This field and the next two are reset
@@ -68,7 +71,7 @@ pub(super) struct State {
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(super) reservations: Reservations,
     /// Set after an attempt to take a lock inside a user's transaction has shown that this database
-    /// does not support it. For the rest of the session, all calls wait in the queue instead.
+    /// does not support it. Calls then use the queue, and try again only after a pause.
     pub(super) is_unfit: bool,
     /// Set when a transaction of this process has released a path for which other local tasks wait.
     /// The server sends no notification for that, so their status must be checked now.
@@ -112,6 +115,7 @@ impl Shared {
             lease,
             ensemble,
             last_reply: Tick::now(),
+            awake: Duration::ZERO,
             last_error: None,
             limits: Limits::new(),
             join_error: None,
