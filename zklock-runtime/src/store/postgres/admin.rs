@@ -16,6 +16,7 @@ use super::{
     Keys, Postgres, break_note,
     connection::Connection,
     holder::HOLDERS,
+    signal::Delivery,
     statements::{self, Quoted, wake_next},
 };
 use crate::{
@@ -161,21 +162,19 @@ impl Postgres {
             holder.number,
             Quoted(&holder.owner)
         );
-        // Spare a backend whose COMMIT is waiting for a synchronous standby. Terminating it would
-        // make its writes visible before they are replicated.
-        let text = format!(
-            "{BEGIN} SELECT CASE WHEN (SELECT wait_event FROM pg_stat_get_activity(pid)) = 'SyncRep' THEN NULL \
-             ELSE pg_terminate_backend(pid) END {same}; "
-        );
-        let rows = connection.run(text).await.map_err(|error| self.convert(error))?;
-        let signalled = rows.first().map(|row| row.try_get::<Option<bool>, _>(0)).transpose();
-        match signalled.map_err(|error| self.convert(error))? {
-            None | Some(Some(false)) => return Ok(false),
-            Some(Some(true)) => {}
-            Some(None) => {
+        let delivery = connection.terminate(holder.number, &format!("EXISTS (SELECT {same})")).await;
+        match delivery.map_err(|error| self.convert(error))? {
+            Delivery::Sent => {}
+            Delivery::NotFound => return Ok(false),
+            Delivery::AwaitsStandby => {
                 let why = "the lock was not broken. The holder has committed and waits for a synchronous \
                     standby; repair the standby";
                 return Err(Error::backend(LockPath::new(holder.path()).ok(), why));
+            }
+            Delivery::Hidden => {
+                let reason = "this role cannot see whether the holder has committed and waits for a \
+                    synchronous standby; grant the role `pg_read_all_stats` and `pg_signal_backend`";
+                return Err(Error::Refused { path: None, reason: reason.to_owned() });
             }
         }
         while !connection

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Row,
+    Acquire, AssertSqlSafe, ConnectOptions, Row,
     pool::PoolOptions,
     postgres::{PgListener, PgRow},
     raw_sql,
@@ -15,6 +15,7 @@ use super::{
     Postgres,
     location::Inventory,
     prepared::{Prepared, Statement},
+    signal::{Delivery, Signal},
     statements, uuid,
 };
 use crate::{background::clock::Tick, error::code::pg, observe::log};
@@ -95,12 +96,7 @@ impl Postgres {
 impl Connection {
     /// Appends COMMIT to `text` and sends the whole transaction as one message.
     pub(super) async fn run(&mut self, text: String) -> sqlx::Result<Vec<PgRow>> {
-        // Turn off `transaction_timeout`, because it would close the connection. The `SET LOCAL`
-        // commands work although they precede the BEGIN in `text`, because the server makes earlier
-        // commands of the same message part of that transaction.
-        let unlimited =
-            if self.inventory.has_transaction_timeout { "SET LOCAL transaction_timeout = 0; " } else { "" };
-        let text = format!("{unlimited}{}{text}COMMIT", self.place);
+        let text = format!("{}{text}COMMIT", self.settings());
         let ran = raw_sql(AssertSqlSafe(text)).fetch_all(&mut self.listener).await;
         if let Err(sqlx::Error::Database(_)) = &ran {
             // After an error the server skips the rest of the message, including the COMMIT, so the
@@ -108,6 +104,30 @@ impl Connection {
             raw_sql("ROLLBACK").execute(&mut self.listener).await?;
         }
         ran
+    }
+
+    /// Returns the commands that start each message. They work although they precede BEGIN, because
+    /// the server makes earlier commands of the same message part of that transaction.
+    fn settings(&self) -> String {
+        // Turn off `transaction_timeout`, because it would close the connection.
+        let unlimited =
+            if self.inventory.has_transaction_timeout { "SET LOCAL transaction_timeout = 0; " } else { "" };
+        format!("{unlimited}{}", self.place)
+    }
+
+    /// Terminates the backend `pid` if it meets `condition`; see [`Signal::send`]. This transaction
+    /// takes several messages, but has no lock with which a paused process could block others.
+    pub(super) async fn terminate(&mut self, pid: i64, condition: &str) -> sqlx::Result<Delivery> {
+        let begin = self.settings()
+            + "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 10000; \
+               SET LOCAL idle_in_transaction_session_timeout = 60000; SET LOCAL jit = off";
+        let connection = self.listener.acquire().await?;
+        let delivery = match raw_sql(AssertSqlSafe(begin)).execute(&mut *connection).await {
+            Ok(_) => Signal::Terminate.send(connection, pid, condition).await,
+            Err(error) => Err(error),
+        };
+        raw_sql("ROLLBACK").execute(connection).await?;
+        delivery
     }
 
     /// Subscribes to the notifications for `session`, unless that has been tried before. If the server

@@ -9,7 +9,7 @@ use std::time::Duration;
 use sqlx::Row as _;
 use uuid::Uuid;
 
-use super::{connection::Connection, statements};
+use super::{connection::Connection, signal::Delivery, statements};
 use crate::{background::clock::Tick, observe::log};
 
 /// A query for the exclusive advisory locks that other connections hold in this database, with the
@@ -22,34 +22,29 @@ use crate::{background::clock::Tick, observe::log};
 /// backend's pid, and `function` is NULL.
 pub(super) const HOLDERS: &str = include_str!("holders.sql").trim_ascii_end();
 
-/// Terminates the backends whose transaction holds a lock for a process whose zklock session has
+/// Selects the backends whose transaction holds a lock for a process whose zklock session has
 /// expired. That process has already given up its locks, or will as soon as it runs again.
 ///
-/// The statement spares three kinds of backend:
-///
-/// - A backend that has no table lock on this `zklock_session` table uses lock tables in another
-///   schema.
-/// - A backend whose transaction began after this statement's may have a session that is too new to
-///   be visible here.
-/// - A backend that is not waiting for its client is subject to the server's time limits, and may
-///   be in the middle of a COMMIT.
-const TERMINATE: &str = include_str!("terminate.sql").trim_ascii_end();
+/// A backend that has no table lock on this `zklock_session` table is left out, because it uses lock
+/// tables in another schema.
+const EXPIRED: &str = include_str!("expired.sql").trim_ascii_end();
 
 /// Selects the backends whose transaction has written something and that are waiting for their
-/// client in the middle of a statement.
+/// client in the middle of a statement. Backends whose state only the login role may be able to see
+/// are included.
 const STALLED: &str = "SELECT pid, application_name FROM pg_stat_get_activity(NULL) \
-     WHERE state = 'active' AND wait_event_type = 'Client' AND backend_xid IS NOT NULL \
-     AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())";
+     WHERE (state = 'active' AND wait_event_type = 'Client' OR state IS NULL AND current_user <> session_user) \
+     AND backend_xid IS NOT NULL AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// Terminates the stuck transactions of a dead process. The caller prepends two CTEs: `stalled`
+/// Selects the stuck transactions of a dead process. The caller prepends two CTEs: `stalled`
 /// lists the stuck backends, and `dead` is the process's session.
 ///
-/// A backend is terminated if it has locked the fence row of a path whose queue starts with a
+/// A backend is selected if it has locked the fence row of a path whose queue starts with a
 /// request of the dead session. A backend that holds the path's advisory lock is spared, because it
 /// is the real holder and the dead process was only waiting for it.
-const TERMINATE_QUEUED: &str = include_str!("terminate_queued.sql").trim_ascii_end();
+const EXPIRED_QUEUED: &str = include_str!("expired_queued.sql").trim_ascii_end();
 
-/// How often a process that waits for a transaction lock runs [`TERMINATE`].
+/// How often a process that waits for a transaction lock runs [`EXPIRED`].
 const TERMINATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of bytes in a label for the process identity and the function name together.
@@ -97,7 +92,7 @@ impl Connection {
             return Ok(());
         }
         self.next_termination = Tick::now() + TERMINATE_INTERVAL;
-        self.terminate(TERMINATE).await.map(drop)
+        self.terminate_all(EXPIRED, "true").await.or_else(log_rejection)
     }
 
     /// Terminates the stuck transactions of a dead process that got its locks through the queue.
@@ -111,38 +106,54 @@ impl Connection {
         session: Uuid,
         heartbeat: i64,
     ) -> sqlx::Result<()> {
+        if !self.sees_holders {
+            return Ok(());
+        }
         // First check whether any backend is stuck at all. The full query reads the fence table,
         // which does not exist in every database.
-        if self.sees_holders && self.terminate(&format!("SELECT false FROM ({STALLED}) stalled")).await? {
-            let dead = format!("SELECT id FROM zklock_session WHERE id = '{session}' AND beat = {heartbeat}");
-            self.terminate(&format!("WITH stalled AS ({STALLED}), dead AS ({dead}) {TERMINATE_QUEUED}"))
-                .await?;
+        match self.run(format!("{}{STALLED}; ", statements::begin())).await {
+            Ok(stalled) if !stalled.is_empty() => {}
+            other => return other.map(drop).or_else(log_rejection),
         }
-        Ok(())
+        let dead = format!("SELECT id FROM zklock_session WHERE id = '{session}' AND beat = {heartbeat}");
+        let query = format!("WITH stalled AS ({STALLED}), dead AS ({dead}) {EXPIRED_QUEUED}");
+        self.terminate_all(&query, "state = 'active'").await.or_else(log_rejection)
     }
 
-    /// Runs a query whose rows say whether a backend was terminated, and logs those that were.
-    /// Returns whether the query returned any row.
-    async fn terminate(&mut self, query: &str) -> sqlx::Result<bool> {
-        let rows = match self.run(format!("{}{query}; ", statements::begin())).await {
-            // This role may not be allowed to terminate the holder's backend. Only log the error,
-            // so that it does not fail the lock requests that are being processed.
-            Err(error @ sqlx::Error::Database(_)) => {
-                log!(debug: %error, "could not end the transaction of an expired session; the transaction \
-                    keeps its lock for now");
-                return Ok(false);
-            }
-            rows => rows?,
-        };
-        for row in &rows {
-            if row.try_get(0)? {
-                let holder: &str = row.try_get(1)?;
+    /// Terminates the backends that `query` selects and whose activity meets `condition`. Two kinds
+    /// of backend are spared:
+    ///
+    /// - A backend whose transaction began after the query's may have a session that was too new to be
+    ///   visible, or may serve another client by now.
+    /// - A backend that is not waiting for its client is subject to the server's time limits, and may
+    ///   be in the middle of a COMMIT.
+    async fn terminate_all(&mut self, query: &str, condition: &str) -> sqlx::Result<()> {
+        let text = format!(
+            "{}SELECT pid::int8, application_name, (date_part('epoch', now()) * 1000000)::int8 \
+             FROM ({query}) selected; ",
+            statements::begin()
+        );
+        for row in self.run(text).await? {
+            let (pid, holder, asked): (i64, &str, i64) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
+            let condition = format!(
+                "{condition} AND wait_event_type = 'Client' AND date_part('epoch', xact_start) * 1000000 < {asked}"
+            );
+            if self.terminate(pid, &condition).await? == Delivery::Sent {
                 log!(warn: holder, "zklock ended a transaction that held a lock after its session had \
                     expired; the lock is released, but check why the holder's process stopped responding");
             }
         }
-        Ok(!rows.is_empty())
+        Ok(())
     }
+}
+
+/// Logs an error of the server, so that it does not fail the lock requests that are being processed.
+/// This role may not be allowed to terminate the holder's backend.
+fn log_rejection(error: sqlx::Error) -> sqlx::Result<()> {
+    let sqlx::Error::Database(_) = error else { return Err(error) };
+    log!(debug: %error, "could not end the transaction of an expired session; the transaction keeps its \
+        lock for now");
+    Ok(())
 }
 
 #[cfg(test)]

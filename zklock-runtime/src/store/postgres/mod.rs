@@ -4,6 +4,7 @@
 //! server, and `statements`, `batch` and `prepared` build the SQL. Advisory locks serialize the
 //! transactions that join a path (G1, G9), and `NOTIFY` wakes the next waiter. `holder` names the
 //! holders of transaction locks, and frees the locks of holders whose session has expired (G8).
+//! `signal` cancels statements and terminates backends.
 //!
 //! `tables.sql` defines these objects:
 //!
@@ -25,6 +26,7 @@ mod connection;
 mod holder;
 mod location;
 mod prepared;
+pub(crate) mod signal;
 mod statements;
 
 use std::{

@@ -10,6 +10,7 @@ use sqlx::{
 use super::{Identity, Origin};
 use crate::{
     error::code::pg,
+    store::postgres::signal::{Delivery, Signal},
     transaction::{
         database::{Abort, Options, Verdict},
         fence::{FenceTable, Row, Stored},
@@ -19,20 +20,20 @@ use crate::{
 impl Abort for Postgres {
     async fn cancel(options: &Options<Self>, identity: &Identity) -> sqlx::Result<()> {
         let mut connection = connect(options).await?;
-        signal(&mut connection, "pg_cancel_backend", identity).await?;
+        signal(&mut connection, Signal::Cancel, identity).await?;
         leave(connection).await;
         Ok(())
     }
 
     async fn stop(options: &Options<Self>, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
         let mut connection = connect(options).await?;
-        let found = signal(&mut connection, "pg_terminate_backend", identity).await?;
+        let is_found = signal(&mut connection, Signal::Terminate, identity).await?;
         // Wait for the transaction to end, by requesting the advisory lock that it holds until then.
         // Request the lock in shared mode. Other connections that abort the transaction look for the
         // exclusive holder, and would otherwise terminate this connection.
         query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key).execute(&mut connection).await?;
         let origin = identity.origin.lock().clone();
-        if let (1.., Some(Origin { xid: Some(xid), .. })) = (found, &origin) {
+        if let (true, Some(Origin { xid: Some(xid), .. })) = (is_found, &origin) {
             // The transaction was still open when it was terminated, so the user's function had not
             // committed it. The status `aborted` then proves that all of the function's writes were
             // undone.
@@ -40,7 +41,7 @@ impl Abort for Postgres {
             identity.undone.store(is_undone, Ordering::Relaxed);
         }
         let confirmed = match origin {
-            Some(Origin { server, .. }) if found == 0 => server == started(&mut connection).await?,
+            Some(Origin { server, .. }) if !is_found => server == started(&mut connection).await?,
             // There are two cases here. Either the transaction was found and has now ended, or its
             // first statement never returned. In the second case, the user's function never started and
             // so wrote nothing.
@@ -149,20 +150,19 @@ async fn leave(mut connection: PgConnection) {
     let _ = connection.close().await;
 }
 
-/// Calls the SQL `function` with the pid of the backend that runs the transaction. Returns the
-/// number of backends found.
-///
-/// A backend whose COMMIT is waiting for a synchronous standby is skipped. A signal would end that
-/// wait, and a commit that exists only on the primary would then look as if it had been replicated.
-async fn signal(connection: &mut PgConnection, function: &str, identity: &Identity) -> sqlx::Result<i64> {
+/// Sends `signal` to the backend that runs the transaction. Returns `false` if that backend was not
+/// found, or had to be spared.
+async fn signal(connection: &mut PgConnection, signal: Signal, identity: &Identity) -> sqlx::Result<bool> {
     let (class, object) = identity.halves();
-    let text = format!(
-        "SELECT count({function}(pid)) FROM pg_locks JOIN pg_stat_activity USING (pid) \
-         WHERE wait_event IS DISTINCT FROM 'SyncRep' AND locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted \
+    let holder = format!(
+        "SELECT pid::int8 FROM pg_locks WHERE locktype = 'advisory' AND mode = 'ExclusiveLock' AND granted \
          AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
-         AND classid::int8 = $1 AND objid::int8 = $2 AND objsubid = 1"
+         AND classid::int8 = {class} AND objid::int8 = {object} AND objsubid = 1 AND pid IS NOT NULL"
     );
-    query_scalar(AssertSqlSafe(text)).bind(class).bind(object).fetch_one(connection).await
+    let found = raw_sql(AssertSqlSafe(holder.clone())).fetch_all(&mut *connection).await?;
+    let Some(found) = found.first() else { return Ok(false) };
+    let delivery = signal.send(connection, found.try_get(0)?, &format!("activity.pid IN ({holder})")).await?;
+    Ok(delivery == Delivery::Sent)
 }
 
 /// Returns the `txid_status` of the transaction `xid`, such as `committed` or `aborted`. Returns
@@ -178,14 +178,14 @@ async fn status(connection: &mut PgConnection, xid: i64) -> sqlx::Result<Option<
 /// uses the table and role that `origin` recorded, because this connection lacks the pool's search
 /// path and role.
 async fn locked(connection: &mut PgConnection, row: &Row, origin: &Origin) -> sqlx::Result<Option<Stored>> {
+    // Select the role first, because it decides how the table's name must be qualified.
+    let role = origin.role.as_deref().unwrap_or("none");
+    query("SELECT set_config('role', $1, true)").bind(role).execute(&mut *connection).await?;
     let table: Option<String> = query_scalar("SELECT oid::regclass::text FROM pg_class WHERE oid = $1")
         .bind(origin.table)
         .fetch_optional(&mut *connection)
         .await?;
     let Some(table) = table else { return Ok(None) };
-    if let Some(role) = &origin.role {
-        query("SELECT set_config('role', $1, true)").bind(role).execute(&mut *connection).await?;
-    }
     let text = format!("SELECT ensemble, token, attempt, writer FROM {table} WHERE path = $1 FOR UPDATE");
     let read = || query(AssertSqlSafe(text.clone())).bind(&row.key);
     let mut stored = read().fetch_optional(&mut *connection).await?;

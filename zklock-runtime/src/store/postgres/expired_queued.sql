@@ -1,4 +1,4 @@
-SELECT pg_terminate_backend(stalled.pid), stalled.application_name FROM stalled
+SELECT stalled.pid, stalled.application_name FROM stalled
 WHERE EXISTS (
     SELECT FROM dead
     JOIN zklock_line l ON l.session = dead.id
