@@ -45,11 +45,11 @@ async fn g13_an_overloaded_pool_refuses_calls_long_before_their_timeout() -> Out
     let (url, _server) = create().await?;
     let bank = Bank::open(&url, "service", 1).await?;
     let _only_connection = bank.pool.acquire().await?;
-    let (timeout, mut calls) = (Duration::from_secs(20), JoinSet::new());
+    let (timeout, mut calls) = (Duration::from_secs(4), JoinSet::new());
     let refused = soon("a refusal", async {
         let mut id = 0;
         loop {
-            // Each short call shows that the pool is overloaded, just before a long call starts.
+            // The short calls pace the long ones. The first long call that fails shows the overload.
             let short = deadline(&bank, 0, Duration::from_millis(200)).await;
             assert!(matches!(&short, Err(Problem::Lock(error)) if error.is_retryable()), "{short:?}");
             id += 1;

@@ -11,6 +11,16 @@ pub(crate) fn code(error: &sqlx::Error) -> Option<Cow<'_, str>> {
     error.as_database_error()?.code()
 }
 
+/// Returns whether the server accepts no writes for now.
+pub(crate) fn is_outage(error: &sqlx::Error) -> bool {
+    pg::is_outage(error) || my::is_outage(error)
+}
+
+/// Returns whether the server or the account has reached its limit of connections.
+pub(crate) fn is_connection_limit(error: &sqlx::Error) -> bool {
+    pg::is(error, &["53300"]) || matches!(my::number(error), Some(1040 | 1203 | 1226))
+}
+
 /// PostgreSQL's SQLSTATE codes.
 pub(crate) mod pg {
     pub(crate) const INVALID_PARAMETER_VALUE: &str = "22023";
@@ -66,6 +76,8 @@ pub(crate) mod pg {
 pub(crate) mod my {
     /// The row has changed since the snapshot, with `innodb_snapshot_isolation`.
     pub(crate) const RECORD_CHANGED: u16 = 1020;
+    /// The credentials are wrong, or the account or a MariaDB server requires TLS.
+    pub(crate) const LOGIN_DENIED: u16 = 1045;
     pub(crate) const NO_DATABASE_SELECTED: u16 = 1046;
     pub(crate) const NULL_IN_COLUMN: u16 = 1048;
     pub(crate) const UNKNOWN_COLUMN: u16 = 1054;
@@ -121,9 +133,10 @@ pub(crate) mod my {
             || matches!(number(error), Some(DEADLOCK | RECORD_CHANGED | 3058 | 1317 | 1969 | 3024 | 1412))
     }
 
-    /// Returns whether `read_only` is set (1290), or the storage engine is in its read-only mode (1836).
+    /// Returns whether `read_only` is set (1290), or the storage engine is in its read-only mode (1836, or
+    /// 1036 on MariaDB).
     pub(crate) fn is_read_only(error: &sqlx::Error) -> bool {
-        matches!(number(error), Some(1290 | 1836))
+        matches!(number(error), Some(1036 | 1290 | 1836))
     }
 
     /// Returns whether the server accepts no writes for now: a cluster node is not ready (1047), the

@@ -4,6 +4,9 @@
 //! The pool serves the oldest request first. If the wait for a connection counted against the body's
 //! `timeout`, an overloaded pool would give each connection to a call that has no time left, and
 //! nothing would commit. A call therefore waits for at most its `timeout`, which then starts again.
+//!
+//! A call that waits in vain shows that calls with the same or a shorter limit would fail too. Those
+//! calls then give up early. It shows nothing about calls that may wait longer.
 
 use std::{collections::HashMap, io, pin::pin, sync::Arc, time::Duration};
 
@@ -17,7 +20,7 @@ use tokio::{
 use super::{database::Database, run_to_completion::RunToCompletion, session, tables::pool_id};
 use crate::{
     background::clock::Tick,
-    error::{Cause, Error, LostReason},
+    error::{Cause, Error, LostReason, code::is_connection_limit},
     hold::Hold,
     sync::Mutex,
 };
@@ -40,8 +43,18 @@ pub(crate) struct Shortages(Mutex<HashMap<usize, Shortage>>);
 #[derive(Debug)]
 struct Shortage {
     until: Tick,
-    /// The error of the test connection, or `None` if the database is reachable.
-    probe: Arc<OnceCell<Option<Cause>>>,
+    /// The highest limit on the wait among the calls that found all connections in use.
+    patience: Duration,
+    probe: Arc<OnceCell<Probe>>,
+}
+
+/// The outcome of opening a test connection.
+#[derive(Clone, Debug)]
+enum Probe {
+    Connected,
+    /// The server or the account has reached its limit of connections.
+    Full(Cause),
+    Failed(Cause),
 }
 
 impl Shortages {
@@ -52,57 +65,64 @@ impl Shortages {
         hold: &Arc<Hold>,
     ) -> Result<PoolConnection<DB>, Error> {
         let (asked, timeout) = (Tick::now(), hold.remaining());
+        let patience = timeout.unwrap_or(Duration::MAX).min(pool.options().get_acquire_timeout());
         let short_wait =
-            timeout.filter(|_| self.is_overloaded(pool)).map(|timeout| timeout / OVERLOAD_DIVISOR);
-        let exhausted = || {
-            Cause::new(format!(
-                "the pool had no free connection for {:.1?}, so the transaction did not start; retry later, \
-                 or raise the pool's `max_connections` above {}",
-                asked.elapsed(),
-                pool.options().get_max_connections()
-            ))
-        };
-        let source = tokio::select! {
+            timeout.filter(|_| self.is_overloaded(pool, patience)).map(|timeout| timeout / OVERLOAD_DIVISOR);
+        let had_room = has_room(pool);
+        let pool_error = tokio::select! {
             biased;
             connection = acquire(pool) => match connection {
                 Ok(connection) if asked.elapsed() < NEGLIGIBLE_WAIT => return Ok(connection),
                 Ok(connection) => match hold.restart(timeout) {
                     Ok(()) => return Ok(connection),
-                    Err(LostReason::Overrun) => exhausted(),
+                    Err(LostReason::Overrun) => None,
                     Err(reason) => return Err(hold.error(reason)),
                 },
-                Err(error @ sqlx::Error::PoolTimedOut) => Cause::new(error),
+                Err(error @ sqlx::Error::PoolTimedOut) => Some(Cause::new(error)),
                 Err(error) => return Err(Error::Database { path: hold.path().clone(), source: Cause::new(error) }),
             },
             reason = session::over(hold) => match reason {
-                LostReason::Overrun => exhausted(),
+                LostReason::Overrun => None,
                 reason => return Err(hold.error(reason)),
             },
-            () = sleep(short_wait.unwrap_or_default()), if short_wait.is_some() => exhausted(),
+            () = sleep(short_wait.unwrap_or_default()), if short_wait.is_some() => None,
         };
-        Err(Error::Database { path: hold.path().clone(), source: self.probe(pool).await.unwrap_or(source) })
+        // If the pool had room, it was waiting for the server: to test an idle connection, or to open one.
+        let (waited, is_exhausted) = (asked.elapsed(), !(had_room && has_room(pool)));
+        let (source, is_overload) = match self.probe(pool).await {
+            Probe::Failed(source) => (source, false),
+            Probe::Full(source) => (source, true),
+            Probe::Connected => {
+                (pool_error.unwrap_or_else(|| no_connection(pool, waited, is_exhausted)), is_exhausted)
+            }
+        };
+        if is_overload && let Some(shortage) = self.0.lock().get_mut(&pool_id(pool)) {
+            shortage.patience = shortage.patience.max(patience);
+        }
+        Err(Error::Database { path: hold.path().clone(), source })
     }
 
-    /// Returns whether a call has recently got no connection although the database was reachable.
-    fn is_overloaded<DB: Database>(&self, pool: &Pool<DB>) -> bool {
-        let is_current =
-            |shortage: &Shortage| Tick::now() < shortage.until && matches!(shortage.probe.get(), Some(None));
-        self.0.lock().get(&pool_id(pool)).is_some_and(is_current)
+    /// Returns whether a call that may wait for about as long as `patience` has recently found all
+    /// connections in use. Calls with the same `timeout` have slightly different amounts of it left.
+    fn is_overloaded<DB: Database>(&self, pool: &Pool<DB>, patience: Duration) -> bool {
+        let applies =
+            |shortage: &Shortage| Tick::now() < shortage.until && shortage.patience > patience / 10 * 9;
+        self.0.lock().get(&pool_id(pool)).is_some_and(applies)
     }
 
-    /// Returns the connection error if the database is unreachable, or `None` if the pool is merely
-    /// exhausted. The pool cannot tell these cases apart: while the database is down, it keeps
-    /// retrying and only reports a timeout.
-    async fn probe<DB: Database>(&self, pool: &Pool<DB>) -> Option<Cause> {
+    /// Finds out whether the database accepts connections. The pool does not show that: while the
+    /// database is down, it keeps retrying and only reports a timeout.
+    async fn probe<DB: Database>(&self, pool: &Pool<DB>) -> Probe {
         let probe = {
             let (mut all, now) = (self.0.lock(), Tick::now());
             all.retain(|_, shortage| now < shortage.until);
-            let new = || Shortage { until: now + PROBE_LIFETIME, probe: Arc::default() };
+            let new =
+                || Shortage { until: now + PROBE_LIFETIME, patience: Duration::ZERO, probe: Arc::default() };
             all.entry(pool_id(pool)).or_insert_with(new).probe.clone()
         };
         let connect = || async {
             if DB::IN_PROCESS {
-                return None;
+                return Probe::Connected;
             }
             let silent = || {
                 io::Error::new(
@@ -111,10 +131,35 @@ impl Shortages {
                 )
             };
             let connected = tokio::time::timeout(PROBE_TIMEOUT, pool.connect_options().connect()).await;
-            connected.unwrap_or_else(|_| Err(sqlx::Error::Io(silent()))).err().map(Cause::new)
+            match connected.unwrap_or_else(|_| Err(sqlx::Error::Io(silent()))) {
+                Ok(_) => Probe::Connected,
+                Err(error) if is_connection_limit(&error) => Probe::Full(Cause::new(error)),
+                Err(error) => Probe::Failed(Cause::new(error)),
+            }
         };
         probe.get_or_init(connect).await.clone()
     }
+}
+
+/// Returns whether the pool has an idle connection, or may open another one.
+fn has_room<DB: Database>(pool: &Pool<DB>) -> bool {
+    pool.num_idle() > 0 || pool.size() < pool.options().get_max_connections()
+}
+
+/// Describes a wait that ended without a connection, although the database accepts new ones.
+fn no_connection<DB: Database>(pool: &Pool<DB>, waited: Duration, is_exhausted: bool) -> Cause {
+    Cause::new(if is_exhausted {
+        format!(
+            "the pool had no free connection for {waited:.1?}, so the transaction did not start. Its {} \
+             connections were in use, or waiting for a server that no longer responds; retry later",
+            pool.options().get_max_connections()
+        )
+    } else {
+        format!(
+            "a connection of the pool did not respond for {waited:.1?}, as can happen after a failover; \
+             retry the call, which will use another connection"
+        )
+    })
 }
 
 /// Takes a connection from `pool`. This needs a Tokio runtime.
@@ -150,8 +195,14 @@ mod tests {
         let shortages = Shortages::default();
         let probe = || shortages.probe(&pool);
         let (one, two, three) = tokio::join!(probe(), probe(), probe());
-        let causes = [one, two, three].map(|cause| cause.expect("the server never responds"));
+        let causes = [one, two, three].map(|probe| match probe {
+            Probe::Failed(cause) => cause,
+            other => panic!("the server never responds, but the probe found {other:?}"),
+        });
         assert!(causes.iter().all(|cause| std::ptr::addr_eq(cause.inner(), causes[0].inner())));
-        assert!(!shortages.is_overloaded(&pool), "an unreachable database is not an overload");
+        assert!(
+            !shortages.is_overloaded(&pool, Duration::ZERO),
+            "an unreachable database is not an overload"
+        );
     }
 }

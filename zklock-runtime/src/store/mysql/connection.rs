@@ -2,14 +2,21 @@
 
 use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, ConnectOptions, MySqlConnection, Row, mysql::MySqlRow, raw_sql};
+use sqlx::{
+    AssertSqlSafe, ConnectOptions, MySqlConnection, Row,
+    mysql::{MySqlRow, MySqlSslMode},
+    raw_sql,
+};
 use uuid::Uuid;
 
 use super::{MySql, TABLES, grants, statements, uuid};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error, code::my},
-    store::queue::server::{Connecting, Purpose, Server},
+    store::{
+        queue::server::{Connecting, Purpose, Server},
+        sql::warn_about_writers,
+    },
     token::Ensemble,
 };
 
@@ -87,7 +94,7 @@ impl MySql {
     /// the attempt began, and is used in the error.
     pub(super) async fn log_in(&self, asked: Tick) -> Result<MySqlConnection, Error> {
         self.options.quiet().connect().await.map_err(|error| match my::number(&error) {
-            _ if my::is_login_rejected(&error) => Error::Refused { path: None, reason: error.to_string() },
+            _ if my::is_login_rejected(&error) => self.refused(&error),
             // The server requires TLS.
             Some(my::TLS_REQUIRED) => {
                 Error::unavailable(self.address(), asked.elapsed(), Cause::mistake(error.to_string()))
@@ -101,6 +108,28 @@ impl MySql {
                 .mistake(&self.address(), &error)
                 .unwrap_or_else(|| self.unavailable(asked, error)),
         })
+    }
+
+    /// Converts the error for a rejected login or a missing privilege.
+    pub(super) fn refused(&self, error: &sqlx::Error) -> Error {
+        let mut reason = error.to_string();
+        if my::number(error) == Some(my::LOGIN_DENIED)
+            && matches!(self.options.now().get_ssl_mode(), MySqlSslMode::Disabled | MySqlSslMode::Preferred)
+        {
+            reason +=
+                "; if the user and the password are right, the server may require TLS, so set `ssl-mode`";
+        }
+        Error::Refused { path: None, reason }
+    }
+
+    /// Warns if the server is a node of Galera, or of Group Replication with several primaries.
+    pub(super) async fn warn_about_cluster(&self, connection: &mut MySqlConnection) {
+        let text = "SHOW GLOBAL VARIABLES WHERE Variable_name = 'wsrep_on' AND Value = 'ON' \
+                    OR Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF'";
+        // A server that rejects this query can still store locks.
+        for row in raw_sql(text).fetch_all(connection).await.unwrap_or_default() {
+            warn_about_writers(&self.address(), row.try_get_unchecked(0).unwrap_or_default());
+        }
     }
 
     /// Prepares the lock tables on a new connection, and returns the id of the lock store.

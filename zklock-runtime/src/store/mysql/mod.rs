@@ -54,8 +54,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, Heartbeat, Inspected, Reply, Server, SessionRow, Status, Survey,
-            Surveyed, Token, Turn,
+            Amendment, Batch, Connecting, Heartbeat, Inspected, Purpose, Reply, Server, SessionRow, Status,
+            Survey, Surveyed, Token, Turn,
         },
         sql::{kinds, options::Options},
     },
@@ -95,7 +95,10 @@ impl Server for MySql {
     }
 
     async fn connect(&self, connecting: Connecting) -> Result<(Connection, Ensemble), Error> {
-        let connection = self.connect_to_tables(connecting).await?;
+        let mut connection = self.connect_to_tables(connecting).await?;
+        if connecting.purpose == Purpose::Start {
+            self.warn_about_cluster(&mut connection.inner).await;
+        }
         let ensemble = connection.ensemble;
         Ok((connection, ensemble))
     }

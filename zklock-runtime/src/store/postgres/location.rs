@@ -18,7 +18,10 @@ use crate::{
         code::{code, pg},
     },
     observe::log,
-    store::queue::server::{Connecting, Purpose, Server},
+    store::{
+        queue::server::{Connecting, Purpose, Server},
+        sql::warn_about_writers,
+    },
 };
 
 /// Starts a transaction that also works on a standby and for a role that may only read.
@@ -82,6 +85,8 @@ pub(super) struct Inventory {
     pub(super) has_index: bool,
     /// The other schemas that have lock tables.
     other_schemas: Option<String>,
+    /// An installed extension that lets several servers accept writes.
+    cluster_extension: Option<String>,
     pub(super) is_standby: bool,
     pub(super) is_read_only_by_default: bool,
     pub(super) has_transaction_timeout: bool,
@@ -109,6 +114,7 @@ impl Connection {
             may_expire: row.try_get("may_expire")?,
             has_index: row.try_get("has_index")?,
             other_schemas: row.try_get("other_schemas")?,
+            cluster_extension: row.try_get("cluster_extension")?,
             is_standby: row.try_get("is_standby")?,
             is_read_only_by_default: row.try_get("is_read_only_by_default")?,
             has_transaction_timeout: row.try_get("has_transaction_timeout")?,
@@ -253,6 +259,9 @@ impl Postgres {
             log!(warn: schema, other_schemas, "other schemas of this database have their own lock tables. \
                 Services that use those tables share neither locks nor `once` keys with this process. If \
                 both write the same data, stop all processes, and give all roles the same `search_path`");
+        }
+        if let Some(extension) = &connection.inventory.cluster_extension {
+            warn_about_writers(&self.address(), extension);
         }
         if !may_expire {
             log!(warn: schema, "this role cannot free the locks of dead processes, so those locks may stay \

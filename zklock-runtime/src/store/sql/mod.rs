@@ -36,3 +36,10 @@ impl server::Failure for sqlx::Error {
         matches!(self, Self::Database(_))
     }
 }
+
+/// Warns that `server` belongs to a cluster with several writers, as the setting or extension `sign` shows.
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(super) fn warn_about_writers(server: &str, sign: &str) {
+    crate::observe::log!(warn: server, sign, "the server belongs to a cluster that can have several writers. \
+        A lock on one node does not block a call on another; connect all services to the same node");
+}

@@ -172,8 +172,10 @@ async fn has_ended(connection: &mut MySqlConnection, id: u64) -> sqlx::Result<Op
 /// Returns whether the server has any non-transactional user tables. Writes to them survive a
 /// rollback, and once the connection is lost there is no way to learn whether the body made any.
 async fn has_nontransactional_tables(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-    let text = "SELECT 1 FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE' \
-                AND ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS <> 'YES') \
+    // MariaDB gives a versioned table a type of its own. A table that cannot be opened shows no engine.
+    let text = "SELECT 1 FROM information_schema.TABLES WHERE TABLE_TYPE NOT IN ('VIEW', 'SYSTEM VIEW', 'SEQUENCE') \
+                AND (ENGINE IS NULL \
+                OR ENGINE IN (SELECT ENGINE FROM information_schema.ENGINES WHERE TRANSACTIONS <> 'YES')) \
                 AND TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 1";
     Ok(raw_sql(text).fetch_optional(connection).await?.is_some())
 }
