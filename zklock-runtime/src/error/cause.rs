@@ -5,7 +5,7 @@ use std::{error::Error as StdError, fmt, sync::Arc};
 use super::Error;
 
 #[cfg(feature = "sqlx")]
-use super::code::{my, pg};
+use super::code::{my, pg, sqlite};
 
 /// An error from a driver or a server that caused an [`Error`].
 #[derive(Clone)]
@@ -132,12 +132,15 @@ impl Cause {
     }
 
     /// Returns `true` if the database rejected the transaction's data, through a constraint or a
-    /// trigger. Unlike `is_permanent`, this applies only after the body has run. Before that, two
-    /// processes that create the same table can violate a constraint of the system catalog.
+    /// trigger, or because the body made the transaction read-only. Unlike `is_permanent`, this applies
+    /// only after the body has run. Before that, two processes that create the same table can violate
+    /// a constraint of the system catalog, and a read-only connection may lead to a standby.
     pub(super) fn is_violation(&self) -> bool {
         #[cfg(feature = "sqlx")]
         if let Some(error @ sqlx::Error::Database(reply)) = self.error.downcast_ref() {
-            return reply.kind() != sqlx::error::ErrorKind::Other || pg::is(error, &[pg::RAISED]);
+            return reply.kind() != sqlx::error::ErrorKind::Other
+                || pg::is(error, &[pg::RAISED, pg::READ_ONLY_TRANSACTION])
+                || reply.code().is_some_and(|code| code.parse() == Ok(sqlite::READONLY));
         }
         false
     }

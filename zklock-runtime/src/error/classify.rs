@@ -14,8 +14,9 @@ impl Error {
     ///
     /// [`NotCommitted`](Self::NotCommitted) is not retryable if a deferred constraint or trigger
     /// rejected the data, or if a privilege is missing.
-    /// [`Overrun`](Self::Overrun) is never retryable, because the same call would probably exceed
-    /// its `timeout` again. [`Database`](Self::Database) is not retryable if the pool has been
+    /// [`Overrun`](Self::Overrun) is not retryable, because the same call would probably exceed
+    /// its `timeout` again, unless the call has `once` and its database was replaced or stopped responding.
+    /// [`Database`](Self::Database) is not retryable if the pool has been
     /// closed, or if the database rejected the credentials or a privilege is missing. If the TLS
     /// settings are wrong, neither `Database` nor an [`Unavailable`](Self::Unavailable) from
     /// `connect` is retryable. While zklock reconnects in the background, the `Unavailable` of a
@@ -39,8 +40,8 @@ impl Error {
             Self::Unavailable { source, .. } => !source.as_ref().is_some_and(Cause::is_mistake),
             Self::Database { source, .. } => !source.is_permanent(),
             Self::CommitUnknown { source, .. } => source.is_idempotent,
-            Self::Overrun { .. }
-            | Self::ForeignFence { .. }
+            Self::Overrun { path, .. } => repeatable::is_marked(path),
+            Self::ForeignFence { .. }
             | Self::TransactionEnded { .. }
             | Self::InvalidPath { .. }
             | Self::InvalidKey { .. }
@@ -113,7 +114,9 @@ impl Error {
             Self::CommitUnknown { source, .. } | Self::NotCommitted { source, .. } => {
                 source.is_idempotent = true;
             }
-            Self::Lost { path, rolled_back: false, .. } => repeatable::mark(path),
+            Self::Lost { path, rolled_back: false, .. } | Self::Overrun { path, rolled_back: false, .. } => {
+                repeatable::mark(path);
+            }
             _ => {}
         }
         self

@@ -23,6 +23,12 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Busy { path, waited, holder } => busy(f, path, *waited, holder.as_deref()),
+            Self::Overrun { path, held, .. } if self.is_retryable() => write!(
+                f,
+                "lock \"{path}\" exceeded its `timeout` after {held:.1?}, and the database has been replaced \
+                 or has stopped responding; {}",
+                self.advice()
+            ),
             Self::Overrun { path, held, rolled_back } => write!(
                 f,
                 "lock \"{path}\" exceeded its `timeout` after {held:.1?}{}; unless the call was waiting for a \
@@ -107,6 +113,9 @@ impl Error {
     /// Returns the advice on retrying a call whose body has run. It follows `is_retryable`.
     fn advice(&self) -> &'static str {
         match (self.is_retryable(), self.may_have_committed()) {
+            (true, false) if matches!(self, Self::NotCommitted { source, .. } if source.is_idempotent) => {
+                "it is safe to retry the call with the same idempotency key"
+            }
             (true, false) => "it is safe to retry the call",
             (true, true) => {
                 "repeat the call with the same idempotency key, which commits at most once and returns the result"

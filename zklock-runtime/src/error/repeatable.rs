@@ -1,6 +1,6 @@
-//! Remembers which `Error::Lost` values belong to calls that an idempotency key makes safe to repeat.
+//! Remembers which `Lost` and `Overrun` errors an idempotency key makes safe to repeat.
 //!
-//! Other variants store this fact in their `Cause`. `Lost` has no `Cause`, and a public variant
+//! Other variants store this fact in their `Cause`. These two have no `Cause`, and a public variant
 //! cannot gain a field. Such an error therefore gets a copy of its path that no other error shares,
 //! and this module keeps a weak reference to that copy. Clones of the error keep the mark.
 

@@ -279,9 +279,10 @@ pub async fn note<R, DB: Database>(
             once.function, once.first_path
         ))
     })?;
-    if DB::COMMITS_BY_DDL && is_own {
+    let must_store = answer != NOTHING || DB::COMMITS_BY_DDL;
+    if must_store && DB::STORES_AFTER_CHECK && is_own {
         claim.state = State::Ends(answer);
-    } else if answer != NOTHING || DB::COMMITS_BY_DDL {
+    } else if must_store {
         let hold = call.guard.hold();
         let noted = tokio::select! {
             biased;

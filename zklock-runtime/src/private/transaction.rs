@@ -169,8 +169,8 @@ pub(super) fn before_the_body(error: Error) -> Error {
             path,
             source: Cause::new(format!(
                 "the transaction did not start within the {held:.1?} that the lock may be held. Possible \
-                 causes: the pool had no free connection, BEGIN got no reply, or an older transaction on \
-                 the same path was still open; enlarge the pool or allow a longer `timeout`"
+                 causes: the connection got no reply, as after a failover, or an older transaction on the \
+                 same path was still open; retry, or allow a longer `timeout`"
             )),
         },
         error => error.with_rolled_back(true),

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     background::thread::Background,
-    error::{Cause, Error},
+    error::{Cause, Error, code::is_outage},
     hold::{Hold, Stop},
     path::LockPath,
     sync::{Mutex, wait_until},
@@ -53,8 +53,8 @@ pub(crate) struct Running<DB: Database> {
 struct End {
     /// The transaction has certainly ended.
     reached: bool,
-    /// An abort or cancellation has started. It can hit the connection at any later time, even
-    /// after the transaction has ended normally, so the connection must not return to the pool.
+    /// The connection must not return to the pool. Either its server accepts no writes, or an abort or
+    /// cancellation has started, which can hit the connection even after the transaction has ended.
     forced: bool,
     /// A failed abort has been logged. Aborts are retried, and only the first failure is logged.
     is_reported: bool,
@@ -63,6 +63,8 @@ struct End {
     is_severed: bool,
     /// zklock has seen a sign that the body committed writes, which an idempotency key may not cover.
     may_be_partial: bool,
+    /// An abort has found that the server was replaced or does not respond.
+    is_server_gone: bool,
 }
 
 impl<DB: Database> Running<DB> {
@@ -142,8 +144,16 @@ impl<DB: Database> Running<DB> {
         self.end.lock().may_be_partial = true;
     }
 
-    pub(crate) fn may_be_partial(&self) -> bool {
-        self.end.lock().may_be_partial
+    /// Returns whether a call with an idempotency key may be repeated after it has failed with `error`.
+    /// An overrun would happen again, unless the call was waiting for a server that is gone.
+    pub(crate) fn may_repeat(&self, error: &Error) -> bool {
+        let end = self.end.lock();
+        !end.may_be_partial && (end.is_server_gone || !matches!(error, Error::Overrun { .. }))
+    }
+
+    /// Keeps the connection from returning to the pool.
+    pub(super) fn discard_connection(&self) {
+        self.end.lock().forced = true;
     }
 
     /// Returns whether the transaction has ended in the way in which a broken transaction lock does.
@@ -194,7 +204,14 @@ impl<DB: Database> Running<DB> {
                 self.background.handle().spawn(async move {
                     let options = running.options();
                     let stop = DB::stop(&options, &running.identity, running.row.as_ref());
-                    match tokio::time::timeout(STOP_TIMEOUT, stop).await {
+                    let stopped = tokio::time::timeout(STOP_TIMEOUT, stop).await;
+                    let is_gone = match &stopped {
+                        Ok(Ok(is_found)) => !is_found,
+                        Ok(Err(error @ sqlx::Error::Database(_))) => is_outage(error),
+                        Ok(Err(_)) | Err(_) => true,
+                    };
+                    running.end.lock().is_server_gone |= is_gone && !DB::IN_PROCESS;
+                    match stopped {
                         Ok(Ok(true)) => Ok(()),
                         Ok(Ok(false)) => Err(Cause::new(
                             "the transaction was not found; the server has probably restarted or been replaced",

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     background::thread::Background,
     backoff::{Backoff, jitter},
-    error::{Cause, Error},
+    error::{Cause, Error, code::is_outage},
     hold::Hold,
 };
 
@@ -161,12 +161,21 @@ impl<DB: Database> Begin<DB> {
         match begun {
             Ok(()) => {
                 debug_assert!(session.phase == Phase::Open && session.claim.is_some() == self.once.is_some());
+                if session.claim.is_some() {
+                    self.fence.once_tables.insert(&self.pool);
+                }
                 if let Some(claim) = session.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
                     once::clean_up_soon(&self.pool, &claim.table);
                 }
                 let _ = reply.send(Ok(Tx::own(session)));
             }
             Err(error) => {
+                // After a failover, this connection may stay on a standby while new ones reach the primary.
+                if let Error::Database { source, .. } = &error
+                    && source.inner().downcast_ref().is_some_and(is_outage)
+                {
+                    session.running().discard_connection();
+                }
                 rollback::clean_up(session).await;
                 let _ = reply.send(Err(error));
             }
@@ -207,6 +216,8 @@ impl<DB: Database> Begin<DB> {
         let mut changed = 0;
         let mut conflicts = 0;
         let mut may_call = true;
+        // Read this before the claim, because a concurrent call may be creating the table for the first time.
+        let had_once_table = self.once.is_some() && self.fence.once_tables.contains(&self.pool);
         loop {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
@@ -235,6 +246,9 @@ impl<DB: Database> Begin<DB> {
                 Err(error) if DB::is_missing_once_table(&error) && changed < 3 => {
                     changed += 1;
                     self.undo(session).await?;
+                    if had_once_table {
+                        self.fence.once_tables.report_missing(&self.pool, records);
+                    }
                     self.create_once_table(session, records).await?;
                 }
                 // The fence table was dropped after `prepare` saw it. Forget its rows, so that the
@@ -275,6 +289,10 @@ impl<DB: Database> Begin<DB> {
     ) -> Result<(), Error> {
         let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
         let stored = stored.map_err(|error| failed(&self.hold, error))?;
+        if is_last_try && stored.as_ref().is_none_or(|stored| row.may_follow(stored)) {
+            let checked = DB::check_row_security(session.connection()?, &row.table).await;
+            checked.map_err(|error| failed(&self.hold, error))?;
+        }
         refused(hold, row, stored.as_ref(), is_last_try)?;
         if stored.is_none() {
             // Either the database function could not create the fence row, or the periodic cleanup

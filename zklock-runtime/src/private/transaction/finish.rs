@@ -87,7 +87,8 @@ async fn roll_back<R, DB: Database>(
         (Err(error), _) => error,
     };
     let error = transaction::after_rollback(hold, error, is_undone);
-    Err(failed(call, error, is_repeatable(has_key, running.as_deref())).await)
+    let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
+    Err(failed(call, error, is_repeatable).await)
 }
 
 /// Reports a rollback after which the call returns its body's own error or a stored result.
@@ -111,8 +112,8 @@ fn observe_rollback(call: &Call, end: End, is_undone: bool) {
 
 /// Returns whether the call's idempotency key covers all that its transaction may have committed.
 /// `running` is `None` for a joined call, whose outcome the outer transaction decides.
-fn is_repeatable<DB: Database>(has_key: bool, running: Option<&Running<DB>>) -> bool {
-    has_key && running.is_some_and(|running| !running.may_be_partial())
+fn is_repeatable<DB: Database>(has_key: bool, running: Option<&Running<DB>>, error: &Error) -> bool {
+    has_key && running.is_some_and(|running| running.may_repeat(error))
 }
 
 /// Releases the lock of a failed call, and returns its error. If nested calls may have committed
@@ -171,7 +172,8 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     {
         open.inside.undone();
     }
-    Err(Box::pin(failed(call, error, is_repeatable(has_key, running.as_deref()))).await)
+    let is_repeatable = is_repeatable(has_key, running.as_deref(), &error);
+    Err(Box::pin(failed(call, error, is_repeatable)).await)
 }
 
 /// Makes the call's writes part of its caller's transaction. `Ok` proves only that the call's

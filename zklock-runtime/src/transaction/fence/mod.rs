@@ -44,6 +44,7 @@ pub(crate) use self::{
 };
 use super::{
     database::Database,
+    once::UsedTables,
     pool::Shortages,
     tables::{Found, TABLE, Tables, pool_id},
     writer_queue::WriterQueues,
@@ -66,6 +67,7 @@ pub(crate) struct Fence {
     pub(super) sweeps: Mutex<HashMap<usize, Tick>>,
     pub(super) writers: WriterQueues,
     pub(super) shortages: Shortages,
+    pub(super) once_tables: UsedTables,
     hasher: RandomState,
 }
 

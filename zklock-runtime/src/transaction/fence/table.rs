@@ -35,6 +35,11 @@ pub trait FenceTable: Driver {
         server_table: Option<&str>,
     ) -> impl SqlFuture<bool>;
 
+    /// Fails if row security applies to `table`. This explains a write that has repeatedly matched no row.
+    fn check_row_security(_connection: &mut Self::Connection, _table: &str) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
     /// Searches this database for the lock store with the id `ensemble`. Returns the qualified name
     /// of the `zklock_server` table that contains that id, or `None` if the connection can read no
     /// such table.

@@ -36,6 +36,9 @@ pub struct Once {
     pub(crate) first_path: LockPath,
     /// How long the record is kept. `None` means forever.
     pub(crate) keep: Option<Duration>,
+    /// The value of PostgreSQL's setting `role` when the key was claimed.
+    #[cfg(feature = "postgres")]
+    pub(crate) role: crate::sync::Mutex<String>,
 }
 
 /// The `once` options of an attribute, which the macro emits as a constant.
@@ -134,6 +137,8 @@ impl Once {
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let is_list = paths.iter().nth(1).is_some();
         Self {
+            #[cfg(feature = "postgres")]
+            role: crate::sync::Mutex::default(),
             number: NUMBERS.fetch_add(1, Ordering::Relaxed),
             template: stored(template),
             key: stored(key),

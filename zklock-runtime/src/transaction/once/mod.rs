@@ -7,7 +7,7 @@
 //!
 //! `key` builds the key, `record` claims it, and `in_flight` detects a nested call with the same
 //! key. `result` and `round_trip` serialize the result, and `sweep` deletes expired records.
-//! `look_up` reads the record of a call that did not get its lock.
+//! `look_up` reads the record of a call that did not get its lock, and `vanished` reports a dropped table.
 
 mod in_flight;
 mod key;
@@ -16,6 +16,7 @@ mod record;
 mod result;
 mod round_trip;
 mod sweep;
+mod vanished;
 
 pub use self::{
     key::{Once, OnceSpec},
@@ -23,10 +24,13 @@ pub use self::{
 };
 pub(crate) use self::{
     look_up::finished_record,
-    record::{Claim, Claimed, PendingResult, Record, Records, State, claim, finish_claim, no_table},
+    record::{
+        Claim, Claimed, PendingResult, Record, Records, State, claim, finish_claim, no_table, not_written,
+    },
     result::{NOTHING, keep, replay, serialize},
     round_trip::NotStorable,
     sweep::clean_up_soon,
+    vanished::UsedTables,
 };
 
 /// The number of expired records that are deleted at a time.

@@ -28,6 +28,10 @@ pub trait Records: Driver {
     /// belongs to an unfinished call.
     const COMMITS_BY_DDL: bool = false;
 
+    /// Whether a call's own transaction stores its result with
+    /// [`release_guard_and_store`](Self::release_guard_and_store), instead of right after the body.
+    const STORES_AFTER_CHECK: bool = Self::COMMITS_BY_DDL;
+
     /// Advances the fence row, if there is one, and inserts the record, as the transaction's first
     /// statement. Blocks while another open transaction has inserted the same key.
     fn claim(
@@ -57,7 +61,7 @@ pub trait Records: Driver {
     ///
     /// If the transaction has already ended or failed, this method must not overwrite another
     /// call's result. It should return `Ok` in that case, because a separate check before COMMIT
-    /// reports the problem.
+    /// reports the problem. If the write matches no row for another reason, the method must fail.
     fn store_result(
         connection: &mut Self::Connection,
         table: &str,
@@ -253,7 +257,14 @@ pub(crate) async fn finish_claim<DB: Database>(
         };
         return Ok(Some(Claim { once: once.clone(), table: table.clone(), state }));
     }
-    Err(sqlx::Error::RowNotFound)
+    Err(not_written())
+}
+
+/// Returns the error for a write to `zklock_once` that has matched no row. A retry cannot cure it.
+pub(crate) fn not_written() -> sqlx::Error {
+    let reason = "the key's record in `zklock_once` could not be written; check that no row security policy \
+                  or trigger hides the record, and that the body does not change it";
+    sqlx::Error::Configuration(reason.into())
 }
 
 /// How often a call tries to claim its idempotency key. A retry is needed if the insert finds an

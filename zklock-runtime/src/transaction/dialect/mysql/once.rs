@@ -8,7 +8,7 @@ use super::{Hex, IDENTIFY, Identity, identify};
 use crate::transaction::{
     database::Driver,
     fence::Row,
-    once::{BATCH, Claimed, Once, PendingResult, Record, Records},
+    once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
 };
 use crate::{error::code::my, store::mysql::SETTINGS};
 
@@ -258,7 +258,7 @@ async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str
         return Err(sqlx::Error::Configuration(reason.into()));
     }
     // The inner cast keeps the server from reading the bytes in the connection's character set.
-    query(
+    let stored = query(
         "UPDATE zklock_once SET answer = CONVERT(CAST(? AS BINARY) USING utf8mb4) \
          WHERE template = ? AND once_key = ?",
     )
@@ -266,8 +266,8 @@ async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str
     .bind(once.template.as_bytes())
     .bind(once.key.as_bytes())
     .execute(connection)
-    .await
-    .map(drop)
+    .await?;
+    if stored.rows_affected() == 1 { Ok(()) } else { Err(not_written()) }
 }
 
 /// Returns the name of the savepoint that a joined call sets before inserting its record. The name

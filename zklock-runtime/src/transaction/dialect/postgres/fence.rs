@@ -62,6 +62,16 @@ impl FenceTable for Postgres {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
     }
 
+    async fn check_row_security(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
+        let text = format!("SELECT WHERE row_security_active({})", Text(table));
+        if raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty() {
+            return Ok(());
+        }
+        let reason = "row security keeps this role from writing its row in `zklock_fence`; add a policy for \
+                      all rows and commands, or disable row security on that table";
+        Err(sqlx::Error::Configuration(reason.into()))
+    }
+
     async fn find_ensemble(connection: &mut PgConnection, ensemble: &[u8]) -> sqlx::Result<Option<String>> {
         // Search all schemas, because a hook or an earlier body may have removed the schema of the
         // lock tables from the search path.
@@ -172,12 +182,15 @@ impl FenceTable for Postgres {
         highest: &[u8],
     ) -> sqlx::Result<u64> {
         let keys: Vec<_> = keys.iter().map(|key| Text(key).to_string()).collect();
+        // Delete nothing unless the floor has risen. Row security can make the UPDATE match no row, and
+        // a stale holder could then create its fence row again.
+        let floor = Text(&old.floor);
         let text = format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED; \
-             UPDATE {table} SET token = greatest(token, {highest}), updated_at = now() WHERE path = {}; \
-             DELETE FROM {table} WHERE path = ANY (ARRAY(SELECT path FROM {table} WHERE path IN ({}) \
+             UPDATE {table} SET token = greatest(token, {highest}), updated_at = now() WHERE path = {floor}; \
+             DELETE FROM {table} WHERE EXISTS (SELECT FROM {table} WHERE path = {floor} AND token >= {highest}) \
+             AND path = ANY (ARRAY(SELECT path FROM {table} WHERE path IN ({}) \
              AND token <= {highest} AND {} FOR UPDATE SKIP LOCKED)) RETURNING 1; COMMIT",
-            Text(&old.floor),
             keys.join(", "),
             is_old(old),
             table = old.table,

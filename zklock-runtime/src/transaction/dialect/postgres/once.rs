@@ -1,6 +1,6 @@
 //! The PostgreSQL statements for `once` records.
 
-use std::fmt::Write;
+use std::{fmt::Write, time::Duration};
 
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
 
@@ -8,19 +8,22 @@ use super::{
     Identity,
     advance::{self, Query},
     fence::Text,
+    sync::out_of_sync,
 };
 use crate::{
     error::code::pg,
     transaction::{
-        database::Driver,
+        database::{Driver, GUARD},
         fence::Row,
-        once::{BATCH, Claimed, Once, Record, Records},
+        once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
         tables::ONCE_TABLE,
     },
 };
 
 impl Records for Postgres {
     const ONCE_TABLE: &'static str = crate::store::postgres::companions::ONCE_TABLE;
+
+    const STORES_AFTER_CHECK: bool = true;
 
     async fn claim(
         connection: &mut PgConnection,
@@ -44,7 +47,7 @@ impl Records for Postgres {
                 {
                     return Ok(Claimed::Refused);
                 }
-                query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {IS_FIRST}", insert(table, 0, ""))))
+                query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {OUTCOME}", insert(table, 0, ""))))
             }
         };
         let Some(claimed) = bind(claim, once).fetch_optional(&mut *connection).await? else {
@@ -55,6 +58,7 @@ impl Records for Postgres {
             (Some(identity), None) => advance::record_identity(identity, &claimed)?,
             (None, _) => {}
         }
+        *once.role.lock() = claimed.try_get("claimed_as")?;
         Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })
     }
 
@@ -96,27 +100,45 @@ impl Records for Postgres {
         once: &Once,
         answer: &str,
     ) -> sqlx::Result<()> {
-        // The database's encoding may lack a character that is in the result. Send a non-ASCII
-        // result both as UTF-8 and with JSON escapes, and let the server pick the form that it can
-        // store. Both are sent as bytes, so that the server does not try to convert the other form.
-        let value = if answer.is_ascii() {
-            "$3"
-        } else {
-            "convert_from(CASE WHEN getdatabaseencoding() IN ('UTF8', 'SQL_ASCII') THEN $3 ELSE $4 END, 'UTF8')"
+        // The claim has given the transaction an id, so a missing id means that the body has ended it.
+        let text = "SELECT current_setting('role') AS body_role, txid_current_if_assigned() IS NULL";
+        let rows = match raw_sql(text).fetch_all(&mut *connection).await {
+            Err(error) if pg::is(&error, &[pg::IN_FAILED_TRANSACTION]) => return Ok(()),
+            rows => rows?,
         };
-        let text = format!(
-            "UPDATE {table} SET answer = {value} WHERE template = $1 AND once_key = $2 AND answer IS NULL"
-        );
-        let update = query(AssertSqlSafe(text)).bind(&once.template).bind(&once.key);
-        let update = if answer.is_ascii() {
-            update.bind(answer)
-        } else {
-            update.bind(answer.as_bytes()).bind(escaped(answer).into_bytes())
+        match &rows[..] {
+            [row] if row.try_column("body_role").is_ok() => {
+                if row.try_get(1)? {
+                    return update(connection, table, once, answer).await.map(drop);
+                }
+                store_as_claimed(connection, row.try_get(0)?, table, once, answer).await
+            }
+            _ => Err(out_of_sync()),
+        }
+    }
+
+    async fn release_guard_and_store(
+        connection: &mut PgConnection,
+        _: &Identity,
+        _: Option<Duration>,
+        pending_result: &PendingResult,
+    ) -> sqlx::Result<sqlx::Result<()>> {
+        let PendingResult { once, table, answer } = pending_result;
+        // This is the check of `release_guard`. Reading the role in the same message saves a round trip.
+        let text = format!("RELEASE SAVEPOINT {GUARD}; SHOW max_index_keys; SHOW role");
+        let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
+            Err(error) if pg::is(&error, &[pg::NO_ACTIVE_TRANSACTION]) => {
+                // The body may have committed the record itself. The call fails, but repeats need its result.
+                let _ = update(connection, table, once, answer).await;
+                return Err(error);
+            }
+            rows => rows?,
         };
-        let noted = update.execute(connection).await;
-        match noted {
-            Err(error) if pg::is(&error, &[pg::IN_FAILED_TRANSACTION]) => Ok(()),
-            noted => noted.map(drop),
+        match &rows[..] {
+            [echo, role] if echo.try_column("max_index_keys").is_ok() => {
+                Ok(store_as_claimed(connection, role.try_get(0)?, table, once, answer).await)
+            }
+            _ => Err(out_of_sync()),
         }
     }
 
@@ -153,6 +175,51 @@ impl Records for Postgres {
     }
 }
 
+/// Stores `answer` under the role that claimed the key, because `body_role` may not see the record.
+/// The body's role is selected again afterwards, for deferred triggers and for an outer transaction.
+async fn store_as_claimed(
+    connection: &mut PgConnection,
+    body_role: &str,
+    table: &str,
+    once: &Once,
+    answer: &str,
+) -> sqlx::Result<()> {
+    let role = once.role.lock().clone();
+    let select = |role| query("SELECT set_config('role', $1, true)").bind(role);
+    if role != body_role {
+        select(role.as_str()).execute(&mut *connection).await?;
+    }
+    if !update(connection, table, once, answer).await? {
+        return Err(not_written());
+    }
+    if role != body_role {
+        select(body_role).execute(connection).await?;
+    }
+    Ok(())
+}
+
+/// Writes `answer` to the key's record. Returns `false` if no record without a result was found.
+async fn update(connection: &mut PgConnection, table: &str, once: &Once, answer: &str) -> sqlx::Result<bool> {
+    // The database's encoding may lack a character that is in the result. Send a non-ASCII
+    // result both as UTF-8 and with JSON escapes, and let the server pick the form that it can
+    // store. Both are sent as bytes, so that the server does not try to convert the other form.
+    let value = if answer.is_ascii() {
+        "$3"
+    } else {
+        "convert_from(CASE WHEN getdatabaseencoding() IN ('UTF8', 'SQL_ASCII') THEN $3 ELSE $4 END, 'UTF8')"
+    };
+    let text = format!(
+        "UPDATE {table} SET answer = {value} WHERE template = $1 AND once_key = $2 AND answer IS NULL"
+    );
+    let update = query(AssertSqlSafe(text)).bind(&once.template).bind(&once.key);
+    let update = if answer.is_ascii() {
+        update.bind(answer)
+    } else {
+        update.bind(answer.as_bytes()).bind(escaped(answer).into_bytes())
+    };
+    Ok(update.execute(connection).await?.rows_affected() == 1)
+}
+
 /// Returns equivalent JSON that has only ASCII characters. Other characters can occur only inside
 /// JSON strings, where an escape sequence may replace them.
 fn escaped(json: &str) -> String {
@@ -172,7 +239,7 @@ fn escaped(json: &str) -> String {
 /// was new. `parameters` is the number of parameters that `first` uses.
 fn claim_after(first: &str, parameters: usize, table: &str) -> String {
     let insert = insert(table, parameters, " FROM told");
-    format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {IS_FIRST}, {PLANNER} FROM told")
+    format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {OUTCOME}, {PLANNER} FROM told")
 }
 
 fn bind(claim: Query, once: &Once) -> Query {
@@ -195,7 +262,8 @@ fn insert(table: &str, before: usize, from: &str) -> String {
     )
 }
 
-const IS_FIRST: &str = "EXISTS (SELECT FROM claimed) AS is_first";
+/// The result columns of a claim.
+const OUTCOME: &str = "EXISTS (SELECT FROM claimed) AS is_first, current_setting('role') AS claimed_as";
 
 /// A result column that disables sequential scans if the idempotency key already has a record. The
 /// call reads that record next, and at SERIALIZABLE a scan would conflict with every other write to

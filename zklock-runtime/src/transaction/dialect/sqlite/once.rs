@@ -5,7 +5,7 @@ use sqlx::{Sqlite, SqliteConnection, query, query_scalar, raw_sql};
 use super::{Identity, bind_advance};
 use crate::transaction::{
     fence::Row,
-    once::{BATCH, Claimed, Once, Record, Records},
+    once::{BATCH, Claimed, Once, Record, Records, not_written},
 };
 
 /// The current time in milliseconds since 1970, the format of all timestamps in these tables.
@@ -111,7 +111,11 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
     ) -> sqlx::Result<()> {
         let text =
             "UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer IS NULL";
-        keyed(text, once).bind(answer).execute(connection).await.map(drop)
+        if keyed(text, once).bind(answer).execute(&mut *connection).await?.rows_affected() == 1 {
+            return Ok(());
+        }
+        // BEGIN succeeds only if the transaction has ended, which the check before COMMIT reports.
+        raw_sql("BEGIN; ROLLBACK").execute(connection).await.map(drop).map_err(|_| not_written())
     }
 
     async fn expire(connection: &mut SqliteConnection, _: &str, once: &Once) -> sqlx::Result<()> {
