@@ -1,7 +1,7 @@
 //! SQL database servers for tests.
 //!
 //! `postgres`, `mariadb` and `mysql` each initialize a data folder and run their server as a child
-//! process. `pgbouncer` runs a connection pooler in front of a PostgreSQL server. `client` runs
+//! process. `pgbouncer` and `pgpool` run poolers in front of a PostgreSQL server. `client` runs
 //! statements through the database's own command-line client, so that a test can inspect data
 //! independently of the code under test.
 
@@ -9,9 +9,11 @@ mod client;
 mod mariadb;
 mod mysql;
 mod pgbouncer;
+mod pgpool;
 mod postgres;
 
 pub use self::mariadb::{MariaDb, MariaDbBuilder};
 pub use self::mysql::MySql;
 pub use self::pgbouncer::PgBouncer;
+pub use self::pgpool::Pgpool;
 pub use self::postgres::{Postgres, PostgresBuilder, Shutdown};

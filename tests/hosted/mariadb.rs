@@ -1,0 +1,83 @@
+//! MariaDB as a replica, as a node of a cluster, and with unusual tables.
+
+use anyhow::Result;
+use zklock::{
+    Cause, Error, Locks,
+    sqlx::{self, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions},
+    zk_lock,
+};
+use zklock_testkit::{MariaDb, Proxy, Request};
+
+use crate::{PATIENCE, error_of, in_memory, log};
+
+#[zk_lock(path = "/payments", once = "{key}", locks = locks, transactional)]
+async fn pay(locks: &Locks, key: u32, body: &'static str, #[tx] tx: &mut MySqlConnection) -> Result<()> {
+    sqlx::raw_sql(body).execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g12_a_versioned_table_without_transactions_makes_a_lost_commit_unknown() -> Result<()> {
+    let server = MariaDb::start().await?;
+    let url = server.create_database("hosted").await?;
+    server.sql(&url, "CREATE TABLE audit (id int) ENGINE = Aria WITH SYSTEM VERSIONING").await?;
+    let network = Proxy::start(&url).await?;
+    let locks = in_memory(&MySqlPool::connect(&network.url(&url)).await?).await?;
+    pay(&locks, 0, "DO 0").await?;
+    let _lost = network.drop_request(Request::Commit, 1);
+    let error = error_of(pay(&locks, 1, "INSERT INTO audit VALUES (1)").await);
+    assert_eq!(server.sql(&url, "SELECT count(*) FROM audit").await?, "1");
+    assert!(matches!(error, Error::CommitUnknown { .. }), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_read_only_connection_leaves_the_pool() -> Result<()> {
+    let url = MariaDb::shared().await?.create_database("hosted").await?;
+    let pool = MySqlPoolOptions::new().max_connections(1).connect(&url).await?;
+    let locks = in_memory(&pool).await?;
+    pay(&locks, 0, "SET SESSION TRANSACTION READ ONLY").await?;
+    if let failed @ Err(_) = pay(&locks, 1, "DO 0").await {
+        assert!(error_of(failed).is_retryable());
+    }
+    pay(&locks, 1, "DO 0").await
+}
+
+#[tokio::test]
+async fn a_read_only_storage_engine_is_an_outage() -> Result<()> {
+    let server = MariaDb::builder().option("--innodb-read-only").start().await?;
+    // This server cannot create the lock tables, so provoke its reply with a table of its own.
+    let pool = MySqlPool::connect(&server.url()).await?;
+    let reply = sqlx::raw_sql("DELETE FROM innodb_table_stats").execute(&pool).await.unwrap_err();
+    let error =
+        Error::Unavailable { servers: String::new(), waited: PATIENCE, source: Some(Cause::new(reply)) };
+    assert!(error.is_retryable() && error.to_string().contains("connect to the primary"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_login_that_lacks_tls_is_told_so() -> Result<()> {
+    let server = MariaDb::shared().await?;
+    let url = server.create_database("hosted").await?;
+    server.sql(&url, "CREATE USER IF NOT EXISTS encrypted REQUIRE SSL").await?;
+    let error = Locks::builder(&url.replace("root@", "encrypted@")).await.unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains("may require TLS"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_node_of_galera_is_reported() -> Result<()> {
+    log::start();
+    let server = MariaDb::builder()
+        .option("--wsrep-on")
+        .option("--wsrep-provider=/usr/lib/galera/libgalera_smm.so")
+        .option("--wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:0;gcache.size=4M")
+        .option("--wsrep-cluster-address=gcomm://")
+        .option("--wsrep-node-address=127.0.0.1")
+        .option("--binlog-format=ROW")
+        .start()
+        .await?;
+    Locks::builder(&server.url()).connect_timeout(PATIENCE).await?;
+    assert!(!log::lines_with(&["several writers", "wsrep_on"]).is_empty());
+    Ok(())
+}

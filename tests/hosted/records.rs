@@ -1,0 +1,156 @@
+//! zklock's writes work under the body's role, and a write that has no effect is noticed.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use zklock::{
+    Error, Locks,
+    sqlx::{self, PgConnection, PgPool, SqliteConnection, SqlitePool},
+    zk_lock,
+};
+use zklock_testkit::Postgres;
+
+use crate::{PATIENCE, connect, database, error_of, in_memory, log, touch};
+
+/// Every server has the role `pg_monitor`, which has no rights on the login's tables.
+const SWITCH: &str = "SET LOCAL ROLE pg_monitor";
+
+#[zk_lock(path = "/vouchers/{key}", once, locks = locks, transactional)]
+async fn redeem(
+    locks: &Locks,
+    key: u32,
+    body: &'static str,
+    #[tx] tx: &mut PgConnection,
+) -> Result<Option<u32>> {
+    sqlx::raw_sql(body).execute(tx).await?;
+    Ok(Some(key))
+}
+
+#[zk_lock(path = "/joined/{key}", once, locks = locks, transactional(pool = outer))]
+async fn redeem_in(
+    locks: &Locks,
+    key: u32,
+    body: &'static str,
+    outer: &mut PgConnection,
+    #[tx] tx: &mut PgConnection,
+) -> Result<Option<u32>> {
+    sqlx::raw_sql(body).execute(tx).await?;
+    Ok(Some(key))
+}
+
+/// Returns a pool whose tables exist, and its locks.
+async fn shop() -> Result<(PgPool, Locks)> {
+    let (_, url) = database(Postgres::shared().await?, "GRANT pg_monitor TO APP").await?;
+    let pool = PgPool::connect(&url).await?;
+    let locks = connect(&pool).await?;
+    redeem(&locks, 0, "SELECT").await?;
+    Ok((pool, locks))
+}
+
+#[tokio::test]
+async fn g14_the_result_is_stored_whatever_role_the_body_selects() -> Result<()> {
+    let (pool, locks) = shop().await?;
+    let hidden = "GRANT ALL ON zklock_once TO pg_monitor; ALTER TABLE zklock_once ENABLE ROW LEVEL SECURITY";
+    for (key, setup) in [(1, hidden), (2, "REVOKE ALL ON zklock_once FROM pg_monitor")] {
+        sqlx::raw_sql(setup).execute(&pool).await?;
+        for is_first in [true, false] {
+            assert_eq!(redeem(&locks, key, SWITCH).await?, Some(key));
+            let mut outer = pool.begin().await?;
+            assert_eq!(redeem_in(&locks, key, SWITCH, &mut outer).await?, Some(key));
+            let role: String = sqlx::query_scalar("SHOW role").fetch_one(&mut *outer).await?;
+            assert_eq!(role == "pg_monitor", is_first, "the body's role stays selected");
+            outer.commit().await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_joined_call_under_a_role_without_rights_is_not_retryable() -> Result<()> {
+    let (pool, locks) = shop().await?;
+    let hidden =
+        "GRANT ALL ON zklock_fence TO pg_monitor; ALTER TABLE zklock_fence ENABLE ROW LEVEL SECURITY";
+    for setup in ["SELECT", hidden] {
+        sqlx::raw_sql(setup).execute(&pool).await?;
+        let mut outer = pool.begin().await?;
+        sqlx::raw_sql(SWITCH).execute(&mut *outer).await?;
+        let error = error_of(redeem_in(&locks, 1, "SELECT", &mut outer).await);
+        assert!(!error.is_retryable() && error.to_string().contains("zklock_fence"), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_result_that_cannot_be_stored_fails_for_good() -> Result<()> {
+    let (pool, locks) = shop().await?;
+    let (delete, read_only) = ("DELETE FROM zklock_once", "SET TRANSACTION READ ONLY");
+    assert!(matches!(error_of(redeem(&locks, 1, delete).await), Error::Config { .. }));
+    for body in [delete, read_only] {
+        let error = error_of(redeem_in(&locks, 1, body, &mut *pool.begin().await?).await);
+        assert!(!error.is_retryable(), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_body_may_make_its_own_transaction_read_only() -> Result<()> {
+    let (_, locks) = shop().await?;
+    for _ in 0..2 {
+        assert_eq!(redeem(&locks, 1, "SET TRANSACTION READ ONLY").await?, Some(1));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_body_that_commits_by_itself_still_stores_its_result() -> Result<()> {
+    let (_, locks) = shop().await?;
+    assert!(matches!(error_of(redeem(&locks, 1, "COMMIT").await), Error::TransactionEnded { .. }));
+    assert_eq!(redeem(&locks, 1, "COMMIT").await?, Some(1));
+    Ok(())
+}
+
+#[zk_lock(path = "/vouchers", once, locks = locks, transactional)]
+async fn redeem_on_sqlite(locks: &Locks, body: &'static str, #[tx] tx: &mut SqliteConnection) -> Result<u32> {
+    sqlx::raw_sql(body).execute(tx).await?;
+    Ok(1)
+}
+
+#[tokio::test]
+async fn g14_a_result_that_sqlite_cannot_store_fails_for_good() -> Result<()> {
+    for (body, kind) in [
+        ("DELETE FROM zklock_once", "config"),
+        ("PRAGMA query_only = ON", "not committed"),
+        ("ROLLBACK", "transaction ended"),
+    ] {
+        let locks = in_memory(&SqlitePool::connect("sqlite::memory:").await?).await?;
+        let error = error_of(redeem_on_sqlite(&locks, body).await);
+        assert!(!error.is_retryable() && error.kind() == kind, "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g02_a_policy_that_hides_fence_rows_from_updates_is_noticed() -> Result<()> {
+    let (pool, locks) = shop().await?;
+    let policies = "ALTER TABLE zklock_fence ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; \
+                    CREATE POLICY every ON zklock_fence USING (true); \
+                    CREATE POLICY few ON zklock_fence AS RESTRICTIVE FOR UPDATE USING (path LIKE '/vouchers/%')";
+    touch(&locks, 1, PATIENCE).await?;
+    sqlx::raw_sql(policies).execute(&pool).await?;
+    assert_eq!(locks.clean_fence(&pool, Duration::ZERO).await?, 0, "the floor row cannot rise");
+    let error = error_of(touch(&locks, 1, PATIENCE).await);
+    assert!(!error.is_retryable() && error.to_string().contains("row security"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_dropped_table_of_records_is_reported() -> Result<()> {
+    log::start();
+    let (pool, locks) = shop().await?;
+    let warnings = || log::lines_with(&["has vanished", "public.zklock_once"]).len();
+    assert_eq!(warnings(), 0);
+    sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
+    redeem(&locks, 0, "SELECT").await?;
+    assert_eq!(warnings(), 1);
+    Ok(())
+}
