@@ -12,7 +12,7 @@
 //! | isolate a test on a shared server | [`ZooKeeper::chroot`], [`Postgres::create_database`], [`MariaDb::create_database`] |
 //! | start a server that the test may pause, kill or wipe | [`ZooKeeper::start`], [`Postgres::start`], [`MariaDb::start`] |
 //! | test elections, replication lag and partitions | [`Ensemble::start`] |
-//! | put a connection pooler in front of PostgreSQL | [`PgBouncer::shared`], [`PgBouncer::start`] |
+//! | put a connection pooler in front of PostgreSQL | [`PgBouncer::shared`], [`PgBouncer::start`], [`Pgpool::start`] |
 //! | start a server that requires TLS and a password | [`SecuredZooKeeper::start`], [`SecuredPostgres::start`] |
 //! | lose a reply, a request or a connection | [`Proxy`] |
 //! | expire a session | [`ZooKeeper::expire_session`] |
@@ -25,7 +25,7 @@
 //! # Requirements
 //!
 //! The crate runs on Linux only. The servers must be installed, but need not be running: `apt-get
-//! install libzookeeper-java default-jre-headless postgresql pgbouncer mariadb-server
+//! install libzookeeper-java default-jre-headless postgresql pgbouncer pgpool2 mariadb-server
 //! redis-server`. For ZooKeeper, you can instead set `ZOOKEEPER_HOME` to an unpacked release.
 //!
 //! A missing server causes an error that explains how to install it; the test is not skipped. Debian
