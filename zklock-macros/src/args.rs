@@ -15,10 +15,11 @@ use crate::{
     kind::KindArg,
     once::OnceArgs,
     path::PathArg,
+    until_commit::UntilCommit,
     values::{Limit, equals, flag, function, limit, string, timeout, ungrouped, value},
 };
 
-const OPTIONS: [&str; 16] = [
+const OPTIONS: [&str; 17] = [
     "path",
     "fair",
     "read",
@@ -28,6 +29,7 @@ const OPTIONS: [&str; 16] = [
     "timeout",
     "wait",
     "transactional",
+    "until_commit",
     "once",
     "same",
     "keep",
@@ -50,6 +52,7 @@ pub(crate) struct Args {
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
     pub(crate) transactional: Option<Transactional>,
+    pub(crate) until_commit: Option<UntilCommit>,
     pub(crate) once: OnceArgs,
     pub(crate) locks: Option<Expr>,
     pub(crate) on_error: Option<ExprPath>,
@@ -101,6 +104,7 @@ impl Args {
             "timeout" => self.timeout = timeout(key, input)?,
             "wait" => self.wait = limit(key, input)?,
             "transactional" => self.transactional.insert(Transactional::new(key)).parse(input, errors)?,
+            "until_commit" => self.until_commit = Some(UntilCommit::parse(key, input)?),
             "once" | "same" | "keep" | "name" => self.once.option(key, input)?,
             "locks" => self.locks = Some(value(key, input, "the `Locks` to use, such as `self.locks`")?),
             "on_error" => self.on_error = Some(function(key, input)?),

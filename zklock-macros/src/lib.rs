@@ -32,6 +32,7 @@ mod path;
 mod plan;
 mod template;
 mod unmarked;
+mod until_commit;
 mod values;
 
 use proc_macro2::TokenStream;

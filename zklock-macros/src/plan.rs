@@ -16,6 +16,7 @@ use crate::{
     path::{PathArg, Repeat},
     template::Template,
     unmarked,
+    until_commit::UntilCommit,
     values::Limit,
 };
 
@@ -33,6 +34,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) on_error: Option<ExprPath>,
     pub(crate) guard: Option<&'a Param>,
     pub(crate) transaction: Option<Transaction<'a>>,
+    pub(crate) until_commit: Option<UntilCommit>,
     pub(crate) once: Option<Once>,
     pub(crate) shape: Shape,
     pub(crate) warnings: Vec<Warning>,
@@ -110,8 +112,20 @@ impl<'a> Plan<'a> {
         injected: &'a Injected,
         errors: &mut Errors,
     ) -> Option<Self> {
-        let Args { path, path_seen, fair, kind, timeout, wait, transactional, once, locks, on_error, krate } =
-            args;
+        let Args {
+            path,
+            path_seen,
+            fair,
+            kind,
+            timeout,
+            wait,
+            transactional,
+            until_commit,
+            once,
+            locks,
+            on_error,
+            krate,
+        } = args;
         if path.is_none() && !path_seen {
             errors.on(
                 Span::call_site(),
@@ -157,6 +171,9 @@ impl<'a> Plan<'a> {
             }
             (None, None) => None,
         };
+        if let Some(until_commit) = &until_commit {
+            until_commit.check(transaction.as_ref(), errors);
+        }
         let mut warnings = Vec::new();
         if let Some(path) = &mut path {
             path.take_warnings(&mut warnings);
@@ -164,7 +181,10 @@ impl<'a> Plan<'a> {
         let is_joined = |name: &str| {
             transaction.as_ref().is_some_and(|transaction| transaction.source.joins_parameter(name))
         };
-        warnings.extend(unmarked::warnings(&function.sig, is_joined));
+        // The bare `until_commit` does not protect a transaction that the application began.
+        if matches!(until_commit, None | Some(UntilCommit::Enclosing)) {
+            warnings.extend(unmarked::warnings(&function.sig, is_joined));
+        }
         let plan = Self {
             krate,
             path: path?,
@@ -176,6 +196,7 @@ impl<'a> Plan<'a> {
             on_error,
             guard: injected.guard.as_ref(),
             transaction,
+            until_commit,
             once,
             shape: shape?,
             warnings,

@@ -5,7 +5,10 @@ use quote::{ToTokens, quote};
 use syn::Type;
 
 use super::{Expansion, local};
-use crate::connections::Candidate;
+use crate::{
+    connections::{Candidate, mentions},
+    until_commit::UntilCommit,
+};
 
 impl Expansion<'_> {
     /// Generates the statements that describe the arguments whose type has no name. They come before
@@ -19,13 +22,40 @@ impl Expansion<'_> {
         self.candidates.iter().enumerate().filter_map(describe).collect()
     }
 
-    /// Generates the first statement of the body. It keeps the lock until the transaction of an
-    /// enclosing call ends, if an argument can reach that transaction.
-    pub(super) fn keep_lock(&self) -> TokenStream {
-        let Self { candidates, rt, .. } = self;
-        if candidates.is_empty() {
-            return TokenStream::new();
+    /// Wraps `statements` in an async block that first decides whether the transaction of an enclosing
+    /// call keeps the lock. `return_type_hint` must come first in that block.
+    pub(super) fn keeping_lock(
+        &self,
+        return_type_hint: &TokenStream,
+        statements: &TokenStream,
+    ) -> TokenStream {
+        let rt = &self.rt;
+        let block = |first: TokenStream| quote!(async move { #return_type_hint #first #statements });
+        match &self.plan.until_commit {
+            // Without a database feature, no enclosing call has a transaction.
+            _ if !cfg!(feature = "transactional") => return block(TokenStream::new()),
+            Some(UntilCommit::Enclosing) => return block(quote!(#rt::keep_until_commit();)),
+            Some(UntilCommit::Never(_)) => return block(quote!(#rt::release_on_return();)),
+            None if self.candidates.is_empty() => return block(TokenStream::new()),
+            None => {}
         }
+        let (guess, output) = (self.guess(), self.plan.shape.output().0);
+        // These return types cannot be written in an expression.
+        if ["impl", "!"].into_iter().any(|word| mentions(output.to_token_stream(), word)) {
+            return block(guess);
+        }
+        let body = block(quote!(#guess #rt::Returning::<#output>::start_watching().await;));
+        quote!({
+            #[allow(unused_imports)]
+            use #rt::NotWatched as _;
+            #rt::Returning::<#output>::watched(#body)
+        })
+    }
+
+    /// Generates a statement that keeps the lock until the transaction of an enclosing call ends, if
+    /// an argument can reach that transaction.
+    fn guess(&self) -> TokenStream {
+        let Self { candidates, rt, .. } = self;
         let arguments =
             candidates.iter().enumerate().map(|(index, Candidate { cfgs, name, ty, is_mutable })| {
                 let argument = if let Some(ty) = ty {

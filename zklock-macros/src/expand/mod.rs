@@ -29,6 +29,7 @@ use crate::{
     function::{Body, Function},
     injected::{Injected, Param},
     plan::{Path, Plan, Shape, Source, Transaction},
+    until_commit::UntilCommit,
 };
 
 /// Generates the annotated function, with its body wrapped in the locking code.
@@ -45,6 +46,12 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> Token
     // A generic `pool` argument is moved into the transaction, so the body cannot use it.
     if let Some(Transaction { source: Source::Generic(pool), .. }) = &plan.transaction {
         candidates.retain(|each| each.name.as_ref() != Some(pool));
+    }
+    match plan.until_commit {
+        // zklock guesses nothing, but still checks the snapshot of a `&mut` connection.
+        Some(UntilCommit::Enclosing) => candidates.retain(|each| each.is_mutable && each.ty.is_some()),
+        Some(UntilCommit::Never(_)) => candidates.clear(),
+        None => {}
     }
     let name = function.sig.ident.unraw().to_string();
     let expansion = Expansion { plan, name, candidates, rt: runtime(plan.krate.as_ref()) };
@@ -204,10 +211,9 @@ impl Expansion<'_> {
     /// The body gets a nested block of its own. Otherwise, an item declared in the body could
     /// shadow a type that the generated code copies from the signature.
     fn body(&self, brace: Brace, binds: &TokenStream, body: &TokenStream) -> TokenStream {
-        let (return_type_hint, keep_lock) = (self.return_type_hint(), self.keep_lock());
         let mut block = TokenStream::new();
         brace.surround(&mut block, |tokens| tokens.extend(body.clone()));
-        quote!(async move { #return_type_hint #keep_lock #binds #[allow(unused_braces)] #block })
+        self.keeping_lock(&self.return_type_hint(), &quote!(#binds #[allow(unused_braces)] #block))
     }
 
     /// Generates an unreachable `return` that fixes the output type of the async block.

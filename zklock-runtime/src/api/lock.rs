@@ -22,6 +22,7 @@ pub struct Lock {
     pub(super) paths: Result<Paths, Error>,
     options: LockOptions,
     wait_is_default: bool,
+    timeout_is_default: bool,
 }
 
 impl Locks {
@@ -123,7 +124,7 @@ impl Lock {
             wait: defaults.wait,
             function: "mutex",
         };
-        Self { locks, paths, options, wait_is_default: true }
+        Self { locks, paths, options, wait_is_default: true, timeout_is_default: true }
     }
 
     /// Sets whether the lock is granted in the order of the requests across all processes. The
@@ -171,7 +172,11 @@ impl Lock {
     }
 
     pub(super) fn request(self) -> Result<LockRequest, Error> {
-        let written = Written { wait_is_default: self.wait_is_default, template: None };
+        let written = Written {
+            wait_is_default: self.wait_is_default,
+            timeout_is_default: self.timeout_is_default,
+            template: None,
+        };
         Ok(LockRequest { locks: self.locks, paths: self.paths?, options: self.options, written })
     }
 
@@ -187,6 +192,7 @@ impl Lock {
     /// releases the lock even if the guard still exists.
     pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.options.timeout = timeout.into();
+        self.timeout_is_default = false;
         self
     }
 

@@ -8,11 +8,12 @@
 //! holds, and lets a nested call find the open transaction of an outer one.
 
 #[cfg(feature = "sqlx")]
-mod borrowers;
+pub(crate) mod borrowers;
 
 use std::{
     any::Any,
     cell::RefCell,
+    collections::HashMap,
     mem,
     ops::Deref,
     pin::Pin,
@@ -70,6 +71,9 @@ struct Body {
     /// the enclosing call then cannot undo everything that the user's function wrote.
     #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
     may_have_committed: AtomicBool,
+    /// Set if the call has `until_commit = false`, so that no outer transaction keeps its lock.
+    #[cfg(feature = "sqlx")]
+    releases_on_return: AtomicBool,
     /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
     /// small.
     transaction: Mutex<Option<Box<OpenTransaction>>>,
@@ -88,6 +92,9 @@ pub(crate) struct OpenTransaction {
     /// The guards of nested calls that joined this transaction. Their locks must stay held until
     /// the transaction ends.
     pub(crate) joined: Vec<Guard>,
+    /// The locks in `joined`, by the id of their `Locks` and their path. Each grant is listed once, so
+    /// only a shared lock can have several.
+    kept: HashMap<(u64, LockPath), Vec<Arc<Hold>>>,
     /// The nested calls that used this transaction without joining it. Each has a guard in `joined`.
     #[cfg(feature = "sqlx")]
     pub(crate) borrowers: Vec<borrowers::Borrower>,
@@ -185,24 +192,26 @@ impl Frame {
 
     /// Returns the lock on `path` if this call or an enclosing call already holds it. Only locks
     /// from the `Locks` whose id is `locks` count.
-    ///
-    /// A nested call that wrote in an enclosing call's transaction keeps its lock until that
-    /// transaction ends. Such locks are found too, unless that call is still running next to this one.
     pub(crate) fn hold_of(&self, locks: u64, path: &LockPath) -> Option<Arc<Hold>> {
-        self.bodies().find_map(|body| {
-            let on_path = |hold: &Arc<Hold>| hold.parts().iter().find(|part| part.path() == path).cloned();
-            let own = || on_path(&body.hold).filter(|_| body.locks.id() == locks);
-            own().or_else(|| {
-                let transaction = body.transaction.lock();
-                let open = transaction.as_ref()?;
-                #[cfg(feature = "sqlx")]
-                if open.borrowers.iter().any(|other| other.excludes(locks, path)) {
-                    return None;
-                }
-                let mut joined = open.joined.iter();
-                joined.find_map(|guard| on_path(guard.hold()).filter(|_| guard.locks().id() == locks))
-            })
-        })
+        let bodies = self.bodies().filter(|body| body.locks.id() == locks);
+        bodies.flat_map(|body| body.hold.parts()).find(|part| part.path() == path).cloned()
+    }
+
+    /// Returns the locks on `path` that the enclosing transactions keep for their inner calls. Only
+    /// locks from the `Locks` whose id is `locks` count.
+    pub(crate) fn kept_locks(&self, locks: u64, path: &LockPath) -> Vec<Arc<Hold>> {
+        let kept = |body: &Body| body.transaction.lock().as_ref()?.kept.get(&(locks, path.clone())).cloned();
+        self.bodies().filter_map(kept).flatten().collect()
+    }
+
+    /// Returns the locks of this call and of the enclosing calls, if they have an open transaction.
+    pub(crate) fn transaction_owners(&self) -> impl Iterator<Item = &Arc<Hold>> {
+        self.bodies().filter(|body| body.transaction.lock().is_some()).map(|body| &body.hold)
+    }
+
+    /// Does the same as [`enclosing_holds`](Self::enclosing_holds), but leaves out the kept locks.
+    pub(crate) fn holds_of_callers(&self) -> Vec<u64> {
+        self.bodies().flat_map(|body| body.hold.parts()).map(|part| part.root_id()).collect()
     }
 
     /// Returns the ids of the locks that this call and its enclosing calls hold. None of these
@@ -258,6 +267,8 @@ impl Body {
             hold,
             just_granted: AtomicBool::new(just_granted),
             may_have_committed: AtomicBool::new(false),
+            #[cfg(feature = "sqlx")]
+            releases_on_return: AtomicBool::new(false),
             transaction: Mutex::new(None),
         }
     }
@@ -271,7 +282,15 @@ impl Frame {
         // Unless `inside` is marked as rolled back, dropping it tells the enclosing calls that the
         // transaction may have been committed.
         let inside = Inside { outer: self.outer().cloned(), is_undone: false };
-        let open = OpenTransaction { running, connection, function, joined, borrowers, inside };
+        let open = OpenTransaction {
+            running,
+            connection,
+            function,
+            joined,
+            kept: HashMap::new(),
+            borrowers,
+            inside,
+        };
         *body.transaction.lock() = Some(Box::new(open));
     }
 

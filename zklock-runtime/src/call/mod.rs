@@ -18,5 +18,7 @@ pub(crate) mod granted;
 pub(crate) mod install;
 pub(crate) mod nested_wait;
 pub(crate) mod run_body;
+#[cfg(feature = "mysql")]
+pub(crate) mod snapshot;
 #[cfg(feature = "sqlx")]
 pub(crate) mod transactional;

@@ -33,7 +33,10 @@ pub(crate) fn wait_until(wait: Wait, asked: Tick, path: &LockPath, frame: Option
     if let Some(frame) = frame {
         frame.each_hold(|hold| {
             let outer = outer.get_or_insert(Outer { end: Tick::NEVER, is_out_of_order: false });
-            outer.end = outer.end.min(hold.deadline());
+            // The `timeout` of a concurrent call in the same transaction may stop when it returns.
+            if !hold.is_kept_for_running_call() {
+                outer.end = outer.end.min(hold.deadline());
+            }
             outer.is_out_of_order |= path < hold.path();
         });
     }

@@ -12,9 +12,10 @@ use crate::{
 };
 
 impl Hold {
+    /// Returns the earliest deadline of this lock and of the locks that it depends on.
     pub(crate) fn deadline(&self) -> Tick {
         let own = Tick::from_nanos(self.deadline.load(Ordering::Acquire));
-        self.list_parts().iter().map(|part| part.deadline()).fold(own, Tick::min)
+        self.parents().iter().map(|parent| parent.deadline()).fold(own, Tick::min)
     }
 
     /// Returns the time left until the deadline, or `None` if the hold has no timeout.
@@ -23,10 +24,10 @@ impl Hold {
         (deadline != Tick::NEVER).then(|| deadline.since(self.clock().now()))
     }
 
-    /// Returns the earliest deadline of the outer calls that hold the same lock. A reentrant call
-    /// must not keep the lock beyond that deadline.
-    pub(super) fn outer_deadline(&self) -> Tick {
-        self.parents().iter().map(|parent| parent.deadline()).min().unwrap_or(Tick::NEVER)
+    /// Records that the caller chose the `timeout`, which therefore keeps running while an outer
+    /// transaction keeps the lock.
+    pub(crate) fn mark_timeout_as_written(self: &Arc<Self>) {
+        self.parts().iter().for_each(|part| part.life.update(|life| life.has_written_timeout = true));
     }
 
     /// Moves the lock's deadline to the current time plus `after`.
@@ -56,6 +57,7 @@ impl Hold {
                 )));
             }
         }
+        self.mark_timeout_as_written();
         self.parts()
             .iter()
             .try_for_each(|part| part.move_deadline(deadline))

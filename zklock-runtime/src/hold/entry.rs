@@ -84,6 +84,9 @@ impl Hold {
                 _ => (Some(slot.take()), None),
             }
         };
+        if taken.is_none() {
+            self.follow_outer_deadline();
+        }
         if let Some(overseer) = waits {
             overseer.ending(self);
         }

@@ -34,6 +34,7 @@ pub(crate) enum State {
 /// The [`State`] of a granted lock, together with the flags and counters that must change
 /// atomically with that state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags record independent facts")]
 pub(super) struct Life {
     /// The state of the lock, ignoring any COMMITs of inner calls.
     own: State,
@@ -50,6 +51,10 @@ pub(super) struct Life {
     /// A task has started to wait for state changes, so every later change must wake the waiting
     /// tasks.
     pub(super) is_watched: bool,
+    /// The caller chose the deadline, instead of using the default `timeout` of its `Locks`.
+    pub(super) has_written_timeout: bool,
+    /// The guard belongs to an outer call's transaction, and no longer to a running call.
+    pub(super) is_given_away: bool,
 }
 
 /// The states that an outer call's lock may be in when an inner call starts a COMMIT.
@@ -69,6 +74,8 @@ impl Life {
         is_commit_counted: false,
         is_removed: false,
         is_watched: false,
+        has_written_timeout: false,
+        is_given_away: false,
     };
 
     pub(super) fn state(self) -> State {
@@ -175,7 +182,9 @@ impl Life {
         };
         let flags = u8::from(self.is_commit_counted)
             | u8::from(self.is_removed) << 1
-            | u8::from(self.is_watched) << 2;
+            | u8::from(self.is_watched) << 2
+            | u8::from(self.has_written_timeout) << 3
+            | u8::from(self.is_given_away) << 4;
         let low = u32::from_le_bytes([own, self.deferred_end.map_or(0, encode), flags, 0]);
         u64::from(self.nested_commits) << 32 | u64::from(low)
     }
@@ -194,6 +203,8 @@ impl Life {
             is_commit_counted: flags & 1 != 0,
             is_removed: flags & 2 != 0,
             is_watched: flags & 4 != 0,
+            has_written_timeout: flags & 8 != 0,
+            is_given_away: flags & 16 != 0,
         }
     }
 }

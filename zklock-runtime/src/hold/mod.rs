@@ -6,6 +6,7 @@
 //!   while the [`lease`] of its session and its [`deadline`] last (G1).
 //! - [`entry`] removes its queue entry from the store exactly once (G5). [`transactions`] delays
 //!   that until all transactions under the lock have ended (G4).
+//! - [`kept`] ties the lock of an inner call to the transaction of an outer call.
 //! - [`commit`] prevents it from ending while a COMMIT is in flight (G7, G12).
 //! - [`nesting`] covers reentrant calls (G10) and calls that lock a list of paths.
 //! - [`change`] wakes the tasks that wait for it to end, and the [`reaper`] ends it when it
@@ -16,6 +17,7 @@ mod commit;
 mod deadline;
 mod downgrade;
 mod entry;
+mod kept;
 mod lease;
 mod life;
 mod nesting;
@@ -38,8 +40,6 @@ use std::{
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-#[cfg(feature = "sqlx")]
-pub(crate) use self::transactions::Attached;
 pub(crate) use self::{
     change::Change,
     entry::{Contender, Done, Register},
@@ -53,6 +53,8 @@ use self::{
     nesting::Parents,
     transactions::{OpenTransaction, Work},
 };
+#[cfg(feature = "sqlx")]
+pub(crate) use self::{kept::Certainty, transactions::Attached};
 use crate::{
     background::clock::{Clock, Tick},
     error::LostReason,

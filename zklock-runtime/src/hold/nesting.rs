@@ -54,7 +54,7 @@ impl Hold {
             lease: Parents::Reentered(outer.clone()),
         };
         let slot = Slot { entry: None, overseer: outer.overseer(), work: None };
-        Arc::new(Self::build(grant, now, own.min(outer.deadline()), slot))
+        Arc::new(Self::build(grant, now, own, slot))
     }
 
     pub(crate) fn is_nested(&self) -> bool {
@@ -136,7 +136,7 @@ impl Hold {
     pub(crate) fn restart(self: &Arc<Self>, timeout: Option<Duration>) -> Result<(), LostReason> {
         let end = timeout.map_or(Tick::NEVER, |timeout| self.clock().now() + timeout);
         for part in self.parts() {
-            part.move_deadline(end.min(part.outer_deadline()))?;
+            part.move_deadline(end)?;
         }
         Ok(())
     }

@@ -73,6 +73,9 @@ impl Hold {
         let ended = self.life.update(|life| life.end(reason));
         if ended {
             self.announce_end();
+        } else if self.state() == State::Released {
+            self.warn_of_guess(reason);
+            self.stop_keepers(reason);
         }
         ended
     }
@@ -96,6 +99,13 @@ impl Hold {
     /// the function stops. It also starts a grace period, after which the lock is released by
     /// force.
     pub(super) fn announce_end(self: &Arc<Self>) {
+        if let State::Ended(reason) = self.state() {
+            self.warn_of_guess(reason);
+            // A call that is still running reports the end to the outer body itself.
+            if self.is_given_away() {
+                self.stop_keepers(reason);
+            }
+        }
         self.notify();
         if let Some(overseer) = self.overseer() {
             overseer.ending(self);
@@ -104,10 +114,15 @@ impl Hold {
 
     /// Builds the error that the caller gets when its lock ended for `reason`.
     pub(crate) fn error(&self, reason: LostReason) -> Error {
+        let inner = self.inner_loss(reason);
+        let (path, held) = match &inner {
+            Some(inner) => (&inner.path, inner.held),
+            None => (self.part_that_ended().path(), self.held_for()),
+        };
         // The caller may have taken this path from another call's error, which can have marked it.
-        let path = self.part_that_ended().path().unshared();
+        let path = path.unshared();
         match reason {
-            LostReason::Overrun => Error::Overrun { path, held: self.held_for(), rolled_back: false },
+            LostReason::Overrun => Error::Overrun { path, held, rolled_back: false },
             reason => Error::Lost { path, reason, rolled_back: false },
         }
     }

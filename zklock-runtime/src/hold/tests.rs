@@ -97,7 +97,7 @@ fn g04_a_joined_lock_is_kept_until_the_outer_transaction_has_ended() {
     let (joined, released) = hold("/joined");
     let entered_again = Hold::nested(&joined, options());
     let transaction = attach(&outer);
-    outer.keep(&entered_again);
+    outer.keep(&entered_again, Certainty::Known);
     for each in [&entered_again, &joined, &outer] {
         each.release();
     }
@@ -117,7 +117,7 @@ fn g07_a_lock_that_joined_twice_or_was_released_does_not_prevent_the_commit() {
     let below = Hold::nested(&around, options());
     let transaction = attach(&outer);
     for each in [&joined, &again, &below] {
-        outer.keep(each);
+        outer.keep(each, Certainty::Known);
     }
     around.release();
     for each in [&joined, &again, &below] {
@@ -143,7 +143,7 @@ fn g07_outer_bodies_can_be_stopped_after_a_commit_without_a_reply() {
     let (outer, _) = hold("/outer");
     let joined = Hold::nested(&around, options());
     let transaction = attach(&outer);
-    outer.keep(&joined);
+    outer.keep(&joined, Certainty::Known);
     joined.start_joined_commit().unwrap();
     outer.start_commit().unwrap();
     assert!(!around.end(LostReason::Closed), "taken with a COMMIT on its way");
@@ -160,11 +160,12 @@ fn g07_no_commit_starts_after_a_joined_hold_has_ended() {
     let (outer, _) = hold("/outer");
     let (joined, _) = hold("/joined");
     let _transaction = attach(&outer);
-    outer.keep(&joined);
+    outer.keep(&joined, Certainty::Known);
     joined.end(LostReason::NodeGone);
     assert_eq!(joined.start_joined_commit(), Err(LostReason::NodeGone));
     let loss: Vec<_> = outer.under_commit().iter().filter_map(|hold| hold.loss()).collect();
-    assert_eq!(loss, [LostReason::NodeGone]);
+    assert_eq!(loss, [LostReason::NodeGone; 2]);
+    assert_eq!(outer.error(LostReason::NodeGone).path(), Some(joined.path()));
 }
 
 #[cfg(feature = "zookeeper")]
@@ -196,7 +197,8 @@ mod cut_off {
                 hold_of(sessions[each].clone(), &format!("/{each}"), options).0
             });
             let transaction = attach(&holds[0]);
-            holds[0].keep(&holds[1]);
+            holds[1].mark_timeout_as_written();
+            holds[0].keep(&holds[1], Certainty::Known);
             Self { background: Background::start().unwrap(), sessions, holds, _transaction: transaction }
         }
 

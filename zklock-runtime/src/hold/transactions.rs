@@ -8,7 +8,10 @@ use std::{
     },
 };
 
-use super::{Hold, State};
+use super::{
+    Hold,
+    kept::{InnerLoss, Keeper},
+};
 use crate::error::Error;
 
 /// Aborts a transaction from a task that does not own its connection.
@@ -37,6 +40,10 @@ pub(super) struct Work {
     /// The locks of inner calls that wrote in one of the `transactions`, each paired with that
     /// transaction's id.
     pub(super) joined: Vec<(u64, Arc<Hold>)>,
+    /// The lock in `joined` whose end has ended this lock.
+    pub(super) inner_loss: Option<Box<InnerLoss>>,
+    /// If a transaction keeps this lock, this is the last inner call that got its turn to use it.
+    pub(super) turn: Weak<Hold>,
     pub(super) release_wanted: bool,
     /// The error from removing the lock from the store, if that failed. The field is in this lazily
     /// allocated struct because errors are rare, and it would otherwise enlarge every `Hold`.
@@ -46,37 +53,13 @@ pub(super) struct Work {
 /// An open transaction that keeps a lock from being released.
 #[derive(Clone)]
 pub(super) struct OpenTransaction {
-    id: u64,
-    stop: Arc<dyn Stop>,
-    /// If the transaction was begun by an outer call, this is that outer call's lock.
-    pub(super) joined: Option<Weak<Hold>>,
+    pub(super) id: u64,
+    pub(super) stop: Arc<dyn Stop>,
+    /// The outer call that began the transaction, unless the transaction runs under this lock.
+    pub(super) keeper: Option<Keeper>,
 }
 
 impl Hold {
-    /// Returns `true` if the caller has released this lock, but an open transaction still needs it.
-    /// This happens when the caller wrote in an outer call's transaction. Later calls in that
-    /// transaction can re-enter the lock.
-    pub(crate) fn is_kept(&self) -> bool {
-        self.state() == State::Released && self.is_needed_outside()
-    }
-
-    /// Returns `true` if this call wrote in an outer call's transaction, and that transaction is
-    /// still running.
-    pub(super) fn is_needed_outside(&self) -> bool {
-        // Collect the outer calls' locks first, and inspect them with our mutex unlocked.
-        // Inspecting or dropping one of them may lock our mutex again, which would deadlock.
-        let outside: Vec<_> = self
-            .slot
-            .lock()
-            .transactions()
-            .iter()
-            .filter_map(|open| open.joined.as_ref()?.upgrade())
-            .collect();
-        outside.iter().any(|hold| {
-            matches!(hold.state(), State::Held | State::Committing) && !hold.root().has_left_queue()
-        })
-    }
-
     /// Registers a transaction that runs under this lock. The lock then stays taken until the
     /// returned value is dropped, even if this call or an outer call releases it. Only the reaper
     /// can release it earlier, after its grace period.
@@ -87,33 +70,10 @@ impl Hold {
             hold.slot.lock().work().transactions.push(OpenTransaction {
                 id,
                 stop: transaction.clone(),
-                joined: None,
+                keeper: None,
             });
         }
         Attached { hold: self.clone(), id }
-    }
-
-    /// Records that an inner call, which holds the lock `inner`, writes in this call's transaction.
-    /// The inner lock then stays taken until the transaction ends, even if its guard is dropped
-    /// earlier.
-    pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>) {
-        // Use the first transaction in the list. It is this call's own, because inner calls begin
-        // theirs later.
-        let Some(OpenTransaction { id, stop, .. }) = self.slot.lock().transactions().first().cloned() else {
-            return;
-        };
-        for hold in std::iter::once(inner).chain(inner.outer()) {
-            let mut slot = hold.slot.lock();
-            if slot.transactions().iter().any(|open| open.id == id) {
-                // This lock already stays taken for the transaction, either because the transaction
-                // runs under it or because it was added earlier.
-                continue;
-            }
-            let joined = Some(Arc::downgrade(self));
-            slot.work().transactions.push(OpenTransaction { id, stop: stop.clone(), joined });
-            drop(slot);
-            self.slot.lock().work().joined.push((id, hold.clone()));
-        }
     }
 
     /// Returns a handle that aborts all open transactions under this lock, or `None` if there are

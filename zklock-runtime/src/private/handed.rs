@@ -4,21 +4,41 @@
 //! transaction ends (G4). sqlx does not report who uses a connection. zklock therefore compares the
 //! address of each `&mut` argument with the transaction's connection, and judges other arguments by
 //! the names of their types. If in doubt, it keeps the lock. A `SeaOrmTx` reports its own use.
+//!
+//! This guess errs both ways, and remains only because released programs rely on it. Do not extend it:
+//! the option `until_commit` states the answer.
 
 use std::{any::type_name, future::ready, marker::PhantomData, panic::UnwindSafe};
 
 use super::Call;
 #[cfg(feature = "mysql")]
 use crate::transaction::Database;
-use crate::{call::chain, error::Error};
+use crate::{call::chain, error::Error, hold::Certainty};
 
 /// Keeps the lock of the running call for each enclosing transaction that `arguments` can reach.
 pub fn keep_lock(arguments: &[Argument]) {
     let Some(frame) = chain::current() else { return };
     for connection in frame.outer_connections() {
-        if arguments.iter().any(|argument| argument.may_reach(connection)) {
-            frame.borrow_transaction(connection);
+        if arguments.iter().any(|argument| argument.address == Some(connection)) {
+            frame.borrow_transaction(connection, Certainty::Known);
+        } else if arguments.iter().any(Argument::may_hide_connection) {
+            frame.borrow_transaction(connection, Certainty::Guessed);
         }
+    }
+}
+
+/// Keeps the lock of the running call for every enclosing transaction, as `until_commit` asks.
+pub fn keep_until_commit() {
+    let Some(frame) = chain::current() else { return };
+    for connection in frame.outer_connections() {
+        frame.borrow_transaction(connection, Certainty::Known);
+    }
+}
+
+/// Lets no transaction keep the lock of the running call, as `until_commit = false` asks.
+pub fn release_on_return() {
+    if let Some(frame) = chain::current() {
+        frame.release_on_return();
     }
 }
 
@@ -51,9 +71,9 @@ impl Argument {
         Self { type_name: if is_exact { "" } else { self.type_name }, address: Some(address), ..self }
     }
 
-    fn may_reach(&self, connection: usize) -> bool {
+    fn may_hide_connection(&self) -> bool {
         let name = self.type_name;
-        if self.address == Some(connection) || CONNECTIONS.iter().any(|known| name.contains(known())) {
+        if CONNECTIONS.iter().any(|known| name.contains(known())) {
             return true;
         }
         // A body only borrows its connection, so a type that contains the connection has a lifetime.
@@ -171,7 +191,7 @@ fn watch<'a, DB: Database>(
     call: &'a Call,
 ) -> super::Boxed<'a, Result<(), Error>> {
     Box::pin(async move {
-        let watched = crate::transaction::watch_snapshot::<DB>(connection, &call.frame).await;
+        let watched = crate::call::snapshot::watch_snapshot::<DB>(connection, &call.frame).await;
         watched.map_err(crate::call::transactional::begin::before_the_body)
     })
 }

@@ -22,13 +22,18 @@ mod handed;
 mod once;
 #[cfg(feature = "sqlx")]
 mod transaction;
+#[cfg(feature = "sqlx")]
+mod watched;
 
 pub use core;
 
 #[cfg(feature = "sqlx")]
 pub use self::{
     command::*,
-    handed::{Argument, Fallback, Probe, Referent, Snapshot, Unwatched, keep_lock},
+    handed::{
+        Argument, Fallback, Probe, Referent, Snapshot, Unwatched, keep_lock, keep_until_commit,
+        release_on_return,
+    },
     once::{
         Answers, Once, OnceSpec, Replay, Returns, Same, answers, begin_once, earlier, equal, is_busy, note,
         once, once_all, path_of, paths_of, returns, same, with_name, without_lock,
@@ -37,6 +42,7 @@ pub use self::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,
         enter_transaction, finish, open, param, via,
     },
+    watched::{NotWatched, Returning},
 };
 
 #[cfg(feature = "sqlx")]
@@ -225,8 +231,11 @@ impl Spec {
         let defaults = locks.defaults();
         let (timeout, wait) = (self.timeout.or(defaults.timeout), self.wait.or(defaults.wait));
         let options = LockOptions { kind, timeout, wait, function: self.function };
-        let written =
-            Written { wait_is_default: matches!(self.wait, Limit::Default), template: self.template };
+        let written = Written {
+            wait_is_default: matches!(self.wait, Limit::Default),
+            timeout_is_default: matches!(self.timeout, Limit::Default),
+            template: self.template,
+        };
         Ok(LockRequest { locks, paths, options, written })
     }
 }

@@ -159,7 +159,14 @@ pub trait Driver: sqlx::Database {
     /// Writes the holder's fencing token to the fence row, for a call that has joined its caller's
     /// transaction. Returns `None` if the row is missing or rejects the token. Otherwise returns
     /// whether the transaction's snapshot includes what the previous holder committed.
-    fn advance_joined(connection: &mut Self::Connection, row: &Row) -> impl SqlFuture<Option<Visibility>> {
+    ///
+    /// The lock times out after `remaining`, and `pool` probably leads to the same database.
+    fn advance_joined(
+        connection: &mut Self::Connection,
+        row: &Row,
+        _remaining: Option<Duration>,
+        _pool: Option<&sqlx::Pool<Self>>,
+    ) -> impl SqlFuture<Option<Visibility>> {
         async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
     }
 

@@ -50,6 +50,8 @@ mod run_to_completion;
 mod savepoint;
 #[cfg(feature = "sea-orm")]
 mod sea_orm;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+mod second_connection;
 mod session;
 mod source;
 mod stale_read;
@@ -60,7 +62,7 @@ mod tests;
 mod writer_queue;
 
 #[cfg(feature = "mysql")]
-pub(crate) use self::join::snapshot::{check_borrowers, watch_snapshot};
+pub(crate) use self::join::snapshot;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own_lock::Wanted;
 #[cfg(feature = "sea-orm")]

@@ -2,7 +2,13 @@
 
 #![allow(deprecated, reason = "the compiler warns that the connection may be a `DatabaseTransaction`")]
 
-use std::{marker::PhantomData, sync::Arc};
+use std::{
+    marker::PhantomData,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr, TransactionTrait};
 use sea_orm_shop::Shop;
@@ -55,30 +61,36 @@ pub(crate) async fn g04_a_lock_is_kept_if_a_statement_ran_under_it<DB: Tested>(s
 }
 
 #[zk_lock(path = "/stock", timeout = "60s")]
-async fn reserve(id: i64, yields_first: bool, db: &impl ConnectionTrait) -> Result<(), DbErr> {
+async fn reserve(
+    id: i64,
+    yields_first: bool,
+    is_inside: &AtomicBool,
+    db: &impl ConnectionTrait,
+) -> Result<(), DbErr> {
+    assert!(!is_inside.swap(true, Ordering::SeqCst), "two calls hold the lock");
     if yields_first {
         tokio::task::yield_now().await;
     }
     insert(id, db).await?;
     tokio::task::yield_now().await;
+    is_inside.store(false, Ordering::SeqCst);
     Ok(())
 }
 
 /// Both calls could enter the lock that the transaction keeps, but must not use it side by side.
 pub(crate) async fn g01_concurrent_calls_never_share_a_kept_lock<DB: Tested>(shop: &Shop<DB>) {
     let called = call(shop, async |db| {
-        reserve(1, false, db).await?;
+        let flag = &AtomicBool::new(false);
+        reserve(1, false, flag, db).await?;
         for (id, yields_first) in [(2, false), (3, true)] {
-            let (first, second) =
-                tokio::join!(biased; reserve(id, yields_first, db), reserve(-id, yields_first, db));
+            let (first, second) = tokio::join!(biased; reserve(id, yields_first, flag, db), reserve(-id, yields_first, flag, db));
             first?;
-            let error = second.unwrap_err();
-            assert!(matches!(Error::from_db_err(&error), Some(Error::Deadlock { .. })), "{error}");
+            second?;
         }
         Ok(())
     });
     called.await.unwrap();
-    assert_eq!(ids(&shop.db).await, [1, 2, 3]);
+    assert_eq!(ids(&shop.db).await, [-3, -2, 1, 2, 3]);
 }
 
 struct Service<DB> {

@@ -30,7 +30,7 @@ pub(crate) fn start_all(
         Ok(path) => return super::start(locks, path, options, written, via),
         Err(paths) => paths,
     };
-    let trace = Trace::start(&locks, &paths, paths.first(), &options, written.template);
+    let trace = Trace::start(&locks, &paths, paths.first(), &options, written);
     Acquiring::Pending(Box::pin(async move {
         let hold = acquire_all(&locks, &paths, options, written.wait_is_default, via, trace.asked).await;
         trace.finish(locks, hold)

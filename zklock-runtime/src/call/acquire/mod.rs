@@ -4,12 +4,13 @@
 //! lock if an enclosing call already holds it (G10), and asks the store for an immediate grant.
 //! Otherwise it registers the call for deadlock detection (`waiter`) and returns a future that
 //! waits for the store until a deadline (G13). `many` repeats these steps for a call that locks
-//! several paths.
+//! several paths, and `turns` re-enters a lock that the enclosing transaction keeps.
 //!
 //! Every granted lock is registered with the reaper, the background task that enforces `timeout`
 //! (G6). The lock is then wrapped in a `Guard`, which releases it (G5).
 
 mod many;
+mod turns;
 mod waiter;
 
 use std::{fmt, future::poll_fn, sync::Arc, time::Duration};
@@ -100,6 +101,8 @@ impl Via {
 pub(crate) struct Written {
     /// `true` if the call specified no `wait`, so the default of the `Locks` applies.
     pub(crate) wait_is_default: bool,
+    /// `true` if the call specified no `timeout`.
+    pub(crate) timeout_is_default: bool,
     /// The attribute's path template, which the observer receives.
     pub(crate) template: Option<&'static str>,
 }
@@ -113,7 +116,7 @@ pub(crate) fn start(
     written: Written,
     via: Via,
 ) -> Acquiring {
-    let trace = Trace::start(&locks, &path, &path, &options, written.template);
+    let trace = Trace::start(&locks, &path, &path, &options, written);
     let ask = |request| via.ask(&locks, request, None);
     match first_attempt(&locks, path, options, written.wait_is_default, ask, trace.asked) {
         Ok(Attempt::Granted(hold)) => Acquiring::Ready(trace.finish(locks, Ok(hold))),
@@ -132,7 +135,8 @@ pub(crate) async fn resume(
     options: LockOptions,
     id: uuid::Uuid,
 ) -> Result<Guard, Error> {
-    let trace = Trace::start(&locks, &path, &path, &options, None);
+    let written = Written { wait_is_default: false, timeout_is_default: false, template: None };
+    let trace = Trace::start(&locks, &path, &path, &options, written);
     let resumed = async {
         check_open(&locks)?;
         check_timeout(&path, options)?;
@@ -150,6 +154,7 @@ pub(crate) async fn resume(
 struct Trace {
     span: CallSpan,
     asked: Tick,
+    timeout_is_default: bool,
 }
 
 enum Attempt {
@@ -174,6 +179,10 @@ fn first_attempt(
     if let Some(outer) = frame.as_ref().and_then(|frame| frame.hold_of(locks.id(), &path)) {
         return reenter(locks, &outer, options).map(Attempt::Granted);
     }
+    let kept = frame.as_ref().map_or_else(Vec::new, |frame| frame.kept_locks(locks.id(), &path));
+    if let Some(entered) = turns::try_enter(locks, &kept, options) {
+        return entered.map(Attempt::Granted);
+    }
     let path = match locks.store().take(path, options, asked)? {
         store::Taken::Granted(hold) => {
             locks.reaper().watch_new(&hold);
@@ -184,11 +193,19 @@ fn first_attempt(
     };
     // A call with a `wait` of zero never blocks, so it cannot be part of a deadlock.
     let is_try = options.wait == Some(Duration::ZERO);
-    let chain = (!is_try).then(|| Chain::of(frame.as_ref()));
-    let waiter = Waiter::new(locks, chain, &path, options.function, asked)?;
+    let waiter = match &frame {
+        _ if is_try => Waiter::new(locks, None, &path, options.function, asked)?,
+        Some(frame) if !kept.is_empty() => Waiter::for_turn(locks, frame, &path, options.function, asked)?,
+        frame => Waiter::new(locks, Some(Chain::of(frame.as_ref())), &path, options.function, asked)?,
+    };
     let wait = Wait { limit: options.wait, is_default: wait_is_default };
     let wait_until = nested_wait::wait_until(wait, asked, &path, frame.as_deref());
     let request = Request { path, options, wait_until, overseer: Some(locks.reaper().clone()) };
+    if !is_try && frame.is_some_and(|frame| frame.transaction_owners().next().is_some()) {
+        let path = request.path.clone();
+        let grant = turns::granted_or_entered(ask(request), locks.clone(), path, options);
+        return Ok(Attempt::Pending(Box::pin(grant), waiter));
+    }
     // The store's future does nothing until it is polled. Creating it here and passing it on keeps
     // the caller's future small, because each nested `async fn` would store its own copy of the
     // request.
@@ -242,7 +259,8 @@ async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<
         hold = grant => hold?,
         error = poll_fn(|_| waiter.follow()) => return Err(error),
     };
-    for part in hold.parts() {
+    // A call that got its turn has only re-entered a lock, whose holder is already recorded.
+    for part in hold.parts().iter().filter(|part| !part.is_nested()) {
         locks.reaper().watch(part);
         locks.wait_graph().add_holder(part);
     }
@@ -275,19 +293,24 @@ impl Trace {
         paths: &impl fmt::Display,
         first: &LockPath,
         options: &LockOptions,
-        template: Option<&'static str>,
+        written: Written,
     ) -> Self {
         let mut span = CallSpan::new(paths, options);
         if let Some(observer) = locks.observer() {
-            span.observe(observer, CallInfo::new(first, options, template), locks.clock());
+            span.observe(observer, CallInfo::new(first, options, written.template), locks.clock());
         }
-        Self { span, asked: locks.clock().now() }
+        Self { span, asked: locks.clock().now(), timeout_is_default: written.timeout_is_default }
     }
 
     fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
-        let Self { span, asked } = self;
+        let Self { span, asked, timeout_is_default } = self;
         match hold {
-            Ok(hold) => Ok(Guard::granted(hold, locks, span, asked)),
+            Ok(hold) => {
+                if !timeout_is_default {
+                    hold.mark_timeout_as_written();
+                }
+                Ok(Guard::granted(hold, locks, span, asked))
+            }
             Err(error) => {
                 span.refused(locks.clock(), asked, &error);
                 #[cfg(feature = "sqlx")]

@@ -1,11 +1,11 @@
 //! Keeps a waiting call registered for deadlock detection, even if its future moves to another
 //! task.
 
-use std::task::Poll;
+use std::{sync::Arc, task::Poll};
 
 use crate::{
     background::clock::Tick,
-    call::chain::Chain,
+    call::chain::{Chain, Frame},
     error::Error,
     handle::{deadlock::Registration, locks::Locks},
     path::LockPath,
@@ -31,6 +31,19 @@ impl Waiter {
     ) -> Result<Self, Error> {
         let enclosing = chain.as_ref().map_or_else(Vec::new, Chain::enclosing_holds);
         Ok(Self { registration: locks.wait_graph().register(enclosing, path, function, since)?, chain })
+    }
+
+    /// Registers a call that waits for its turn under a lock that its own transaction keeps. Kept
+    /// locks do not count as held by that call, because concurrent calls can still re-enter them.
+    pub(super) fn for_turn(
+        locks: &Locks,
+        frame: &Arc<Frame>,
+        path: &LockPath,
+        function: &'static str,
+        since: Tick,
+    ) -> Result<Self, Error> {
+        let registration = locks.wait_graph().register(frame.holds_of_callers(), path, function, since)?;
+        Ok(Self { registration, chain: Some(Chain::of(Some(frame))) })
     }
 
     /// Repeats the deadlock check if the waiting future has moved, for example to another task, and

@@ -1,31 +1,57 @@
-//! Keeps the lock of a nested call that uses an enclosing call's transaction without joining it (G4).
+//! Keeps the lock of a nested call that uses an enclosing call's transaction (G4).
 //!
-//! Such a call is called a borrower. Its writes commit with that transaction, so its lock must be
-//! held until the transaction ends.
+//! A call that uses the transaction without joining it is called a borrower. Its writes commit with
+//! that transaction, so its lock must be held until the transaction ends.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use tracing::Span;
 
-use super::{Body, Frame};
+use super::{Body, Frame, OpenTransaction};
 use crate::{
     handle::guard::Guard,
-    hold::{Hold, State},
+    hold::{Certainty, Hold},
     options::LockOptions,
-    path::LockPath,
 };
 
 /// A nested call that has used an enclosing call's transaction.
-#[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL checks snapshots"))]
 pub(crate) struct Borrower {
     /// The call's own lock, which is released when the call returns.
     hold: Arc<Hold>,
-    /// The id of the call's `Locks`.
-    locks: u64,
-    /// The index in `OpenTransaction::joined` of the guard that keeps the lock.
-    guard: usize,
-    /// Whether the transaction's snapshot has been compared with the lock. Only MySQL needs that.
-    is_checked: bool,
+    /// The same lock as the transaction holds it. Its guard is in `OpenTransaction::joined`.
+    pub(crate) kept: Arc<Hold>,
+    pub(crate) certainty: Certainty,
+    #[cfg(feature = "mysql")]
+    pub(crate) snapshot: SnapshotCheck,
+}
+
+/// Whether the snapshot of a MySQL transaction must still be compared with a borrower's lock.
+#[cfg(feature = "mysql")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SnapshotCheck {
+    Due,
+    /// The check is due, unless the connection's request counter still has this value when the
+    /// borrower returns.
+    DueUnlessIdle(u64),
+    /// The check is due, because the request counter has changed or could not be read.
+    DueAfterWatching,
+    /// The snapshot has been compared, or the borrower has sent no statement.
+    Settled,
+}
+
+impl OpenTransaction {
+    /// Holds the lock of `guard` until this transaction ends. `owner` is the lock of the call that
+    /// began the transaction.
+    pub(crate) fn keep(&mut self, owner: &Arc<Hold>, guard: Guard, certainty: Certainty) {
+        for part in guard.hold().parts() {
+            let grants = self.kept.entry((guard.locks().id(), part.path().clone())).or_default();
+            if grants.iter().all(|grant| grant.root_id() != part.root_id()) {
+                grants.push(part.clone());
+            }
+        }
+        owner.keep(guard.hold(), certainty);
+        self.joined.push(guard);
+    }
 }
 
 impl Frame {
@@ -36,32 +62,57 @@ impl Frame {
 
     /// Keeps this call's lock until the transaction on `connection` ends. Does nothing if no enclosing
     /// call has a transaction on that connection.
-    pub(crate) fn borrow_transaction(&self, connection: usize) {
-        let Some(Body { hold, locks, .. }) = self.as_body() else { return };
-        if self.with_borrower(connection, |_| ()).is_some()
-            || self.with_transaction_on(connection, |_, _| ()).is_none()
-        {
+    pub(crate) fn borrow_transaction(&self, connection: usize, certainty: Certainty) {
+        let Some(Body { hold, locks, releases_on_return, .. }) = self.as_body() else { return };
+        if releases_on_return.load(Ordering::Relaxed) {
             return;
         }
-        // The call's own guard is dropped when the call returns. Re-enter the lock to get a second
-        // guard, which the transaction owns.
-        let options = LockOptions { kind: hold.kind(), timeout: None, wait: None, function: hold.function() };
-        let guard = Guard::new(Hold::nested(hold, options), locks.clone(), Span::none());
-        self.with_transaction_on(connection, |outer, open| {
-            outer.keep(guard.hold());
-            let index = open.joined.len();
+        self.with_transaction_on(connection, |owner, open| {
+            if let Some(borrower) = open.borrowers.iter_mut().rfind(|each| Arc::ptr_eq(&each.hold, hold)) {
+                if borrower.certainty < certainty {
+                    borrower.certainty = certainty;
+                    owner.keep(&borrower.kept, certainty);
+                }
+                return;
+            }
+            // The call's own guard is dropped when the call returns. Re-enter the lock to get a
+            // second guard, which the transaction owns.
+            let options =
+                LockOptions { kind: hold.kind(), timeout: None, wait: None, function: hold.function() };
+            let kept = Hold::nested(hold, options);
+            hold.take_turn();
+            open.keep(owner, Guard::new(kept.clone(), locks.clone(), Span::none()), certainty);
             open.borrowers.push(Borrower {
                 hold: hold.clone(),
-                locks: locks.id(),
-                guard: index,
-                is_checked: false,
+                kept,
+                certainty,
+                #[cfg(feature = "mysql")]
+                snapshot: SnapshotCheck::Due,
             });
-            open.joined.push(guard);
         });
     }
 
+    /// Makes [`borrow_transaction`](Self::borrow_transaction) do nothing for this call.
+    pub(crate) fn release_on_return(&self) {
+        if let Some(body) = self.as_body() {
+            body.releases_on_return.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(feature = "mysql")]
+impl Frame {
+    /// Returns this call's lock, and the `Locks` that granted it.
+    pub(crate) fn own_lock(&self) -> Option<(&Arc<Hold>, &crate::Locks)> {
+        self.as_body().map(|body| (&body.hold, &body.locks))
+    }
+
     /// Calls `visit` if this call has borrowed the transaction on `connection`.
-    fn with_borrower<R>(&self, connection: usize, visit: impl FnOnce(&mut Borrower) -> R) -> Option<R> {
+    pub(crate) fn with_borrower<R>(
+        &self,
+        connection: usize,
+        visit: impl FnOnce(&mut Borrower) -> R,
+    ) -> Option<R> {
         let hold = &self.as_body()?.hold;
         self.with_transaction_on(connection, |_, open| {
             open.borrowers.iter_mut().rfind(|borrower| Arc::ptr_eq(&borrower.hold, hold)).map(visit)
@@ -70,25 +121,11 @@ impl Frame {
 }
 
 #[cfg(feature = "mysql")]
-impl Frame {
-    /// Returns this call's lock if it has borrowed the transaction on `connection`, and the
-    /// transaction's snapshot has not been compared with that lock.
-    pub(crate) fn unchecked_lock(&self, connection: usize) -> Option<(&Arc<Hold>, &crate::Locks)> {
-        let Body { hold, locks, .. } = self.as_body()?;
-        self.with_borrower(connection, |own| !own.is_checked)?.then_some((hold, locks))
-    }
-
-    pub(crate) fn set_checked(&self, connection: usize) {
-        self.with_borrower(connection, |own| own.is_checked = true);
-    }
-}
-
-#[cfg(feature = "mysql")]
-impl super::OpenTransaction {
-    /// Returns the locks of the borrowers with which the snapshot has not been compared.
-    pub(crate) fn unchecked_locks(&self) -> Vec<Arc<Hold>> {
-        let unchecked = self.borrowers.iter().filter(|borrower| !borrower.is_checked);
-        unchecked.map(|borrower| self.joined[borrower.guard].hold().clone()).collect()
+impl OpenTransaction {
+    /// Returns the locks of the borrowers with which the snapshot must still be compared.
+    pub(crate) fn unchecked_locks(&self) -> Vec<(Arc<Hold>, Certainty)> {
+        let unchecked = self.borrowers.iter().filter(|borrower| borrower.snapshot != SnapshotCheck::Settled);
+        unchecked.map(|borrower| (borrower.kept.clone(), borrower.certainty)).collect()
     }
 }
 
@@ -99,34 +136,5 @@ impl Frame {
     pub(crate) fn calls_inside<'f>(&'f self, owner: &Arc<Hold>) -> Vec<&'f Self> {
         let calls = self.chain().filter_map(|frame| Some((frame, frame.as_body()?)));
         calls.take_while(|(_, body)| !Arc::ptr_eq(&body.hold, owner)).map(|(frame, _)| frame).collect()
-    }
-
-    /// Fails if a concurrent call, for example in a `join!`, is using the transaction on `connection`
-    /// under the same exclusive lock. Both calls can have re-entered a lock that the transaction keeps.
-    pub(crate) fn check_sole_borrower(&self, connection: usize) -> Result<(), crate::Error> {
-        let Some(Body { hold, locks, .. }) = self.as_body() else { return Ok(()) };
-        // All calls inside one holder share its lock, as they do outside a transaction.
-        let is_inherited = self.bodies().skip(1).any(|outer| outer.hold.shares_path_with(hold));
-        let contested = self.with_transaction_on(connection, |_, open| {
-            // Only the borrowers that came first count, or else each would refuse the other.
-            let earlier = open.borrowers.iter().take_while(|other| !Arc::ptr_eq(&other.hold, hold));
-            let mut paths = hold.parts().iter().map(|part| part.path());
-            paths.find(|path| earlier.clone().any(|other| other.excludes(locks.id(), path))).cloned()
-        });
-        match contested.flatten() {
-            Some(path) if !is_inherited => Err(crate::Error::Deadlock { cycle: vec![path.clone()], path }),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl Borrower {
-    /// Returns `true` if the call is still running, and holds `path` of the `Locks` with the id
-    /// `locks` exclusively.
-    pub(super) fn excludes(&self, locks: u64, path: &LockPath) -> bool {
-        self.hold.state() == State::Held
-            && self.locks == locks
-            && !self.hold.kind().is_shared()
-            && self.hold.parts().iter().any(|part| part.path() == path)
     }
 }

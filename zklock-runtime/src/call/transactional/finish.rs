@@ -13,6 +13,7 @@ use crate::{
     },
     error::Error,
     handle::guard::Guard,
+    hold::Certainty,
     observe,
     transaction::{self, Database, Running, State, Tx},
 };
@@ -202,7 +203,7 @@ async fn check_snapshot<DB: Database>(
     #[cfg(feature = "mysql")]
     if let Some(open) = open.filter(|open| !open.borrowers.is_empty()) {
         let fence = call.guard.locks().databases().fence();
-        Box::pin(crate::transaction::check_borrowers(tx, open.unchecked_locks(), fence)).await?;
+        Box::pin(crate::transaction::snapshot::check_borrowers(tx, open.unchecked_locks(), fence)).await?;
     }
     Ok(())
 }
@@ -248,8 +249,7 @@ impl Drop for Joining {
         let mut guard = Some(guard);
         frame.with_transaction_on(connection, |outer, open| {
             if let Some(guard) = guard.take() {
-                outer.keep(guard.hold());
-                open.joined.push(guard);
+                open.keep(outer, guard, Certainty::Known);
             }
         });
         // If the application began the outer transaction itself, zklock cannot tell when it ends,

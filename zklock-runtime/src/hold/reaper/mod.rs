@@ -208,9 +208,13 @@ impl Reaper {
                     log!(warn: function = hold.function(), path = %hold.path(), token = %hold.token(),
                         held = ?hold.held_for(),
                         "the lock was held past its timeout{then}; do less work, or increase `timeout`");
-                } else if hold.state() == State::Held {
-                    // The holder extended its deadline after `take_due` found the lock overdue.
-                    // Cancel the grace period and wait for the new deadline.
+                } else if hold.is_kept() {
+                    // The call returned after `take_due` found the lock overdue.
+                    self.step(hold, Phase::Grace, self.clock.now(), Phase::Kept);
+                } else if hold.state() == State::Held
+                    || (hold.state() == State::Committing && self.clock.now() < hold.deadline())
+                {
+                    // The deadline has moved. Cancel the grace period and wait for the new deadline.
                     self.step(hold, Phase::Grace, hold.deadline(), Phase::Deadline);
                 } else if hold.state() == State::Committing {
                     log!(warn: function = hold.function(), path = %hold.path(),
@@ -219,6 +223,9 @@ impl Reaper {
                 }
             }
             Phase::Kept => {
+                if let Some(reason) = hold.loss() {
+                    hold.end(reason);
+                }
                 // The holder has released this lock, but an outer call's transaction still keeps it
                 // in the store. Start the grace period once that transaction has ended or the lock
                 // has timed out. Also start it on shutdown, which must not wait for a transaction
@@ -236,6 +243,11 @@ impl Reaper {
     /// Called when the grace period has passed and the holder has still not released the lock.
     /// Aborts the holder's transaction, if there is one, and then releases the lock.
     fn stop(&self, hold: &Arc<Hold>) {
+        // An outer body may have ignored the error of this call. Stop that body, which would
+        // otherwise report its aborted connection instead of the cause.
+        if let Some(reason) = hold.loss() {
+            hold.stop_keepers(reason);
+        }
         let transaction = hold.transaction();
         let has_body = hold.has_body();
         let what = if has_body {

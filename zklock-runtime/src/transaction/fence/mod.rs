@@ -130,6 +130,7 @@ impl Fence {
             sweeps: Mutex::default(),
             writers: WriterQueues::default(),
             shortages: Shortages::default(),
+            once_tables: UsedTables::default(),
             hasher: RandomState::new(),
         }
     }

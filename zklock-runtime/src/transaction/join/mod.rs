@@ -4,7 +4,7 @@
 //! (G2). On MySQL, `snapshot` also protects calls that only borrow the outer connection.
 
 #[cfg(feature = "mysql")]
-pub(super) mod snapshot;
+pub(crate) mod snapshot;
 
 use std::{sync::Arc, time::Duration};
 
@@ -52,6 +52,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     time_limit: Duration,
     /// The value of [`Row::server_table`] for the fence rows that this call creates.
     server_table: Option<Arc<str>>,
+    /// The pool that probably leads to the database of the outer transaction.
+    pool: Option<Pool<DB>>,
 }
 
 /// Says who began the outer transaction in which a call runs. This decides how zklock finds the
@@ -92,6 +94,10 @@ impl<'a, DB: Database> Joined<'a, DB> {
             claim: None,
             time_limit,
             server_table: None,
+            pool: match &outer_owner {
+                OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
+                OuterOwner::Test | OuterOwner::Manual(None) => None,
+            },
         };
         let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
         let names = async {
@@ -243,7 +249,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         // its snapshot now. The user's function would then not see what the previous holder commits
         // while this update waits for the row lock.
         for tries in 0.. {
-            match DB::advance_joined(&mut self.connection, &row).await {
+            match DB::advance_joined(&mut self.connection, &row, hold.remaining(), self.pool.as_ref()).await {
                 Ok(Some(Visibility::Current)) => return Ok(false),
                 Ok(Some(Visibility::Stale(reads))) => {
                     self.stale_since = Some(reads);

@@ -6,56 +6,31 @@ use uuid::Uuid;
 
 use super::{Joined, OuterOwner};
 use crate::{
-    call::chain::Frame,
     error::Error,
-    hold::Hold,
+    hold::{Certainty, Hold},
     transaction::{
         Running, Tx, TxSpec,
         begin::not_ready,
         commit::{ended, not_committed},
-        connection_id,
         database::Database,
         fence::{self, CreateIn, Fence, NotReady, Row},
+        second_connection,
         test_transaction::Outer,
     },
 };
 
-/// Prepares to detect outdated reads by the call `frame`, which is about to use `connection`. Does
-/// nothing unless an enclosing call has a MySQL transaction on that connection.
-///
-/// If the transaction's snapshot is older than the call's lock, the transaction checks its read
-/// counters before it ends. The nested call cannot make that check, because it hands the connection
-/// to the user's function.
-pub(crate) async fn watch_snapshot<DB: Database>(
-    connection: &mut DB::Connection,
-    frame: &Frame,
-) -> Result<(), Error> {
-    if !is_mysql::<DB>() {
-        return Ok(());
-    }
-    let id = connection_id::<DB>(connection);
-    let outer = frame.with_transaction_on(id, |_, open| open.running.clone());
-    let Some(outer) = outer.as_ref().and_then(|outer| outer.downcast_ref()) else { return Ok(()) };
-    frame.borrow_transaction(id);
-    let Some((hold, locks)) = frame.unchecked_lock(id) else { return Ok(()) };
-    frame.clear_just_granted();
-    compare::<DB>(connection, hold, outer, locks.databases().fence()).await?;
-    frame.set_checked(id);
-    Ok(())
-}
-
-/// Checks the snapshot of `tx` against the locks for which [`watch_snapshot`] could not run, because an
-/// argument hid the connection. Returns an error if the transaction must not commit.
+/// Checks the snapshot of `tx` against the locks of inner calls whose arguments hid the connection.
+/// Returns an error if the transaction must not commit.
 ///
 /// The bodies have already run, and zklock cannot tell whether they read from the snapshot. So an
 /// outdated snapshot always fails the transaction.
 pub(crate) async fn check_borrowers<DB: Database>(
     tx: &mut Tx<'_, DB>,
-    holds: Vec<Arc<Hold>>,
+    holds: Vec<(Arc<Hold>, Certainty)>,
     fence: &Fence,
 ) -> Result<(), Error> {
     let Some(outer) = tx.running().filter(|_| is_mysql::<DB>()).cloned() else { return Ok(()) };
-    for hold in holds {
+    for (hold, certainty) in holds {
         // `Database` and `Fenced` would tell the caller that the body has not run.
         let after_the_body = |error| match error {
             Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
@@ -66,13 +41,14 @@ pub(crate) async fn check_borrowers<DB: Database>(
         if compare::<DB>(connection, &hold, &outer, fence).await.map_err(after_the_body)? {
             // This check also turns off the profiling that `compare` has turned on.
             drop(tx.stale_read_error().await);
-            return Err(not_committed(&hold, HIDDEN_READ));
+            let remedy = if certainty == Certainty::Guessed { WRONG_GUESS } else { "" };
+            return Err(not_committed(&hold, format!("{HIDDEN_READ}{remedy}")));
         }
     }
     Ok(())
 }
 
-fn is_mysql<DB: Database>() -> bool {
+pub(crate) fn is_mysql<DB: Database>() -> bool {
     TypeId::of::<DB>() == TypeId::of::<sqlx::MySql>()
 }
 
@@ -81,9 +57,21 @@ const HIDDEN_READ: &str = "the body may have read from a snapshot that is older 
     holder of the lock committed. Run the outer transaction again. To avoid this, give the outer call \
     `transactional(isolation = \"read committed\")`";
 
+const WRONG_GUESS: &str =
+    ". If the inner function never uses that connection, give it `until_commit = false`";
+
+/// Returns a number that changes with every statement on the connection of `outer`, or `None` if the
+/// server does not reveal it well before the lock `hold` times out.
+pub(crate) async fn request_counter(outer: &Running<sqlx::MySql>, hold: &Hold) -> Option<u64> {
+    let rows =
+        second_connection::fetch(outer.pool(), outer.identity.request_counter_query()?, hold.remaining())
+            .await?;
+    sqlx::Row::try_get_unchecked(rows.first()?, 0).ok()
+}
+
 /// Advances the fence rows of `hold`, and returns whether the snapshot of the transaction `outer` is
 /// older than that lock. If so, this saves the connection's read counters in `outer`.
-async fn compare<DB: Database>(
+pub(crate) async fn compare<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Arc<Hold>,
     outer: &Running<DB>,

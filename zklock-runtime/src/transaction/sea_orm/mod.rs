@@ -25,7 +25,11 @@ use super::{
     commit::{ended, not_committed},
     connection_id,
 };
-use crate::{call::chain, error::Error, hold::Hold};
+use crate::{
+    call::chain,
+    error::Error,
+    hold::{Certainty, Hold},
+};
 
 mod backend;
 mod source;
@@ -106,11 +110,11 @@ async fn lend<'s, DB: SeaOrmDatabase>(
 ) -> Result<&'s mut DB::Connection, DbErr> {
     let connection = state.connection().await?;
     let (frame, id) = (chain::current(), connection_id::<DB>(connection));
-    for call in frame.as_ref().map(|frame| frame.calls_inside(owner)).unwrap_or_default() {
-        call.check_sole_borrower(id)?;
-        call.borrow_transaction(id);
+    // If several of these calls share a lock, the outermost one must take the turn to use it.
+    for call in frame.as_ref().map(|frame| frame.calls_inside(owner)).unwrap_or_default().into_iter().rev() {
+        call.borrow_transaction(id, Certainty::Known);
         #[cfg(feature = "mysql")]
-        Box::pin(super::watch_snapshot::<DB>(connection, call)).await?;
+        Box::pin(crate::call::snapshot::watch_snapshot::<DB>(connection, call)).await?;
     }
     Ok(connection)
 }

@@ -515,7 +515,8 @@ async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
         let mut tx = soon(joins).await.unwrap();
         DB::insert(connection(&mut tx), 1).await.unwrap();
         soon(tx.commit()).await.unwrap();
-        outer_hold.keep(&hold);
+        hold.mark_timeout_as_written();
+        outer_hold.keep(&hold, crate::hold::Certainty::Known);
         hold.start_joined_commit().unwrap();
         let release = proxy.hold_reply("RELEASE SAVEPOINT zklock_guard", 1);
         let commit = tokio::spawn(outer.commit());

@@ -106,7 +106,12 @@ impl Driver for MySql {
             .map(|matched| matched == 1)
     }
 
-    async fn advance_joined(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<Option<Visibility>> {
+    async fn advance_joined(
+        connection: &mut MySqlConnection,
+        row: &Row,
+        _: Option<Duration>,
+        _: Option<&sqlx::MySqlPool>,
+    ) -> sqlx::Result<Option<Visibility>> {
         snapshot::advance(connection, row, &update(row)).await
     }
 

@@ -15,7 +15,7 @@ use std::fmt::Write;
 
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, raw_sql};
 
-use super::{Hex, Reply, replies};
+use super::{Hex, Identity, Reply, replies};
 use crate::transaction::{
     database::{ReadCounters, Visibility},
     fence::Row,
@@ -168,6 +168,24 @@ fn unlimited(show: &str) -> AssertSqlSafe<String> {
          SET SESSION sql_select_limit = @zklock_limit",
         u64::MAX
     ))
+}
+
+impl Identity {
+    /// Returns a query for another connection. Its result changes whenever the connection of this
+    /// transaction receives a statement. On a different server, the query returns no row.
+    pub(crate) fn request_counter_query(&self) -> Option<String> {
+        let origin = self.origin.lock().clone()?;
+        // MariaDB runs only the first comment, and MySQL only the second.
+        Some(format!(
+            "SELECT /*M! QUERY_ID FROM information_schema.PROCESSLIST WHERE ID = {id} */ \
+             /*!80016 CAST(VARIABLE_VALUE AS UNSIGNED) FROM performance_schema.status_by_thread \
+             WHERE THREAD_ID = PS_THREAD_ID({id}) AND VARIABLE_NAME = 'Bytes_received' */ \
+             AND CONCAT_WS(' ', @@hostname, @@port, @@server_id) = {} AND UUID_SHORT() >> 24 = {} LIMIT 1",
+            Hex(origin.server.as_bytes()),
+            origin.started(),
+            id = origin.connection,
+        ))
+    }
 }
 
 #[cfg(test)]

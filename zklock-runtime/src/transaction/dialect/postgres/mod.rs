@@ -5,12 +5,13 @@
 //!
 //! That statement normally calls the `function` in `begin.sql`, which can also take the lock
 //! (`own_lock`). A second statement then claims the `once` key (G14). The plain statements in
-//! `advance`, `limits` and `once` serve unfenced and joined calls, and databases that lack the function.
+//! `advance`, `join`, `limits` and `once` serve unfenced and joined calls, and databases that lack the function.
 
 mod abort;
 mod advance;
 mod fence;
 mod function;
+mod join;
 mod limits;
 mod once;
 mod own_lock;
@@ -47,7 +48,7 @@ use crate::{
     sync::Mutex,
     transaction::{
         Isolation,
-        database::{Driver, GUARD, Limits, MayRun, is_named, roll_back_all, unwind},
+        database::{Driver, GUARD, Limits, MayRun, Visibility, is_named, roll_back_all, unwind},
         fence::Row,
         function::{Arguments, Called, Version},
         tables::Found,
@@ -195,6 +196,15 @@ impl Driver for Postgres {
             raw_sql("SET LOCAL enable_seqscan = off").execute(&mut *connection).await?;
         }
         Self::advance(connection, Some(identity), row).await
+    }
+
+    async fn advance_joined(
+        connection: &mut PgConnection,
+        row: &Row,
+        remaining: Option<Duration>,
+        pool: Option<&sqlx::PgPool>,
+    ) -> sqlx::Result<Option<Visibility>> {
+        Ok(join::advance(connection, row, remaining, pool).await?.then_some(Visibility::Current))
     }
 
     async fn identify(connection: &mut PgConnection, identity: &Identity) -> sqlx::Result<()> {

@@ -9,7 +9,7 @@
 //! transaction's snapshot, which may lack the writes of the previous holder. Such a transaction begins
 //! again, and then takes the lock before its snapshot.
 
-use sqlx::{AssertSqlSafe, PgConnection, Row as _, raw_sql};
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, query, raw_sql};
 
 use super::{
     Identity,
@@ -102,7 +102,13 @@ pub(super) async fn find_tables(
     });
     let text =
         format!(include_str!("find_tables.sql"), path = path, fence = fence, once = once, locks = locks);
-    let row = raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?;
+    // Every call that joins the application's transaction runs this query, which takes far longer to
+    // plan than to run. Outside a transaction, a pooler could separate its preparation from its use.
+    let row = if search_path.is_none() && connection.is_in_transaction() {
+        query(AssertSqlSafe(text)).fetch_one(connection).await?
+    } else {
+        raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?
+    };
     Ok(Found {
         database: row.try_get("database")?,
         search_path: row.try_get("search_path")?,

@@ -1,0 +1,103 @@
+//! A kept lock follows the outer deadline, and its end stops the outer body.
+
+use std::{future::pending, time::Duration};
+
+use zklock::{
+    Database, Error, Locks, TestClock,
+    sqlx::{MySql, Pool, Postgres, Sqlite, Transaction},
+    zk_lock,
+};
+
+use crate::{
+    Called, declared, guessed, joined, mariadb_url, on_every_store, outer, postgres_url, sqlite_url,
+    support::{Outcome, Problem, soon},
+};
+
+const HOUR: Duration = Duration::from_hours(1);
+
+#[zk_lock(path = "/inner", timeout = "1h", locks = locks, transactional(pool = outer))]
+async fn joined_for_an_hour<DB: Database>(
+    locks: &Locks,
+    outer: &mut Transaction<'_, DB>,
+    #[tx] _tx: &mut Transaction<'_, DB>,
+) -> Called {
+    Ok(())
+}
+
+#[zk_lock(path = "/inner", timeout = "1h", locks = locks, until_commit)]
+async fn declared_for_an_hour(locks: &Locks) -> Called {
+    Ok(())
+}
+
+#[zk_lock(path = ["/inner", "/second"], locks = locks)]
+async fn list_around_a_joined_call<DB: Database>(locks: &Locks, tx: &mut Transaction<'_, DB>) -> Called {
+    joined(locks, tx).await
+}
+
+async fn check_deadlines<DB: Database>(url: &str) -> Outcome {
+    let (clock, pool) = (TestClock::new(), Pool::<DB>::connect(url).await?);
+    let builder = Locks::builder("memory:").default_timeout(HOUR).grace(100 * HOUR);
+    let locks = &builder.test_clock(&clock).pool(pool).await?;
+    for way in ["joined", "declared", "guessed", "list"] {
+        let committed = outer::<DB, _>(locks, async |tx| {
+            // The second round re-enters the lock after its first `timeout` has passed.
+            for _ in 0..2 {
+                match way {
+                    "joined" => joined(locks, tx).await?,
+                    "declared" => declared(locks).await?,
+                    "guessed" => guessed(locks, "inner", async { Ok(()) }).await?,
+                    _ => list_around_a_joined_call(locks, tx).await?,
+                }
+                clock.advance(2 * HOUR);
+                assert_eq!(locks.inspect("/inner").await?.len(), 1, "{way}");
+            }
+            Ok(())
+        });
+        soon(way, committed).await?;
+    }
+    for (way, hours, expected) in
+        [("joined", 2, "/inner"), ("declared", 2, "/inner"), ("default", 25, "/outer")]
+    {
+        let stopped = outer::<DB, ()>(locks, async |tx| {
+            match way {
+                "joined" => joined_for_an_hour(locks, tx).await?,
+                "declared" => declared_for_an_hour(locks).await?,
+                _ => joined(locks, tx).await?,
+            }
+            clock.advance(hours * HOUR);
+            pending().await
+        });
+        let stopped = soon(way, stopped).await;
+        let Err(Problem::Lock(Error::Overrun { path, .. })) = &stopped else { panic!("{way}: {stopped:?}") };
+        assert_eq!(path.as_str(), expected, "{way}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn g06_only_a_written_timeout_limits_a_kept_lock() -> Outcome {
+    check_deadlines::<Postgres>(&postgres_url().await?).await?;
+    check_deadlines::<MySql>(&mariadb_url().await?).await?;
+    let folder = tempfile::tempdir()?;
+    check_deadlines::<Sqlite>(&sqlite_url(&folder)).await
+}
+
+#[tokio::test]
+async fn g07_breaking_a_kept_lock_stops_the_outer_body() -> Outcome {
+    on_every_store(async |locks| {
+        // The transaction has a `Locks` of its own, because a break may end the holder's whole session.
+        let pool = Pool::<Postgres>::connect(&postgres_url().await?).await?;
+        let own = Locks::builder("memory:").pool(pool).await?;
+        let stopped = outer::<Postgres, ()>(&own, async |_| {
+            declared(locks).await?;
+            let (admin, status) = (locks.admin(), locks.admin().show("/inner").await?);
+            tokio::spawn(async move { admin.break_lock(&status.holders[0]).await });
+            pending().await
+        });
+        let stopped = soon("the end of the outer body", stopped).await;
+        let Err(Problem::Lock(Error::Lost { path, .. })) = &stopped else { panic!("{stopped:?}") };
+        assert_eq!(path.as_str(), "/inner");
+        Ok(())
+    })
+    .await
+}

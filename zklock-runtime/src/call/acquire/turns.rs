@@ -1,0 +1,56 @@
+//! Lets the calls of one transaction take turns under a lock that the transaction keeps (G1, G10).
+//!
+//! The store grants such a lock again only after the transaction has ended. A call inside the
+//! transaction therefore re-enters the lock, as soon as no concurrent call is using it. Meanwhile the
+//! call also waits in the store, which enforces `wait` and may have another permit to grant.
+
+use std::sync::Arc;
+
+use super::reenter;
+use crate::{
+    call::chain,
+    error::Error,
+    handle::locks::Locks,
+    hold::{Change, Hold},
+    kind::Kind,
+    options::LockOptions,
+    path::LockPath,
+    store::Granting,
+};
+
+/// Re-enters one of the `kept` locks, or returns `None` if concurrent calls are using them all.
+pub(super) fn try_enter<'k>(
+    locks: &Locks,
+    kept: impl IntoIterator<Item = &'k Arc<Hold>>,
+    options: LockOptions,
+) -> Option<Result<Arc<Hold>, Error>> {
+    let free = kept.into_iter().find(|kept| kept.granted_kind() == Kind::Read || !kept.is_turn_taken())?;
+    Some(reenter(locks, free, options).inspect(Hold::take_turn))
+}
+
+/// Waits until the store grants the lock, or until the call gets its turn under a kept lock.
+pub(super) async fn granted_or_entered(
+    mut grant: Granting,
+    locks: Locks,
+    path: LockPath,
+    options: LockOptions,
+) -> Result<Arc<Hold>, Error> {
+    loop {
+        // Look the frame up each time, because the future may have moved out of the transaction.
+        let Some(frame) = chain::current() else { return grant.await };
+        let kept = frame.kept_locks(locks.id(), &path);
+        let parts = frame.transaction_owners().chain(&kept).map(|hold| Box::pin(hold.change())).collect();
+        // A guard that the store granted takes no turn if only a joined call under it has used the
+        // transaction. This call has queued behind that guard, so it must still wait for it.
+        let returned = kept.iter().filter(|kept| !kept.is_kept_for_running_call());
+        if let Some(entered) = try_enter(&locks, returned, options) {
+            return entered;
+        }
+        let change = Change::Any { parts };
+        tokio::select! {
+            biased;
+            granted = &mut grant => return granted,
+            () = change => {}
+        }
+    }
+}

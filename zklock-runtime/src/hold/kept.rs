@@ -1,0 +1,176 @@
+//! The lock of an inner call that stays taken until the transaction of an outer call ends (G4).
+//!
+//! The outer call is the lock's *keeper*. Once the inner call has returned, the lock follows the
+//! keeper's deadline, unless the inner call has a `timeout` of its own. If the lock ends early, the
+//! keeper's body is stopped (G6, G7). Later calls in the transaction take turns to use the lock (G1).
+
+use std::{
+    sync::{Arc, Weak, atomic::Ordering},
+    time::Duration,
+};
+
+use super::{Hold, State, transactions::OpenTransaction};
+use crate::{background::clock::Tick, error::LostReason, observe::log, path::LockPath};
+
+/// An outer call whose transaction keeps the lock of an inner call.
+#[derive(Clone)]
+pub(super) struct Keeper {
+    hold: Weak<Hold>,
+    certainty: Certainty,
+}
+
+/// How zklock knows that an inner call uses the transaction of an outer call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Certainty {
+    /// The type of an argument looks as if it could contain the connection.
+    Guessed,
+    /// The call has received the connection itself, or has declared `until_commit`.
+    Known,
+}
+
+/// The end of a kept lock, which the keeper reports to its caller.
+#[derive(Clone)]
+pub(super) struct InnerLoss {
+    reason: LostReason,
+    pub(super) path: LockPath,
+    pub(super) held: Duration,
+}
+
+impl Hold {
+    /// Gives the lock `inner` to this call's transaction. That lock, and any lock that it has
+    /// re-entered, then stay taken until the transaction ends, even if their guards are dropped.
+    pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>, certainty: Certainty) {
+        // Use the first transaction in the list. It is this call's own, because inner calls begin
+        // theirs later.
+        let Some(OpenTransaction { id, stop, .. }) = self.slot.lock().transactions().first().cloned() else {
+            return;
+        };
+        for hold in std::iter::once(inner).chain(inner.outer()) {
+            let mut slot = hold.slot.lock();
+            if let Some(open) = slot.work().transactions.iter_mut().find(|open| open.id == id) {
+                // This lock already stays taken for the transaction, either because the transaction
+                // runs under it or because it was added earlier.
+                if let Some(keeper) = &mut open.keeper {
+                    keeper.certainty = keeper.certainty.max(certainty);
+                }
+                continue;
+            }
+            let keeper = Some(Keeper { hold: Arc::downgrade(self), certainty });
+            slot.work().transactions.push(OpenTransaction { id, stop: stop.clone(), keeper });
+            drop(slot);
+            self.slot.lock().work().joined.push((id, hold.clone()));
+        }
+        for hold in std::iter::once(inner).chain(inner.list_parts()) {
+            hold.life.update(|life| life.is_given_away = true);
+            hold.follow_outer_deadline();
+        }
+        // Wake the concurrent calls of this transaction that wait for the same path.
+        self.notify();
+    }
+
+    /// Postpones the deadline to that of the keeper, after the inner call has returned. A written
+    /// `timeout` keeps running, unless the lock is kept on a guess.
+    pub(super) fn follow_outer_deadline(&self) {
+        let keepers = self.keepers();
+        let is_known = keepers.iter().any(|(_, certainty)| *certainty == Certainty::Known);
+        if is_known && self.life.load().has_written_timeout {
+            return;
+        }
+        for (keeper, _) in keepers {
+            // The keeper may belong to a `Locks` with another clock.
+            let deadline = keeper.remaining().map_or(Tick::NEVER, |left| self.clock().now() + left);
+            // `overrun` locks this same mutex, so a lock that has timed out is never revived. The
+            // reaper finds the new deadline when it wakes up for the old one.
+            let _slot = self.slot.lock();
+            if self.own_loss().is_none() {
+                self.deadline.fetch_max(deadline.as_nanos(), Ordering::AcqRel);
+            }
+        }
+    }
+
+    /// Returns `true` if the caller has released this lock, but an open transaction still needs it.
+    /// Later calls in that transaction can re-enter the lock.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.state() == State::Released && self.is_needed_outside()
+    }
+
+    /// Returns `true` if this call wrote in an outer call's transaction, and that transaction is
+    /// still running.
+    pub(super) fn is_needed_outside(&self) -> bool {
+        self.keepers().iter().any(|(hold, _)| {
+            matches!(hold.state(), State::Held | State::Committing) && !hold.root().has_left_queue()
+        })
+    }
+
+    /// Returns the locks of the keepers. Inspecting or dropping one of them may lock our mutex, so
+    /// this method unlocks the mutex first.
+    fn keepers(&self) -> Vec<(Arc<Self>, Certainty)> {
+        let slot = self.slot.lock();
+        let keepers = slot.transactions().iter().filter_map(|open| open.keeper.as_ref());
+        keepers.filter_map(|keeper| Some((keeper.hold.upgrade()?, keeper.certainty))).collect()
+    }
+
+    /// Stops the bodies of the keepers, because this lock has ended and they can no longer commit.
+    pub(super) fn stop_keepers(&self, reason: LostReason) {
+        for (keeper, _) in self.affected_keepers(reason) {
+            let loss = InnerLoss { reason, path: self.path.clone(), held: self.held_for() };
+            keeper.slot.lock().work().inner_loss.get_or_insert_with(|| Box::new(loss));
+            keeper.end(reason);
+        }
+    }
+
+    /// Logs the remedy if the end of this lock fails a transaction that may not need the lock.
+    pub(super) fn warn_of_guess(&self, reason: LostReason) {
+        if self.affected_keepers(reason).iter().any(|(_, certainty)| *certainty == Certainty::Guessed) {
+            log!(warn: function = self.function, path = %self.path, %reason,
+                "an inner lock has ended, so the outer transaction cannot commit. zklock kept the lock because \
+                an argument could contain the connection; if the function never uses that connection, give \
+                it `until_commit = false`");
+        }
+    }
+
+    /// Returns the keepers that fail only because this lock has ended for `reason`.
+    fn affected_keepers(&self, reason: LostReason) -> Vec<(Arc<Self>, Certainty)> {
+        // `Locks::close` stops only its own bodies. The keeper finds that loss before it commits.
+        if matches!(reason, LostReason::Released | LostReason::Closed) {
+            return Vec::new();
+        }
+        let mut keepers = self.keepers();
+        keepers.retain(|(keeper, _)| keeper.status().is_ok());
+        keepers
+    }
+
+    /// Returns the kept lock that has ended this lock for `reason`, if there is one.
+    pub(super) fn inner_loss(&self, reason: LostReason) -> Option<InnerLoss> {
+        let slot = self.slot.lock();
+        slot.work.as_ref()?.inner_loss.as_deref().filter(|loss| loss.reason == reason).cloned()
+    }
+
+    /// Makes concurrent calls wait for this call before they re-enter its kept lock. Does nothing if
+    /// an enclosing call already has the turn.
+    pub(crate) fn take_turn(self: &Arc<Self>) {
+        for part in self.parts().iter().filter(|part| !part.is_turn_taken()) {
+            part.root().slot.lock().work().turn = Arc::downgrade(part);
+        }
+    }
+
+    /// Returns `true` while a call has the turn to use this kept lock.
+    pub(crate) fn is_turn_taken(&self) -> bool {
+        let turn = self.root().slot.lock().work.as_ref().and_then(|work| work.turn.upgrade());
+        turn.is_some_and(|turn| turn.is_in_use())
+    }
+
+    /// Returns `true` if a transaction keeps this lock for a call that has not returned yet.
+    pub(crate) fn is_kept_for_running_call(&self) -> bool {
+        let mut outer = std::iter::successors(self.parents().first(), |hold| hold.parents().first());
+        self.is_given_away() && outer.any(|hold| hold.is_in_use())
+    }
+
+    fn is_in_use(&self) -> bool {
+        matches!(self.state(), State::Held | State::Committing) && !self.is_given_away()
+    }
+
+    pub(super) fn is_given_away(&self) -> bool {
+        self.life.load().is_given_away
+    }
+}

@@ -1,0 +1,144 @@
+//! Advances a fence row inside a transaction that the call has joined.
+//!
+//! At SERIALIZABLE, a search of the fence table leaves a predicate lock on an index page or on the
+//! whole table. Transactions on unrelated paths would then fail each other. At that level, this module
+//! therefore writes with an upsert, which takes no predicate lock, and reads the floor row by its
+//! physical address, which locks only that row.
+
+use std::time::Duration;
+
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Row as _, query, query_as, raw_sql};
+
+use super::{
+    advance::Query,
+    fence::{Bytes, Text},
+    schemas::{IS_SPLIT, lock_key},
+};
+use crate::{
+    sync::Mutex,
+    transaction::{
+        fence::{FenceTable, Row},
+        second_connection,
+    },
+};
+
+/// Writes the holder's token to its fence row. Returns `false` if the row is missing or rejects the
+/// token. `pool` probably leads to the same database, and the lock times out after `remaining`.
+pub(super) async fn advance(
+    connection: &mut PgConnection,
+    row: &Row,
+    remaining: Option<Duration>,
+    pool: Option<&PgPool>,
+) -> sqlx::Result<bool> {
+    let table = &row.table;
+    let schemas = format!(
+        "CASE WHEN {IS_SPLIT} THEN pg_advisory_xact_lock({}) IS NOT NULL ELSE true END",
+        lock_key("$1", "$2")
+    );
+    // The server evaluates the condition on the isolation level before it searches the table.
+    let update = format!(
+        "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND path = $1 AND {MAY_FOLLOW} AND {schemas} RETURNING 1"
+    );
+    if bound(update, row).fetch_optional(&mut *connection).await?.is_some() {
+        return Ok(true);
+    }
+    let settings = format!("SELECT {IS_SERIALIZABLE}, current_setting('enable_seqscan')::bool");
+    let (is_serializable, allows_scans): (bool, bool) =
+        query_as(AssertSqlSafe(settings)).fetch_one(&mut *connection).await?;
+    if !is_serializable {
+        return Ok(false);
+    }
+    // An updated row inherits the row lock of the upsert, so only a new row has no `xmax`.
+    let upsert = format!(
+        "INSERT INTO {table} (path, ensemble, token, attempt, writer) SELECT $1, $2, $3, $4, $5 WHERE {schemas} \
+         ON CONFLICT (path) DO UPDATE {ASSIGNMENTS} WHERE {MAY_FOLLOW} RETURNING xmax = 0"
+    );
+    let Some(written) = bound(upsert, row).fetch_optional(&mut *connection).await? else { return Ok(false) };
+    let is_new: bool = written.try_get(0)?;
+    if !is_new {
+        return Ok(true);
+    }
+    let last_seen = FLOOR_ADDRESS.lock().clone();
+    if let Some(address) = last_seen
+        && is_above_floor(connection, row, &address, allows_scans).await?
+    {
+        return Ok(true);
+    }
+    if let Some(pool) = pool
+        && let Some(address) = locate_floor(pool, row, remaining).await
+        && is_above_floor(connection, row, &address, allows_scans).await?
+    {
+        return Ok(true);
+    }
+    search_for_floor(connection, row).await
+}
+
+const IS_SERIALIZABLE: &str = "(current_setting('transaction_isolation') = 'serializable')";
+const ASSIGNMENTS: &str = "SET token = $3, attempt = $4, writer = $5, updated_at = now()";
+const MAY_FOLLOW: &str = "zklock_fence.ensemble = $2 \
+    AND (zklock_fence.token < $3 OR (zklock_fence.token = $3 AND zklock_fence.attempt = $4))";
+
+fn bound(text: String, row: &Row) -> Query {
+    let Row { key, ensemble, token, attempt, writer, .. } = row;
+    query(AssertSqlSafe(text))
+        .bind(key)
+        .bind(&ensemble[..])
+        .bind(&token[..])
+        .bind(&attempt[..])
+        .bind(&writer[..])
+}
+
+/// Returns `true` if the floor row is at `address`, and admits the token of `row`. The floor row then
+/// stays locked. If a sweep has raised it since the snapshot, the server fails the transaction.
+async fn is_above_floor(
+    connection: &mut PgConnection,
+    row: &Row,
+    address: &str,
+    allows_scans: bool,
+) -> sqlx::Result<bool> {
+    // The concatenation keeps the planner from using the index.
+    let text = format!(
+        "SET LOCAL enable_seqscan = off; \
+         SELECT 1 FROM {} WHERE ctid = {}::tid AND path || '' = {} AND token < {} FOR SHARE; \
+         SET LOCAL enable_seqscan = {allows_scans}",
+        row.table,
+        Text(address),
+        Text(&row.floor),
+        Bytes(&row.token),
+    );
+    Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())
+}
+
+/// The address at which this process has last seen a floor row. It is only a hint, so several
+/// databases can share it.
+static FLOOR_ADDRESS: Mutex<Option<String>> = Mutex::new(None);
+
+/// Looks up the address of the floor row from outside the transaction.
+async fn locate_floor(pool: &PgPool, row: &Row, remaining: Option<Duration>) -> Option<String> {
+    let text = format!("SELECT ctid::text FROM {} WHERE path = {}", row.table, Text(&row.floor));
+    let address: String = second_connection::fetch(pool, text, remaining).await?.first()?.try_get(0).ok()?;
+    *FLOOR_ADDRESS.lock() = Some(address.clone());
+    Some(address)
+}
+
+/// Returns whether the floor row admits the token of the new `row`, and creates a missing floor row.
+/// If the token is too low, the new row gets the floor's token, from which the caller learns the cause.
+async fn search_for_floor(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
+    let Row { table, key, floor, ensemble, server_table, .. } = row;
+    if Postgres::create_floor(connection, table, floor, ensemble).await?
+        && let Some(server_table) = server_table
+        && !Postgres::has_ensemble(connection, server_table, ensemble).await?
+    {
+        let why = "the lock tables were emptied or replaced after the lock was granted";
+        return Err(sqlx::Error::Io(std::io::Error::other(why)));
+    }
+    let text = format!("SELECT ctid::text, token FROM {table} WHERE path = $1 FOR SHARE");
+    let (address, lowest): (String, Vec<u8>) =
+        query_as(AssertSqlSafe(text)).bind(floor).fetch_one(&mut *connection).await?;
+    *FLOOR_ADDRESS.lock() = Some(address);
+    if lowest[..] < row.token[..] {
+        return Ok(true);
+    }
+    let text = format!("UPDATE {table} SET token = $2, attempt = '', writer = '' WHERE path = $1");
+    query(AssertSqlSafe(text)).bind(key).bind(lowest).execute(connection).await.map(|_| false)
+}
