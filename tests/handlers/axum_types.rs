@@ -3,8 +3,14 @@ use axum::{
     Json,
     extract::FromRequestParts,
     http::{Request, StatusCode},
+    response::IntoResponse,
 };
-use zklock::{Error, IdempotencyKey, Locks, zk_lock};
+use serde::{Deserialize, Serialize};
+use zklock::{
+    Error, IdempotencyKey, Locks,
+    sqlx::{self, SqliteConnection, SqlitePool},
+    zk_lock,
+};
 
 async fn extract(headers: &[&[u8]]) -> Result<IdempotencyKey, Error> {
     let request =
@@ -52,3 +58,64 @@ async fn errors_that_the_request_causes_are_4xx_and_name_no_path() -> Result<()>
     }
     Ok(())
 }
+
+/// A number whose JSON changes in a round trip, although the value stays equal.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "f64")]
+struct Amount(f64);
+
+impl From<f64> for Amount {
+    fn from(value: f64) -> Self {
+        Self(value.abs())
+    }
+}
+
+#[tokio::test]
+async fn g14_once_repeats_the_responses_of_axum() -> Result<()> {
+    let (url, _database) = crate::sqlite::database().await?;
+    let pool = SqlitePool::connect(&url).await?;
+    let locks = Locks::builder("memory:").pool(pool.clone()).default_timeout(None).await?;
+    macro_rules! check {
+        ($type:ty, $first:expr, $stored:literal, $repeat:expr $(, $($option:tt)+)?) => {{
+            #[zk_lock(path = "/a", once, transactional($($($option)+)?))]
+            async fn handle(is_first: bool, #[tx] _tx: &mut SqliteConnection) -> $type {
+                assert!(is_first);
+                $first
+            }
+            let first = locks.scope(handle(true)).await.into_response().status();
+            let (head, body) = locks.scope(handle(false)).await.into_response().into_parts();
+            let body = axum::body::to_bytes(body, 1024).await?;
+            assert_eq!(first, head.status);
+            assert_eq!((first.as_u16(), str::from_utf8(&body)?), $repeat);
+            let stored = sqlx::query_scalar("DELETE FROM zklock_once RETURNING coalesce(answer, 'null')");
+            let stored: Vec<String> = stored.fetch_all(&pool).await?;
+            assert_eq!(stored, [$stored]);
+        }};
+    }
+    check!(Result<Json<[u8; 2]>, Error>, Ok(Json([1, 2])), "[1,2]", (200, "[1,2]"));
+    check!(Result<Json<()>, StatusCode>, Ok(Json(())), "null", (200, "null"));
+    check!(Result<StatusCode, Error>, Ok(CREATED), "201", (201, ""), commit_if = Result::is_ok);
+    check!(
+        Result<(StatusCode, Json<[u8; 2]>), Error>,
+        Ok((CREATED, Json([1, 2]))),
+        "[201,[1,2]]",
+        (201, "[1,2]")
+    );
+    check!(Result<Json<Amount>, Error>, Ok(Json(Amount(-0.0))), "-0.0", (200, "0.0"));
+    check!(
+        Result<(StatusCode, Json<Amount>), Error>,
+        Ok((CREATED, Json(Amount(-0.0)))),
+        "[201,-0.0]",
+        (201, "0.0")
+    );
+    check!(
+        Result<Json<u8>, (StatusCode, String)>,
+        Err((StatusCode::GONE, "a,]".to_owned())),
+        r#"Err:[410,"a,]"]"#,
+        (410, "a,]"),
+        commit_if = Result::is_err
+    );
+    Ok(())
+}
+
+const CREATED: StatusCode = StatusCode::CREATED;

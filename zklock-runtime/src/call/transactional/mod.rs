@@ -16,6 +16,7 @@ pub(crate) mod finish;
 mod nesting;
 pub(crate) mod once;
 pub(crate) mod route;
+pub(crate) mod storable;
 pub(crate) mod verdict;
 
 use crate::{

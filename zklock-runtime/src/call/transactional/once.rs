@@ -2,19 +2,21 @@
 
 use std::{cell::Cell, sync::Arc, time::Duration};
 
-use super::verdict::{End, Verdict};
+use super::{
+    storable::StorableResult,
+    verdict::{End, Verdict},
+};
 use crate::{
     call::{chain, granted::Call},
     error::{Cause, Error},
     handle::locks::Locks,
     transaction::{
-        BoxFuture, Database, NOTHING, NotStorable, Once, Origin, Record, Replay, State, Tx, finished_record,
-        keep, replay,
+        BoxFuture, Database, NOTHING, NotStorable, Once, Origin, Record, State, Tx, finished_record,
     },
 };
 
 /// The functions that serialize and deserialize a result of type `R`. Only [`answers`] requires `R:
-/// Replay`, so a missing impl causes a single compiler error.
+/// StorableResult`, so a missing impl causes a single compiler error.
 pub struct Answers<R> {
     pub(crate) keep: fn(&R) -> Result<String, NotStorable>,
     pub(crate) replay: fn(&Record) -> Result<R, serde_json::Error>,
@@ -35,8 +37,8 @@ impl<R> Answers<R> {
 impl_debug!([R] Answers<R>);
 
 /// Returns the serialization functions for the return type `R`.
-pub fn answers<R: Replay>() -> Answers<R> {
-    Answers { keep: keep::<R>, replay: replay::<R>, if_equal: None }
+pub fn answers<R: StorableResult<Via>, Via>() -> Answers<R> {
+    Answers { keep: R::store, replay: R::restore, if_equal: None }
 }
 
 /// Returns the stored result if the key has been used before. Returns `None` if this is the first

@@ -4,6 +4,8 @@
 //! The macro calls `equal_value` and `equal_error` on `&&Returns::<R>(..)`. Method resolution falls back
 //! on [`ZklockCannotCompare`] for a type without `PartialEq`.
 
+#[cfg(feature = "axum")]
+use axum::{Json, http::StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Answers, Replay, Returns, returns::ERROR};
@@ -15,8 +17,9 @@ pub fn or_equal<R>(mut answers: Answers<R>, if_equal: [IfEqual<R>; 2]) -> Answer
     answers
 }
 
-/// Applies to a result whose stored value can be compared.
-pub trait ZklockComparesValue<R> {
+/// Applies to a result whose stored value can be compared. `Via` only keeps the implementations from
+/// overlapping.
+pub trait ZklockComparesValue<R, Via = ()> {
     /// Returns a function that compares the stored value.
     fn equal_value(&self) -> IfEqual<R>;
 }
@@ -24,6 +27,30 @@ pub trait ZklockComparesValue<R> {
 impl<R: Replay<Kept: PartialEq>> ZklockComparesValue<R> for &Returns<R> {
     fn equal_value(&self) -> IfEqual<R> {
         |result| json_if_equal(result.kept()?)
+    }
+}
+
+#[cfg(feature = "axum")]
+impl<T, E> ZklockComparesValue<Result<Json<T>, E>, Json<()>> for &Returns<Result<Json<T>, E>>
+where
+    T: Serialize + DeserializeOwned + PartialEq,
+{
+    fn equal_value(&self) -> IfEqual<Result<Json<T>, E>> {
+        |result| json_if_equal(&result.as_ref().ok()?.0)
+    }
+}
+
+#[cfg(feature = "axum")]
+impl<T, E> ZklockComparesValue<Result<(StatusCode, Json<T>), E>, Json<()>>
+    for &Returns<Result<(StatusCode, Json<T>), E>>
+where
+    T: Serialize + DeserializeOwned + PartialEq,
+{
+    fn equal_value(&self) -> IfEqual<Result<(StatusCode, Json<T>), E>> {
+        |result| {
+            let (status, Json(body)) = result.as_ref().ok()?;
+            Some(format!("[{},{}]", status.as_str(), json_if_equal(body)?))
+        }
     }
 }
 

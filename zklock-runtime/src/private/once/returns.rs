@@ -3,35 +3,33 @@
 //! The macro emits `(&&&Returns::<R>(..)).stored_result_of_commit_if()`. Method resolution tries the
 //! traits in the order of this file.
 
-use serde::{Serialize, de::DeserializeOwned};
-
-use super::{Answers, Replay, Returns, answers};
-use crate::transaction::{keep, replay, serialize};
+use super::{Answers, Returns, answers};
+use crate::call::transactional::storable::{StorableResult, StorableValue};
 
 /// Precedes the JSON of a stored error. No JSON starts like this, so an earlier release cannot mistake
 /// the error for a success.
 pub(super) const ERROR: &str = "Err:";
 
 /// Applies to a `Result` whose error can be stored.
-pub trait ZklockStoresErrors<R> {
+pub trait ZklockStoresErrors<R, Via> {
     /// Returns functions that store both `Ok` and `Err`.
     fn stored_result_of_commit_if(&self) -> Answers<R>;
 }
 
-impl<T, E> ZklockStoresErrors<Result<T, E>> for &&Returns<Result<T, E>>
+impl<T, E, OkVia, ErrVia> ZklockStoresErrors<Result<T, E>, (OkVia, ErrVia)> for &&Returns<Result<T, E>>
 where
-    T: Serialize + DeserializeOwned,
-    E: Serialize + DeserializeOwned,
+    Result<T, E>: StorableResult<OkVia>,
+    E: StorableValue<ErrVia>,
 {
     fn stored_result_of_commit_if(&self) -> Answers<Result<T, E>> {
         Answers {
             keep: |result| match result {
-                Ok(_) => keep(result),
-                Err(error) => Ok(format!("{ERROR}{}", serialize(error)?)),
+                Ok(_) => result.store(),
+                Err(error) => Ok(format!("{ERROR}{}", error.to_json()?)),
             },
             replay: |record| match record.answer.as_deref().and_then(|answer| answer.strip_prefix(ERROR)) {
-                Some(error) => serde_json::from_str(error).map(Err),
-                None => replay(record),
+                Some(error) => E::from_json(error).map(Err),
+                None => Result::restore(record),
             },
             if_equal: None,
         }
@@ -40,7 +38,7 @@ where
 
 /// Applies to any other `Result`. The macro imports this trait only if `commit_if` is known to commit
 /// an `Err`.
-pub trait ZklockStoresOk<R: Replay> {
+pub trait ZklockStoresOk<R: StorableResult<Via>, Via> {
     /// Returns functions that store only `Ok`.
     #[deprecated(
         note = "`commit_if` commits an `Err`, but `once` cannot store this function's error type, so \
@@ -52,14 +50,17 @@ pub trait ZklockStoresOk<R: Replay> {
     }
 }
 
-impl<T: Serialize + DeserializeOwned, E> ZklockStoresOk<Result<T, E>> for &Returns<Result<T, E>> {}
+impl<T, E, Via> ZklockStoresOk<Result<T, E>, Via> for &Returns<Result<T, E>> where
+    Result<T, E>: StorableResult<Via>
+{
+}
 
 /// Applies to all remaining types.
 pub trait ZklockReplays<R> {
-    /// Returns the functions of the type's `Replay`.
-    fn stored_result_of_commit_if(&self) -> Answers<R>
+    /// Returns the functions that a call without `commit_if` would use.
+    fn stored_result_of_commit_if<Via>(&self) -> Answers<R>
     where
-        R: Replay,
+        R: StorableResult<Via>,
     {
         answers()
     }

@@ -18,7 +18,7 @@ use serde::ser::{self, Serialize, Serializer};
 
 /// The reason why a result cannot be stored.
 #[derive(Debug)]
-pub(crate) struct NotStorable(pub(crate) String);
+pub struct NotStorable(pub(crate) String);
 
 impl Display for NotStorable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
