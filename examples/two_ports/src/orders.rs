@@ -13,10 +13,12 @@ use std::{thread, time::Duration};
 use axum::{
     Json, Router,
     extract::{Path, Query, State},
+    http::header::ACCESS_CONTROL_ALLOW_HEADERS,
     routing::{get, post},
 };
 use serde::{Deserialize, Serialize};
 use zklock::{
+    IdempotencyKey,
     sqlx::{self, QueryBuilder},
     zk_lock,
 };
@@ -28,6 +30,21 @@ use crate::failure::Failure;
 /// localhost:8080/orders/42/pay?ms=2000` and the same command on port 8081.
 #[zk_lock(path = "/orders/{id}", fair = true, timeout = "5s", transactional)]
 async fn pay(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Connection) -> Answer {
+    add(tx, id, HALF).await?;
+    work.done().await;
+    add(tx, id, HALF).await?;
+    receipt(tx, id).await
+}
+
+/// Pays at most once for each `Idempotency-Key` header. A repeated request gets the first response,
+/// whichever port it reaches, and its body does not run.
+#[zk_lock(path = "/orders/{id}", once = "{id} {key}", keep = "1d", timeout = "5s", transactional)]
+async fn pay_once(
+    Path(id): Path<i64>,
+    key: IdempotencyKey,
+    Query(work): Query<Work>,
+    #[tx] tx: &mut Connection,
+) -> Answer {
     add(tx, id, HALF).await?;
     work.done().await;
     add(tx, id, HALF).await?;
@@ -132,7 +149,7 @@ impl Work {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 struct Order {
     id: i64,
     paid: i64,
@@ -169,6 +186,11 @@ pub(crate) fn routes(pool: Pool) -> Router {
         .route("/orders", get(list))
         .route("/orders/{id}", get(read))
         .route("/orders/{id}/pay", post(pay))
+        // A browser asks with OPTIONS before it sends the key's header to another port.
+        .route(
+            "/orders/{id}/pay-once",
+            post(pay_once).options([(ACCESS_CONTROL_ALLOW_HEADERS, "Idempotency-Key")]),
+        )
         .route("/orders/{id}/pay-unfair", post(pay_unfair))
         .route("/orders/{id}/pay-or-leave", post(pay_or_leave))
         .route("/orders/{id}/declined", post(declined))

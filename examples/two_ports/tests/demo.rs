@@ -22,6 +22,15 @@ async fn the_scripted_demo_passes() {
 }
 
 #[tokio::test]
+async fn one_request_to_both_ports_is_paid_once() {
+    let both = Demo::alone(2, ["--port", "0,0"]).await;
+    let pay = |port| post(port, "/orders/42/pay-once");
+    let paid = (200, r#"{"id":42,"paid":100}"#.to_owned());
+    assert_eq!(tokio::join!(pay(both.ports[0]), pay(both.ports[1])), (paid.clone(), paid.clone()));
+    assert_eq!(get(both.ports[0], "/orders/42").await, paid);
+}
+
+#[tokio::test]
 async fn a_port_in_use_is_reported_in_one_line() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let taken = taken.local_addr().unwrap().port();

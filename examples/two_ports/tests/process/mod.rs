@@ -106,10 +106,12 @@ pub(crate) async fn post(port: u16, path: &str) -> (u16, String) {
     send("POST", port, path).await.expect("it answers")
 }
 
-/// Sends a request and returns the status and the body, or `None` if the connection fails.
+/// Sends a request and returns the status and the body, or `None` if the connection fails. All
+/// requests have the same idempotency key, which only `pay-once` reads.
 pub(crate) async fn send(method: &str, port: u16, path: &str) -> Option<(u16, String)> {
     let url = format!("http://127.0.0.1:{port}{path}");
-    let request = Request::builder().method(method).uri(url).body(Body::empty()).expect("a request");
+    let request = Request::builder().method(method).uri(url).header("Idempotency-Key", "a");
+    let request = request.body(Body::empty()).expect("a request");
     let client = Client::builder(TokioExecutor::new()).build_http();
     let response = timeout(SOON, client.request(request)).await.expect("it answers in time").ok()?;
     let status = response.status().as_u16();
