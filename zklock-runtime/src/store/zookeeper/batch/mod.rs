@@ -58,7 +58,9 @@ struct PendingWrite {
 
 /// The pending writes of one session.
 #[derive(Default)]
-pub(crate) struct Batcher(Mutex<State>);
+pub(crate) struct Batcher {
+    state: Mutex<State>,
+}
 
 #[derive(Default)]
 struct State {
@@ -106,7 +108,7 @@ impl Batcher {
     /// that send batches, because their thread may be about to stop.
     pub(crate) fn end(&self) {
         let waiting = {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             state.is_over = true;
             std::mem::take(&mut state.waiting)
         };
@@ -128,7 +130,7 @@ pub(crate) fn write(
     then: impl FnOnce(Result<Written, Failure>) + Send + Sync + 'static,
 ) {
     let pending = PendingWrite { write, then: Box::new(then), caller, is_risky, failures: 0 };
-    let mut state = session.batcher.0.lock();
+    let mut state = session.batcher.state.lock();
     if state.is_over {
         drop(state);
         return pending.fails_too_late();
@@ -172,16 +174,16 @@ impl Drop for EndsIfItPanics {
 /// Runs one sender, which sends batches until no writes are left for it.
 async fn send_all(session: Arc<Session>) {
     loop {
-        if session.batcher.0.lock().last >= CROWD {
+        if session.batcher.state.lock().last >= CROWD {
             gather(&session).await;
         }
-        if session.batcher.0.lock().start_linger() {
+        if session.batcher.state.lock().start_linger() {
             let since = Tick::now();
             let is_joined = linger(&session).await;
-            session.batcher.0.lock().linger.learns(is_joined, since.elapsed());
+            session.batcher.state.lock().linger.learns(is_joined, since.elapsed());
         }
         let Next { together, alone, unwanted } = {
-            let mut state = session.batcher.0.lock();
+            let mut state = session.batcher.state.lock();
             state.starting = false;
             if state.waiting.is_empty() || state.is_one_too_many() {
                 state.senders -= 1;
@@ -208,12 +210,12 @@ async fn send_all(session: Arc<Session>) {
 async fn gather(session: &Session) {
     let begun = Tick::now();
     let mut last = begun;
-    let mut came = session.batcher.0.lock().waiting.len();
+    let mut came = session.batcher.state.lock().waiting.len();
     while came > 0 && last.elapsed() < LULL && begun.elapsed() < LONGEST_GATHERING {
         // Yield the thread too, because the callers may need this CPU core.
         thread::yield_now();
         tokio::task::yield_now().await;
-        let now = session.batcher.0.lock().waiting.len();
+        let now = session.batcher.state.lock().waiting.len();
         if now > came {
             came = now;
             last = Tick::now();
@@ -226,7 +228,7 @@ async fn gather(session: &Session) {
 async fn linger(session: &Session) -> bool {
     let until = Tick::now() + Linger::LONGEST;
     loop {
-        if session.batcher.0.lock().waiting.iter().any(|pending| pending.write.is_urgent()) {
+        if session.batcher.state.lock().waiting.iter().any(|pending| pending.write.is_urgent()) {
             return true;
         }
         if Tick::now() >= until {
@@ -306,7 +308,7 @@ fn fail(session: &Session, writes: Vec<PendingWrite>, plan: &Plan, op: Option<Op
             again.push(pending);
         }
     }
-    let mut state = session.batcher.0.lock();
+    let mut state = session.batcher.state.lock();
     if has_spoiled {
         state.caution = CAUTION;
     }

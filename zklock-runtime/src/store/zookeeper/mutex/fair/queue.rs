@@ -73,21 +73,31 @@ struct Signal {
     state: AtomicU8,
 }
 
-const WAITS: u8 = 0;
-const GRANTED: u8 = 1;
-const GONE: u8 = 2;
-/// The waiter was cancelled while another thread was granting it the lock. This state is set with
-/// the queue's mutex held.
-const LEFT: u8 = 3;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+enum WaitState {
+    /// The initial state, which must be zero because `Signal` derives `Default`.
+    Waiting = 0,
+    Granted,
+    NodeDeleted,
+    /// The waiter was cancelled while another thread was granting it the lock. This state is set with
+    /// the queue's mutex held.
+    Cancelled,
+}
 
 impl Signal {
-    fn set(&self, state: u8) {
-        self.state.store(state, Ordering::Release);
+    /// Records how the wait ended, and wakes the waiter.
+    fn end_wait(&self, state: WaitState) {
+        self.state.store(state as u8, Ordering::Release);
         self.changed.notify_one();
     }
 
-    fn state(&self) -> u8 {
-        self.state.load(Ordering::Acquire)
+    fn state(&self) -> WaitState {
+        let stored = self.state.load(Ordering::Acquire);
+        [WaitState::Granted, WaitState::NodeDeleted, WaitState::Cancelled]
+            .into_iter()
+            .find(|&state| state as u8 == stored)
+            .unwrap_or(WaitState::Waiting)
     }
 }
 
@@ -154,19 +164,19 @@ impl<C: Candidate> FairQueue<C> {
             let granted =
                 if node.is_gone() { Err(candidate) } else { unless_it_panics(|| candidate.grant()) };
             if granted.is_ok() {
-                signal.set(GRANTED);
+                signal.end_wait(WaitState::Granted);
             }
             state = self.state.lock();
             match granted {
                 Ok(()) => {}
                 Err(candidate) if node.is_gone() => {
                     state.order.leave(sequence, false);
-                    signal.set(GONE);
+                    signal.end_wait(WaitState::NodeDeleted);
                     state = self.drop_unlocked(state, candidate);
                 }
                 // The waiter was cancelled during the grant, and the grant failed. No task is left
                 // to retry, so do not put the waiter back into the queue.
-                Err(candidate) if signal.state() == LEFT => {
+                Err(candidate) if signal.state() == WaitState::Cancelled => {
                     state.order.leave(sequence, true);
                     state = self.drop_unlocked(state, candidate);
                 }
@@ -237,8 +247,8 @@ pub(crate) enum Status {
 impl<C: Candidate> QueueHandle<C> {
     pub(crate) fn status(&self) -> Status {
         match self.signal.state() {
-            GRANTED => Status::Granted,
-            GONE => Status::Gone,
+            WaitState::Granted => Status::Granted,
+            WaitState::NodeDeleted => Status::Gone,
             // If the waiter is not in `order`, another thread is granting it the lock right now.
             // Report it as still waiting. It is notified when the grant has finished.
             _ => Status::Behind(
@@ -293,15 +303,15 @@ impl<C: Candidate> QueueHandle<C> {
 
 impl<C: Candidate> Drop for QueueHandle<C> {
     fn drop(&mut self) {
-        if self.signal.state() == GRANTED {
+        if self.signal.state() == WaitState::Granted {
             return;
         }
         let withdrawn = self.queue.change(|order| {
             let withdrawn = order.withdraw(self.sequence, false);
-            if withdrawn.is_none() && self.signal.state() == WAITS {
-                // Another thread is granting the lock to this cancelled waiter. Set `LEFT`, so that
+            if withdrawn.is_none() && self.signal.state() == WaitState::Waiting {
+                // Another thread is granting the lock to this cancelled waiter. Set `WaitState::Cancelled`, so that
                 // the other thread does not put the waiter back into the queue if the grant fails.
-                self.signal.state.store(LEFT, Ordering::Release);
+                self.signal.state.store(WaitState::Cancelled as u8, Ordering::Release);
             }
             withdrawn
         });
@@ -485,7 +495,7 @@ mod tests {
         let mut gone = std::pin::pin!(second.on_node_deleted());
         let mut context = Context::from_waker(Waker::noop());
         assert!(gone.as_mut().poll(&mut context).is_pending());
-        taken.signal.set(GRANTED);
+        taken.signal.end_wait(WaitState::Granted);
         assert_eq!(gone.as_mut().poll(&mut context), Poll::Ready(false));
     }
 
