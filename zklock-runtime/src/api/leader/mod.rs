@@ -70,10 +70,10 @@ impl Locks {
     ///
     /// # Errors
     ///
-    /// Returns an error if the lock cannot be requested at all, such as [`Error::InvalidPath`],
-    /// [`Error::WrongKind`] or [`Error::Refused`]. The error is also logged, because the result of
-    /// a spawned future is easily overlooked. Once this process has been the leader, all errors are
-    /// retried, and only `shutdown` or `close` completes the future.
+    /// Returns an error only for a mistake in the program: [`Error::InvalidPath`], or
+    /// [`Error::WrongKind`] before this process has been the leader. The error is also logged,
+    /// because the result of a spawned future is easily overlooked. Everything that an operator can
+    /// repair, such as an outage, a certificate or a missing permission, is logged and retried.
     ///
     /// # Cancel safety
     ///
@@ -287,8 +287,8 @@ async fn lead(locks: Locks, path: LockPath, function: &'static str, mut work: Wo
 }
 
 /// Waits until this process is elected, and retries after most errors. Returns `Error::Closed`
-/// without retrying. If this process has never been the leader, it also returns configuration
-/// errors.
+/// without retrying. If this process has never been the leader, it also returns mistakes in the
+/// program.
 async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<Guard, Error> {
     let mut logged = None;
     loop {
@@ -297,7 +297,7 @@ async fn join_election(locks: &Locks, path: &LockPath, has_led: bool) -> Result<
             Ok(guard) => return Ok(guard),
             Err(error) => error,
         };
-        if matches!(error, Error::Closed) || !has_led && is_permanent(&error) {
+        if matches!(error, Error::Closed) || !has_led && is_mistake_in_program(&error) {
             return Err(error);
         }
         if logged.replace(error.kind()) != Some(error.kind()) {
@@ -348,12 +348,10 @@ async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
     done
 }
 
-/// Returns `true` if the error comes from the configuration, so that retrying cannot help.
-fn is_permanent(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::InvalidPath { .. } | Error::WrongKind { .. } | Error::Refused { .. } | Error::Config { .. }
-    )
+/// Returns `true` if only a change to the program can cure the error. `Refused` and `Config` do not
+/// count, because they also report the state of a server or of a TLS file.
+fn is_mistake_in_program(error: &Error) -> bool {
+    matches!(error, Error::InvalidPath { .. } | Error::WrongKind { .. })
 }
 
 /// Sleeps for `time`, or until the `Locks` is shut down or closed.
