@@ -10,7 +10,7 @@
 //! accounts and lock up to two at once.
 //!
 //! Two fault injectors run concurrently. One targets the lock store, its network and the actions of
-//! its operators (`faults`, `operator` and `table_faults`). The other targets the holders, the
+//! its operators (`faults`, `silence`, `operator` and `table_faults`). The other targets the holders, the
 //! database and the network between them (`process_faults`). Each injector draws from a shuffled
 //! deck, so a run of a few minutes includes every kind of fault. The faults are counted in the
 //! printed summary. With `--operations`, a third injector restores, empties and write-protects the
@@ -34,6 +34,7 @@ mod process_faults;
 mod processes;
 mod random;
 mod record;
+mod silence;
 mod stalls;
 mod store;
 mod supervisor;

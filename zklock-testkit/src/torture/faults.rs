@@ -7,6 +7,7 @@ use super::holder::SESSION;
 use super::operator;
 use super::random::{Deck, Random};
 use super::record::Record;
+use super::silence;
 use super::work::PATHS;
 use crate::ensemble::Ensemble;
 use crate::error::Error;
@@ -99,15 +100,21 @@ pub(super) async fn inject_faults(
     record: &Record,
 ) -> Result<(), Error> {
     let mut deck = Deck::new(&DECK);
-    loop {
-        let (fault, lasts) = Fault::draw(&mut deck, &mut random);
+    for turn in 0.. {
         let pause = Duration::from_millis(random.between(200, 2_500));
         if !record.pause(pause).await {
-            return Ok(());
+            break;
         }
         let _stage = record.start_shared_fault().await;
-        fault.inject(ensemble, database, lasts, record).await?;
+        // This fault is not in the deck, so that even a short run counts the locks that it costs.
+        if turn % 6 == 1 {
+            silence::inject(ensemble, &mut random, record).await?;
+        } else {
+            let (fault, lasts) = Fault::draw(&mut deck, &mut random);
+            fault.inject(ensemble, database, lasts, record).await?;
+        }
     }
+    Ok(())
 }
 
 impl Fault {

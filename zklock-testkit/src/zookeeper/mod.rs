@@ -271,6 +271,12 @@ impl ZooKeeper {
         self.ask(async |session| session.create(path, data).await).await
     }
 
+    /// Gives all clients exactly the `permissions` on a node. They are letters of `rwcda`, as in
+    /// `zkCli.sh`, and cannot be changed again without `a`.
+    pub async fn set_permissions(&self, path: &str, permissions: &str) -> Result<(), Error> {
+        self.ask(async |session| session.set_permissions(path, permissions).await).await
+    }
+
     /// Deletes a node regardless of its owner, as an operator might. Returns `false` if the node
     /// did not exist.
     pub async fn delete_node(&self, path: &str) -> Result<bool, Error> {

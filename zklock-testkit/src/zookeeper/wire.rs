@@ -13,6 +13,7 @@ mod opcode {
     pub(super) const CREATE: i32 = 1;
     pub(super) const DELETE: i32 = 2;
     pub(super) const GET_DATA: i32 = 4;
+    pub(super) const SET_ACL: i32 = 7;
     pub(super) const GET_CHILDREN: i32 = 8;
     pub(super) const CHECK: i32 = 13;
     pub(super) const MULTI: i32 = 14;
@@ -70,6 +71,15 @@ impl Session {
         body.int(1).int(ALL).bytes(b"world").bytes(b"anyone");
         body.int(PERSISTENT);
         self.ask(opcode::CREATE, body).await?.map(drop).map_err(|code| failed("create", path, code))
+    }
+
+    /// Gives all clients exactly the `permissions`, which are letters of `rwcda`.
+    pub(crate) async fn set_permissions(&mut self, path: &str, permissions: &str) -> io::Result<()> {
+        let bits =
+            permissions.chars().filter_map(|letter| "rwcda".find(letter)).map(|bit| 1_i32 << bit).sum();
+        let mut body = Record::default();
+        body.bytes(path.as_bytes()).int(1).int(bits).bytes(b"world").bytes(b"anyone").int(-1);
+        self.ask(opcode::SET_ACL, body).await?.map(drop).map_err(|code| failed("setACL", path, code))
     }
 
     /// Deletes a node regardless of its version. Returns `false` if the node did not exist.
