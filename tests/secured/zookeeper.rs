@@ -1,12 +1,16 @@
 //! ZooKeeper with TLS, client certificates and SASL. The steps share a server, because a JVM is
 //! slow to start.
 
+use std::fs;
+
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
 };
 use zklock::{Acl, Error};
-use zklock_testkit::{Certificates, SECURED_PASSWORD, SecuredZooKeeper, until_answered, wait_until};
+use zklock_testkit::{
+    Certificates, SECURED_PASSWORD, SecuredZooKeeper, ZooKeeper, until_answered, wait_until,
+};
 
 use crate::{DEADLINE, LOG, builder, expect_mistake, without};
 
@@ -19,6 +23,26 @@ async fn locks_work_and_mistakes_are_named() {
     one_mistaken_server_is_not_a_permanent_error(&zookeeper).await;
     an_outage_on_a_unified_port_is_not_a_permanent_error(&zookeeper).await;
     a_lock_survives_a_restart(&zookeeper).await;
+    a_lock_survives_new_certificates(&zookeeper).await;
+    a_certificate_without_alternative_names_is_named(&zookeeper).await;
+}
+
+#[tokio::test]
+async fn a_candidate_outlasts_a_missing_permission() {
+    let server = ZooKeeper::shared().await.unwrap();
+    let chroot = server.chroot("candidate").await.unwrap();
+    let locks = builder(&chroot.url()).await.unwrap();
+    server.set_permissions(chroot.path(), "ra").await.unwrap();
+    let (sender, mut terms) = tokio::sync::mpsc::unbounded_channel();
+    let candidate = tokio::spawn(locks.lead("/indexer", move |_| {
+        let _ = sender.send(());
+        std::future::pending()
+    }));
+    let is_logged =
+        || String::from_utf8_lossy(&LOG.lock().unwrap()).contains("could not join the leader election");
+    wait_until(DEADLINE, "a refusal", async || is_logged() || candidate.is_finished()).await.unwrap();
+    server.set_permissions(chroot.path(), "rwcda").await.unwrap();
+    tokio::time::timeout(DEADLINE, terms.recv()).await.unwrap().expect("the candidate has left the election");
 }
 
 /// `admin` parses the address, but does not connect.
@@ -150,4 +174,30 @@ async fn a_lock_survives_a_restart(zookeeper: &SecuredZooKeeper) {
     guard.release().await.unwrap();
     drop(locks.mutex("/b").acquire().await.unwrap());
     locks.close().await;
+}
+
+async fn a_lock_survives_new_certificates(zookeeper: &SecuredZooKeeper) {
+    let locks = builder(&zookeeper.url("/shop")).await.unwrap();
+    let guard = locks.mutex("/renewed").acquire().await.unwrap();
+    let renewed = Certificates::create().unwrap();
+    for name in ["ca.pem", "client.pem", "client.key", "server.pem", "server.key"] {
+        fs::copy(renewed.file(name), zookeeper.certificates.file(name)).unwrap();
+    }
+    restart_with(zookeeper, ["server.key", "server.pem"]).await;
+    wait_until(DEADLINE, "a new connection", async || locks.inspect("/renewed").await.is_ok()).await.unwrap();
+    assert!(guard.is_held());
+    locks.close().await;
+}
+
+async fn a_certificate_without_alternative_names_is_named(zookeeper: &SecuredZooKeeper) {
+    // The client's certificate has only a common name.
+    restart_with(zookeeper, ["client.key", "client.pem"]).await;
+    expect_mistake(&zookeeper.url("/shop"), "no subject alternative names").await;
+}
+
+async fn restart_with(zookeeper: &SecuredZooKeeper, key_and_certificate: [&str; 2]) {
+    let bundle =
+        key_and_certificate.map(|name| fs::read(zookeeper.certificates.file(name)).unwrap()).concat();
+    fs::write(zookeeper.certificates.file("zookeeper.pem"), bundle).unwrap();
+    zookeeper.server.restart().await.unwrap();
 }

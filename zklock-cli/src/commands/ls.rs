@@ -66,6 +66,7 @@ async fn read(admin: &Admin, args: &Args) -> Result<LockPage, zklock::Error> {
     while joined.next.is_some() && joined.locks.len() < limit {
         let page = admin.list(&args.prefix, joined.next.as_deref(), limit - joined.locks.len()).await?;
         joined.locks.extend(page.locks);
+        joined.unreadable.extend(page.unreadable);
         joined.next = page.next;
     }
     Ok(joined)
@@ -80,6 +81,10 @@ fn print(page: &LockPage, context: &Context) -> Result<(), Failure> {
         }
     }
     context.output.result(&table::format(rows), &json!(page))?;
+    for node in page.unreadable.iter().filter(|_| !context.output.json) {
+        let node = output::escape(node);
+        output::print_error(&format!("zklock: skipped {node}, because the READ permission is missing"));
+    }
     if let Some(next) = page.next.as_ref().filter(|_| !context.output.json) {
         let next = output::escape(next);
         output::print_error(&format!(

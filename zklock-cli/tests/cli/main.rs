@@ -25,3 +25,4 @@ mod stopping;
 mod suspects;
 mod tables;
 mod terminal;
+mod zookeeper;

@@ -6,10 +6,14 @@ pub fn normalize_address(url: &str) -> String {
     crate::Locks::builder(url).normalized_url()
 }
 
-/// Reads the ensemble id of a ZooKeeper store without creating it, for the checks of `zklock doctor`.
+/// Reads the ids of a ZooKeeper store without creating one, for the checks of `zklock doctor`.
 #[cfg(feature = "zookeeper")]
-pub async fn zookeeper_ensemble(
-    builder: &crate::LocksBuilder,
-) -> Result<Option<crate::Ensemble>, crate::Error> {
-    crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).ensemble().await
+pub async fn zookeeper_ids(builder: &crate::LocksBuilder) -> Result<Vec<crate::Ensemble>, crate::Error> {
+    crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).ids().await
+}
+
+/// Checks that a lock could be taken on ZooKeeper, without changing any node.
+#[cfg(feature = "zookeeper")]
+pub async fn zookeeper_dry_run(builder: &crate::LocksBuilder) -> Result<(), crate::Error> {
+    crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).dry_run().await
 }

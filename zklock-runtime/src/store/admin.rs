@@ -67,6 +67,10 @@ pub struct LockPage {
     /// The position at which the next page starts, or `None` if this is the last page. A page that
     /// is short or empty can still have a next page.
     pub next: Option<String>,
+    /// The ZooKeeper nodes that were skipped, with all locks below them, because the READ permission
+    /// is missing. This list is empty on other stores.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreadable: Vec<String>,
 }
 
 impl LockPage {
@@ -76,7 +80,7 @@ impl LockPage {
         locks.retain(|lock| unread.as_ref().is_none_or(|unread| lock.path < *unread));
         let next = locks.get(limit).map(|lock| lock.path.clone()).or(unread);
         locks.truncate(limit);
-        Self { locks, next }
+        Self { locks, next, unreadable: Vec::new() }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds the fence rows that belong to another lock store.
+//! Finds the fence rows that belong to another lock store, or are ahead of a restored one.
 
 use std::error::Error;
 
@@ -35,12 +35,18 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
             return report.add(Level::Warning, "foreign-fence", message, advice);
         }
     };
-    let id = match store_id(report, store).await {
-        Ok(id) => id,
+    let ids = match store_ids(report, store).await {
+        Ok(ids) => ids,
         Err(error) => return report.skipped("foreign-fence", error),
     };
-    let foreign = counts.iter().filter(|row| !row[0].eq_ignore_ascii_case(&id));
-    match foreign.filter_map(|row| row[1].parse::<u64>().ok()).sum::<u64>() {
+    let (ours, foreign): (Vec<_>, Vec<_>) =
+        counts.iter().partition(|row| ids.iter().any(|id| row[0].eq_ignore_ascii_case(id)));
+    if let Some(url) = store.url().ok().filter(|url| super::is_zookeeper(url))
+        && let Some(token) = ours.iter().map(|row| &row[2]).max()
+    {
+        super::zookeeper::check_restore(report, url, token).await;
+    }
+    match foreign.iter().filter_map(|row| row[1].parse::<u64>().ok()).sum::<u64>() {
         0 => report.add(Level::Ok, "foreign-fence", "no fence row belongs to another lock store", ""),
         rows => {
             let message = format!("fence rows that belong to another lock store: {rows}");
@@ -49,11 +55,18 @@ pub(super) async fn check(report: &mut Report, store: &Store, database: Option<&
     }
 }
 
-/// Returns the id of each lock store in the fence table, in hexadecimal, with its number of rows.
+/// Returns the id of each lock store in the fence table, with its number of rows and its highest
+/// token. The id and the token are in hexadecimal.
 async fn count_rows_by_store(database: &Database) -> sqlx::Result<Vec<Vec<String>>> {
-    async fn count(mut connection: impl Connection + Query, id: &str) -> sqlx::Result<Vec<Vec<String>>> {
+    async fn count(
+        mut connection: impl Connection + Query,
+        [id, token]: [&str; 2],
+    ) -> sqlx::Result<Vec<Vec<String>>> {
+        // A token of only ones marks a store whose rows were adopted, and comes from no holder.
         let query = format!(
-            "SELECT {id}, COUNT(*) FROM zklock_fence WHERE path NOT LIKE 'floor:%' GROUP BY 1 LIMIT 1000"
+            "SELECT {id}, COUNT(CASE WHEN path NOT LIKE 'floor:%' THEN 1 END), \
+             MAX(CASE WHEN LOWER({token}) LIKE 'ffff%' THEN '' ELSE {token} END) \
+             FROM zklock_fence GROUP BY 1 LIMIT 1000"
         );
         let rows = connection.rows(&query).await;
         let _ = connection.close().await;
@@ -61,24 +74,32 @@ async fn count_rows_by_store(database: &Database) -> sqlx::Result<Vec<Vec<String
     }
     let url = &database.url;
     match database.dialect {
-        Dialect::Postgres => count(PgConnection::connect(url).await?, "encode(ensemble, 'hex')").await,
-        Dialect::Mysql => count(MySqlConnection::connect(url).await?, "HEX(ensemble)").await,
+        Dialect::Postgres => {
+            count(PgConnection::connect(url).await?, ["encode(ensemble, 'hex')", "encode(token, 'hex')"])
+                .await
+        }
+        Dialect::Mysql => count(MySqlConnection::connect(url).await?, ["HEX(ensemble)", "HEX(token)"]).await,
         Dialect::Sqlite => {
             let options = url.parse::<SqliteConnectOptions>()?.read_only(true).create_if_missing(false);
-            count(options.connect().await?, "hex(ensemble)").await
+            count(options.connect().await?, ["hex(ensemble)", "hex(token)"]).await
         }
     }
 }
 
-/// Returns the id of the lock store in hexadecimal.
-async fn store_id(report: &Report, store: &Store) -> Result<String, Box<dyn Error>> {
+/// Returns the id of the lock store in hexadecimal. ZooKeeper can have two.
+async fn store_ids(report: &Report, store: &Store) -> Result<Vec<String>, Box<dyn Error>> {
     let url = store.url()?;
-    let id = match Dialect::of_url(url) {
-        Some(_) => report.store_id.clone(),
-        None if super::is_zookeeper(url) => {
-            zklock::__private::zookeeper_ensemble(&store.builder()?).await?.map(|id| id.to_string())
-        }
-        None => Some(format!("{:032x}", u128::from_be_bytes(*REDIS_ID))),
+    let ids = match Dialect::of_url(url) {
+        Some(_) => Vec::from_iter(report.store_id.clone()),
+        None if super::is_zookeeper(url) => zklock::__private::zookeeper_ids(&store.builder()?)
+            .await?
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        None => vec![format!("{:032x}", u128::from_be_bytes(*REDIS_ID))],
     };
-    Ok(id.filter(|id| !id.is_empty()).ok_or("the id of the lock store cannot be read")?.replace('-', ""))
+    if ids.iter().all(String::is_empty) {
+        return Err("the id of the lock store cannot be read".into());
+    }
+    Ok(ids.iter().map(|id| id.replace('-', "")).collect())
 }

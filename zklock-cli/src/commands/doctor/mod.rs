@@ -74,7 +74,7 @@ async fn check(report: &mut Report, url: &str, store: &Store, database: Option<&
         Some(Database { dialect: Dialect::Postgres, url }) => postgres::check(report, &url).await,
         Some(Database { dialect: Dialect::Mysql, url }) => mysql::check(report, &url).await,
         Some(Database { dialect: Dialect::Sqlite, url }) => sqlite::check(report, &url).await,
-        None if is_zookeeper(url) => zookeeper::check(report, url).await,
+        None if is_zookeeper(url) => zookeeper::check(report, url, store).await,
         None => redis::check(report, url).await,
     }
     fence::check(report, store, database).await;

@@ -1,17 +1,19 @@
-//! The checks for ZooKeeper. They use the servers' four-letter commands, which need no session.
+//! The checks for ZooKeeper. Most use the servers' four-letter commands, which need no session.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use zklock::__private::ask_zookeeper;
+use zklock::__private::{ask_zookeeper, zookeeper_dry_run};
 
 use super::report::{Level, Report};
+use crate::store::Store;
 
-pub(super) async fn check(report: &mut Report, url: &str) {
+pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
     let (states, settings) = match tokio::try_join!(ask_zookeeper(url, "srvr"), ask_zookeeper(url, "conf")) {
         Ok(answers) => answers,
         Err(error) => return report.unreachable(error),
     };
     let (mut modes, mut timeouts) = (Vec::new(), BTreeSet::new());
+    let mut member_settings = None;
     for ((server, state), (_, settings)) in states.into_iter().zip(settings) {
         match state {
             Ok(answer) => modes.extend(check_server(report, &server, &answer)),
@@ -27,6 +29,7 @@ pub(super) async fn check(report: &mut Report, url: &str) {
             ["tickTime=", "minSessionTimeout=", "maxSessionTimeout="].map(|name| field(&settings, name));
         if let [Some(tick), Some(min), Some(max)] = limits {
             timeouts.insert([tick, min, max].map(str::to_owned));
+            member_settings = Some(settings);
         }
     }
     if modes.len() > 1 && modes.iter().any(|mode| mode == "standalone")
@@ -47,6 +50,56 @@ pub(super) async fn check(report: &mut Report, url: &str) {
             "A server with a lower limit can expire a session whose locks still count as held. Use the same values \
              on all servers.",
         );
+    }
+    if modes.iter().any(|mode| mode != "standalone") {
+        note_election(report, &member_settings.unwrap_or_default());
+    }
+    let Ok(builder) = store.builder() else { return };
+    match zookeeper_dry_run(&builder).await {
+        Ok(()) => report.add(Level::Ok, "lock", "a lock can be taken", ""),
+        Err(error) => report.add(Level::Warning, "lock", format_args!("a trial lock failed: {error}"), ""),
+    }
+}
+
+/// Names the `session_timeout` with which locks survive a leader that goes silent. `settings` is a
+/// server's answer to `conf`, or is empty.
+fn note_election(report: &mut Report, settings: &str) {
+    let number = |name| field(settings, name)?.parse::<u32>().ok().map(u64::from);
+    let (silence, basis) = match (number("tickTime="), number("syncLimit=")) {
+        (Some(tick), Some(ticks)) => (Duration::from_millis(tick * ticks), "tickTime * syncLimit"),
+        _ => (Duration::from_secs(10), "assuming ZooKeeper's sample settings"),
+    };
+    // Locks survive an outage of half the timeout. The rest allows for the election and the reconnect.
+    let needed = (3 * silence).max(2 * (silence + Duration::from_secs(3)));
+    let message = format!(
+        "replacing a silent leader takes {silence:?} ({basis}), which locks survive with a `session_timeout` of \
+         {needed:?}"
+    );
+    let is_capped = number("maxSessionTimeout=").is_some_and(|max| Duration::from_millis(max) < needed);
+    let advice =
+        if is_capped { "The servers allow less. Raise maxSessionTimeout, or lower syncLimit." } else { "" };
+    report.add(Level::Note, "election", message, advice);
+}
+
+/// Reports a restored ensemble. `token` is the highest token of this ensemble in the fence table, in
+/// hexadecimal. It starts with a transaction id, which the servers must already have reached.
+pub(super) async fn check_restore(report: &mut Report, url: &str, token: &str) {
+    let parse = |digits: &str| u64::from_str_radix(digits, 16).ok();
+    let Some(written) = token.get(..16).and_then(parse) else { return };
+    let states = ask_zookeeper(url, "srvr").await.unwrap_or_default();
+    match states.iter().filter_map(|(_, state)| parse(field(state.as_ref().ok()?, "Zxid: 0x")?)).max() {
+        Some(latest) if latest < written => report.add(
+            Level::Error,
+            "restored",
+            format_args!(
+                "the ensemble was restored from a backup: its last transaction is {latest:#x}, but a fence row has \
+                 {written:#x}"
+            ),
+            "Transactions fail with `Fenced`. Stop all services, delete `/_c_zklock_ensemble` with its children at \
+             the root and below the chroot, and run `zklock adopt`.",
+        ),
+        Some(_) => {}
+        None => report.skipped("restored", "no server has answered the command `srvr`"),
     }
 }
 

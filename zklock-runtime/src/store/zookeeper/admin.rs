@@ -9,8 +9,6 @@ use std::{
 use tokio::{runtime::Handle, time::timeout};
 use zookeeper_client as zk;
 
-#[cfg(feature = "sqlx")]
-use super::session::ensemble;
 use super::{
     config::Config,
     errors::{parent, refused},
@@ -19,6 +17,8 @@ use super::{
     session::{connect, io::Io},
     shared::{entries, permits},
 };
+#[cfg(feature = "sqlx")]
+use super::{dry_run, session::ensemble};
 #[cfg(feature = "sqlx")]
 use crate::token::Ensemble;
 use crate::{
@@ -79,18 +79,19 @@ impl AdminStore for ZooKeeperAdmin {
 }
 
 impl ZooKeeperAdmin {
-    /// Returns the ensemble id, or `None` if it cannot be read at the root or below the chroot.
+    /// Returns the ids that the services' fence rows can have. The list is empty if no service has
+    /// connected yet.
     #[cfg(feature = "sqlx")]
-    pub(crate) async fn ensemble(&self) -> Result<Option<Ensemble>, Error> {
-        self.with_tree(|tree| async move {
-            for client in tree.client.clone().chroot("/").into_iter().chain([tree.client]) {
-                if let Ok((data, _)) = client.get_data(ensemble::NODE).await {
-                    return Ok(uuid::Uuid::try_parse_ascii(data.trim_ascii()).ok().map(Ensemble::new));
-                }
-            }
-            Ok(None)
-        })
-        .await
+    pub(crate) async fn ids(&self) -> Result<Vec<Ensemble>, Error> {
+        let found =
+            self.with_tree(|tree| async move { ensemble::find(&tree.into_root(), &self.0).await }).await?;
+        Ok(found.into_iter().flat_map(|found| [Some(found.ensemble), found.alias]).flatten().collect())
+    }
+
+    /// Checks that a service could take a lock, without changing any node.
+    #[cfg(feature = "sqlx")]
+    pub(crate) async fn dry_run(&self) -> Result<(), Error> {
+        self.with_tree(|tree| async move { dry_run::lock(&tree.into_root(), &self.0).await }).await
     }
 
     /// Connects, runs `request` and disconnects.
@@ -101,15 +102,15 @@ impl ZooKeeperAdmin {
         let config = &self.0;
         let io = Io::start(&Handle::current())
             .map_err(|error| Error::config(format!("cannot start a thread: {error}")))?;
-        let client = connect::connect_for_request(config, &io.tasks).await?;
-        let mut states = client.state_watcher();
+        let connection = connect::connect_for_request(config, &io.tasks).await?;
+        let (client, handle) = (zk::Client::clone(&connection), connection.handle.clone());
+        drop(connection);
         let result = match Tree::enter(config, client).await {
             Ok(tree) => request(tree).await,
             Err(error) => Err(error),
         };
         // The client has been dropped, so the library is closing its session.
-        let closed = async { while !states.changed().await.is_terminated() {} };
-        let _ = timeout(CLOSE_TIMEOUT, closed).await;
+        let _ = timeout(CLOSE_TIMEOUT, handle.ended()).await;
         io.end().await;
         result
     }
@@ -151,12 +152,18 @@ impl<'a> Tree<'a> {
         }
     }
 
+    #[cfg(feature = "sqlx")]
+    fn into_root(self) -> zk::Client {
+        self.client.chroot("/").unwrap_or_else(|client| client)
+    }
+
     /// Lists the locks in `range` by walking the tree in sorted order. A child always sorts after
     /// its parent. So every path that sorts before the lowest unvisited node has already been
     /// found.
     async fn list(&self, range: PathRange<'_>) -> Result<LockPage, Error> {
         let mut pending = BTreeSet::from([parent(range.prefix).to_owned()]);
         let (mut found, mut visits) = (BTreeMap::<String, Queue>::new(), 0);
+        let mut unreadable = Vec::new();
         while let Some(lowest) = pending.first() {
             let is_full =
                 visits >= MAX_VISITS || found.keys().take_while(|path| *path < lowest).count() >= range.limit;
@@ -169,6 +176,13 @@ impl<'a> Tree<'a> {
                 let reply = match reply.await {
                     // The prefix is not a valid node name, so no lock can start with it.
                     Err(zk::Error::BadArguments(_)) => continue,
+                    // Another tenant's nodes must not hide the readable locks. If the first node is
+                    // unreadable, nothing can be listed, which is an error.
+                    Err(zk::Error::NoAuth) if node != parent(range.prefix) => {
+                        visits += 1;
+                        unreadable.push(node.clone());
+                        continue;
+                    }
                     reply => self.answer(node, "READ", reply)?,
                 };
                 let Some((children, stat)) = reply else { continue };
@@ -188,7 +202,10 @@ impl<'a> Tree<'a> {
         // An ephemeral node without a tag belongs to another program and is not a lock.
         locks
             .retain(|lock| lock.holders.iter().all(|each| !each.owner.is_empty() || each.identity.is_some()));
-        Ok(LockPage::new(locks, unread, range.limit))
+        let page = LockPage::new(locks, unread, range.limit);
+        unreadable.retain(|node| range.contains(node) && page.next.as_ref().is_none_or(|next| node < next));
+        unreadable.sort();
+        Ok(LockPage { unreadable, ..page })
     }
 
     /// Derives the queue of a lock from its node. The holders and the first `waiters` waiters are
@@ -339,9 +356,13 @@ impl<'a> Tree<'a> {
         match reply {
             Ok(value) => Ok(Some(value)),
             Err(zk::Error::NoNode) => Ok(None),
-            Err(error @ (zk::Error::ConnectionLoss | zk::Error::SessionExpired | zk::Error::Custom(_))) => {
-                Err(self.config.unavailable(Some(error)))
-            }
+            Err(
+                error @ (zk::Error::ConnectionLoss
+                | zk::Error::SessionExpired
+                | zk::Error::Throttled
+                | zk::Error::UnexpectedError(_)
+                | zk::Error::Custom(_)),
+            ) => Err(self.config.unavailable(Some(error))),
             Err(error) => {
                 Err(refused(None, right, &format!("{}{node}", self.config.address.chroot()), error))
             }

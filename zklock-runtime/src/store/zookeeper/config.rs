@@ -58,6 +58,11 @@ impl Config {
         )))
     }
 
+    /// Returns the servers that the address stands for at this moment.
+    pub(crate) async fn servers(&self) -> Vec<String> {
+        self.known.resolver.servers(&self.address).await
+    }
+
     pub(crate) fn unavailable(&self, error: Option<zk::Error>) -> Error {
         Error::Unavailable {
             servers: self.address.servers(),

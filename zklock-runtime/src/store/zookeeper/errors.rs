@@ -42,6 +42,17 @@ pub(crate) fn kind(error: &zk::Error) -> Kind {
     }
 }
 
+/// Returns whether the server refused a request, and would refuse it again. A server that throttles
+/// refuses only while it is overloaded.
+pub(crate) fn is_lasting_refusal(error: &zk::Error) -> bool {
+    kind(error) == Kind::Refusal && *error != zk::Error::Throttled
+}
+
+/// Returns whether `error` is an [`Error::Unavailable`] whose source is `cause`.
+pub(crate) fn is_caused_by(error: &Error, cause: &zk::Error) -> bool {
+    matches!(error, Error::Unavailable { source: Some(source), .. } if source.inner().downcast_ref() == Some(cause))
+}
+
 /// The reason why an attempt to acquire a lock stopped.
 #[derive(Debug)]
 pub(crate) enum AttemptError {

@@ -21,8 +21,8 @@
 //! # Assumption
 //!
 //! All servers of an ensemble must have the same `minSessionTimeout`, `maxSessionTimeout` and
-//! `tickTime`. Each connection negotiates the session timeout again, but zookeeper-client 0.11.2
-//! reports only the first result. A later server with a lower maximum would expire a session whose
+//! `tickTime`. Each connection negotiates the session timeout again, but the lease is computed
+//! from the first result. A later server with a lower maximum would expire a session whose
 //! locks still count as held.
 
 mod address;
@@ -30,6 +30,8 @@ mod admin;
 mod batch;
 mod call;
 mod config;
+#[cfg(feature = "sqlx")]
+mod dry_run;
 mod errors;
 mod inspect;
 #[cfg(test)]
@@ -53,6 +55,5 @@ pub(crate) use self::{
 };
 use crate::backoff::Backoff;
 
-/// The pauses before a request whose reply was lost is sent again. The client library reconnects
-/// during them.
+/// The pauses before a request whose reply was lost is sent again.
 const REQUEST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));

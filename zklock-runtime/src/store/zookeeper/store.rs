@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::{oneshot, watch};
 use uuid::Uuid;
-use zookeeper_client as zk;
 
 use super::{
     call::common::{Common, Current},
@@ -61,8 +60,8 @@ impl ZooKeeper {
                 () = gone => Err(Error::Closed),
             };
             let first = opened.map_err(|error| after(started, error))?;
-            ensemble_check::check_at_connect(&first.0, wait_until).await?;
-            let (current, receiver) = watch::channel(Current::Live(first.0.clone()));
+            ensemble_check::check_at_connect(&first, wait_until).await?;
+            let (current, receiver) = watch::channel(Current::Live(first.clone()));
             let tasks = io.tasks.clone();
             handle.spawn(supervisor::supervise(opening, first, io, current, closed));
             Ok((tasks, receiver))
@@ -163,11 +162,7 @@ impl Drop for ZooKeeper {
 
 /// Opens the first session, retrying while the servers are unavailable. Stores the latest error in
 /// `last`.
-async fn open(
-    config: &Arc<Config>,
-    io: &Io,
-    last: &mut Option<Error>,
-) -> Result<(Arc<Session>, zk::StateWatcher), Error> {
+async fn open(config: &Arc<Config>, io: &Io, last: &mut Option<Error>) -> Result<Arc<Session>, Error> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
     loop {
         let started = Tick::now();

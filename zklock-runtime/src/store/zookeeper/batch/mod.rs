@@ -33,11 +33,7 @@ use self::{
     plan::{Op, Plan},
     write::{Failure, Step, Write, Written},
 };
-use super::{
-    call::Call,
-    errors::{Kind, kind},
-    session::Session,
-};
+use super::{call::Call, errors::is_lasting_refusal, session::Session};
 use crate::{background::clock::Tick, error::LostReason, sync::Mutex};
 
 /// The callback that receives a write's result on the I/O thread.
@@ -273,7 +269,7 @@ async fn ask(
     writes: &[PendingWrite],
     plan: &Plan,
 ) -> Result<Vec<Written>, (Option<Op>, zk::Error)> {
-    let client = session.client().map_err(|_| (None, zk::Error::SessionExpired))?;
+    let client = session.connected_client().await.map_err(|_| (None, zk::Error::SessionExpired))?;
     let mut multi = client.new_multi_writer();
     let write_of = |index: usize| writes.get(index).map(|pending| &pending.write);
     for op in &plan.ops {
@@ -293,7 +289,7 @@ fn fail(session: &Session, writes: Vec<PendingWrite>, plan: &Plan, op: Option<Op
     // If the server rejected the request without naming a failed operation, resend each write
     // separately to find the cause. If the reply was lost or the server is throttling, fail all
     // writes instead, because more requests would not help.
-    let is_refused = kind(error) == Kind::Refusal && *error != zk::Error::Throttled;
+    let is_refused = is_lasting_refusal(error);
     let is_for_all = writes.len() == 1 || (op.is_none() && !is_refused);
     let step = op.map_or(Step::Node, Op::step);
     let mut again = Vec::new();

@@ -9,10 +9,7 @@ use super::{
     server::{Name, Node, Part},
     setup::{Mutation, Proof, Setup},
 };
-use crate::store::zookeeper::{
-    errors::{self, Kind},
-    session::marker,
-};
+use crate::store::zookeeper::errors::{self, Kind};
 
 impl State {
     pub(super) fn acquire_actions(&self, setup: &Setup, actions: &mut Vec<Action>) {
@@ -163,7 +160,7 @@ impl State {
             (_, Proof::EveryNode) => node.owner == self.clients[client].session,
             // Compare with the id from the first connection. `prove` checks separately that the
             // connection is still in that session.
-            _ => marker::proves(self.clients[client].recorded.into(), Some(node.owner.into())),
+            _ => self.clients[client].recorded == node.owner,
         };
         if is_ours {
             self.born(setup, who, own, false, cancelled);

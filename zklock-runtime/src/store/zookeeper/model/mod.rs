@@ -25,8 +25,9 @@
 //! would be enough. Without both, and without the lease check at the grant, the order or the tokens
 //! break.
 //!
-//! **Silent session changes.** The session marker detects a changed session before its heartbeats
-//! count. The tests show how weaker proofs, from one or all of the known nodes, fail.
+//! **Silent session changes.** The modelled client detects a changed session before its heartbeats
+//! count. The real one is stricter, and sends no request in a changed session.
+//! The tests show how weaker proofs, from one or all of the known nodes, fail.
 //!
 //! **Not modelled:** several locks, ACLs, foreign children, several followers, partial catch-up of
 //! the follower, and requests that outlive their connection. The server rejects such requests once

@@ -9,10 +9,7 @@ use super::{
     server::SessionId,
     setup::{Mutation, Proof, Setup},
 };
-use crate::store::zookeeper::{
-    errors::{self, Kind},
-    session::marker,
-};
+use crate::store::zookeeper::errors::{self, Kind};
 
 impl State {
     pub(super) fn session_actions(&self, setup: &Setup, actions: &mut Vec<Action>) {
@@ -153,7 +150,7 @@ impl State {
                 let has_witness = setup.proof == Proof::Identity && session == recorded;
                 let any = self.server.nodes.iter().map(|node| node.owner).find(|&owner| owner == session);
                 let owner = if has_witness { Some(recorded) } else { any };
-                !marker::proves(recorded.into(), owner.map(i64::from))
+                owner != Some(recorded)
             }
             Proof::EveryNode => !setup.contenders_of(client).all(|who| self.is_nothing_or_of(who, session)),
             Proof::SomeNode => {

@@ -42,10 +42,9 @@ pub(super) struct Faults {
 /// How a client detects, after a reconnect, that its session has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Proof {
-    /// The client checks its session marker, as the production code does.
+    /// The client learns which session the connection is in, as the production code does.
     Identity,
-    /// The client checks the owner of any ephemeral node of the connection, as the production code
-    /// does without a marker.
+    /// The client checks the owner of any ephemeral node of the connection.
     Owner,
     /// The client checks that the connection's session owns all its known nodes. Nodes with a lost
     /// create reply are not known, so one is adopted only if that session owns it.

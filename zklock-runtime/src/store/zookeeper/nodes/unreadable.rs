@@ -12,7 +12,7 @@ use crate::store::{
     BoxFuture,
     zookeeper::{
         errors::AttemptError,
-        session::{Session, watch_budget::WatchPermit},
+        session::{Session, connection::Watch, watch_budget::WatchPermit},
     },
 };
 
@@ -29,8 +29,11 @@ pub(crate) async fn watch(
     path: &str,
     permit: Option<WatchPermit>,
 ) -> Result<Result<Option<Unreadable>, zk::Error>, AttemptError> {
-    let looked = session.ask(|client| async move { client.check_and_watch_stat(path).await }).await?;
-    let (stat, watcher) = match looked {
+    let looked = session.ask(|client| async move {
+        let (stat, watcher) = client.check_and_watch_stat(path).await?;
+        Ok((stat, client.wrap_watcher(watcher)))
+    });
+    let (stat, watcher) = match looked.await? {
         Ok((None, _)) => return Ok(Ok(None)),
         Ok((stat, watcher)) => (stat, Some(watcher)),
         Err(zk::Error::NoAuth) => (None, None),
@@ -49,11 +52,11 @@ async fn changed(
     session: Arc<Session>,
     path: String,
     czxid: Option<i64>,
-    watcher: Option<zk::OneshotWatcher>,
+    watcher: Option<Watch>,
 ) -> zk::EventType {
     let mut told = std::pin::pin!(async move {
         match watcher {
-            Some(watcher) => watcher.changed().await.event_type,
+            Some(watcher) => watcher.changed().await,
             None => std::future::pending().await,
         }
     });

@@ -14,6 +14,7 @@ use crate::{
             errors::{AttemptError, refused},
             session::{
                 Session,
+                connection::Watch,
                 watch_budget::{Quota, WatchPermit},
             },
         },
@@ -81,13 +82,7 @@ impl Watched {
 /// request to check for that. Events on one connection arrive in order. If the predecessor's
 /// deletion arrives and this watch has not fired, our node still existed at that moment.
 #[derive(Default)]
-pub(crate) struct Own(Option<OwnWatch>);
-
-struct OwnWatch {
-    event: BoxFuture<zk::EventType>,
-    /// Reports connection changes since just before the watch was requested.
-    states: zk::StateWatcher,
-}
+pub(crate) struct Own(Option<BoxFuture<zk::EventType>>);
 
 impl Own {
     /// Watches our node. Does nothing if the node is already watched, or if the session has reached
@@ -100,13 +95,12 @@ impl Own {
         let Some(permit) = session.watch_budget.own.try_take(session.length_from_root(&path)) else {
             return Ok(());
         };
-        let states = session.client()?.state_watcher();
         if let Ok(Some(watcher)) = watch_own(session, node).await? {
             let event = Box::pin(async move {
                 let _permit = permit;
-                watcher.changed().await.event_type
+                watcher.changed().await
             });
-            self.0 = Some(OwnWatch { event, states });
+            self.0 = Some(event);
         }
         Ok(())
     }
@@ -119,7 +113,7 @@ impl Own {
     /// there is no watch. Cancel-safe.
     pub(crate) async fn gone(&mut self) -> bool {
         let Some(watch) = &mut self.0 else { return std::future::pending().await };
-        let event = (&mut watch.event).await;
+        let event = watch.await;
         self.0 = None;
         event == zk::EventType::NodeDeleted
     }
@@ -127,16 +121,15 @@ impl Own {
     /// Returns whether our node still existed at the time of the last event that we received.
     pub(crate) async fn stood(&mut self, session: &Session, node: &Node) -> Result<bool, AttemptError> {
         if let Some(mut watch) = self.0.take() {
-            // The watch's silence proves that our node exists only if events arrived in order. A
-            // reconnect can reorder them, so also check that the connection state has not changed.
-            // The ZooKeeper client reports a reconnect before any later event.
-            match (is_ready(&mut watch.event).await, is_ready(watch.states.changed()).await) {
-                (None, None) => {
+            // The watch also fires when its connection ends. If it is silent, all later events have
+            // therefore arrived in order, on that same connection.
+            match is_ready(&mut watch).await {
+                None => {
                     self.0 = Some(watch);
                     return Ok(true);
                 }
-                (Some(zk::EventType::NodeDeleted), _) => return Ok(false),
-                _ => {}
+                Some(zk::EventType::NodeDeleted) => return Ok(false),
+                Some(_) => {}
             }
         }
         let (path, czxid) = (&*node.path(), node.czxid);
@@ -172,15 +165,19 @@ async fn watch(
     // if the node is gone.
     let read = session.ask(|client| async move {
         match turn {
-            Turn::First => client.get_and_watch_data(node).await.map(|(_, _, watcher)| watcher),
-            Turn::Later => client.list_and_watch_children(node).await.map(|(_, watcher)| watcher),
+            Turn::First => {
+                client.get_and_watch_data(node).await.map(|(_, _, watcher)| client.wrap_watcher(watcher))
+            }
+            Turn::Later => {
+                client.list_and_watch_children(node).await.map(|(_, watcher)| client.wrap_watcher(watcher))
+            }
         }
     });
     match read.await? {
         Ok(watcher) => {
             return Ok(Ok(Some(Box::pin(async move {
                 let _permit = permit;
-                watcher.changed().await.event_type
+                watcher.changed().await
             }))));
         }
         Err(zk::Error::NoNode) => return Ok(Ok(None)),
@@ -278,15 +275,13 @@ pub(crate) async fn node_gone(session: &Session, node: &Node) -> Result<(), Atte
         let asked = Box::pin(watch_own(session, node)).await?;
         drop(turn);
         let event = match asked {
-            Ok(Some(watcher)) => watcher.changed().await.event_type,
+            Ok(Some(watcher)) => watcher.changed().await,
             Ok(None) => break,
             // A refused request does not prove that the node is gone, so keep waiting.
             Err(_) => std::future::pending().await,
         };
-        match event {
-            zk::EventType::NodeDeleted => break,
-            zk::EventType::Session => return Err(AttemptError::SessionOver),
-            _ => {}
+        if event == zk::EventType::NodeDeleted {
+            break;
         }
     }
     node.mark_gone();
@@ -294,14 +289,13 @@ pub(crate) async fn node_gone(session: &Session, node: &Node) -> Result<(), Atte
 }
 
 /// Watches our own node. Returns `None` if it was already deleted or replaced.
-async fn watch_own(
-    session: &Session,
-    node: &Node,
-) -> Result<Result<Option<zk::OneshotWatcher>, zk::Error>, AttemptError> {
+async fn watch_own(session: &Session, node: &Node) -> Result<Result<Option<Watch>, zk::Error>, AttemptError> {
     let path = &*node.path();
     let asked = session.ask(|client| async move {
         match client.check_and_watch_stat(path).await {
-            Ok((stat, watcher)) => Ok(stat.filter(|stat| stat.czxid == node.czxid).map(|_| watcher)),
+            Ok((stat, watcher)) => {
+                Ok(stat.filter(|stat| stat.czxid == node.czxid).map(|_| client.wrap_watcher(watcher)))
+            }
             // We may not read the node at this path, and our session does not own it. So another
             // client's node has replaced ours.
             Err(zk::Error::NoAuth) if !exists::is_own(&client, path).await? => Ok(None),

@@ -7,7 +7,8 @@ use crate::{
     error::Error,
     store::zookeeper::{
         config::Config,
-        errors::{Kind, kind, refused},
+        errors::{is_lasting_refusal, refused},
+        nodes::exists,
     },
     token::Ensemble,
 };
@@ -24,16 +25,64 @@ use crate::{
 /// No segment of a lock path may start with `_c_`, so this node cannot collide with a lock.
 pub(crate) const NODE: &str = "/_c_zklock_ensemble";
 
+/// A child of the id node under a chroot. It records that services use that id, so that they keep it
+/// when another tenant creates an id at the root. Releases up to 0.1.3 switch to the root's id, so an
+/// id node without this child may be a leftover.
+const PINNED: &str = "pinned";
+
 /// The ensemble id, and the absolute path of the node that stores it.
 #[derive(Clone, Debug)]
 pub(crate) struct IdNode {
     pub(crate) ensemble: Ensemble,
     pub(crate) node: String,
+    /// The other id, if there is one both at the root and under the chroot. The tokens of both ids
+    /// are transaction ids of the same servers, so they are comparable.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code))]
+    pub(crate) alias: Option<Ensemble>,
 }
 
 /// Reads the ensemble id, and creates it if it is missing. A lost reply fails the whole function,
 /// and the caller then tries to open a session again.
 pub(crate) async fn read(root: &zk::Client, config: &Config) -> Result<IdNode, Error> {
+    let id_node = match find(root, config).await? {
+        Some(found) => found,
+        None => create_first(root, config).await?,
+    };
+    if id_node.node != NODE {
+        let options = zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_read());
+        // A refusal means that the child exists, or that the id node does not allow children.
+        if let Err(error) = root.create(&format!("{}/{PINNED}", id_node.node), b"", &options).await
+            && !is_lasting_refusal(&error)
+        {
+            return Err(config.unavailable(Some(error)));
+        }
+    }
+    Ok(id_node)
+}
+
+/// Returns the id that a service with this address uses, or `None` if it has yet to be created.
+pub(crate) async fn find(root: &zk::Client, config: &Config) -> Result<Option<IdNode>, Error> {
+    let node = format!("{}{NODE}", config.address.chroot());
+    let (shared, own) = tokio::join!(get(root, NODE), get(root, &node));
+    let is_pinned = match &own {
+        Ok(_) if node != NODE => exists::stands(root, &format!("{node}/{PINNED}")).await,
+        Err(error) if !is_lasting_refusal(error) => Err(error.clone()),
+        Ok(_) | Err(_) => Ok(false),
+    };
+    let uses_own = is_pinned.map_err(|error| failed(config, &node, error))?
+        || matches!(shared, Err(zk::Error::NoNode | zk::Error::NoAuth));
+    let (node, id, other) = if uses_own { (node, own, shared) } else { (NODE.to_owned(), shared, own) };
+    match id {
+        Ok(ensemble) => {
+            Ok(Some(IdNode { ensemble, node, alias: other.ok().filter(|other| *other != ensemble) }))
+        }
+        Err(zk::Error::NoNode) => Ok(None),
+        Err(error) => Err(failed(config, &node, error)),
+    }
+}
+
+/// Creates the id at the root, or under the chroot if that is not permitted.
+async fn create_first(root: &zk::Client, config: &Config) -> Result<IdNode, Error> {
     let chroot = config.address.chroot();
     let mut node = NODE.to_owned();
     let mut read = read_at(root, config, &node).await;
@@ -42,21 +91,23 @@ pub(crate) async fn read(root: &zk::Client, config: &Config) -> Result<IdNode, E
         read = read_at(root, config, &node).await;
     }
     match read {
-        Ok(ensemble) => Ok(IdNode { ensemble, node }),
+        Ok(ensemble) => Ok(IdNode { ensemble, node, alias: None }),
         Err(error) => Err(failed(config, &node, error)),
     }
+}
+
+async fn get(root: &zk::Client, node: &str) -> Result<Ensemble, zk::Error> {
+    let (data, _) = root.get_data(node).await?;
+    let id = std::str::from_utf8(&data).ok().and_then(|text| Uuid::try_parse(text.trim()).ok());
+    id.map(Ensemble::new).ok_or(zk::Error::BadArguments(&"not an id"))
 }
 
 async fn read_at(root: &zk::Client, config: &Config, node: &str) -> Result<Ensemble, zk::Error> {
     // Try twice, because another client may create the node between our read and our create.
     for _ in 0..2 {
-        match root.get_data(node).await {
-            Ok((data, _)) => {
-                let id = std::str::from_utf8(&data).ok().and_then(|text| Uuid::try_parse(text.trim()).ok());
-                return id.map(Ensemble::new).ok_or(zk::Error::BadArguments(&"not an id"));
-            }
+        match get(root, node).await {
             Err(zk::Error::NoNode) => {}
-            Err(error) => return Err(error),
+            read => return read,
         }
         match create(root, config, node, Ensemble::new(Uuid::new_v4())).await {
             Ok(()) | Err(zk::Error::NodeExists) => {}
@@ -84,7 +135,7 @@ fn failed(config: &Config, node: &str, error: zk::Error) -> Error {
                  application uses it"
             ),
         ),
-        error if kind(&error) == Kind::Refusal => refused(None, "CREATE", node, error),
+        error if is_lasting_refusal(&error) => refused(None, "CREATE", node, error),
         error => config.unavailable(Some(error)),
     }
 }

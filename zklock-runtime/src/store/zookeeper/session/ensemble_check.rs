@@ -13,12 +13,9 @@ use tokio::{
 use uuid::Uuid;
 use zookeeper_client as zk;
 
-use super::{Session, connect, ensemble};
+use super::{Session, connect, connection::Connection, ensemble};
 use crate::{
-    background::clock::Tick,
-    error::Error,
-    store::zookeeper::errors::{Kind, kind},
-    token::Ensemble,
+    background::clock::Tick, error::Error, store::zookeeper::errors::is_lasting_refusal, token::Ensemble,
 };
 
 /// The pause between attempts to reach a server that does not reply.
@@ -27,18 +24,22 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// How long [`connect_to`] keeps starting new attempts.
 const SASL_PATIENCE: Duration = Duration::from_secs(1);
 
+/// How long a new session waits for the remaining servers once most have passed the check.
+const MINORITY_WAIT: Duration = Duration::from_millis(500);
+
 /// Checks that all servers belong to one ensemble before a session is used. A server that does not
 /// respond is skipped once the connect attempt fails, or once half of the time until the deadline
-/// `until` has passed.
+/// `until` has passed. A silent minority is skipped sooner, so that one dead machine does not delay
+/// the start of every process.
 pub(crate) async fn check_at_connect(session: &Arc<Session>, until: Tick) -> Result<(), Error> {
-    timeout(until.remaining() / 2, compare(session)).await.unwrap_or(Ok(()))
+    timeout(until.remaining() / 2, compare(session, MINORITY_WAIT)).await.unwrap_or(Ok(()))
 }
 
 /// Keeps checking the servers that have not replied yet, and returns an error if one belongs to
 /// another ensemble. Otherwise never returns.
 pub(crate) async fn differ(session: &Arc<Session>) -> Error {
     while !unknown(session).await.is_empty() {
-        if let Err(error) = compare(session).await {
+        if let Err(error) = compare(session, Duration::MAX).await {
             return error;
         }
         sleep(PAUSE).await;
@@ -46,13 +47,16 @@ pub(crate) async fn differ(session: &Arc<Session>) -> Error {
     pending().await
 }
 
-async fn compare(session: &Arc<Session>) -> Result<(), Error> {
+async fn compare(session: &Arc<Session>, minority_wait: Duration) -> Result<(), Error> {
     let mut asked = JoinSet::new();
     for server in unknown(session).await {
         let session = session.clone();
         asked.spawn(async move { (check_server(&session, &server).await, server) });
     }
-    while let Some(answer) = asked.join_next().await {
+    loop {
+        let passed = session.config.known.servers(session.id_node.ensemble, |known| known.len());
+        let limit = if passed > asked.len() { minority_wait } else { Duration::MAX };
+        let Ok(Some(answer)) = timeout(limit, asked.join_next()).await else { return Ok(()) };
         let Ok((Some(is_ours), server)) = answer else { continue };
         if !is_ours {
             return Err(Error::config(format!(
@@ -63,12 +67,11 @@ async fn compare(session: &Arc<Session>) -> Result<(), Error> {
         }
         session.config.known.servers(session.id_node.ensemble, |known| known.push(server));
     }
-    Ok(())
 }
 
 /// Returns the servers whose ensemble id has not been checked yet. A single server needs no check.
 async fn unknown(session: &Session) -> Vec<String> {
-    let mut servers = connect::servers(&session.config.address).await;
+    let mut servers = session.config.servers().await;
     if servers.len() == 1 {
         return Vec::new();
     }
@@ -87,13 +90,13 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
     match id(&theirs, &id_node.node).await {
         Ok(id) if id == Some(id_node.ensemble) => return Some(true),
         Ok(_) | Err(zk::Error::NoNode) => {}
-        Err(error) if kind(&error) == Kind::Refusal => return Some(true),
+        Err(error) if is_lasting_refusal(&error) => return Some(true),
         Err(_) => return None,
     }
     // This server has a different ensemble id than ours, or none. That does not prove a second
     // ensemble yet, because someone may have deleted the node that stores the id. Recreate that
     // node through our own session, and then read the id from both servers again.
-    let ours = (*session.client().ok()?).clone().chroot("/").ok()?;
+    let ours = zk::Client::clone(&*session.client().ok()?).chroot("/").ok()?;
     // Ignore errors, because the read below shows whether our id node exists.
     let _ = ensemble::restore(&ours, &session.config, id_node).await;
     let id_there = id(&theirs, &id_node.node).await;
@@ -107,13 +110,15 @@ async fn check_server(session: &Session, server: &str) -> Option<bool> {
 
 /// Opens a session on `server`. With SASL, a healthy server can fail an attempt. Such an attempt is
 /// repeated for a short time, because locks are granted while a skipped server is still unchecked.
-async fn connect_to(session: &Session, server: &str) -> Option<zk::Client> {
+async fn connect_to(session: &Session, server: &str) -> Option<Connection> {
     let (servers, started) = ([server.to_owned()], Tick::now());
     loop {
-        let error = match connect::connect(&session.config, &session.tasks, &Arc::default(), &servers).await {
-            Ok(client) => return Some(client),
-            Err(error) => error,
-        };
+        let connector = connect::connector(&session.config).await.ok()?;
+        let error =
+            match connect::attempt(&session.config, &session.tasks, connector, server.to_owned()).await {
+                Ok(accepted) => return Some(accepted.start(&session.tasks)),
+                Err(error) => error,
+            };
         if started.elapsed() > SASL_PATIENCE
             || !connect::may_be_sasl_race(&session.config, &servers, &error).await
         {

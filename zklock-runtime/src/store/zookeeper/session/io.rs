@@ -10,7 +10,7 @@ use std::{
 use async_executor::Executor;
 use tokio::{runtime::Handle, sync::oneshot};
 
-use super::pause::{Pausable, PauseSwitch};
+use crate::{store::BoxFuture, sync::Mutex};
 
 /// The I/O thread, which runs all communication with the servers.
 ///
@@ -85,18 +85,17 @@ impl Tasks {
         is_done.await.ok()
     }
 
-    /// Like [`Self::run`], for the client library's connect future. `pause_switch` controls the
-    /// session task that the library spawns.
+    /// Like [`Self::run`], for the client library's connect future. Also returns the task that
+    /// the library wanted to spawn for the connection, which has not started.
     pub(crate) async fn connect<T: Send + 'static>(
         &self,
-        pause_switch: &Arc<PauseSwitch>,
         task: impl Future<Output = T> + Send + 'static,
-    ) -> Option<T> {
-        let spawner = Spawner { tasks: self.clone(), pause_switch: pause_switch.clone() };
+    ) -> Option<(T, Option<BoxFuture<()>>)> {
+        let spawner = Spawner::default();
         let mut task = Box::pin(task);
         let spawning = poll_fn(move |context| {
             let _scope = spawns_core::enter(&spawner);
-            task.as_mut().poll(context)
+            task.as_mut().poll(context).map(|output| (output, spawner.task.lock().take()))
         });
         self.run(spawning).await
     }
@@ -118,16 +117,15 @@ impl Tasks {
     }
 }
 
-/// The spawner that we give to the client library. It makes each spawned task pausable.
+/// The spawner that we give to the client library. It keeps the library's only task for us.
+#[derive(Default)]
 struct Spawner {
-    tasks: Tasks,
-    pause_switch: Arc<PauseSwitch>,
+    task: Mutex<Option<BoxFuture<()>>>,
 }
 
 impl spawns_core::Spawn for Spawner {
     fn spawn(&self, task: spawns_core::Task) {
-        self.tasks
-            .detach(Pausable { pause_switch: self.pause_switch.clone(), task: Box::into_pin(task.future) });
+        *self.task.lock() = Some(Box::into_pin(task.future));
     }
 }
 

@@ -2,17 +2,18 @@
 //!
 //! The [`supervisor`] sends heartbeats and replaces a session that has ended. [`heartbeats`] and
 //! [`deadlines`] compute how long the servers are certain to keep the session. Holds end before
-//! that time, which keeps G1 (one holder) and G7 (loss). The [`marker`] proves that a reconnect
-//! kept the session, and [`ensemble_check`] proves that all servers share one [`ensemble`] id.
+//! that time, which keeps G1 (one holder) and G7 (loss). When a [`connection`] breaks,
+//! [`reconnect`] moves the session to another. [`ensemble_check`] proves that all servers share one
+//! [`ensemble`] id.
 //!
 //! All requests run on the [`io`] thread. [`read_limiter`], [`watch_budget`] and [`weight`] keep a
-//! session within the limits of the server and the client library (G13). [`pause`] lets an
-//! abandoned session expire promptly (G8).
+//! session within the limits of the server and the client library (G13).
 //!
-//! [`connect`] opens every connection, with TLS and SASL if the address asks for them. If it fails,
-//! [`probe`] looks for a mistake in the TLS settings.
+//! [`connect`] opens every connection, with TLS and SASL if the address asks for them. The [`resolver`]
+//! lists the servers, and a [`race`] chooses one. If all fail, [`probe`] looks for the cause.
 
 pub(super) mod connect;
+pub(super) mod connection;
 pub(super) mod deadlines;
 pub(super) mod ensemble;
 pub(super) mod ensemble_check;
@@ -21,10 +22,12 @@ mod holds;
 pub(super) mod io;
 pub(super) mod known_servers;
 pub(super) mod marker;
-pub(super) mod pause;
 pub(super) mod probe;
+mod race;
 pub(super) mod read_limiter;
+mod reconnect;
 pub(super) mod reserved;
+pub(super) mod resolver;
 mod socket;
 pub(super) mod supervisor;
 #[cfg(feature = "zookeeper-tls")]
@@ -42,11 +45,11 @@ use tokio::sync::{Notify, watch};
 use zookeeper_client as zk;
 
 use self::{
+    connection::{Connection, ConnectionHandle},
     deadlines::Deadlines,
     heartbeats::{Heartbeats, without_slack},
     io::Tasks,
     marker::Identity,
-    pause::PauseSwitch,
     read_limiter::ReadLimiter,
     watch_budget::WatchBudget,
     weight::Weight,
@@ -54,7 +57,7 @@ use self::{
 use super::{
     batch::Batcher,
     config::Config,
-    errors::{AttemptError, Kind, kind, parent, refused},
+    errors::{AttemptError, Kind, is_lasting_refusal, kind, parent, refused},
     mutex::{fair::directories::Directories, unfair::local_queue::LocalQueues},
     nodes::{exists, janitor::Janitor, node::Node},
 };
@@ -92,11 +95,17 @@ pub(crate) struct Session {
     /// Batches this session's writes.
     pub(crate) batcher: Batcher,
     pub(crate) janitor: Janitor,
-    /// Pauses the client library's task for this session.
-    pub(crate) pause_switch: Arc<PauseSwitch>,
-    /// The ZooKeeper client. It is set to `None` when the session ends, because the session is
-    /// closed on the server only when the last client handle is dropped.
-    client: Mutex<Option<Arc<zk::Client>>>,
+    /// The id and the password with which a new connection resumes this session.
+    credentials: zk::SessionInfo,
+    /// The client library's settings, with the latest TLS files that could be read.
+    connector: Mutex<zk::Connector>,
+    /// The latest connection, which may have broken. It is set to `None` when the session ends,
+    /// because the session is closed on the server only when the last client is dropped.
+    client: Mutex<Option<Arc<Connection>>>,
+    /// The handle of the latest connection, which remains after the session has ended.
+    handle: Mutex<ConnectionHandle>,
+    /// Notifies the waiting requests when `client` changes.
+    client_changed: Notify,
     /// The send time of the latest answered heartbeat.
     confirmed: watch::Sender<Tick>,
     nodes: Mutex<Nodes>,
@@ -122,15 +131,10 @@ pub(crate) struct Live {
 impl Session {
     /// Connects, creates the chroot if it is missing, and confirms the session with a first
     /// heartbeat.
-    pub(crate) async fn open(
-        config: &Arc<Config>,
-        tasks: &Tasks,
-    ) -> Result<(Arc<Self>, zk::StateWatcher), Error> {
-        let servers = connect::servers(&config.address).await;
-        let asked = Tick::now();
-        let pause_switch = Arc::default();
-        let client = connect::connect(config, tasks, &pause_switch, &servers).await?;
-        let root = client.clone();
+    pub(crate) async fn open(config: &Arc<Config>, tasks: &Tasks) -> Result<Arc<Self>, Error> {
+        let connector = connect::connector(config).await?;
+        let client = connect::connect(config, tasks, &connector).await?;
+        let (asked, root) = (client.handle.asked, zk::Client::clone(&client));
         let client = enter_chroot(config, client).await?;
         let sent = Tick::now();
         client.sync("/").await.map_err(|error| config.unavailable(Some(error)))?;
@@ -139,7 +143,6 @@ impl Session {
         let identity = marker::create(&root, config, &id_node).await?;
         // Drop the extra client, because any remaining client would keep the session from closing.
         drop(root);
-        let states = client.state_watcher();
         let session = Self {
             config: config.clone(),
             tasks: tasks.clone(),
@@ -156,7 +159,10 @@ impl Session {
             weight: Weight::default(),
             batcher: Batcher::default(),
             janitor: Janitor::default(),
-            pause_switch,
+            credentials: client.session().clone(),
+            connector: Mutex::new(connector),
+            handle: Mutex::new(client.handle.clone()),
+            client_changed: Notify::new(),
             client: Mutex::new(Some(Arc::new(client))),
             confirmed: watch::Sender::new(sent),
             nodes: Mutex::default(),
@@ -165,7 +171,7 @@ impl Session {
         // Creating the session was a write that a quorum committed.
         session.wrote(asked);
         session.confirm(sent, &Heartbeats::anew(asked, timeout), false);
-        Ok((Arc::new(session), states))
+        Ok(Arc::new(session))
     }
 
     /// Returns the server's id for this session.
@@ -180,12 +186,40 @@ impl Session {
 
     /// Returns the client. Keep it for one request only, because the session cannot close while a
     /// client exists.
-    pub(crate) fn client(&self) -> Result<Arc<zk::Client>, AttemptError> {
+    pub(crate) fn client(&self) -> Result<Arc<Connection>, AttemptError> {
         self.client.lock().clone().ok_or(AttemptError::SessionOver)
     }
 
-    /// Waits for a request to complete, or returns `None` if the session ends first. We may suspend
-    /// the ZooKeeper client of an ended session, so the request might never complete. Cancel-safe.
+    /// Like [`Self::client`], but waits for a reconnect if the connection has broken. Cancel-safe.
+    pub(crate) async fn connected_client(&self) -> Result<Arc<Connection>, AttemptError> {
+        loop {
+            // Box the rare wait, so that it does not enlarge the task of every call.
+            let changed = {
+                let client = self.client.lock();
+                match &*client {
+                    Some(client) if client.handle.is_open() => return Ok(client.clone()),
+                    Some(_) => Box::pin(self.client_changed.notified()),
+                    None => return Err(AttemptError::SessionOver),
+                }
+            };
+            changed.await;
+        }
+    }
+
+    pub(crate) fn connection_handle(&self) -> ConnectionHandle {
+        self.handle.lock().clone()
+    }
+
+    /// Sends all further requests through `connection`, unless the session has ended.
+    fn replace_connection(&self, connection: Connection) {
+        *self.handle.lock() = connection.handle.clone();
+        if let Some(client) = &mut *self.client.lock() {
+            *client = Arc::new(connection);
+        }
+        self.client_changed.notify_waiters();
+    }
+
+    /// Waits for a request to complete, or returns `None` if the session ends first. Cancel-safe.
     pub(crate) async fn answer<T>(&self, asked: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -198,14 +232,15 @@ impl Session {
     /// Cancel-safe.
     pub(crate) async fn ask<T, F>(
         &self,
-        question: impl Fn(Arc<zk::Client>) -> F,
+        question: impl Fn(Arc<Connection>) -> F,
     ) -> Result<Result<T, zk::Error>, AttemptError>
     where
         F: Future<Output = Result<T, zk::Error>>,
     {
         let mut backoff = REQUEST_BACKOFF;
         loop {
-            match self.answer(question(self.client()?)).await.ok_or(AttemptError::SessionOver)? {
+            let client = self.connected_client().await?;
+            match self.answer(question(client)).await.ok_or(AttemptError::SessionOver)? {
                 Ok(answer) => return Ok(Ok(answer)),
                 Err(error) => match kind(&error) {
                     Kind::SessionOver => return Err(AttemptError::SessionOver),
@@ -217,8 +252,7 @@ impl Session {
     }
 
     /// Extends the lease after a heartbeat was answered. `sent` is the time at which the heartbeat
-    /// was sent, and `is_write` means that a quorum committed it. The caller must have verified
-    /// that the connection still belongs to this session.
+    /// was sent, and `is_write` means that a quorum committed it.
     pub(crate) fn confirm(&self, sent: Tick, heartbeats: &Heartbeats, is_write: bool) {
         // Extend the time until which the session's locks are trusted. If that time has not passed
         // yet, always extend it, so that current holders keep their locks. If it has passed, extend
@@ -245,12 +279,8 @@ impl Session {
     /// Other replies do not prove a quorum. A leader that has lost its followers keeps replying for
     /// seconds, while they elect a new leader that will expire the session.
     pub(crate) fn wrote(&self, sent: Tick) {
-        // After a reconnect, ignore writes until we have verified that the connection still belongs
-        // to this session. A write in a different session says nothing about our locks.
-        if self.lease.is_connected() {
-            let until = sent + without_slack(self.timeout, self.timeout);
-            self.lease.confirm(self.deadlines.written_until(until));
-        }
+        let until = sent + without_slack(self.timeout, self.timeout);
+        self.lease.confirm(self.deadlines.written_until(until));
     }
 
     /// Returns the time since the last successful write, to within 1% of the session timeout.
@@ -309,7 +339,7 @@ impl Session {
     /// Commits a transaction that changes nothing, to prove that a quorum is reachable. Returns
     /// `false` if only a single server is known to have replied.
     pub(crate) fn check_quorum(&self, client: &zk::Client) -> impl Future<Output = Result<bool, zk::Error>> {
-        marker::check_quorum(&self.identity, self.any_node(), client)
+        marker::check_quorum(&self.identity, self.any_node(), &self.id_node.node, client)
     }
 
     /// Returns the path of any of our nodes that is not known to be deleted.
@@ -351,6 +381,7 @@ impl Session {
         self.lease.end();
         self.nodes.lock().live.clear();
         drop(self.client.lock().take());
+        self.client_changed.notify_waiters();
         self.batcher.end();
         // Wake the tasks that wait for a heartbeat or for the end of the session.
         self.confirmed.send_modify(|_| {});
@@ -388,13 +419,13 @@ impl_debug!(Session, |session|
     lease: session.lease
 );
 
-async fn enter_chroot(config: &Config, client: zk::Client) -> Result<zk::Client, Error> {
+async fn enter_chroot(config: &Config, client: Connection) -> Result<Connection, Error> {
     let chroot = config.address.chroot();
     if chroot.is_empty() {
         return Ok(client);
     }
     let failed = |error: zk::Error| {
-        if kind(&error) == Kind::Refusal {
+        if is_lasting_refusal(&error) {
             refused(None, "CREATE", parent(chroot), error)
         } else {
             config.unavailable(Some(error))
@@ -404,5 +435,5 @@ async fn enter_chroot(config: &Config, client: zk::Client) -> Result<zk::Client,
         let options = zk::CreateMode::Persistent.with_acls(config.acl.acls());
         client.mkdir(chroot, &options).await.map_err(failed)?;
     }
-    client.chroot(chroot).map_err(|_| Error::config(format!("\"{chroot}\" cannot be a chroot")))
+    client.with_chroot(chroot).ok_or_else(|| Error::config(format!("\"{chroot}\" cannot be a chroot")))
 }

@@ -1,4 +1,4 @@
-//! Finds out whether a failed connection is due to a mistake in the TLS settings.
+//! Finds out why no server has accepted a connection.
 //!
 //! The client library reports every failed connection as "no available hosts", so a wrong
 //! certificate would look like an outage and be retried forever. After such a failure, we contact
@@ -21,6 +21,14 @@ use crate::{
 /// The time limit for probing one server, and for its answer to a command.
 const TIME_LIMIT: Duration = Duration::from_secs(4);
 
+/// The time limit for probing servers of which one is probably silent.
+const SHORT_LIMIT: Duration = Duration::from_millis(500);
+
+const NO_QUORUM: &str = "the server is starting or has lost its quorum; a majority of the ensemble must run and be \
+                         able to reach each other";
+const CLOSED_AT_ONCE: &str = "the connection was accepted and then closed; this host may have reached the server's \
+                              connection limit (maxClientCnxns), or a proxy may have no server behind it";
+
 /// How an address says to talk to its servers.
 #[derive(Clone)]
 enum Transport {
@@ -39,7 +47,7 @@ pub(crate) async fn explain(config: &Config, started: Tick, error: Error) -> Err
     // unreachable, and a probe would only delay the next attempt.
     let is_outage = config.address.security.tls.is_none() && started.elapsed() > TIME_LIMIT / 2;
     if is_outage || !matches!(error, Error::Unavailable { .. }) {
-        return error;
+        return explain_outage(config, started, error).await;
     }
     let Ok(probed) = on_each_server(&config.address, Transport::mistake).await else { return error };
     let is_permanent = probed.iter().all(|(_, mistake)| mistake.is_some());
@@ -48,8 +56,25 @@ pub(crate) async fn explain(config: &Config, started: Tick, error: Error) -> Err
         Some(mistake) => {
             Error::unavailable(config.address.servers(), Duration::ZERO, Cause::new(mistake.to_string()))
         }
-        None => error,
+        None => explain_outage(config, started, error).await,
     }
+}
+
+/// Like [`explain`], but only reports the state of each server, so the result is always retryable.
+/// Returns `error` unchanged if any server seems to work.
+pub(crate) async fn explain_outage(config: &Config, started: Tick, error: Error) -> Error {
+    if !matches!(error, Error::Unavailable { .. }) {
+        return error;
+    }
+    let limit = if started.elapsed() > TIME_LIMIT / 4 { SHORT_LIMIT } else { TIME_LIMIT };
+    let probe = move |transport: Transport, server: String| async move {
+        transport.ask_within(limit, &server, "srvr").await.err()
+    };
+    let Ok(probed) = on_each_server(&config.address, probe).await else { return error };
+    let reasons: Option<Vec<_>> = probed.into_iter().map(|(_, reason)| reason).collect();
+    let Some(reasons) = reasons.map(|reasons| reasons.join("; ")) else { return error };
+    let cause = if reasons.contains(NO_QUORUM) { Cause::answered(reasons) } else { Cause::new(reasons) };
+    Error::unavailable(config.address.servers(), Duration::ZERO, cause)
 }
 
 impl Config {
@@ -60,16 +85,13 @@ impl Config {
         command: &'static str,
     ) -> Result<Vec<(String, Result<String, String>)>, Error> {
         on_each_server(&self.address, move |transport, server| async move {
-            let answer = timeout(TIME_LIMIT, transport.ask(&server, command)).await;
-            let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            if !answer.as_ref().is_ok_and(|answer| !answer.is_empty())
+            let answer = transport.ask_within(TIME_LIMIT, &server, command).await;
+            if answer.is_err()
                 && let Some(mistake) = transport.mistake(server.clone()).await
             {
                 return Err(mistake.to_string());
             }
             answer
-                .map(|answer| String::from_utf8_lossy(&answer).into_owned())
-                .map_err(|error| format!("{server}: {error}"))
         })
         .await
     }
@@ -103,6 +125,24 @@ where
 }
 
 impl Transport {
+    /// Returns the answer to a four-letter command, or the reason why `server` cannot serve clients.
+    async fn ask_within(&self, limit: Duration, server: &str, command: &str) -> Result<String, String> {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, TimedOut, UnexpectedEof};
+
+        let answer = timeout(limit, self.ask(server, command)).await.unwrap_or_else(|_| Err(TimedOut.into()));
+        let reason = match answer.map(|answer| String::from_utf8_lossy(&answer).into_owned()) {
+            Ok(answer) if answer.contains("not currently serving") || answer.contains("Mode: read-only") => {
+                NO_QUORUM
+            }
+            Ok(answer) if !answer.is_empty() => return Ok(answer),
+            Err(error) if !matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {
+                &error.to_string()
+            }
+            Ok(_) | Err(_) => CLOSED_AT_ONCE,
+        };
+        Err(format!("{server}: {reason}"))
+    }
+
     async fn ask(&self, server: &str, command: &str) -> io::Result<Vec<u8>> {
         match self {
             Self::Plain => exchange(server, command.as_bytes(), MAX_ANSWER).await,

@@ -16,7 +16,9 @@ pub(super) type Socket = Async<TcpStream>;
 pub(super) async fn open(server: &str) -> io::Result<Socket> {
     let name = server.to_owned();
     let mut last = io::ErrorKind::NotFound.into();
-    for address in tokio::task::spawn_blocking(move || name.to_socket_addrs()).await?? {
+    let addresses = tokio::task::spawn_blocking(move || name.to_socket_addrs()).await?;
+    let unknown = |error| io::Error::other(format!("the host name cannot be resolved: {error}"));
+    for address in addresses.map_err(unknown)? {
         match Socket::connect(address).await {
             Ok(socket) => return Ok(socket),
             Err(error) => last = error,

@@ -10,13 +10,14 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use zookeeper_client as zk;
 
 use super::{
-    Session, ensemble_check,
+    Session,
+    connection::Connection,
+    ensemble_check,
     heartbeats::{Heartbeat, Heartbeats},
     io::Io,
-    marker, probe,
+    probe, reconnect,
 };
 use crate::{
     background::clock::Tick,
@@ -33,11 +34,15 @@ use crate::{
 /// How long to wait for a session to close. A reachable server replies within about a millisecond.
 const CLOSING: Duration = Duration::from_secs(2);
 
+/// The number of consecutive heartbeats that a server may refuse, as it does when it throttles,
+/// before the session moves to another server. They take about a third of the session timeout.
+const MAX_REFUSALS: u32 = 3;
+
 /// Keeps a session alive with heartbeats. If the session may have expired, this marks its locks as
 /// lost and opens a new session. Runs until the store closes.
 pub(crate) async fn supervise(
     config: Arc<Config>,
-    first: (Arc<Session>, zk::StateWatcher),
+    first: Arc<Session>,
     io: Io,
     current: watch::Sender<Current>,
     closing: watch::Receiver<bool>,
@@ -52,17 +57,17 @@ pub(crate) async fn supervise(
 
 async fn keep(
     config: &Arc<Config>,
-    first: (Arc<Session>, zk::StateWatcher),
+    first: Arc<Session>,
     io: &Io,
     current: &watch::Sender<Current>,
     mut closing: watch::Receiver<bool>,
 ) {
-    let (mut session, mut states) = first;
+    let mut session = first;
     loop {
         current.send_replace(Current::Live(session.clone()));
         let mut split = None;
         let reason = tokio::select! {
-            reason = Monitor::new(&session).run(&mut states) => reason,
+            reason = Monitor::new(&session).run() => reason,
             error = ensemble_check::differ(&session) => {
                 log!(warn: %error, "zklock is abandoning the session, because the ZooKeeper servers belong \
                     to different ensembles; correct the server list");
@@ -76,8 +81,7 @@ async fn keep(
             // start again on a new session.
             current.send_replace(Current::Closed);
             session.end(reason);
-            let closed = async { while !states.changed().await.is_terminated() {} };
-            if timeout(CLOSING, closed).await.is_err() {
+            if timeout(CLOSING, reconnect::close(&session)).await.is_err() {
                 log!(debug: "the session was not closed in time; the server ends it when it times out, so no \
                     action is needed");
             }
@@ -87,12 +91,6 @@ async fn keep(
             "the session has ended, so this process has lost any locks that it held; zklock is opening a new \
             one");
         current.send_replace(Current::None(split));
-        if !session.lease.is_connected() {
-            // Suspend the ZooKeeper client of the old session. Although we get no replies, its
-            // requests may still reach the server, and would keep the session and its abandoned
-            // locks alive.
-            session.pause_switch.pause();
-        }
         session.end(reason);
         let next = tokio::select! {
             next = reopen(config, io, current, session.timeout) => next,
@@ -101,10 +99,12 @@ async fn keep(
                 return;
             }
         };
-        // The servers are reachable again. Resume the ZooKeeper client of the old session, so that
-        // it closes that session.
-        session.pause_switch.resume();
-        (session, states) = next;
+        // Close the old session only now that a server replies. If only the replies were lost, each
+        // earlier attempt would have extended that session, and kept its abandoned locks taken.
+        let old = std::mem::replace(&mut session, next);
+        io.tasks.spawn(async move {
+            let _ = timeout(old.timeout, reconnect::close(&old)).await;
+        });
         log!(info: session = %format_args!("{:#x}", session.id()), "opened a new session");
     }
 }
@@ -114,7 +114,7 @@ async fn reopen(
     io: &Io,
     current: &watch::Sender<Current>,
     negotiated: Duration,
-) -> (Arc<Session>, zk::StateWatcher) {
+) -> Arc<Session> {
     let (patience, longest_pause) = bounds(negotiated);
     let mut backoff = Backoff::new(Duration::from_millis(100), longest_pause);
     loop {
@@ -124,18 +124,16 @@ async fn reopen(
         let started = Tick::now();
         let opened = timeout(patience, Session::open(config, &io.tasks)).await;
         let error = match opened {
-            Ok(Ok(next)) => {
-                match ensemble_check::check_at_connect(&next.0, Tick::now() + next.0.timeout).await {
-                    Ok(()) => return next,
-                    Err(error) => error,
-                }
-            }
+            Ok(Ok(next)) => match ensemble_check::check_at_connect(&next, Tick::now() + next.timeout).await {
+                Ok(()) => return next,
+                Err(error) => error,
+            },
             // A certificate may have expired since the first session. A plain address has already
-            // worked, so it is not probed.
+            // worked, so its settings are not in doubt.
             Ok(Err(error)) if config.address.security.tls.is_some() => {
                 probe::explain(config, started, error).await
             }
-            Ok(Err(error)) => error,
+            Ok(Err(error)) => probe::explain_outage(config, started, error).await,
             Err(_) => config.unavailable(None),
         };
         log!(warn: %error, "cannot open a new session with ZooKeeper; zklock keeps retrying, and calls \
@@ -155,11 +153,8 @@ fn bounds(negotiated: Duration) -> (Duration, Duration) {
 /// Sends a session's heartbeats, and monitors its connection, its lease and its held nodes.
 struct Monitor<'a> {
     session: &'a Arc<Session>,
-    state: ConnectionState,
-    /// The last time at which the connection was known to be up. A reconnect restarts the session's
-    /// timeout on the server at an unknown moment, but certainly after this time. We therefore
-    /// count the new timeout from here.
-    stood: Tick,
+    /// Contains one task while the session has no connection, and is empty otherwise.
+    reconnecting: JoinSet<Option<(Connection, Heartbeat)>>,
     heartbeats: Heartbeats,
     /// The lease deadline whose expiry has already been handled.
     loss: Option<Tick>,
@@ -167,9 +162,10 @@ struct Monitor<'a> {
     has_lost: bool,
     /// The time at which we abandon the session, unless a heartbeat is answered first.
     last_chance: Option<Instant>,
-    /// Counts connections, so that replies from an earlier connection can be ignored.
-    connection: u64,
-    in_flight: JoinSet<(u64, Outcome)>,
+    /// The unanswered heartbeats of the current connection.
+    in_flight: JoinSet<Outcome>,
+    /// The number of heartbeats that have failed since the last one was answered.
+    failures: u32,
     next_heartbeat: Instant,
     /// The time at which we last sent a heartbeat as a write, which proves a quorum. It is reset to
     /// `None` when a heartbeat fails.
@@ -182,32 +178,13 @@ struct Monitor<'a> {
     polling: Weak<()>,
 }
 
-/// The state of a session's connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ConnectionState {
-    Down,
-    /// We have reconnected, but have not yet proven that the connection is in the session that owns
-    /// our nodes.
-    Unproven,
-    Up,
-}
-
 enum Outcome {
     /// The heartbeat was answered. `is_write` means that a quorum committed it.
     Answered {
         heartbeat: Heartbeat,
         is_write: bool,
     },
-    /// The heartbeat was answered after a reconnect, and we have verified that the new connection
-    /// belongs to the same session.
-    Proven {
-        heartbeat: Heartbeat,
-        is_write: bool,
-    },
     Failed,
-    /// We are connected, but cannot prove that the connection is in the session that owns our
-    /// nodes.
-    Changed,
 }
 
 impl<'a> Monitor<'a> {
@@ -215,13 +192,12 @@ impl<'a> Monitor<'a> {
         let now = Instant::now();
         Self {
             session,
-            state: ConnectionState::Up,
-            stood: session.asked,
+            reconnecting: JoinSet::new(),
             heartbeats: Heartbeats::anew(session.asked, session.timeout),
             loss: None,
             has_lost: false,
             last_chance: None,
-            connection: 0,
+            failures: 0,
             in_flight: JoinSet::new(),
             next_heartbeat: now,
             wrote: None,
@@ -232,40 +208,32 @@ impl<'a> Monitor<'a> {
     }
 
     /// Runs until the session ends or must be abandoned, and returns the reason.
-    async fn run(mut self, states: &mut zk::StateWatcher) -> LostReason {
+    async fn run(mut self) -> LostReason {
         let session = self.session;
         loop {
-            let turn = Tick::now();
+            let connection = session.connection_handle();
             let valid_until = session.lease.valid_until();
             tokio::select! {
-                // Handle connection changes first, so that a reply on a new connection is not
-                // trusted before that connection is proven.
                 biased;
-                state = states.changed() => {
-                    match state {
-                        zk::SessionState::SyncConnected => self.reconnected(),
-                        zk::SessionState::Disconnected | zk::SessionState::ConnectedReadOnly => self.disconnected(),
-                        _ => return LostReason::SessionExpired,
+                () = session.ended() => return LostReason::SessionExpired,
+                () = connection.ended(), if self.is_connected() => {
+                    if connection.has_session_ended() {
+                        return LostReason::SessionExpired;
                     }
-                    continue;
+                    self.disconnected();
                 }
-                Some(heartbeat) = self.in_flight.join_next(), if !self.in_flight.is_empty() => {
-                    let (connection, heartbeat) = heartbeat.unwrap_or((self.connection, Outcome::Failed));
-                    let is_current = connection == self.connection;
-                    match heartbeat {
-                        Outcome::Proven { heartbeat, is_write } if is_current => {
-                            self.state = ConnectionState::Up;
-                            self.confirmed(heartbeat, is_write);
-                        }
-                        Outcome::Answered { heartbeat, is_write } if is_current && self.state == ConnectionState::Up => {
-                            self.confirmed(heartbeat, is_write);
-                        }
-                        Outcome::Proven { .. } | Outcome::Answered { .. } => {}
-                        Outcome::Failed => self.wrote = None,
-                        Outcome::Changed => {
-                            log!(warn: "the session could not be verified after a reconnect; zklock gives up \
-                                the session's locks and opens a new session");
-                            return LostReason::SessionExpired;
+                Some(reconnected) = self.reconnecting.join_next() => {
+                    let Ok(Some((connection, write))) = reconnected else { return LostReason::SessionExpired };
+                    self.reconnected(connection, write);
+                }
+                Some(outcome) = self.in_flight.join_next() => {
+                    if let Ok(Outcome::Answered { heartbeat, is_write }) = outcome {
+                        self.confirmed(heartbeat, is_write);
+                    } else {
+                        self.wrote = None;
+                        self.failures += 1;
+                        if self.failures == MAX_REFUSALS {
+                            connection.abort().await;
                         }
                     }
                 }
@@ -285,28 +253,29 @@ impl<'a> Monitor<'a> {
                     return LostReason::Unconfirmed;
                 }
                 () = sleep_until(self.next_heartbeat) => {
-                    // The ZooKeeper client should report the session as expired after 1.4 session
-                    // timeouts without a reply. In case the client hangs, give up ourselves after
-                    // two timeouts.
-                    if session.last_confirmed().elapsed() > 2 * session.timeout {
-                        log!(warn: "no heartbeat answered for two session timeouts; zklock gives up the \
-                            session and its locks, so check the connection to ZooKeeper");
+                    // Only a server can report that the session has expired, so stop waiting for one
+                    // when that has probably happened. An open connection gets more time, because its
+                    // server may only be slow.
+                    let limit = if self.is_connected() { 2 * session.timeout } else { session.timeout * 7 / 5 };
+                    if session.last_confirmed().elapsed() > limit {
+                        log!(warn: ?limit, "no heartbeat was answered in time; zklock gives up the session \
+                            and its locks, so check the connection to ZooKeeper");
                         return LostReason::SessionExpired;
                     }
                     self.heartbeat();
                 }
                 () = sleep_until(self.next_sweep) => self.sweep(),
             }
-            // The `select!` above saw no connection change, so the connection was still up at the
-            // start of this iteration.
-            if self.state != ConnectionState::Down {
-                self.stood = turn;
-            }
         }
+    }
+
+    fn is_connected(&self) -> bool {
+        self.reconnecting.is_empty()
     }
 
     fn confirmed(&mut self, heartbeat: Heartbeat, is_write: bool) {
         self.last_chance = None;
+        self.failures = 0;
         self.heartbeats.answered(heartbeat);
         self.session.confirm(heartbeat.sent, &self.heartbeats, is_write);
         self.next_heartbeat =
@@ -319,24 +288,19 @@ impl<'a> Monitor<'a> {
 
     fn disconnected(&mut self) {
         log!(debug: "disconnected");
-        self.state = ConnectionState::Down;
-        self.connection += 1;
         self.session.lease.connected(false);
+        self.in_flight = JoinSet::new();
+        self.reconnecting.spawn(reconnect::reconnect(self.session.clone()));
     }
 
-    /// Handles a new connection. We may not have seen the disconnect, because the library reports
-    /// only the latest state.
-    fn reconnected(&mut self) {
-        log!(debug: "connected again");
-        self.state = ConnectionState::Unproven;
-        self.connection += 1;
+    /// Starts to use a new connection, on which a quorum has committed `write`.
+    fn reconnected(&mut self, connection: Connection, write: Heartbeat) {
+        log!(debug: server = %connection.handle.server, "connected again");
         // A reconnect restarts the session's timeout on the leader, so discard the old heartbeats.
-        // Locks are not trusted for longer yet. That happens only after the next heartbeat has
-        // verified that the new connection belongs to the same session.
-        self.heartbeats = Heartbeats::anew(self.stood, self.session.timeout);
-        self.session.lease.connected(false);
-        self.wrote = None;
-        self.heartbeat();
+        self.heartbeats = Heartbeats::anew(connection.handle.asked, self.session.timeout);
+        self.wrote = Some(write.sent);
+        self.session.replace_connection(connection);
+        self.confirmed(write, true);
     }
 
     fn heartbeat(&mut self) {
@@ -344,16 +308,14 @@ impl<'a> Monitor<'a> {
         // Skip this heartbeat if we are disconnected or more than 16 are unanswered. Heartbeats
         // fail when their connection breaks, so that many can pile up only if the ZooKeeper client
         // has hung.
-        if self.state == ConnectionState::Down || self.in_flight.len() > 16 {
+        if !self.is_connected() || self.in_flight.len() > 16 {
             return;
         }
-        let (session, connection, unproven) =
-            (self.session.clone(), self.connection, self.state == ConnectionState::Unproven);
         let is_write = self.must_write();
         if is_write {
             self.wrote = Some(Tick::now());
         }
-        self.in_flight.spawn(async move { (connection, heartbeat(session, unproven, is_write).await) });
+        self.in_flight.spawn(heartbeat(self.session.clone(), is_write));
     }
 
     /// Returns whether the next heartbeat must be a write, to prove a quorum. A session without
@@ -363,8 +325,8 @@ impl<'a> Monitor<'a> {
         // Send at most one write heartbeat per sixth of the timeout, even if the last one was
         // refused or is still unanswered.
         self.wrote.is_none_or(|sent| sent.elapsed() >= timeout / 6)
-            && (self.state == ConnectionState::Unproven
-                || (self.session.unwritten_for() >= timeout / 3 && self.session.has_nodes()))
+            && self.session.unwritten_for() >= timeout / 3
+            && self.session.has_nodes()
     }
 
     fn sweep(&mut self) {
@@ -414,19 +376,14 @@ const POLLS_PER_SWEEP: usize = 200;
 /// Sends one heartbeat: a write, which needs a quorum, or a `sync`, which needs the leader. A read
 /// is not enough, because an isolated follower answers reads for seconds after the leader has
 /// expired the session.
-async fn heartbeat(session: Arc<Session>, unproven: bool, is_write: bool) -> Outcome {
+async fn heartbeat(session: Arc<Session>, is_write: bool) -> Outcome {
     let sent = Tick::now();
     let Ok(client) = session.client() else { return Outcome::Failed };
     let answered =
         if is_write { session.check_quorum(&client).await } else { client.sync("/").await.map(|()| false) };
     let heartbeat = Heartbeat { sent, answered: Tick::now() };
     match answered {
-        Ok(is_write) if !unproven => Outcome::Answered { heartbeat, is_write },
-        Ok(is_write) => match marker::is_same(&session.identity, &client).await {
-            Ok(true) => Outcome::Proven { heartbeat, is_write },
-            Ok(false) => Outcome::Changed,
-            Err(_) => Outcome::Failed,
-        },
+        Ok(is_write) => Outcome::Answered { heartbeat, is_write },
         Err(_) => Outcome::Failed,
     }
 }

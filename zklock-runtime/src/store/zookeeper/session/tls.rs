@@ -34,7 +34,7 @@ pub(super) struct Tls {
 
 impl Tls {
     /// Reads and checks the files, or returns `None` if `address` does not ask for TLS. The files
-    /// are read for every new session, so that a renewed certificate needs no restart.
+    /// are read for every new connection, so that a renewed certificate needs no restart.
     pub(super) async fn load(address: &Address) -> Result<Option<Self>, Error> {
         let Some(files) = address.security.tls.clone() else { return Ok(None) };
         for server in address.servers().split(',') {
@@ -131,6 +131,11 @@ impl Tls {
         use rustls::Error::{AlertReceived, InvalidCertificate, PeerIncompatible};
 
         let advice = match error {
+            InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) if presented.is_empty() => {
+                "its certificate has no subject alternative names, and the common name does not count; issue a \
+                 certificate that lists the host name in subjectAltName"
+                    .to_owned()
+            }
             InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             ) => {

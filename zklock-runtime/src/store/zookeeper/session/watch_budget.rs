@@ -1,4 +1,4 @@
-//! Keeps a session's watches within what the client library can restore.
+//! Limits a session's watches.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,10 +11,8 @@ use crate::store::BoxFuture;
 
 /// Limits the total size of one session's watches.
 ///
-/// After a reconnect, zookeeper-client 0.11.2 registers all watches again. It splits more than 128
-/// KiB of paths into several requests with the same id, and treats the second reply as an error.
-/// The session then never recovers and loses all its locks. The budget keeps the watches within one
-/// request. A waiter without budget queues for it in FIFO order and polls in the meantime. Held
+/// Every watch takes memory, and must be set again after a reconnect. The budget bounds both costs.
+/// A waiter without budget queues for it in FIFO order and polls in the meantime. Held
 /// locks without a watch are polled in turn.
 #[derive(Debug)]
 pub(crate) struct WatchBudget {
@@ -66,8 +64,6 @@ impl Waiting<'_> {
 }
 
 impl Default for WatchBudget {
-    /// The two quotas total well below the 128 KiB that the ZooKeeper client can restore after a
-    /// reconnect. The margin is needed because the client keeps a dropped watch for a short time.
     fn default() -> Self {
         // Each watch on one of our own nodes counts as at least 100 bytes, which limits the number
         // of such watches. Every long-held lock wants one, and each takes about 700 bytes of

@@ -49,8 +49,11 @@ async fn children_change(session: Arc<Session>, path: LockPath, pzxid: i64) {
         return tokio::time::sleep(POLL).await;
     };
     // Ignore errors here, because the next listing reports them.
-    if let Ok(Ok((_, stat, watcher))) =
-        session.ask(|client| async move { client.get_and_watch_children(path).await }).await
+    let watched = session.ask(|client| async move {
+        let (_, stat, watcher) = client.get_and_watch_children(path).await?;
+        Ok((stat, client.wrap_watcher(watcher)))
+    });
+    if let Ok(Ok((stat, watcher))) = watched.await
         && stat.pzxid == pzxid
     {
         watcher.changed().await;

@@ -52,7 +52,7 @@ impl Pair {
             if !attempt.call.reply.is_open() {
                 return Err(Error::Closed.into());
             }
-            let (client, sent) = (session.client()?, Tick::now());
+            let (client, sent) = (session.connected_client().await?, Tick::now());
             let created = session.answer(Self::send(attempt, &client, uuid, data, with_directory)).await;
             drop(client);
             match created.ok_or(AttemptError::SessionOver)? {

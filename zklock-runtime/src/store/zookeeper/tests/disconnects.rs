@@ -87,7 +87,7 @@ async fn a_waiter_whose_node_was_deleted_is_not_granted_when_its_turn_comes() {
     }
 }
 
-/// The library cannot restore more than 128 KiB of watched paths after a reconnect. Some nodes
+/// The paths exceed the watch budget. Some nodes
 /// therefore go unwatched, and their waiters must still get their turns.
 #[tokio::test]
 async fn a_session_with_many_long_watched_paths_survives_a_reconnect() {

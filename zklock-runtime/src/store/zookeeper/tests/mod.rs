@@ -17,6 +17,7 @@ mod load;
 mod lost_messages;
 mod overflow;
 mod permissions;
+mod reconnects;
 mod scene;
 mod session_swap;
 mod sessions;

@@ -1,23 +1,12 @@
 //! Tests of the errors for servers that are unreachable, busy or not one ensemble, and of how soon
 //! they are reported.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use tokio::runtime::Handle;
 use zklock_testkit::{Direction, Ensemble, Proxy, ZooKeeper as Server};
 
 use super::support::{Peer, SESSION, SOON, chroot, config, fair, release, until, within};
-use crate::{
-    error::Error,
-    path::LockPath,
-    store::zookeeper::{
-        config::Config,
-        session::{connect, io::Io},
-    },
-};
+use crate::{error::Error, path::LockPath, store::zookeeper::config::Config};
 
 /// Returns the reason of the `Config` error for `url`. If a server is slow to reply, the error
 /// comes from an acquire instead of the connect.
@@ -100,33 +89,6 @@ async fn a_silent_server_in_the_address_does_not_prevent_connecting() {
     let url = format!("zk://{},{}{}", server.connect_string(), silent.addr(), chroot.path());
     let peer = Peer::expiring(&url, "a").await;
     release(peer.lock("/a").await).await;
-}
-
-/// The client library also resolves the name, and finds only the dead address.
-#[tokio::test]
-async fn a_name_whose_first_address_is_dead_is_reached_by_the_next() {
-    let server = Server::shared().await.unwrap();
-    let live = Proxy::start(server.connect_string()).await.unwrap();
-    let io = Io::start(&Handle::current()).unwrap();
-    // The library shuffles the servers, so repeat until it tries the dead address first and then
-    // moves on.
-    within(12 * SOON, async {
-        loop {
-            let dead = Proxy::start(server.connect_string()).await.unwrap();
-            dead.black_hole(Direction::Both);
-            let url = format!("zk://localhost:{}", dead.addr().port());
-            let config = Config { session_timeout: SESSION, ..config(&url, "a") };
-            let addresses = [dead.addr(), live.addr()];
-            let servers = connect::servers_by(&config.address, move |_| addresses.to_vec()).await;
-            match connect::connect(&config, &io.tasks, &Arc::default(), &servers).await {
-                Ok(client) if dead.connections() > 0 => break client.sync("/").await.unwrap(),
-                // On a slow machine one pass may time out. The store retries in that case too.
-                Ok(_) | Err(Error::Unavailable { .. }) => {}
-                Err(error) => panic!("{error:?}"),
-            }
-        }
-    })
-    .await;
 }
 
 #[tokio::test]

@@ -271,7 +271,7 @@ fn send_create(
 /// directory's data.
 async fn create(session: &Session, prefix: &str, tag: &[u8]) -> Result<NewNode, Failure> {
     let failed = |error| Failure { step: Step::Node, error, slot: 0 };
-    let client = session.client().map_err(|_| failed(zk::Error::SessionExpired))?;
+    let client = session.connected_client().await.map_err(|_| failed(zk::Error::SessionExpired))?;
     let options = zk::CreateMode::EphemeralSequential.with_acls(session.config.acl.acls());
     let sent = Tick::now();
     let created = session.answer(client.create(prefix, tag, &options)).await;
@@ -292,10 +292,6 @@ enum Found {
 }
 
 /// Searches for the node of a create request whose reply was lost.
-///
-/// The node counts as ours if its owner is `session.id()`. That is only valid if the current
-/// connection still belongs to that session. The heartbeat task verifies this after every
-/// reconnect, before any lock is granted.
 async fn find(
     session: &Arc<Session>,
     directory: &str,
@@ -327,8 +323,6 @@ async fn find(
                     // dropped.
                     return Err(zk::Error::SessionExpired);
                 }
-                // We may have reconnected to another server while waiting for the permit.
-                client.sync(directory).await?;
                 match client.list_children(directory).await {
                     Err(zk::Error::NoNode) => return Ok(Err(Found::Nothing)),
                     Err(zk::Error::NoAuth) if is_known => return Ok(Err(Found::Stray)),

@@ -218,7 +218,7 @@ async fn watch(
             }
             if is_watched {
                 let (data, stat, watcher) = client.get_and_watch_data(node).await?;
-                return Ok((data, stat, Some(watcher)));
+                return Ok((data, stat, Some(client.wrap_watcher(watcher))));
             }
             client.get_data(node).await.map(|(data, stat)| (data, stat, None))
         })

@@ -1,0 +1,101 @@
+//! Moves a session to a new connection.
+//!
+//! The client library's own reconnects can outlast the lease. It may wait again for the server that
+//! has just gone silent, its pauses grow without a limit, its list of servers is fixed, and it ends
+//! the session if one server rejects the login. Its only setting for this, the connection timeout,
+//! would also disconnect from a server that is merely slow.
+
+use std::{sync::Arc, time::Duration};
+
+use zookeeper_client as zk;
+
+use super::{Session, connect, connection::Connection, heartbeats::Heartbeat, race};
+use crate::{
+    background::clock::Tick, backoff::Backoff, observe::log, store::zookeeper::errors::is_caused_by,
+};
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), race::RETRY_PAUSE);
+
+/// Connects to any server that is part of a quorum, and returns the connection with the write that
+/// proved the quorum. Retries until it is dropped, and returns `None` if the session cannot continue.
+///
+/// A new client does not tell the server which transactions the session has seen, so a deposed
+/// leader would accept it and serve stale reads. A server that has committed our write has also
+/// applied every earlier transaction. No other request may use the connection before that write.
+pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Heartbeat)> {
+    let mut suspect = session.connection_handle().server;
+    let (mut head_start, mut backoff) = (first_head_start(&session), BACKOFF);
+    loop {
+        let connection = resume(&session, &suspect, head_start).await?;
+        let sent = Tick::now();
+        match session.check_quorum(&connection).await {
+            Ok(true) => return Some((connection, Heartbeat { sent, answered: Tick::now() })),
+            Ok(false) => {
+                log!(warn: "the session could not be verified after a reconnect, because its nodes were \
+                    deleted; zklock gives up the session's locks and opens a new session");
+                return None;
+            }
+            Err(zk::Error::Throttled) => {}
+            // An overlapping attempt may have moved the session to another server. Overlap less, or
+            // that could happen again and again on a slow network.
+            Err(_) => head_start = (2 * head_start).min(session.timeout),
+        }
+        connection.handle.abort().await;
+        suspect.clone_from(&connection.handle.server);
+        backoff.pause().await;
+    }
+}
+
+/// Waits until the servers have closed a session that has ended in this process, which frees its
+/// locks. Reconnects if necessary, and retries until it is dropped.
+pub(super) async fn close(session: &Arc<Session>) {
+    let mut handle = session.connection_handle();
+    loop {
+        handle.ended().await;
+        if handle.has_session_ended() {
+            return;
+        }
+        let Some(connection) = resume(session, &handle.server, first_head_start(session)).await else {
+            return;
+        };
+        // Dropping the connection sends the request to close the session.
+        handle = connection.handle.clone();
+    }
+}
+
+/// When a server's silence is noticed, at least a fifth of the session timeout remains of the
+/// lease. A second silent server may use up half of that.
+fn first_head_start(session: &Session) -> Duration {
+    (session.timeout / 10).min(Duration::from_secs(1))
+}
+
+/// Retries until a server accepts the session. Returns `None` if the session has expired, or if the
+/// server has put the connection into another session.
+async fn resume(session: &Arc<Session>, suspect: &str, head_start: Duration) -> Option<Connection> {
+    let attempt = |server| {
+        let session = session.clone();
+        async move {
+            // The TLS files may be missing or half written. The previous ones are then the best choice.
+            if let Ok(current) = connect::connector(&session.config).await {
+                *session.connector.lock() = current;
+            }
+            let connector = session.connector.lock().clone();
+            let connector =
+                connector.with_session_timeout(session.timeout).with_session(session.credentials.clone());
+            connect::attempt(&session.config, &session.tasks, connector, server).await
+        }
+    };
+    let mut backoff = BACKOFF;
+    loop {
+        match race::first_to_accept(&session.config, Some(suspect), head_start, attempt).await {
+            Ok(accepted) if accepted.client.session_id().0 == session.id() => {
+                return accepted.start(&session.tasks).with_chroot(session.config.address.chroot());
+            }
+            Err(error) if !is_caused_by(&error, &zk::Error::SessionExpired) => {
+                log!(debug: %error, "no server has accepted the session yet; zklock keeps retrying");
+                backoff.pause().await;
+            }
+            Ok(_) | Err(_) => return None,
+        }
+    }
+}
