@@ -124,8 +124,9 @@ impl Records for Postgres {
         pending_result: &PendingResult,
     ) -> sqlx::Result<sqlx::Result<()>> {
         let PendingResult { once, table, answer } = pending_result;
-        // This is the check of `release_guard`. Reading the role in the same message saves a round trip.
-        let text = format!("RELEASE SAVEPOINT {GUARD}; SHOW max_index_keys; SHOW role");
+        // As in `release_guard`, the column's name shows that the reply belongs to this request. Reading
+        // the role in the same message saves a round trip.
+        let text = format!("RELEASE SAVEPOINT {GUARD}; SELECT current_setting('role') AS zklock_role");
         let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
             Err(error) if pg::is(&error, &[pg::NO_ACTIVE_TRANSACTION]) => {
                 // The body may have committed the record itself. The call fails, but repeats need its result.
@@ -135,8 +136,8 @@ impl Records for Postgres {
             rows => rows?,
         };
         match &rows[..] {
-            [echo, role] if echo.try_column("max_index_keys").is_ok() => {
-                Ok(store_as_claimed(connection, role.try_get(0)?, table, once, answer).await)
+            [row] if row.try_column("zklock_role").is_ok() => {
+                Ok(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await)
             }
             _ => Err(out_of_sync()),
         }
