@@ -84,7 +84,8 @@ async fn flush_waits_until_the_store_has_removed_the_released_locks() -> Outcome
         if url == chroot.url() {
             all.push(("/ttl", locks.mutex("/ttl").ttl(PATIENCE)));
         }
-        for (path, lock) in all {
+        // A release can race with the end of its grant, so repeat each one.
+        for (path, lock) in all.iter().cycle().take(30).cloned() {
             let guard = lock.acquire().await?;
             proxy.black_hole(Direction::Both);
             drop(guard);

@@ -49,6 +49,22 @@ impl Janitor {
     }
 }
 
+/// Counts as a pending delete until it is dropped, for a release that has not reached [`take_away`] yet.
+pub(crate) struct PendingRelease(Arc<Session>);
+
+impl PendingRelease {
+    pub(crate) fn new(session: &Arc<Session>) -> Self {
+        session.janitor.pending.fetch_add(1, Ordering::AcqRel);
+        Self(session.clone())
+    }
+}
+
+impl Drop for PendingRelease {
+    fn drop(&mut self) {
+        self.0.janitor.pending.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
 /// How to delete a node, which depends on the kind of lock.
 pub(crate) enum Removal {
     /// A node in a lock's queue, whose name no other client can reuse. If `directory` is set, that

@@ -22,7 +22,7 @@ use crate::{
     hold::Done,
     store::zookeeper::{
         call::{claim::Claim, reply::unless_it_panics},
-        nodes::{node::Node, own::OwnNode},
+        nodes::{janitor::PendingRelease, node::Node, own::OwnNode},
     },
     sync::{Mutex, wait_until},
 };
@@ -64,6 +64,8 @@ struct State {
     /// A thread is running `advance`, the loop that grants the lock. Other threads only store a
     /// free node in `node`, and that loop then handles it.
     is_advancing: bool,
+    /// Set if a release was left to that loop, so that `Locks::flush` waits for the release.
+    deferred: Option<PendingRelease>,
 }
 
 struct Waiter {
@@ -135,6 +137,9 @@ impl LocalQueue {
             let mut state = self.state.lock();
             if state.held.as_ref().is_some_and(|held| Arc::ptr_eq(held, own.node())) {
                 state.held = None;
+                if state.is_advancing {
+                    state.deferred.get_or_insert_with(|| PendingRelease::new(&own.session));
+                }
                 state.node = Some((own, done));
             } else {
                 // A newer node has replaced this one, so it must not be handed over.
@@ -185,6 +190,10 @@ impl LocalQueue {
         }
         state.is_advancing = false;
         state.wake_first();
+        // The value may own the last reference to the session, so drop it with the mutex released.
+        let deferred = state.deferred.take();
+        drop(state);
+        drop(deferred);
     }
 
     /// Starts to delete the lock's node. The queue's mutex is unlocked during that step, and the
