@@ -39,7 +39,6 @@ impl Service {
         );
         let answers = ::zklock::__private::answers();
         let answers = {
-            #[allow(unused_imports)]
             use ::zklock::__private::equal::{
                 ZklockCannotCompare as _, ZklockComparesError as _,
                 ZklockComparesValue as _,

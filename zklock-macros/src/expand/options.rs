@@ -94,7 +94,6 @@ impl Expansion<'_> {
         (!mentions(output.to_token_stream(), "impl")).then(|| {
             quote! {
                 let #answers = {
-                    #[allow(unused_imports)]
                     use #rt::equal::{ZklockCannotCompare as _, ZklockComparesError as _, ZklockComparesValue as _};
                     let #returns = &&#rt::Returns::<#output>(#rt::core::marker::PhantomData);
                     #rt::equal::or_equal(#answers, [#returns.equal_value(), #returns.equal_error()])
