@@ -1,11 +1,12 @@
 //! PostgreSQL's `now()` does not go back from one holder of a path to the next.
 
+use tokio::sync::oneshot;
 use zklock::{
     Locks,
     sqlx::{self, PgConnection, PgPool},
     zk_lock,
 };
-use zklock_testkit::{Postgres, Proxy, wait_until};
+use zklock_testkit::{Direction, Postgres, Proxy, wait_until};
 
 use crate::{Outcome, PATIENCE, patient};
 
@@ -72,6 +73,52 @@ async fn g04_a_call_that_is_overtaken_after_begin_has_the_later_time() -> Outcom
         wait_until(PATIENCE, "two transaction locks", overtake).await?;
     }
     Ok(wait_until(PATIENCE, "no advisory locks", async || count(ADVISORY_LOCKS).await == 0).await?)
+}
+
+#[tokio::test]
+async fn g08_a_holder_that_began_again_is_named_and_can_be_broken_or_expired() -> Outcome {
+    for is_broken in [true, false] {
+        let server = Postgres::shared().await?;
+        let url = server.create_database("start_time").await?;
+        let heartbeats = Proxy::start(&url).await?;
+        let holder = patient(&heartbeats.url(&url)).identity("holder").default_timeout(None);
+        let holder = holder.session_timeout(PATIENCE * 10).pool(PgPool::connect(&url).await?).await?;
+        let other = patient(&url).await?;
+        book(&holder, &[1], async {}).await?;
+        let take_over = async || {
+            if other.inspect("/accounts/1").await?[0].name != "transaction" {
+                return Ok(false);
+            }
+            let shown = other.admin().list("/", None, 10).await?.locks.remove(0).holders.remove(0);
+            assert_eq!(shown.identity.as_deref(), Some("holder"));
+            // The holder must not find out by itself, just as if it were paused.
+            heartbeats.black_hole(Direction::Both);
+            if is_broken {
+                assert!(other.admin().break_lock(&shown).await?);
+            } else {
+                server.sql(&url, "DELETE FROM zklock_session WHERE identity = 'holder'").await?;
+            }
+            drop(other.mutex("/accounts/1").acquire().await?);
+            anyhow::Ok(true)
+        };
+        let is_taken_over = async || {
+            server.sql(&url, "UPDATE zklock_fence SET updated_at = now() + '1 day'").await.unwrap();
+            let ((start, started), (finish, finished)) = (oneshot::channel(), oneshot::channel::<()>());
+            let work = async {
+                start.send(()).unwrap();
+                let _ = finished.await;
+            };
+            let (booked, is_taken_over) = tokio::join!(book(&holder, &[1], work), async {
+                let _finish = finish;
+                started.await.unwrap();
+                take_over().await.unwrap()
+            });
+            assert_eq!(booked.is_err(), is_taken_over);
+            is_taken_over
+        };
+        wait_until(PATIENCE, "the end of a transaction lock", is_taken_over).await?;
+    }
+    Ok(())
 }
 
 const ENTRIES: &str = "SELECT count(*) FROM zklock_line";

@@ -46,6 +46,10 @@ pub(super) fn is_in_order(reply: &PgRow, targets: &[Target<'_>]) -> sqlx::Result
 ///
 /// Session locks bridge the gap between the two transactions. They are taken and released in one
 /// message, so neither a pooler nor a paused client can prolong them.
+///
+/// The new transaction also locks the tables that the first one has read. Waiters of every release
+/// recognize the holder of an expired session by its lock on `zklock_session`, and a TRUNCATE of those
+/// tables must wait for the holder.
 pub(super) async fn begin_again(
     connection: &mut PgConnection,
     attempt: &Attempt<'_, Postgres>,
@@ -58,8 +62,10 @@ pub(super) async fn begin_again(
     let check = if can_check_client(connection) { CHECK_CLIENT } else { "" };
     let text = format!(
         "SELECT {keep}; ROLLBACK; BEGIN{check}; \
-         SELECT {lock}, {release}, set_config('application_name', {}, true); {statements}",
-        Literal(label)
+         SELECT {lock}, {release}, set_config('application_name', {}, true); \
+         LOCK {}, zklock_server, zklock_run, zklock_session, zklock_line IN ACCESS SHARE MODE; {statements}",
+        Literal(label),
+        attempt.targets[0].row.table
     );
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await;
     if let Err(sqlx::Error::Database(_)) = rows {
