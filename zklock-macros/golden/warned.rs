@@ -53,33 +53,43 @@ impl Service {
                 } else {
                     let out = ::zklock::__private::run(
                             &call,
-                            async move {
-                                #[allow(unreachable_code, clippy::diverging_sub_expression)]
-                                if let ::zklock::__private::core::option::Option::Some(
-                                    ret,
-                                ) = ::zklock::__private::core::option::Option::None::<
+                            {
+                                #[allow(unused_imports)]
+                                use ::zklock::__private::NotWatched as _;
+                                ::zklock::__private::Returning::<
                                     Result<(), AppError>,
-                                > {
-                                    return ret;
-                                }
-                                {
-                                    #[allow(unused_imports)]
-                                    use ::zklock::__private::Fallback as _;
-                                    ::zklock::__private::keep_lock(
-                                        &[
-                                            ::zklock::__private::Argument::of_type::<
-                                                &Config,
-                                            >(::zklock::__private::Probe::<&Config>::IS_READ_ONLY),
-                                            ::zklock::__private::Argument::at(
+                                >::watched(async move {
+                                    #[allow(unreachable_code, clippy::diverging_sub_expression)]
+                                    if let ::zklock::__private::core::option::Option::Some(
+                                        ret,
+                                    ) = ::zklock::__private::core::option::Option::None::<
+                                        Result<(), AppError>,
+                                    > {
+                                        return ret;
+                                    }
+                                    {
+                                        #[allow(unused_imports)]
+                                        use ::zklock::__private::Fallback as _;
+                                        ::zklock::__private::keep_lock(
+                                            &[
                                                 ::zklock::__private::Argument::of_type::<
-                                                    &mut PgConnection,
-                                                >(::zklock::__private::Probe::<PgConnection>::IS_READ_ONLY),
-                                                ::zklock::__private::Referent(&*outer).address(),
-                                            ),
-                                        ],
-                                    );
-                                }
-                                #[allow(unused_braces)] { mark(seat, outer).await }
+                                                    &Config,
+                                                >(::zklock::__private::Probe::<&Config>::IS_READ_ONLY),
+                                                ::zklock::__private::Argument::at(
+                                                    ::zklock::__private::Argument::of_type::<
+                                                        &mut PgConnection,
+                                                    >(::zklock::__private::Probe::<PgConnection>::IS_READ_ONLY),
+                                                    ::zklock::__private::Referent(&*outer).address(),
+                                                ),
+                                            ],
+                                        );
+                                    }
+                                    ::zklock::__private::Returning::<
+                                        Result<(), AppError>,
+                                    >::start_watching()
+                                        .await;
+                                    #[allow(unused_braces)] { mark(seat, outer).await }
+                                })
                             },
                         )
                         .await;
