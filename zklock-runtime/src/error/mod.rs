@@ -3,7 +3,7 @@
 //! This file defines the variants. `classify` decides what an error means for the caller, in
 //! particular whether a retry is safe, `cause` interprets the underlying error of a driver, and
 //! `message` has the text of each error. An error never claims that writes were rolled back unless
-//! that is known (G12).
+//! that is known (G12). `retry` also classifies the errors of a body, and `http` and `axum` build responses.
 
 #[cfg(feature = "axum")]
 mod axum;
