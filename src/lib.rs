@@ -62,12 +62,13 @@
 //! | `zookeeper` (default) | locks on ZooKeeper | `Acl`, and the builder's `auth` and `acl` |
 //! | `zookeeper-tls` | TLS and client certificates for ZooKeeper | |
 //! | `zookeeper-sasl` | SASL DIGEST-MD5 logins to ZooKeeper | |
-//! | `postgres` | locks and transactions on PostgreSQL | `begin_function_sql` |
+//! | `postgres` | locks and transactions on PostgreSQL | `begin_function_sql`, `until_commit_function_sql` |
 //! | `mysql` | locks and transactions on MySQL and MariaDB | |
 //! | `sqlite` | locks and transactions on SQLite | |
 //! | `sqlx-tls` | TLS for PostgreSQL and MySQL, with rustls | |
 //! | `redis` | locks in Redis and Valkey | |
 //! | `sea-orm` | SeaORM 2 in transactions, together with a database feature | `SeaOrmTx`, `sea_orm_pool`, `Error::from_db_err` |
+//! | `sqlx-0_8`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` | [`until_commit`](manual::guides::other_libraries) in the PostgreSQL transactions of that library | |
 //! | `metrics` | recording to the `metrics` crate | `MetricsObserver` |
 //! | `axum` | axum's types in annotated handlers | `IdempotencyKey`, `IntoResponse` for [`Error`] |
 //!
@@ -95,9 +96,6 @@ pub use zklock_runtime::IdempotencyKey;
 /// **Feature `metrics`:**
 #[cfg(feature = "metrics")]
 pub use zklock_runtime::MetricsObserver;
-/// **Feature `postgres`:**
-#[cfg(feature = "postgres")]
-pub use zklock_runtime::begin_function_sql;
 #[doc(hidden)]
 pub use zklock_runtime::private as __private;
 pub use zklock_runtime::{
@@ -109,12 +107,15 @@ pub use zklock_runtime::{
 /// **Feature `postgres`, `mysql` or `sqlite`:**
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{
-    Database, LockDatabase, OnceCall, Replay, Source, TestTransaction, TxParam, fence_table_sql,
-    lock_tables_sql, once_table_sql, track_replay,
+    Database, LockDatabase, OnceCall, Replay, Source, SqlError, SqlTransaction, TestTransaction, TxParam,
+    fence_table_sql, lock_tables_sql, once_table_sql, track_replay,
 };
 /// **Feature `sea-orm`:**
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
 pub use zklock_runtime::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
+/// **Feature `postgres`:**
+#[cfg(feature = "postgres")]
+pub use zklock_runtime::{begin_function_sql, until_commit_function_sql};
 
 /// Turns the Rust example of the README into a doctest.
 #[cfg(all(doctest, feature = "postgres"))]

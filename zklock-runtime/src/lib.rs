@@ -61,6 +61,8 @@ pub use api::lock_database::{LockDatabase, lock_tables_sql};
 pub use api::once::{OnceCall, track_replay};
 pub use api::outcome::{Commits, FromLockError};
 pub use api::resume::{Resume, ResumeToken};
+#[cfg(feature = "postgres")]
+pub use api::until_commit::until_commit_function_sql;
 pub use background::clock::TestClock;
 pub use error::{Cause, Error, LostReason, is_retryable};
 pub use handle::guard::Guard;
@@ -77,6 +79,9 @@ pub use token::{Ensemble, FencingToken};
 #[cfg(feature = "postgres")]
 pub use transaction::begin_function_sql;
 #[cfg(feature = "sqlx")]
-pub use transaction::{Database, Replay, Source, TestTransaction, TxParam, fence_table_sql, once_table_sql};
+pub use transaction::{
+    Database, Replay, Source, SqlError, SqlTransaction, TestTransaction, TxParam, fence_table_sql,
+    once_table_sql,
+};
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
 pub use transaction::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};

@@ -21,7 +21,7 @@ pub(crate) struct Args {
     database: Option<Dialect>,
     /// Print only these tables, separated by commas
     ///
-    /// The default is all tables, and on PostgreSQL also the function. For SQLite, the default
+    /// The default is all tables, and on PostgreSQL also the functions. For SQLite, the default
     /// omits the lock tables, because they belong in a separate file.
     #[arg(long, value_delimiter = ',')]
     tables: Vec<Tables>,
@@ -35,7 +35,7 @@ enum Tables {
     Fence,
     /// The table of idempotency keys and stored results
     Once,
-    /// The function that makes fenced transactions faster (PostgreSQL only)
+    /// The functions for fenced transactions and `until_commit` (PostgreSQL only)
     Function,
 }
 
@@ -69,7 +69,9 @@ fn script<DB: LockDatabase>(tables: &[Tables]) -> String {
             Tables::Locks => zklock::lock_tables_sql::<DB>(),
             Tables::Fence => zklock::fence_table_sql::<DB>(),
             Tables::Once => zklock::once_table_sql::<DB>(),
-            Tables::Function => zklock::begin_function_sql(),
+            Tables::Function => {
+                &[zklock::begin_function_sql(), zklock::until_commit_function_sql()].join(";\n\n")
+            }
         };
         format!("{};", sql.trim().trim_end_matches(';'))
     });

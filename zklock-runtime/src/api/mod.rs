@@ -9,6 +9,7 @@
 //! - `leader` builds leader election on a fair mutex without a timeout (G1, G9).
 //! - `transaction` runs a closure in a transaction under a lock (G2, G4).
 //! - `once` runs a transaction at most once per idempotency key (G14).
+//! - `until_commit` gives a lock to a transaction that the application commits (G4).
 //! - `resume` passes a lock with a TTL from one process to another.
 //! - `fences` lets operators clean up and adopt fence rows (G2).
 //! - `admin` lets operators list and break the locks of all processes.
@@ -30,3 +31,5 @@ pub(crate) mod outcome;
 pub(crate) mod resume;
 #[cfg(feature = "sqlx")]
 mod transaction;
+#[cfg(feature = "sqlx")]
+pub(crate) mod until_commit;

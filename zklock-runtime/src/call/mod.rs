@@ -22,3 +22,5 @@ pub(crate) mod run_body;
 pub(crate) mod snapshot;
 #[cfg(feature = "sqlx")]
 pub(crate) mod transactional;
+#[cfg(feature = "sqlx")]
+pub(crate) mod until_commit;

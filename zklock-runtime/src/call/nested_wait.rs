@@ -49,15 +49,15 @@ pub(crate) fn wait_until(wait: Wait, asked: Tick, path: &LockPath, frame: Option
 }
 
 /// A summary of the locks that a waiting call already holds.
-struct Outer {
+pub(super) struct Outer {
     /// The earliest deadline of the held locks.
-    end: Tick,
+    pub(super) end: Tick,
     /// `true` if one of the held paths sorts after the requested path.
-    is_out_of_order: bool,
+    pub(super) is_out_of_order: bool,
 }
 
 impl Outer {
-    fn shorten(&self, until: Tick, is_default: bool, asked: Tick) -> Tick {
+    pub(super) fn shorten(&self, until: Tick, is_default: bool, asked: Tick) -> Tick {
         let has_limit = until.min(self.end) != Tick::NEVER;
         if !has_limit || (!is_default && until <= self.end) {
             return until;

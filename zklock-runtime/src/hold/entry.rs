@@ -23,6 +23,10 @@ pub(crate) trait Contender: Send {
         None
     }
 
+    /// Makes the next waiter ask the server, instead of getting the lock directly from `release`.
+    #[cfg(feature = "postgres")]
+    fn forbid_handover(&mut self) {}
+
     /// Returns the id with which another process can resume the lock. Only locks with a TTL have
     /// one.
     fn resume_id(&self) -> Option<Uuid> {
@@ -156,6 +160,15 @@ impl Hold {
     pub(crate) fn detach_on_release(&self, detach: bool) {
         if let Some(StoreEntry::Contender(contender)) = &mut self.slot.lock().entry {
             contender.detach_on_release(detach);
+        }
+    }
+
+    /// Prevents a handover within this process, because a transaction lock takes the place of the queue
+    /// entry. Only the server knows when that transaction ends.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn forbid_handover(&self) {
+        if let Some(StoreEntry::Contender(contender)) = &mut self.root().slot.lock().entry {
+            contender.forbid_handover();
         }
     }
 

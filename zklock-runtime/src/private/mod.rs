@@ -23,6 +23,8 @@ mod once;
 #[cfg(feature = "sqlx")]
 mod transaction;
 #[cfg(feature = "sqlx")]
+pub mod until_commit;
+#[cfg(feature = "sqlx")]
 mod watched;
 
 pub use core;

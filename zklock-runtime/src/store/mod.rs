@@ -131,6 +131,13 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
         None
     }
 
+    /// Returns what a transaction must check before it locks `paths` without a reservation, or `None` if
+    /// the store has no such sessions.
+    #[cfg(feature = "postgres")]
+    fn expected(&self, _paths: &crate::path::list::Paths) -> Option<Expected> {
+        None
+    }
+
     /// Returns the queue of a path as the server sees it, starting with the holder.
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>>;
 

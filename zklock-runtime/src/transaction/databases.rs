@@ -27,6 +27,8 @@ pub(crate) struct Databases {
     /// The registered test transactions. Each is a [`WeakTestTransaction`].
     test_transaction: Vec<Arc<dyn Any + Send + Sync>>,
     fence: Arc<Fence>,
+    #[cfg(feature = "postgres")]
+    until_commit: Arc<super::until_commit::Context>,
 }
 
 impl Default for Databases {
@@ -38,6 +40,8 @@ impl Default for Databases {
             allows_transaction_locks: true,
             test_transaction: Vec::new(),
             fence: Arc::default(),
+            #[cfg(feature = "postgres")]
+            until_commit: Arc::default(),
         }
     }
 }
@@ -100,6 +104,17 @@ impl Databases {
 
     pub(crate) fn pool<DB: Database>(&self) -> Option<Pool<DB>> {
         self.pools.get(&TypeId::of::<DB>())?.downcast_ref::<Pool<DB>>().cloned()
+    }
+
+    /// Records the identity of this process and the URL of its lock store, for `until_commit`.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn set_process(&mut self, identity: &str, url: &str) {
+        self.until_commit = Arc::new(super::until_commit::Context::new(identity, url));
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(crate) fn until_commit(&self) -> &super::until_commit::Context {
+        &self.until_commit
     }
 
     pub(crate) fn fence(&self) -> &Arc<Fence> {

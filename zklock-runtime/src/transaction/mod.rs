@@ -54,6 +54,7 @@ mod sea_orm;
 mod second_connection;
 mod session;
 mod source;
+mod sql_transaction;
 mod stale_read;
 mod tables;
 mod test_transaction;
@@ -61,6 +62,8 @@ mod test_transaction;
 mod tests;
 mod writer_queue;
 
+#[cfg(feature = "postgres")]
+pub(crate) use self::dialect::postgres::until_commit;
 #[cfg(feature = "mysql")]
 pub(crate) use self::join::snapshot;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -75,9 +78,11 @@ pub(crate) use self::{
     fence::{Fence, adopt, clean_up},
     join::OuterOwner,
     once::{
-        Claim, NOTHING, NotStorable, Record, State, clean_up_soon, finished_record, keep, replay, serialize,
+        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record, keep, replay,
+        serialize,
     },
     source::Origin,
+    sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     test_transaction::{Outer, WeakTestTransaction},
 };
 pub use self::{
@@ -85,6 +90,7 @@ pub use self::{
     once::{Once, OnceSpec, Replay},
     param::TxParam,
     source::{Installed, Source},
+    sql_transaction::{SqlError, SqlTransaction},
     test_transaction::TestTransaction,
 };
 
@@ -251,6 +257,11 @@ impl<'a, DB: Database> Tx<'a, DB> {
             }
             Inner::Joined(joined) => joined.stale_read_error().await,
         }
+    }
+
+    /// Returns whether a joined transaction's snapshot lacks the commit of the lock's previous holder.
+    pub(crate) fn has_stale_snapshot(&self) -> bool {
+        matches!(&self.0, Inner::Joined(joined) if joined.stale_since.is_some())
     }
 
     /// Returns the claim on the idempotency key, if the call has `once`.

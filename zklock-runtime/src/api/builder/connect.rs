@@ -257,6 +257,8 @@ impl LocksBuilder {
         // A stalled leader is logged after one session timeout. Use at least one second, because
         // the memory store accepts any session timeout, including zero.
         let log_after = self.server.session_timeout.max(Duration::from_secs(1));
+        #[cfg(feature = "postgres")]
+        self.databases.set_process(&self.identity, &self.url);
         Parts {
             defaults: self.defaults,
             grace: self.grace,

@@ -37,7 +37,7 @@ pub(crate) fn start_all(
     }))
 }
 
-async fn acquire_all(
+pub(crate) async fn acquire_all(
     locks: &Locks,
     paths: &Paths,
     options: LockOptions,
@@ -150,9 +150,9 @@ async fn acquire_one(
 
 /// The paths that a call has acquired while it waits for the remaining ones. Dropping this value
 /// releases them.
-struct Acquired<'a> {
-    locks: &'a Locks,
-    holds: Vec<Arc<Hold>>,
+pub(crate) struct Acquired<'a> {
+    pub(crate) locks: &'a Locks,
+    pub(crate) holds: Vec<Arc<Hold>>,
 }
 
 impl Acquired<'_> {

@@ -36,6 +36,8 @@ use crate::{
 };
 
 pub(crate) use self::many::start_all;
+#[cfg(feature = "postgres")]
+pub(super) use self::many::{Acquired, acquire_all};
 
 /// The locks that a call wants, with the defaults of its `Locks` filled in.
 #[derive(Clone, Debug)]
@@ -151,9 +153,9 @@ pub(crate) async fn resume(
 }
 
 /// The tracing span and start time of one lock request.
-struct Trace {
+pub(super) struct Trace {
     span: CallSpan,
-    asked: Tick,
+    pub(super) asked: Tick,
     timeout_is_default: bool,
 }
 
@@ -215,7 +217,7 @@ fn first_attempt(
 /// Returns `Error::Closed` for every call after `close`. During `shutdown`, only calls outside any
 /// lock are refused. A call inside another lock is allowed, because the enclosing call needs it in
 /// order to finish.
-fn check_open(locks: &Locks) -> Result<(), Error> {
+pub(super) fn check_open(locks: &Locks) -> Result<(), Error> {
     let is_nested = || chain::current().is_some_and(|frame| !frame.enclosing_holds().is_empty());
     if locks.is_stopping() && (locks.is_closed() || !is_nested()) {
         return Err(Error::Closed);
@@ -234,7 +236,7 @@ fn check_kind(locks: &Locks, path: &LockPath, kind: Kind) -> Result<(), Error> {
     Err(Error::Config { reason })
 }
 
-fn check_timeout(path: &LockPath, options: LockOptions) -> Result<(), Error> {
+pub(super) fn check_timeout(path: &LockPath, options: LockOptions) -> Result<(), Error> {
     if options.timeout != Some(Duration::ZERO) {
         return Ok(());
     }
@@ -288,7 +290,7 @@ fn reenter(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc
 impl Trace {
     /// Starts the tracing span for a lock request, and notifies the observer. `paths` is the text
     /// for the span, and `first` is the path that sorts first.
-    fn start(
+    pub(super) fn start(
         locks: &Locks,
         paths: &impl fmt::Display,
         first: &LockPath,
@@ -302,7 +304,7 @@ impl Trace {
         Self { span, asked: locks.clock().now(), timeout_is_default: written.timeout_is_default }
     }
 
-    fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
+    pub(super) fn finish(self, locks: Locks, hold: Result<Arc<Hold>, Error>) -> Result<Guard, Error> {
         let Self { span, asked, timeout_is_default } = self;
         match hold {
             Ok(hold) => {

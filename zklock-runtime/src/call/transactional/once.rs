@@ -11,7 +11,8 @@ use crate::{
     error::{Cause, Error},
     handle::locks::Locks,
     transaction::{
-        BoxFuture, Database, NOTHING, NotStorable, Once, Origin, Record, State, Tx, finished_record,
+        BoxFuture, Database, NOTHING, NotStorable, Once, Origin, Record, State, Tx, UNFINISHED,
+        finished_record,
     },
 };
 
@@ -59,7 +60,7 @@ pub fn earlier<R, DB: Database>(
         // Unreachable, because this function is called once per call, before a result is stored.
         State::Ends(_) | State::Over | State::Skipped => return Some(Err(Error::Closed)),
     };
-    let value = stored_result::<R, DB>(&claim.once, &record, answers);
+    let value = stored_result(&claim.once, &record, answers, DB::COMMITS_BY_DDL);
     Some(value.map(|value| Verdict { value, end: End::Repeat }))
 }
 
@@ -93,7 +94,7 @@ pub(crate) fn replay_without_lock<'f, DB: Database, R: 'f>(
         let Some(record) = finished_record(pool, fence, once.clone(), time_limit).await else {
             return Err(busy);
         };
-        stored_result::<R, DB>(&once, &record, answers).inspect(|_| set_replayed(true))
+        stored_result(&once, &record, answers, DB::COMMITS_BY_DDL).inspect(|_| set_replayed(true))
     })
 }
 
@@ -105,10 +106,11 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// The record proves the first call's commit, because it was written in the same transaction. A
 /// record without a result proves that only where the body cannot commit by accident, through DDL.
-pub(crate) fn stored_result<R, DB: Database>(
+pub(crate) fn stored_result<R>(
     once: &Once,
     record: &Record,
     answers: &Answers<R>,
+    commits_by_ddl: bool,
 ) -> Result<R, Error> {
     let (path, key) = (&once.first_path, once.shown_key());
     let reused = |reason| Error::KeyReused { path: path.clone(), key: key.to_owned(), reason };
@@ -136,7 +138,7 @@ pub(crate) fn stored_result<R, DB: Database>(
              distinguishes them to the key"
         );
     }
-    if DB::COMMITS_BY_DDL && record.answer.is_none() {
+    if record.answer.as_deref().map_or(commits_by_ddl, |answer| answer == UNFINISHED) {
         return Err(Error::TransactionEnded {
             path: path.clone(),
             source: Cause::new(format!(
@@ -154,7 +156,7 @@ pub(crate) fn stored_result<R, DB: Database>(
     })
 }
 
-fn nested(once: &Once) -> Error {
+pub(crate) fn nested(once: &Once) -> Error {
     Error::config(format!(
         "`{}` was called inside of itself under lock \"{}\" with the same `once` key {:?}. The outer \
          call has no result to repeat yet; give the inner call another key",
@@ -178,13 +180,7 @@ pub async fn note<R, DB: Database>(
     };
     let (once, table) = (claim.once.clone(), claim.table.clone());
     claim.state = State::Over;
-    let answer = answers.serialize(&value).map_err(|why| {
-        Error::config(format!(
-            "the result of `{}` under lock \"{}\" cannot be stored for `once`, so it was not committed: \
-             {why}",
-            once.function, once.first_path
-        ))
-    })?;
+    let answer = serialized(&once, answers, &value)?;
     let must_store = answer != NOTHING || DB::COMMITS_BY_DDL;
     if must_store && DB::STORES_AFTER_CHECK && is_own {
         claim.state = State::Ends(answer);
@@ -198,6 +194,17 @@ pub async fn note<R, DB: Database>(
         noted.map_err(|error| crate::transaction::not_stored(hold, error))?;
     }
     Ok(Verdict { value, end })
+}
+
+/// Returns the form in which `value` is stored.
+pub(crate) fn serialized<R>(once: &Once, answers: &Answers<R>, value: &R) -> Result<String, Error> {
+    answers.serialize(value).map_err(|why| {
+        Error::config(format!(
+            "the result of `{}` under lock \"{}\" cannot be stored for `once`, so it was not committed: \
+             {why}",
+            once.function, once.first_path
+        ))
+    })
 }
 
 tokio::task_local! {

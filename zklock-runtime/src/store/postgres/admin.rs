@@ -210,14 +210,15 @@ async fn holders(connection: &mut Connection, condition: &str) -> sqlx::Result<V
     connection.run(text).await?.iter().map(read).collect()
 }
 
-/// Returns the paths in `range` whose fence rows an open transaction has updated. The result is
+/// Returns the paths in `range` whose fence rows an open transaction may have updated. The result is
 /// empty if the fence table is missing or this role may not read it.
 async fn written_paths(connection: &mut Connection, range: PathRange<'_>) -> sqlx::Result<Vec<LockPath>> {
     // When a transaction updates a row, PostgreSQL writes its id to `xmax` in the old row version.
-    // Select the rows whose `xmax` is a transaction that is still open.
+    // `pg_locks` omits the id of a released savepoint, so select every row whose `xmax` is no older
+    // than the oldest open transaction. The caller compares the paths with the advisory locks.
     let text = format!(
-        "{BEGIN} SELECT path FROM zklock_fence WHERE path >= {} AND starts_with(path, {}) AND xmax::text IN \
-         (SELECT transactionid::text FROM pg_locks WHERE locktype = 'transactionid' AND granted); ",
+        "{BEGIN} SELECT path FROM zklock_fence WHERE path >= {} AND starts_with(path, {}) AND xmax <> '0' \
+         AND age(xmax) <= (SELECT max(age(transactionid)) FROM pg_locks WHERE locktype = 'transactionid' AND granted); ",
         Quoted(range.from),
         Quoted(range.prefix)
     );

@@ -205,6 +205,13 @@ impl Store for QueueStore {
         Some((standby.reservation.clone(), self.wait(request.clone(), || standby.join())))
     }
 
+    #[cfg(feature = "postgres")]
+    fn expected(&self, paths: &Paths) -> Option<reservation::Expected> {
+        let state = self.shared.lock();
+        let leaving = paths.iter().flat_map(|path| state.queues.leaving_from(path)).collect();
+        Some(reservation::Expected { session: state.session, ensemble: state.ensemble, leaving })
+    }
+
     fn inspect(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
         self.ask(AdminCommand::Inspect(path.clone()))
     }

@@ -74,7 +74,8 @@ impl Shared {
                 lease: lease.clone(),
             };
             let entry_id = granted.entry;
-            let hold = Hold::new(grant, Box::new(HeldEntry { shared: self.clone(), entry_id }));
+            let hold =
+                Hold::new(grant, Box::new(HeldEntry { shared: self.clone(), entry_id, may_pass: true }));
             request.granted(&hold);
             let noted = Holder { hold: Arc::downgrade(&hold), function: request.options.function };
             if let Err(Ok(hold)) = turn.send(Ok(hold)) {
@@ -84,12 +85,12 @@ impl Shared {
         }
     }
 
-    fn release(self: &Arc<Self>, entry_id: i64, done: Done) {
+    fn release(self: &Arc<Self>, entry_id: i64, done: Done, may_pass: bool) {
         let mut untaken = Vec::new();
         let now = Tick::now();
         let mut state = self.lock();
         let State { queues, lease, ensemble, .. } = &mut *state;
-        let may_pass = lease.verdict(now).is_none();
+        let may_pass = may_pass && lease.verdict(now).is_none();
         let grant = self.grant(lease, *ensemble, &mut untaken);
         let done = queues.released(now, entry_id, done, may_pass, grant);
         drop(state);
@@ -174,11 +175,18 @@ impl Drop for Waiting {
 struct HeldEntry {
     shared: Arc<Shared>,
     entry_id: i64,
+    /// Whether the next waiter of this process may get the lock without asking the server.
+    may_pass: bool,
 }
 
 impl Contender for HeldEntry {
     fn release(self: Box<Self>, done: Done) {
-        self.shared.release(self.entry_id, done);
+        self.shared.release(self.entry_id, done, self.may_pass);
+    }
+
+    #[cfg(feature = "postgres")]
+    fn forbid_handover(&mut self) {
+        self.may_pass = false;
     }
 
     fn downgrade(&mut self) -> BoxFuture<Result<(), Error>> {

@@ -44,7 +44,7 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// Set if the outer transaction took its snapshot before the previous holder of this lock
     /// committed. A read from that snapshot could return outdated data. The value is the
     /// connection's read counters, which are compared later to detect such a read.
-    stale_since: Option<ReadCounters>,
+    pub(super) stale_since: Option<ReadCounters>,
     /// The claim on the `once` key, if the call has one. Its record commits with the outer
     /// transaction.
     pub(crate) claim: Option<Claim>,

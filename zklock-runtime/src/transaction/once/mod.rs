@@ -35,3 +35,7 @@ pub(crate) use self::{
 
 /// The number of expired records that are deleted at a time.
 pub(super) const BATCH: u64 = 1000;
+
+/// Stands in for the result of an `until_commit` call until its body has finished. This is not JSON, so
+/// an earlier release fails to read it instead of reporting a success.
+pub(crate) const UNFINISHED: &str = "Unfinished";

@@ -18,6 +18,7 @@ mod own_lock;
 mod schemas;
 mod start_time;
 mod sync;
+pub(crate) mod until_commit;
 
 use std::{
     fmt::Write,

@@ -91,17 +91,7 @@ pub(super) async fn find_tables(
     connection: &mut PgConnection,
     search_path: Option<&str>,
 ) -> sqlx::Result<Found> {
-    let path =
-        search_path.map_or("current_schemas(false)".to_owned(), |path| format!("{}::name[]", Text(path)));
-    let [fence, once, locks] = [TABLE, ONCE_TABLE, "zklock_server"].map(|table| {
-        format!(
-            "(SELECT quote_ident(s.name) FROM unnest(path) WITH ORDINALITY s(name, nth) WHERE EXISTS (SELECT FROM pg_class \
-             WHERE relname = '{table}' AND relnamespace = to_regnamespace(quote_ident(s.name)) AND relpersistence <> 't') \
-             ORDER BY nth LIMIT 1)"
-        )
-    });
-    let text =
-        format!(include_str!("find_tables.sql"), path = path, fence = fence, once = once, locks = locks);
+    let text = find_tables_sql(search_path);
     // Every call that joins the application's transaction runs this query, which takes far longer to
     // plan than to run. Outside a transaction, a pooler could separate its preparation from its use.
     let row = if search_path.is_none() && connection.is_in_transaction() {
@@ -117,4 +107,17 @@ pub(super) async fn find_tables(
         once: row.try_get("once")?,
         rivals: row.try_get("rivals")?,
     })
+}
+
+pub(super) fn find_tables_sql(search_path: Option<&str>) -> String {
+    let path =
+        search_path.map_or("current_schemas(false)".to_owned(), |path| format!("{}::name[]", Text(path)));
+    let [fence, once, locks] = [TABLE, ONCE_TABLE, "zklock_server"].map(|table| {
+        format!(
+            "(SELECT quote_ident(s.name) FROM unnest(path) WITH ORDINALITY s(name, nth) WHERE EXISTS (SELECT FROM pg_class \
+             WHERE relname = '{table}' AND relnamespace = to_regnamespace(quote_ident(s.name)) AND relpersistence <> 't') \
+             ORDER BY nth LIMIT 1)"
+        )
+    });
+    format!(include_str!("find_tables.sql"), path = path, fence = fence, once = once, locks = locks)
 }

@@ -1,0 +1,78 @@
+//! Locks that belong to a transaction which the application begins and commits.
+
+use std::time::Duration;
+
+use super::lock::Lock;
+use crate::{
+    call::until_commit::{self, Purpose},
+    error::Error,
+    observe,
+    token::FencingToken,
+    transaction::SqlTransaction,
+};
+
+impl Lock {
+    /// Waits for the lock, and holds it until `tx` commits or rolls back. Returns the fencing token,
+    /// which for a list is that of the path that sorts first.
+    ///
+    /// ```no_run
+    /// # use zklock_runtime as zklock;
+    /// # #[cfg(feature = "postgres")]
+    /// # async fn pay(locks: zklock::Locks, pool: sqlx::PgPool) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut tx = pool.begin().await?;
+    /// locks.mutex("/accounts/7").until_commit(&mut tx).await?;
+    /// sqlx::query("UPDATE accounts SET balance = 0 WHERE id = 7").execute(&mut *tx).await?;
+    /// tx.commit().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// If you have a shared reference, as is usual with SeaORM and tokio-postgres, pass `&mut &*tx`. A
+    /// transaction can lock a path again. A rollback to an earlier savepoint gives the lock up.
+    ///
+    /// The lock always excludes other `until_commit` calls and fenced `transactional` calls. It also
+    /// excludes plain guards if the locks are stored in the PostgreSQL database of `tx`, for up to 16
+    /// paths per transaction.
+    ///
+    /// On PostgreSQL, [`timeout`](Self::timeout) (5 seconds by default) sets the server's time limits
+    /// for the rest of the transaction. The wait for a further lock ends before those limits do. Inside a
+    /// `transactional` call, the limits of that call apply instead.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Busy`] if the lock was not granted within `wait`. The transaction stays usable. Roll
+    ///   it back after any other error.
+    /// - [`Error::Config`] if `tx` is in no transaction, if its database is not supported, or if the
+    ///   lock is shared or has a `ttl`.
+    /// - [`Error::Database`] if a statement failed, or if the transaction's snapshot lacks the commit of
+    ///   the previous holder, which can happen above READ COMMITTED. Run the transaction again.
+    /// - [`Error::Fenced`] or [`Error::ForeignFence`] if the path's fence row rejects the token.
+    /// - The other errors of [`acquire`](Self::acquire).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future removes the request from the queue. The transaction may have got the lock
+    /// just before, and then holds it until it ends.
+    pub async fn until_commit(self, tx: &mut impl SqlTransaction) -> Result<FencingToken, Error> {
+        let call = until_commit::lock(self.request()?, tx, Purpose::Token).await?;
+        observe::outcome(call.guard.span(), "joined");
+        Ok(call.guard.fencing_token())
+    }
+
+    /// Does the same as [`until_commit`](Self::until_commit) if the lock is free. Otherwise it returns
+    /// `None`, and the transaction stays usable.
+    pub async fn try_until_commit(self, tx: &mut impl SqlTransaction) -> Result<Option<FencingToken>, Error> {
+        match self.wait(Duration::ZERO).until_commit(tx).await {
+            Ok(token) => Ok(Some(token)),
+            Err(Error::Busy { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns the SQL that creates `zklock_until_commit_v1`, the function that
+/// [`until_commit`](Lock::until_commit) needs on PostgreSQL. Use it in your own migrations if zklock may
+/// not create the function, and create it in the schema of `zklock_fence`.
+#[cfg(feature = "postgres")]
+pub const fn until_commit_function_sql() -> &'static str {
+    crate::transaction::until_commit::function::DEFINITION
+}

@@ -1,0 +1,93 @@
+//! Gives a lock to a transaction of sqlx 0.9, through a joined call with an empty body.
+
+use std::sync::Arc;
+
+use sqlx_core::transaction::TransactionManager;
+
+use crate::{
+    call::{
+        acquire::{LockRequest, Via},
+        granted::{Call, end},
+        transactional::{acquire, begin::begin},
+    },
+    error::{Cause, Error},
+    hold::Certainty,
+    transaction::{
+        BoxFuture, Database, Once, Origin, Record, State, Tx, TxSpec, UNFINISHED, connection_id,
+        no_transaction,
+    },
+};
+
+const STALE_SNAPSHOT: &str = "the transaction's snapshot is older than the lock, so it could read stale data. \
+    An earlier read took the snapshot, and another holder of the lock has committed since. Run the transaction \
+    again. To avoid this, lock all paths at once before the first read, or use READ COMMITTED";
+
+pub(super) async fn lock<DB: Database>(
+    request: LockRequest,
+    connection: &mut DB::Connection,
+) -> Result<Call, Error> {
+    if DB::TransactionManager::get_transaction_depth(connection) == 0 {
+        return Err(no_transaction(request.paths.first()));
+    }
+    let mut call = acquire(request, Via::Queue).await?;
+    if let Err(error) = advance_fence::<DB>(&mut call, connection).await {
+        return Err(end(call, error).await);
+    }
+    call.frame.borrow_transaction(connection_id::<DB>(connection), Certainty::Known);
+    Ok(call)
+}
+
+async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connection) -> Result<(), Error> {
+    let mut tx = join::<DB>(call, connection, None).await?;
+    if tx.has_stale_snapshot() {
+        // zklock does not see the transaction's later reads, so it must fail now. The check turns off the
+        // profiling with which a joined call would watch its body.
+        drop(tx.stale_read_error().await);
+        tx.rollback().await;
+        return Err(Error::Database { path: call.guard.path().clone(), source: Cause::new(STALE_SNAPSHOT) });
+    }
+    tx.commit().await
+}
+
+/// Inserts an unfinished record for `once`. Returns the name of its table, and the record of an earlier
+/// call if there is one.
+pub(super) async fn claim<DB: Database>(
+    call: &mut Call,
+    connection: &mut DB::Connection,
+    once: &Arc<Once>,
+) -> Result<(Arc<str>, Option<Record>), Error> {
+    let mut tx = join::<DB>(call, connection, Some(once.clone())).await?;
+    let claim = tx.claim().ok_or(Error::Closed)?;
+    let table = claim.table.clone();
+    let earlier = match std::mem::replace(&mut claim.state, State::Over) {
+        State::Repeats(record) => Some(record),
+        State::Runs { .. } => {
+            let marked = DB::store_result(tx.connection()?, &table, once, UNFINISHED).await;
+            marked.map_err(|error| Error::Database {
+                path: once.first_path.clone(),
+                source: Cause::new(error),
+            })?;
+            None
+        }
+        _ => return Err(crate::call::transactional::once::nested(once)),
+    };
+    tx.commit().await?;
+    Ok((table, earlier))
+}
+
+/// The box hides the lifetimes of the future, with which the compiler cannot prove that it is `Send`.
+fn join<'f, 'a: 'f, DB: Database>(
+    call: &'f mut Call,
+    connection: &'a mut DB::Connection,
+    once: Option<Arc<Once>>,
+) -> BoxFuture<'f, Result<Tx<'a, DB>, Error>> {
+    const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
+    Box::pin(begin(call, SPEC, Origin::Outer(connection), once))
+}
+
+/// Returns whether an enclosing call has begun the transaction on `connection`.
+#[cfg(feature = "postgres")]
+pub(super) fn is_enclosing<DB: Database>(connection: &DB::Connection) -> bool {
+    let id = connection_id::<DB>(connection);
+    crate::call::chain::current().is_some_and(|frame| frame.with_transaction_on(id, |_, _| ()).is_some())
+}

@@ -1,0 +1,77 @@
+//! The steps of a call whose lock belongs to a transaction that its caller commits.
+//!
+//! On PostgreSQL, `postgres` gives the lock to a transaction of any library. `joined` serves sqlx 0.9
+//! on the other databases, and the transactions that zklock itself has begun. Both advance the fence
+//! rows, which makes later fenced calls wait for the transaction (G2, G4). `once` then claims an
+//! idempotency key and stores the body's result (G14).
+
+mod joined;
+pub(crate) mod once;
+#[cfg(feature = "postgres")]
+mod postgres;
+
+use crate::{
+    call::{acquire::LockRequest, granted::Call},
+    error::Error,
+    kind::Kind,
+    transaction::{Backend, BoxFuture, DynTransaction, unsupported_database},
+};
+
+/// What a call does after it has got its lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The call returns the fencing token.
+    Token,
+    /// The call runs a body, during which it must exclude plain guards too.
+    Body,
+    /// The call claims an idempotency key, and then runs a body.
+    BodyWithKey,
+}
+
+/// Gives the locks of `request` to `tx`. Dropping the returned call releases only its queue entries.
+pub(crate) fn lock(
+    request: LockRequest,
+    tx: &mut dyn DynTransaction,
+    #[cfg_attr(
+        not(feature = "postgres"),
+        expect(unused_variables, reason = "all joined calls take the same steps")
+    )]
+    purpose: Purpose,
+) -> BoxFuture<'_, Result<Call, Error>> {
+    Box::pin(async move {
+        let (path, kind) = (request.paths.first(), request.options.kind);
+        if !matches!(kind, Kind::Fair | Kind::Unfair | Kind::Write) {
+            return Err(Error::config(format!(
+                "lock \"{path}\" is {kind}, but `until_commit` needs an exclusive lock that can end with its \
+                 transaction; use a mutex without a `ttl`, or a write lock"
+            )));
+        }
+        match route(tx) {
+            #[cfg(feature = "postgres")]
+            Backend::OtherLibrary => postgres::lock(request, tx, purpose).await,
+            #[cfg(not(feature = "postgres"))]
+            Backend::OtherLibrary => Err(unsupported_database(path, "an unknown database")),
+            #[cfg(feature = "postgres")]
+            Backend::Postgres(connection) => joined::lock::<sqlx::Postgres>(request, connection).await,
+            #[cfg(feature = "mysql")]
+            Backend::MySql(connection) => joined::lock::<sqlx::MySql>(request, connection).await,
+            #[cfg(feature = "sqlite")]
+            Backend::Sqlite(connection) => joined::lock::<sqlx::Sqlite>(request, connection).await,
+            Backend::Unsupported(database) => Err(unsupported_database(path, database)),
+        }
+    })
+}
+
+/// Returns the connection of sqlx 0.9 if the call must take the steps of a joined call.
+///
+/// On PostgreSQL, that applies only to the transaction of an enclosing call. That call has set the time
+/// limits, and can keep the lock until it commits.
+fn route(tx: &mut dyn DynTransaction) -> Backend<'_> {
+    match tx.connection() {
+        #[cfg(feature = "postgres")]
+        Backend::Postgres(connection) if !joined::is_enclosing::<sqlx::Postgres>(connection) => {
+            Backend::OtherLibrary
+        }
+        backend => backend,
+    }
+}

@@ -1,0 +1,345 @@
+//! Gives a lock to a PostgreSQL transaction of any library.
+//!
+//! If the transaction's database stores the locks, the call first tries to take transaction locks
+//! directly, in one statement. Otherwise it waits in the store's queue, and then lets the transaction
+//! take over: the advisory locks and the fence rows come first, and the queue entries go last.
+
+use std::{sync::Arc, time::Duration};
+
+use uuid::Uuid;
+
+use super::Purpose;
+use crate::{
+    background::clock::Tick,
+    backoff::Backoff,
+    call::{
+        acquire::{Acquired, LockRequest, Trace, Via, acquire_all, check_open, check_timeout},
+        chain,
+        granted::Call,
+        nested_wait::{self, Wait},
+    },
+    error::Error,
+    hold::{Contender, Done, Grant, Hold, Lease},
+    kind::Kind,
+    options::LockOptions,
+    path::{LockPath, list::Paths},
+    store::Expected,
+    transaction::{
+        DynTransaction, SqlError,
+        until_commit::{
+            Survey, check_transaction,
+            function::{Arguments, Outcome, Target},
+            held::{self, Entry, MOST_HELD},
+            holder,
+            install::{Installed, install},
+            outside,
+        },
+    },
+};
+
+/// How long a call tries to take its locks directly, and how long it keeps a grant while another
+/// transaction has the fence row. That transaction may need the grant in order to finish.
+const BRIEF_WAIT: Duration = Duration::from_millis(50);
+
+/// The shortest wait at a fence row. A limit of zero would mean no limit to PostgreSQL.
+const SHORTEST_WAIT: Duration = Duration::from_millis(5);
+
+/// How long a call with a grant waits for the path's advisory lock. Other calls take that lock for a
+/// moment when they check the queue.
+const TAKEOVER_WAIT: Duration = Duration::from_millis(500);
+
+/// The pauses between direct attempts, which let the store's queue drain.
+const HOLD_BACK: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
+
+/// The time that even a try allows for creating tables, and that a grant gets beyond its `timeout` for
+/// advancing the fence rows.
+const SETUP_TIME: Duration = Duration::from_secs(3);
+
+pub(super) async fn lock(
+    request: LockRequest,
+    tx: &mut dyn DynTransaction,
+    purpose: Purpose,
+) -> Result<Call, Error> {
+    let LockRequest { locks, paths, options, written } = &request;
+    let trace = Trace::start(locks, paths, paths.first(), options, *written);
+    let wait = Wait { limit: options.wait, is_default: written.wait_is_default };
+    let until = nested_wait::wait_until(wait, trace.asked, paths.first(), chain::current().as_deref());
+    let hold = Locking { request: &request, tx, purpose, asked: trace.asked, until }.run().await;
+    let guard = trace.finish(locks.clone(), hold)?;
+    if let Some(pool) = outside::pool_for_sweeps(locks.databases()) {
+        drop(locks.databases().fence().sweep_if_due(&pool, locks.store()));
+    }
+    Ok(Call::new(guard, false))
+}
+
+/// One call's attempts to get its locks.
+struct Locking<'a> {
+    request: &'a LockRequest,
+    tx: &'a mut dyn DynTransaction,
+    purpose: Purpose,
+    asked: Tick,
+    /// The end of the wait.
+    until: Tick,
+}
+
+impl Locking<'_> {
+    async fn run(mut self) -> Result<Arc<Hold>, Error> {
+        let LockRequest { locks, paths, options, written } = self.request;
+        check_open(locks)?;
+        check_timeout(paths.first(), *options)?;
+        check_transaction(self.tx, paths.first()).await?;
+        let starts_directly =
+            !locks.databases().until_commit().needs_survey() && self.purpose != Purpose::BodyWithKey;
+        if starts_directly && let Some(parts) = self.take_directly(paths).await? {
+            return Ok(Hold::several(&parts));
+        }
+        let survey = self.survey().await?;
+        let (mut listed, mut missing) = (Vec::new(), Vec::new());
+        for path in paths.iter() {
+            let entry = survey.held.0.get(&self.id(path));
+            match entry.filter(|entry| entry.is_transaction_lock || self.purpose == Purpose::Token) {
+                Some(entry) => listed.push((path, *entry)),
+                None => missing.push(Ok(path.clone())),
+            }
+        }
+        let mut parts = Vec::new();
+        if !missing.is_empty() {
+            let missing = Paths::new(missing)?;
+            let left =
+                survey.seconds_left.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or_default());
+            let outer = nested_wait::Outer {
+                end: left.map_or(Tick::NEVER, |left| self.asked + left),
+                is_out_of_order: *missing.first().as_str() < *survey.highest,
+            };
+            self.until = outer.shorten(self.until, written.wait_is_default, self.asked);
+            let has_tried = starts_directly && listed.is_empty();
+            parts = match if has_tried { None } else { self.take_directly(&missing).await? } {
+                Some(parts) => parts,
+                None => self.queue(&missing, &survey).await?,
+            };
+        }
+        parts.extend(listed.into_iter().map(|(path, entry)| self.hold(path, entry)));
+        parts.sort_by(|one, other| one.path().cmp(other.path()));
+        Ok(Hold::several(&parts))
+    }
+
+    /// Reads the state of the transaction, and creates the function and the tables if they are missing.
+    async fn survey(&mut self) -> Result<Survey, Error> {
+        let LockRequest { locks, paths, .. } = self.request;
+        let (needs_once, until) =
+            (self.purpose == Purpose::BodyWithKey, self.until.max(self.asked + SETUP_TIME));
+        let survey = Survey::read(self.tx, needs_once).await.map_err(|error| self.failed(error))?;
+        if survey.is_installed {
+            return Ok(survey);
+        }
+        let ensemble = locks.store().ensemble(until).await?;
+        loop {
+            let installed = install(self.tx, locks.databases(), &survey, ensemble, needs_once).await;
+            match installed.map_err(|error| self.failed(error))? {
+                Installed::Done => return Ok(survey),
+                Installed::Busy if locks.clock().now() < until => {}
+                Installed::Busy => {
+                    let holder = "a transaction that is creating zklock's tables".to_owned();
+                    return Err(self.busy(paths.first().clone(), Some(holder)));
+                }
+                Installed::Refused(reason) => {
+                    return Err(Error::config(format!(
+                        "a function or a table that `until_commit` needs for lock \"{}\" is missing and cannot \
+                         be created ({reason}); run the SQL of `zklock::until_commit_function_sql`, \
+                         `fence_table_sql` and `once_table_sql` in a migration",
+                        paths.first()
+                    )));
+                }
+            }
+        }
+    }
+
+    /// Tries to take transaction locks without a queue entry. Returns `None` if the call must queue.
+    async fn take_directly(&mut self, paths: &Paths) -> Result<Option<Vec<Arc<Hold>>>, Error> {
+        let LockRequest { locks, options, .. } = self.request;
+        let (context, count) = (locks.databases().until_commit(), paths.iter().count());
+        let is_reentry = chain::current()
+            .is_some_and(|frame| paths.iter().any(|path| frame.hold_of(locks.id(), path).is_some()));
+        if !context.has_home() || count > MOST_HELD || options.kind == Kind::Write || is_reentry {
+            return Ok(None);
+        }
+        // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
+        let (until, mut backoff) = (self.asked + BRIEF_WAIT.min(self.until.since(self.asked) / 2), HOLD_BACK);
+        while let Some(session) = self.session(paths) {
+            let (ensemble, attempt) = (session.ensemble, Uuid::new_v4());
+            let target =
+                |path| Target { path, fence_key: locks.store().fence_key(path), token: None, attempt };
+            let words = |path| held::without_token(&held::id(&ensemble.to_bytes(), path), ensemble, attempt);
+            let path_wait = until.remaining() / u32::try_from(count).unwrap_or(u32::MAX);
+            let arguments = Arguments {
+                targets: paths.iter().map(target).collect(),
+                ensemble,
+                known_floor: None,
+                has_room: true,
+                session: Some(session),
+                held_words: paths.iter().map(words).collect::<Vec<_>>().join(" "),
+                path_wait,
+                row_wait: path_wait.max(SHORTEST_WAIT),
+                options: *options,
+                grace: locks.grace(),
+            };
+            match arguments.call(self.tx, context).await.map_err(|error| self.failed(error))? {
+                Outcome::Ready { token: Some(token), .. } => {
+                    let entry = Entry { token, attempt, is_transaction_lock: true };
+                    return Ok(Some(paths.iter().map(|path| self.hold(path, entry)).collect()));
+                }
+                Outcome::Busy(_) if Tick::now() < until => {
+                    locks.background().sleep_until(until.min(Tick::now() + backoff.next_pause())).await;
+                }
+                _ => break,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Gets the locks from the store's queue. While another transaction has one of the fence rows, the
+    /// call gives up its grant and asks again.
+    async fn queue(&mut self, paths: &Paths, survey: &Survey) -> Result<Vec<Arc<Hold>>, Error> {
+        let LockRequest { locks, options, .. } = self.request;
+        let padded = LockOptions {
+            timeout: options.timeout.map(|timeout| timeout.saturating_add(SETUP_TIME)),
+            wait: (self.until != Tick::NEVER).then(|| self.until.since(self.asked)),
+            ..*options
+        };
+        let (path, named) = loop {
+            let hold = match acquire_all(locks, paths, padded, false, Via::Queue, self.asked).await {
+                Err(Error::Busy { path, holder, .. }) => break (path, holder),
+                hold => hold?,
+            };
+            let mut granted = Acquired { locks, holds: hold.parts().to_vec() };
+            let Some(blocked) = self.take_over(paths, &hold, survey).await? else {
+                hold.restart(options.timeout).map_err(|reason| hold.error(reason).with_rolled_back(true))?;
+                return Ok(std::mem::take(&mut granted.holds));
+            };
+            if locks.clock().now() >= self.until {
+                break (blocked, None);
+            }
+        };
+        // Other stores do not know the transaction, and would name a call that waits at its fence row.
+        if named.is_some() && locks.databases().until_commit().has_home() {
+            return Err(self.busy(path, named));
+        }
+        let writer =
+            holder(self.tx, &locks.store().fence_key(&path)).await.map_err(|error| self.failed(error))?;
+        Err(self.busy(path, writer.or(named)))
+    }
+
+    /// Lets the transaction take over the granted `hold`. If another transaction has one of the paths,
+    /// this returns that path.
+    async fn take_over(
+        &mut self,
+        paths: &Paths,
+        hold: &Arc<Hold>,
+        survey: &Survey,
+    ) -> Result<Option<LockPath>, Error> {
+        let LockRequest { locks, options, .. } = self.request;
+        let ids: Vec<_> = hold.parts().iter().map(|part| self.id(part.path())).collect();
+        let unlisted = ids.iter().filter(|id| !survey.held.0.contains_key(*id)).count();
+        let has_room = survey.held.0.len() + unlisted <= MOST_HELD;
+        let list = |is_transaction_lock| {
+            let mut all = survey.held.clone();
+            for (id, part) in ids.iter().zip(hold.parts()) {
+                if has_room || all.0.contains_key(id) {
+                    all.0.insert(
+                        id.clone(),
+                        Entry { token: part.token(), attempt: part.attempt(), is_transaction_lock },
+                    );
+                }
+            }
+            all
+        };
+        let (ensemble, session) = (hold.token().ensemble(), self.session(paths));
+        // An advisory lock excludes plain guards only if the grant was still valid when that lock was
+        // taken. Such a path is therefore listed by a second statement, after a check of the grant.
+        let may_lock = session.is_some() && has_room;
+        if may_lock {
+            hold.parts().iter().for_each(|part| part.forbid_handover());
+        }
+        let known_floor = outside::floor(locks.databases(), survey, ensemble).await;
+        let arguments = Arguments {
+            targets: hold.parts().iter().map(|part| target(part)).collect(),
+            ensemble,
+            known_floor,
+            has_room,
+            session,
+            held_words: if may_lock { survey.held.to_string() } else { list(false).to_string() },
+            path_wait: TAKEOVER_WAIT,
+            row_wait: BRIEF_WAIT,
+            options: *options,
+            grace: locks.grace(),
+        };
+        match arguments
+            .call(self.tx, locks.databases().until_commit())
+            .await
+            .map_err(|error| self.failed(error))?
+        {
+            Outcome::Ready { is_local, .. } => {
+                hold.check().map_err(|reason| hold.error(reason).with_rolled_back(true))?;
+                if may_lock {
+                    list(is_local).write(self.tx).await.map_err(|error| self.failed(error))?;
+                }
+                Ok(None)
+            }
+            Outcome::Busy(path) => Ok(Some(path)),
+            Outcome::Queue => Ok(Some(paths.first().clone())),
+            Outcome::Refused(error) => Err(error),
+        }
+    }
+
+    /// Returns the session of this process, if its locks are stored in PostgreSQL.
+    fn session(&self, paths: &Paths) -> Option<Expected> {
+        let store = self.request.locks.store();
+        store.expected(paths).filter(|_| store.takes() == Some(std::any::TypeId::of::<sqlx::Postgres>()))
+    }
+
+    /// Returns the word under which the transaction lists `path`. All `Locks` on one PostgreSQL store
+    /// use the same word, because they would otherwise wait for the transaction's own advisory lock.
+    fn id(&self, path: &LockPath) -> String {
+        match self.session(&path.clone().into()) {
+            Some(session) => held::id(&session.ensemble.to_bytes(), path),
+            None => held::id(&self.request.locks.id().to_be_bytes(), path),
+        }
+    }
+
+    /// Returns the hold through which this call uses a lock that belongs to the transaction.
+    fn hold(&self, path: &LockPath, Entry { token, attempt, .. }: Entry) -> Arc<Hold> {
+        let LockRequest { locks, options, .. } = self.request;
+        let grant =
+            Grant { path: path.clone(), options: *options, token, attempt, lease: Lease::unlimited() };
+        let hold = Hold::new(grant, Box::new(ReleasedByCommit));
+        if self.purpose != Purpose::Token {
+            locks.reaper().watch(&hold);
+        }
+        hold
+    }
+
+    fn busy(&self, path: LockPath, holder: Option<String>) -> Error {
+        Error::Busy { path, waited: self.request.locks.clock().elapsed(self.asked), holder }
+    }
+
+    fn failed(&self, error: SqlError) -> Error {
+        error.before_the_body(self.request.paths.first())
+    }
+}
+
+fn target(hold: &Hold) -> Target<'_> {
+    Target {
+        path: hold.path(),
+        fence_key: hold.fence_key(),
+        token: Some(hold.token()),
+        attempt: hold.attempt(),
+    }
+}
+
+/// Stands in for the queue entry of a lock that only the end of its transaction releases.
+#[derive(Debug)]
+struct ReleasedByCommit;
+
+impl Contender for ReleasedByCommit {
+    fn release(self: Box<Self>, _: Done) {}
+}

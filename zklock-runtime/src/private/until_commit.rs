@@ -1,0 +1,72 @@
+//! The functions that the macro calls for `until_commit = tx`: `enter`, and with `once` also `claim`
+//! before the body and `finish` after it.
+
+use std::{ops::ControlFlow, sync::Arc};
+
+use super::{Answers, Boxed, Call, Interrupted, Kind, Locks, Once, Paths, Spec};
+use crate::{
+    call::until_commit::{
+        Purpose, lock,
+        once::{self, ClaimedKey},
+    },
+    error::Error,
+    transaction::SqlTransaction,
+};
+
+/// Returns a future that gives the call's locks to `tx`.
+pub fn enter<'t>(
+    kind: Kind,
+    spec: &Spec,
+    locks: Option<&Locks>,
+    paths: Result<impl Into<Paths>, Error>,
+    tx: &'t mut impl SqlTransaction,
+    has_key: bool,
+) -> Boxed<'t, Result<Call, Error>> {
+    match spec.request(kind, locks, paths.map(Into::into)) {
+        Ok(request) => lock(request, tx, if has_key { Purpose::BodyWithKey } else { Purpose::Body }),
+        Err(error) => Box::pin(std::future::ready(Err(error))),
+    }
+}
+
+/// Claims the idempotency key, or breaks with the stored result of an earlier call.
+pub async fn claim<R>(
+    call: &mut Call,
+    tx: &mut impl SqlTransaction,
+    once: Result<Arc<Once>, Error>,
+    answers: &Answers<R>,
+) -> Result<ControlFlow<R, ClaimedKey>, Error> {
+    once::claim(call, tx, once?, answers).await
+}
+
+/// Stores the body's result if it `commits`. Otherwise undoes the claim and the writes of the body.
+pub async fn finish<R>(
+    call: Call,
+    tx: &mut impl SqlTransaction,
+    key: ClaimedKey,
+    answers: &Answers<R>,
+    output: Result<R, Interrupted>,
+    commits: fn(&R) -> bool,
+) -> Result<R, Error> {
+    once::finish(call, tx, key, answers, output, commits).await
+}
+
+/// Borrows a transaction exclusively. The macro emits `tx.as_zklock_transaction()`, because a method
+/// call also finds the transaction behind references, boxes and pooled connections.
+pub trait Exclusive {
+    /// Returns `self`.
+    fn as_zklock_transaction(&mut self) -> &mut Self {
+        self
+    }
+}
+
+impl<T: SqlTransaction> Exclusive for T {}
+
+/// Does the same for a library that runs statements through shared references.
+pub trait Shared {
+    /// Returns `self`.
+    fn as_zklock_transaction(&self) -> &Self {
+        self
+    }
+}
+
+impl<T> Shared for T where for<'a> &'a T: SqlTransaction {}

@@ -1,0 +1,165 @@
+//! Calls the function that `function.sql` defines.
+
+use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
+
+use uuid::Uuid;
+
+use super::{
+    Context,
+    held::{MOST_HELD, parse_token},
+    unexpected_reply,
+};
+use crate::{
+    error::{Error, code::pg},
+    options::LockOptions,
+    path::LockPath,
+    store::{
+        Expected,
+        postgres::{Keys, label},
+    },
+    token::{Ensemble, FencingToken},
+    transaction::{DynTransaction, SqlError, fence},
+};
+
+/// The SQL that creates the function. Processes of different releases share the function, so a
+/// released definition must never change. A new definition needs a new version in [`NAME`].
+pub(crate) const DEFINITION: &str = include_str!("function.sql").trim_ascii_end();
+pub(super) const NAME: &str = "zklock_until_commit_v1";
+
+/// Each parameter is cast to `text` first, for the libraries that let the server infer its type.
+const CALL: &str = "SELECT zklock_until_commit_v1($1::text::text[], $2::text::text[], $3::text::bytea[], \
+    $4::text::bytea[], $5::text::bytea, nullif($6::text, '')::bytea, $7::text::int8[], nullif($8::text, '')::uuid, \
+    $9::text::int8[], $10::text::oid, $11::text, $12::text::int, $13::text, $14::text::int, $15::text::int, \
+    $16::text::int, $17::text::int) AS value";
+
+/// How long after the grace period the server ends an idle transaction, as for `transactional`.
+const IDLE_MARGIN: Duration = Duration::from_millis(500);
+
+/// The arguments of the function. `function.sql` explains them.
+pub(crate) struct Arguments<'a> {
+    /// The paths in byte order. The list is never empty.
+    pub(crate) targets: Vec<Target<'a>>,
+    pub(crate) ensemble: Ensemble,
+    pub(crate) known_floor: Option<String>,
+    /// Whether the transaction may take advisory locks for these paths.
+    pub(crate) has_room: bool,
+    pub(crate) session: Option<Expected>,
+    pub(crate) held_words: String,
+    pub(crate) path_wait: Duration,
+    pub(crate) row_wait: Duration,
+    pub(crate) options: LockOptions,
+    pub(crate) grace: Duration,
+}
+
+pub(crate) struct Target<'a> {
+    pub(crate) path: &'a LockPath,
+    pub(crate) fence_key: String,
+    /// The token from the store's queue, or `None` if the function takes the lock directly.
+    pub(crate) token: Option<FencingToken>,
+    pub(crate) attempt: Uuid,
+}
+
+/// The result of the function. Only `Ready` has changed the transaction.
+pub(crate) enum Outcome {
+    /// `token` is set if the locks were taken directly. `is_local` says whether the transaction's
+    /// database stores the locks.
+    Ready {
+        token: Option<FencingToken>,
+        is_local: bool,
+    },
+    Busy(LockPath),
+    /// A fence row rejects the token.
+    Refused(Error),
+    /// The locks cannot be taken directly.
+    Queue,
+}
+
+impl Arguments<'_> {
+    pub(crate) async fn call(
+        &self,
+        tx: &mut dyn DynTransaction,
+        context: &Context,
+    ) -> Result<Outcome, SqlError> {
+        let parameters = self.parameters(context);
+        let parameters = parameters.each_ref().map(String::as_str);
+        let reply = tx.query(CALL, &parameters).await.inspect_err(|error| {
+            if matches!(error.sqlstate(), None | Some(pg::UNKNOWN_FUNCTION))
+                && error.to_string().contains(NAME)
+            {
+                context.has_missed_function.store(true, Ordering::Relaxed);
+            }
+        })?;
+        reply.and_then(|reply| self.outcome(&reply, context)).ok_or_else(unexpected_reply)
+    }
+
+    fn parameters(&self, context: &Context) -> [String; 17] {
+        let Self { targets, session, options, .. } = self;
+        let bytea = |id: Uuid| format!("\\x{}", id.simple());
+        let millis =
+            |time: Duration| i32::try_from(time.as_micros().div_ceil(1000)).unwrap_or(i32::MAX).to_string();
+        let idle_limit =
+            options.timeout.map(|limit| limit.saturating_add(self.grace).saturating_add(IDLE_MARGIN));
+        let session_id = session.as_ref().map(|expected| expected.session);
+        [
+            array(targets.iter().map(|target| target.path.as_str())),
+            array(targets.iter().map(|target| fence::key(&target.fence_key))),
+            array(targets.iter().filter_map(|target| target.token).map(|token| format!("\\x{token}"))),
+            array(targets.iter().map(|target| bytea(target.attempt))),
+            bytea(Uuid::from_bytes(self.ensemble.to_bytes())),
+            self.known_floor.as_ref().map(|digits| format!("\\x{digits}")).unwrap_or_default(),
+            array(targets.iter().filter(|_| self.has_room).map(|target| Keys::of(target.path).held)),
+            session_id.map(|id| id.to_string()).unwrap_or_default(),
+            array(session.iter().flat_map(|expected| &expected.leaving)),
+            context.home_fence.load(Ordering::Relaxed).to_string(),
+            self.held_words.clone(),
+            MOST_HELD.to_string(),
+            label(
+                session_id.unwrap_or_default(),
+                Keys::of(targets[0].path).held,
+                &context.identity,
+                options.function,
+            ),
+            millis(self.path_wait),
+            millis(self.row_wait),
+            millis(options.timeout.unwrap_or_default()),
+            millis(idle_limit.unwrap_or_default()),
+        ]
+    }
+
+    fn outcome(&self, reply: &str, context: &Context) -> Option<Outcome> {
+        let path =
+            |nth: &str| Some(self.targets.get(nth.parse::<usize>().ok()?.checked_sub(1)?)?.path.clone());
+        Some(match reply.split(' ').collect::<Vec<_>>()[..] {
+            ["ready", token, is_local, home] => {
+                if home != "0" {
+                    context.home_fence.store(home.parse().ok()?, Ordering::Relaxed);
+                }
+                Outcome::Ready { token: parse_token(self.ensemble, token), is_local: is_local == "t" }
+            }
+            ["busy", nth] => Outcome::Busy(path(nth)?),
+            ["refused", nth, store, token] => Outcome::Refused(self.refusal(path(nth)?, store, token)?),
+            ["queue"] => Outcome::Queue,
+            _ => return None,
+        })
+    }
+
+    /// Returns the error for a fence row that has the given lock store and token.
+    fn refusal(&self, path: LockPath, store: &str, token: &str) -> Option<Error> {
+        let store = Ensemble::new(store.parse().ok()?);
+        let theirs = if store != self.ensemble {
+            store.to_string()
+        } else if parse_token(store, token)?.to_bytes() == fence::CLOSED {
+            "(the ensemble that adopted all fence rows)".to_owned()
+        } else {
+            return Some(Error::Fenced { path });
+        };
+        Some(Error::ForeignFence { path, theirs, ours: self.ensemble.to_string() })
+    }
+}
+
+/// Returns the text form of a PostgreSQL array.
+fn array(items: impl Iterator<Item: Display>) -> String {
+    let escaped =
+        items.map(|item| format!("\"{}\"", item.to_string().replace('\\', "\\\\").replace('"', "\\\"")));
+    format!("{{{}}}", escaped.collect::<Vec<_>>().join(","))
+}

@@ -1,0 +1,107 @@
+//! The list of the paths that a transaction has locked, in its setting `zklock.held`.
+//!
+//! A rollback to a savepoint undoes the setting together with the advisory locks and the fence rows,
+//! so the list never names a path that the transaction has given up.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+use uuid::Uuid;
+
+use crate::{
+    path::LockPath,
+    token::{Ensemble, FencingToken},
+    transaction::{DynTransaction, SqlError},
+};
+
+/// The number of paths per transaction that are listed and get advisory locks. Each takes up to three
+/// advisory locks, and the server has room for 64 per connection by default.
+pub(crate) const MOST_HELD: usize = 16;
+
+/// Maps the [`id`] of each listed path to its entry.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
+#[serde(from = "String")]
+pub(crate) struct Held(pub(crate) BTreeMap<String, Entry>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) token: FencingToken,
+    pub(crate) attempt: Uuid,
+    /// Whether the transaction has the path's advisory lock. A fence row alone excludes no plain guard.
+    pub(crate) is_transaction_lock: bool,
+}
+
+impl Held {
+    pub(crate) async fn write(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
+        tx.query("SELECT set_config('zklock.held', $1::text, true) AS value", &[&self.to_string()])
+            .await
+            .map(drop)
+    }
+}
+
+/// Returns the word that stands for `path` in the lock store that `store` identifies.
+pub(crate) fn id(store: &[u8], path: &LockPath) -> String {
+    format!("{:.32x}", Sha256::new().chain_update(store).chain_update(path.as_str()).finalize())
+}
+
+/// Returns the two words for a path whose token the database function fills in.
+pub(crate) fn without_token(id: &str, ensemble: Ensemble, attempt: Uuid) -> String {
+    format!("{id} {}:%:{attempt}:true", Uuid::from_bytes(ensemble.to_bytes()))
+}
+
+/// Parses the 28 hexadecimal digits of a token.
+pub(super) fn parse_token(ensemble: Ensemble, digits: &str) -> Option<FencingToken> {
+    let sequence = u64::from_str_radix(digits.get(..16)?, 16).ok()?;
+    let index = u16::from_str_radix(digits.get(16..20)?, 16).ok()?;
+    Some(FencingToken::new(ensemble, sequence, index, u32::from_str_radix(digits.get(20..28)?, 16).ok()?))
+}
+
+/// A path with an unreadable entry counts as not held.
+impl From<String> for Held {
+    fn from(setting: String) -> Self {
+        let entry = |words: &[&str]| {
+            let mut fields = words.get(1)?.split(':');
+            let token = parse_token(Ensemble::new(fields.next()?.parse().ok()?), fields.next()?)?;
+            let (attempt, is_transaction_lock) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+            Some((words[0].to_owned(), Entry { token, attempt, is_transaction_lock }))
+        };
+        Self(setting.split(' ').collect::<Vec<_>>().chunks(2).filter_map(entry).collect())
+    }
+}
+
+impl fmt::Display for Held {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut separator = "";
+        for (id, Entry { token, attempt, is_transaction_lock }) in &self.0 {
+            let ensemble = Uuid::from_bytes(token.ensemble().to_bytes());
+            write!(f, "{separator}{id} {ensemble}:{token}:{attempt}:{is_transaction_lock}")?;
+            separator = " ";
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_list_is_read_back_and_trailing_noise_adds_no_path(
+            entries in any::<Vec<(u128, u64, u16, u32, bool)>>(),
+            noise in "[ :0-9a-fä]{0,60}",
+        ) {
+            let entry = |(number, sequence, index, handover, is_transaction_lock): (u128, _, _, _, _)| {
+                let token = FencingToken::new(Ensemble::new(Uuid::from_u128(number)), sequence, index, handover);
+                (number.to_string(), Entry { token, attempt: Uuid::from_u128(!number), is_transaction_lock })
+            };
+            let held = Held(entries.into_iter().map(entry).collect());
+            prop_assert_eq!(Held::from(format!("{held} {noise}")), held);
+        }
+    }
+}

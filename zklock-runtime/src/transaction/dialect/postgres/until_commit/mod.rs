@@ -1,0 +1,117 @@
+//! The statements of `until_commit` on PostgreSQL, which run on a connection of any library.
+//!
+//! `function` takes the locks and advances the fence rows (G2). It lists the paths in a setting of the
+//! transaction (`held`). `install` creates the function and the tables, and `once` claims idempotency
+//! keys (G14). The work that should not be part of the caller's transaction uses `outside`.
+
+pub(crate) mod function;
+pub(crate) mod held;
+pub(crate) mod install;
+pub(crate) mod once;
+pub(crate) mod outside;
+
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, AtomicU32, Ordering},
+};
+
+use serde::{Deserialize, de::DeserializeOwned};
+use sqlx::{PgPool, postgres::PgConnectOptions};
+
+use crate::{
+    error::{Error, code::pg},
+    path::LockPath,
+    transaction::{DynTransaction, SqlError},
+};
+
+/// What a `Locks` keeps for its `until_commit` calls.
+#[derive(Default)]
+pub(crate) struct Context {
+    /// The identity of this process.
+    identity: String,
+    /// The address of the lock store, if it was given as a PostgreSQL URL.
+    store: Option<PgConnectOptions>,
+    own_pool: OnceLock<PgPool>,
+    /// The oid of the fence table beside the lock tables, or zero until a call has found it.
+    home_fence: AtomicU32,
+    /// Whether a transaction has lacked the function. Other ones may lack it too, for example because
+    /// each tenant has its own schema.
+    has_missed_function: AtomicBool,
+}
+
+impl Context {
+    pub(crate) fn new(identity: &str, url: &str) -> Self {
+        let store = url.starts_with("postgres").then(|| url.parse().ok()).flatten();
+        Self { identity: identity.to_owned(), store, ..Self::default() }
+    }
+
+    /// Returns whether an earlier call has found the lock tables in its caller's database.
+    pub(crate) fn has_home(&self) -> bool {
+        self.home_fence.load(Ordering::Relaxed) != 0
+    }
+
+    /// Returns whether a call must check that the function exists. Calling a missing function would
+    /// abort the caller's transaction.
+    pub(crate) fn needs_survey(&self) -> bool {
+        !self.has_home() || self.has_missed_function.load(Ordering::Relaxed)
+    }
+}
+
+/// The state of the caller's transaction.
+#[derive(Deserialize)]
+pub(crate) struct Survey {
+    /// Whether the function and the needed tables are on the search path.
+    pub(crate) is_installed: bool,
+    pub(crate) held: held::Held,
+    /// Of the paths that the transaction has locked, the one that sorts last.
+    pub(crate) highest: String,
+    /// How long the transaction may stay idle before the server ends it.
+    pub(crate) seconds_left: Option<f64>,
+    is_serializable: bool,
+    /// Identifies the server, the database and the role.
+    login: String,
+    search_path: String,
+}
+
+impl Survey {
+    pub(crate) async fn read(tx: &mut dyn DynTransaction, needs_once: bool) -> Result<Self, SqlError> {
+        from_json(
+            &tx.query(include_str!("survey.sql"), &[&needs_once.to_string()]).await?.unwrap_or_default(),
+        )
+    }
+}
+
+/// Fails unless the connection is in a transaction.
+pub(crate) async fn check_transaction(tx: &mut dyn DynTransaction, path: &LockPath) -> Result<(), Error> {
+    if tx.is_open() {
+        return Ok(());
+    }
+    // PostgreSQL allows this statement only in a transaction block, where it hinders nobody.
+    let Err(error) = tx.query("LOCK TABLE pg_catalog.pg_language IN ACCESS SHARE MODE", &[]).await else {
+        return Ok(());
+    };
+    Err(match error.sqlstate() {
+        Some(pg::NO_ACTIVE_TRANSACTION) => crate::transaction::no_transaction(path),
+        // These are the codes for a syntax error on MySQL and on SQLite.
+        Some("42000" | "1") => crate::transaction::unsupported_database(path, "another database"),
+        _ => error.before_the_body(path),
+    })
+}
+
+/// Names the transaction that has written the fence row `key`, if it can be found.
+pub(crate) async fn holder(tx: &mut dyn DynTransaction, key: &str) -> Result<Option<String>, SqlError> {
+    const MAY_LOOK: &str = "SELECT '' AS value WHERE has_function_privilege($1::text, 'EXECUTE') \
+        AND has_table_privilege('pg_locks', 'SELECT') AND has_function_privilege('pg_lock_status()', 'EXECUTE')";
+    if tx.query(MAY_LOOK, &["pg_stat_get_activity(integer)"]).await?.is_none() {
+        return Ok(None);
+    }
+    tx.query(include_str!("holder.sql"), &[&crate::transaction::fence::key(key)]).await
+}
+
+fn from_json<T: DeserializeOwned>(reply: &str) -> Result<T, SqlError> {
+    serde_json::from_str(reply).map_err(|_| unexpected_reply())
+}
+
+fn unexpected_reply() -> SqlError {
+    SqlError::new(None, "a statement had an unexpected result; check the implementation of `SqlTransaction`")
+}

@@ -1,0 +1,15 @@
+SELECT json_build_object(
+    'is_installed', to_regproc('zklock_until_commit_v1') IS NOT NULL AND to_regclass('zklock_fence') IS NOT NULL
+        AND (NOT $1::text::boolean OR to_regclass('zklock_once') IS NOT NULL),
+    'held', concat(current_setting('zklock.held', true)),
+    'highest', concat(current_setting('zklock.highest', true)),
+    'seconds_left', least(
+        date_part('epoch', nullif(current_setting('idle_in_transaction_session_timeout'), '0')::interval),
+        date_part('epoch', nullif(current_setting('transaction_timeout', true), '0')::interval)
+            + coalesce(nullif(current_setting('zklock.limited_at', true), '')::float8, date_part('epoch', now()))
+            - date_part('epoch', clock_timestamp())
+    ),
+    'is_serializable', current_setting('transaction_isolation') = 'serializable',
+    'login', concat_ws(' ', date_part('epoch', pg_postmaster_start_time())::numeric, current_database(), current_user),
+    'search_path', current_setting('search_path')
+)::text AS value
