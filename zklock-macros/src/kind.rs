@@ -66,6 +66,10 @@ impl KindArg {
         }
     }
 
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self.kind, Kind::Write)
+    }
+
     /// Generates the matching value of the runtime's `Kind` enum.
     pub(crate) fn expand(&self, rt: &TokenStream) -> TokenStream {
         match &self.kind {

@@ -79,7 +79,7 @@ impl OnceArgs {
     pub(crate) fn plan(
         self,
         template: Option<String>,
-        is_transactional: bool,
+        has_transaction: bool,
         sig: &Signature,
         injected: &Injected,
         errors: &mut Errors,
@@ -96,11 +96,11 @@ impl OnceArgs {
             }
             return None;
         };
-        if !is_transactional {
+        if !has_transaction {
             errors.on(
                 span,
                 "`once` needs a transaction, because it commits the key together with the \
-                 body's writes; add `transactional`",
+                 body's writes; add `transactional` or `until_commit = tx`",
             );
         }
         let mut parts = |text: &LitStr, constant: &str| {

@@ -120,7 +120,7 @@ impl<'a> Plan<'a> {
             timeout,
             wait,
             transactional,
-            until_commit,
+            mut until_commit,
             once,
             locks,
             on_error,
@@ -135,7 +135,12 @@ impl<'a> Plan<'a> {
         }
         let mut path = path.map(|path| Path::new(path, None, &function.sig, injected, errors));
         let template = path.as_ref().and_then(Path::without_values);
-        let once = once.plan(template, transactional.is_some(), &function.sig, injected, errors);
+        let mut has_transaction = transactional.is_some();
+        if let Some(UntilCommit::Given(given)) = &mut until_commit {
+            given.plan(&function.sig, kind.as_ref(), has_transaction, errors);
+            has_transaction = true;
+        }
+        let once = once.plan(template, has_transaction, &function.sig, injected, errors);
         if let Some(kind) = &kind {
             let fenced = transactional.as_ref().filter(|transactional| !transactional.unfenced);
             kind.check(fair, fenced.map(|transactional| transactional.span), errors);

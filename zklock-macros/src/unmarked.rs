@@ -1,5 +1,6 @@
 //! Diagnoses parameters that look like connections or transactions but have no `#[tx]`.
 
+use proc_macro2::Span;
 use quote::ToTokens;
 use syn::{
     FnArg, GenericArgument, Pat, PatType, PathArguments, Signature, Type, TypeParamBound, WherePredicate,
@@ -83,38 +84,48 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
     sig.inputs.iter().filter_map(move |input| {
         let FnArg::Typed(param) = input else { return None };
         let name = name(param).filter(|name| !is_joined(name))?;
-        if CHECKS_ORM && hides_orm_connection(&param.ty, sig) {
-            let message = format!(
-                "a transaction on `{name}` that SeaORM began may commit after the lock is released; change \
-                 the parameter to `&SeaOrmTx`, which keeps the lock until the calling `transactional` \
-                 function commits, or else begin and commit the transaction inside this function. \
-                 If callers never pass a `DatabaseTransaction`, add `#[allow(deprecated)]` to the function"
-            );
-            return Some(Warning { name: EARLY_RELEASE, span: param.ty.span(), message });
-        }
-        let (span, advice) =
-            if let Some(connection) = mutable_referent(&param.ty).filter(|ty| is_connection(ty)) {
-                (
-                    connection.span(),
-                    "that `#[zk_lock]` did not begin may commit after the lock is released; \
-                     write",
-                )
-            } else if hides_connection(&param.ty, sig) {
-                (
-                    param.ty.span(),
-                    "that `#[zk_lock]` did not begin may commit after the lock is released; change the \
-                     parameter to a `&mut` connection, write",
-                )
-            } else {
-                return None;
-            };
+        let (span, advice) = advice(&param.ty, &name, sig)?;
         let message = format!(
-            "a transaction on `{name}` {advice} `transactional(pool = {name})` to join the \
-             transaction, and use a separate `#[tx]` parameter of the same type in the body. \
-             If callers never pass a transaction, add `#[allow(deprecated)]` to the function"
+            "a transaction on `{name}` that `#[zk_lock]` did not begin may commit after the lock is released; \
+             {advice}. If callers never pass such a transaction, add `#[allow(deprecated)]` to the function"
         );
         Some(Warning { name: EARLY_RELEASE, span, message })
     })
+}
+
+/// Returns how to keep the lock until the commit, if the parameter `name` can have a transaction.
+fn advice(ty: &Type, name: &str, sig: &Signature) -> Option<(Span, String)> {
+    let option = format!("write `until_commit = {name}`");
+    if let Some(connection) = mutable_referent(ty).filter(|ty| is_connection(ty)) {
+        return Some((
+            connection.span(),
+            format!("{option}, which needs a feature of zklock unless you use sqlx 0.9"),
+        ));
+    }
+    let referent = if let Type::Reference(reference) = ungrouped(ty) { &reference.elem } else { ty };
+    // The lifetime tells the transaction of a database library from an application's own `Transaction`.
+    let is_transaction = is_named(referent, "Transaction") && mentions(referent.to_token_stream(), "'");
+    let advice = if CHECKS_ORM && hides_orm_connection(ty, sig) {
+        format!(
+            "on PostgreSQL, take a `&DatabaseTransaction` and {option}. Otherwise take a `&SeaOrmTx`, which keeps \
+             the lock until the calling `transactional` function commits"
+        )
+    } else if hides_connection(ty, sig) {
+        format!("change the parameter to a `&mut` connection, and {option}")
+    } else if is_named(referent, "AsyncPgConnection") || has_bound(referent, sig, &["AsyncConnection"]) {
+        format!("take a `&mut AsyncPgConnection`, enable zklock's feature `diesel-async-0_10`, and {option}")
+    } else if is_named(referent, "AsyncMysqlConnection") {
+        "`until_commit` supports diesel-async only on PostgreSQL, so lock the function that commits"
+            .to_owned()
+    } else if (is_transaction && referent != ty) || has_bound(referent, sig, &["GenericClient"]) {
+        format!(
+            "take a `&Transaction`, enable zklock's feature `tokio-postgres-0_7` or `deadpool-postgres-0_15`, and \
+             {option}"
+        )
+    } else {
+        return None;
+    };
+    Some((ty.span(), advice))
 }
 
 /// Returns `true` if `ty` can carry a connection indirectly: `Option<&mut PgConnection>`, `impl
@@ -223,6 +234,17 @@ fn last_segment(ty: &Type) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advice_names_the_feature_of_another_library() {
+        let message = |sig: Signature| warnings(&sig, |_| false).map(|each| each.message).collect::<String>();
+        assert!(message(parse_quote!(fn f(conn: &mut AsyncPgConnection))).contains("diesel-async-0_10"));
+        assert!(message(parse_quote!(fn f<C: AsyncConnection>(conn: &mut C))).contains("diesel-async-0_10"));
+        assert!(message(parse_quote!(fn f(conn: &mut AsyncMysqlConnection))).contains("only on PostgreSQL"));
+        assert!(message(parse_quote!(fn f(tx: &Transaction<'_>))).contains("tokio-postgres-0_7"));
+        assert!(message(parse_quote!(fn f(tx: &impl GenericClient))).contains("until_commit = tx"));
+        assert_eq!(message(parse_quote!(fn f(payment: &Transaction, pool: &Pool<AsyncPgConnection>))), "");
+    }
 
     #[test]
     fn a_sea_orm_connection_is_reported_if_it_can_be_a_transaction_of_sea_orm() {

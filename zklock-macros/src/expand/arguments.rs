@@ -36,6 +36,7 @@ impl Expansion<'_> {
             _ if !cfg!(feature = "transactional") => return block(TokenStream::new()),
             Some(UntilCommit::Enclosing) => return block(quote!(#rt::keep_until_commit();)),
             Some(UntilCommit::Never(_)) => return block(quote!(#rt::release_on_return();)),
+            Some(UntilCommit::Given(_)) => return block(TokenStream::new()),
             None if self.candidates.is_empty() => return block(TokenStream::new()),
             None => {}
         }

@@ -11,6 +11,7 @@
 mod arguments;
 mod options;
 mod transaction;
+mod until_commit;
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
@@ -50,7 +51,7 @@ pub(crate) fn expand(plan: &Plan<'_>, function: &Function, body: &Body) -> Token
     match plan.until_commit {
         // zklock guesses nothing, but still checks the snapshot of a `&mut` connection.
         Some(UntilCommit::Enclosing) => candidates.retain(|each| each.is_mutable && each.ty.is_some()),
-        Some(UntilCommit::Never(_)) => candidates.clear(),
+        Some(UntilCommit::Never(_) | UntilCommit::Given(_)) => candidates.clear(),
         None => {}
     }
     let name = function.sig.ident.unraw().to_string();
@@ -119,8 +120,11 @@ impl Expansion<'_> {
         };
         let bind_guard =
             plan.guard.map(|param| bind(param, &respan(&quote!(#rt::guard(#guard)), param.ty.span())));
-        let held = match &plan.transaction {
-            None => {
+        let held = match (&plan.transaction, &plan.until_commit) {
+            (None, Some(UntilCommit::Given(given))) if plan.once.is_some() => {
+                self.once_in_given(given, brace, &quote!(#bind_guard), body)
+            }
+            (None, _) => {
                 let lend_guard = self.lend_guard();
                 let body = self.body(brace, &quote!(#bind_guard), body);
                 self.check_snapshots(
@@ -138,7 +142,7 @@ impl Expansion<'_> {
                     },
                 )
             }
-            Some(transaction) => self.transaction(transaction, brace, &quote!(#bind_guard), body),
+            (Some(transaction), _) => self.transaction(transaction, brace, &quote!(#bind_guard), body),
         };
         let fail = self.convert_error(&error);
         let (once, path_of) = match &plan.once {
@@ -195,6 +199,9 @@ impl Expansion<'_> {
     /// Generates the call of the runtime function that acquires the lock.
     fn enter(&self, arguments: &TokenStream) -> TokenStream {
         let Self { plan, rt, .. } = self;
+        if let Some(UntilCommit::Given(given)) = &plan.until_commit {
+            return self.enter_given(given, arguments);
+        }
         if plan.transaction.is_some() {
             let [kind, via] = ["kind", "via"].map(local);
             return quote!(#rt::enter_transaction(#kind, #arguments, #via));

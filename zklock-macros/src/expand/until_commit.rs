@@ -1,0 +1,88 @@
+//! Generates the code for `until_commit = tx`, which gives the lock to the caller's transaction.
+
+use proc_macro2::{TokenStream, TokenTree};
+use quote::quote;
+use syn::{spanned::Spanned, token::Brace};
+
+use super::{Expansion, local, respan};
+use crate::until_commit::{Given, Passing};
+
+impl Expansion<'_> {
+    /// Generates the call that acquires the lock for the transaction.
+    pub(super) fn enter_given(&self, given: &Given, arguments: &TokenStream) -> TokenStream {
+        let Self { plan, rt, .. } = self;
+        let mutex = if plan.fair { quote!(#rt::Kind::Fair) } else { quote!(#rt::Kind::Unfair) };
+        let kind = plan.kind.as_ref().map_or(mutex, |kind| kind.expand(rt));
+        let (tx, has_key) = (self.borrow(given), plan.once.is_some());
+        quote!(#rt::until_commit::enter(#kind, #arguments, #tx, #has_key))
+    }
+
+    /// Generates the code that claims the idempotency key, runs `body` and stores its result.
+    pub(super) fn once_in_given(
+        &self,
+        given: &Given,
+        brace: Brace,
+        binds: &TokenStream,
+        body: &TokenStream,
+    ) -> TokenStream {
+        let rt = &self.rt;
+        let [call, once, answers, key, out, error] =
+            ["call", "once", "answers", "key", "out", "error"].map(local);
+        let (result, flow) = (quote!(#rt::core::result::Result), quote!(#rt::core::ops::ControlFlow));
+        let (tx, lend_guard) = (self.borrow(given), self.lend_guard());
+        let commits = self.at_output(&quote!(#rt::Commits::commits));
+        // The transaction is needed after the body, so the body must not take its argument away.
+        let (reborrow, capture) = match &given.passing {
+            Passing::Shared => (None, quote!(move)),
+            Passing::Exclusive(name) => (
+                Some(quote!(#[allow(unused_mut, unused_variables)] let mut #name = &mut *#name;)),
+                quote!(move),
+            ),
+            Passing::ExclusiveSelf | Passing::Owned => (None, TokenStream::new()),
+        };
+        let (hint, mut block) = (self.return_type_hint(), TokenStream::new());
+        let body =
+            if let Passing::ExclusiveSelf = given.passing { reborrow_self(body) } else { body.clone() };
+        brace.surround(&mut block, |tokens| tokens.extend(body));
+        quote! {
+            let mut #call = #call;
+            let #key = match #rt::until_commit::claim(&mut #call, #tx, #once, &#answers).await {
+                #result::Ok(#flow::Break(#out)) => return #out,
+                #result::Ok(#flow::Continue(#key)) => #result::Ok(#key),
+                #result::Err(#error) => #result::Err(#error),
+            };
+            match #key {
+                #result::Ok(#key) => {
+                    let #out = {
+                        #lend_guard
+                        #reborrow
+                        #rt::run(&#call, async #capture { #hint #binds #[allow(unused_braces)] #block }).await
+                    };
+                    #rt::until_commit::finish(#call, #tx, #key, &#answers, #out, #commits).await
+                }
+                #result::Err(#error) => #rt::abandon(#call, #error).await,
+            }
+        }
+    }
+
+    /// Generates a `&mut` reference to a value that implements `SqlTransaction`.
+    fn borrow(&self, Given { tx, .. }: &Given) -> TokenStream {
+        let rt = &self.rt;
+        let method = respan(&quote!(.as_zklock_transaction()), tx.span());
+        quote!(&mut {
+            #[allow(unused_imports)]
+            use #rt::until_commit::{Exclusive as _, Shared as _};
+            #tx #method
+        })
+    }
+}
+
+/// Turns the `let __self = self;` with which `#[async_trait]` starts a body into a reborrow.
+fn reborrow_self(body: &TokenStream) -> TokenStream {
+    let mut tokens: Vec<_> = body.clone().into_iter().collect();
+    let is_move = |window: &[TokenTree]| window.iter().map(ToString::to_string).eq(["__self", "=", "self"]);
+    if let Some(at) = tokens.windows(3).position(is_move) {
+        tokens.splice(at + 2..at + 2, quote!(&mut *));
+    }
+    tokens.into_iter().collect()
+}
