@@ -1,8 +1,7 @@
-//! Tests the shop, `SeaOrmTx` and the tokio-postgres recipe of the manual on real databases.
+//! Tests the shop and `SeaOrmTx` on real databases.
 #![allow(clippy::unwrap_used)]
 
 mod joining;
-mod own_transaction;
 mod payments;
 mod savepoints;
 mod setup;

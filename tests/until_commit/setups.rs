@@ -1,0 +1,214 @@
+//! The cases on PostgreSQL that do not depend on the library.
+
+use std::sync::{Arc, Mutex};
+
+use sqlx::{PgConnection, PgPool};
+use zklock::{Error, Event, Locks, Observer, SqlError, SqlTransaction, zk_lock};
+
+use crate::{
+    libraries::{Library, Tx, client},
+    own_type::UnitOfWork,
+    suite::contend,
+    world::{Store, World, builder, lock, try_lock},
+};
+
+const STORES: [Store; 2] = [Store::Postgres, Store::ZooKeeper];
+
+#[tokio::test]
+async fn concurrent_first_calls_create_the_function_even_after_a_rollback() {
+    for store in STORES {
+        let world = World::unused(store, Library::Diesel).await;
+        if store == Store::ZooKeeper {
+            lock(&world.ours, "/a", &mut world.begin().await).await;
+        }
+        contend(&world, &world.url).await;
+    }
+}
+
+#[tokio::test]
+async fn first_calls_on_different_paths_neither_wait_nor_conflict() {
+    for (store, level) in
+        STORES.into_iter().flat_map(|store| [(store, "READ COMMITTED"), (store, "SERIALIZABLE")])
+    {
+        let world = World::unused(store, Library::Diesel).await;
+        let with_pool =
+            builder(&world.address).pool(PgPool::connect_lazy(&world.url).unwrap()).connect().await.unwrap();
+        let locks = if store == Store::Postgres { &world.ours } else { &with_pool };
+        let mut all = [world.begin().await, world.begin().await, world.begin().await];
+        for tx in &mut all {
+            tx.run(&format!("SET TRANSACTION ISOLATION LEVEL {level}")).await;
+        }
+        for number in 0..6 {
+            try_lock(locks.mutex(format!("/{number}")), &mut all[number % 3]).await.unwrap();
+        }
+        for tx in &mut all {
+            tx.commit().await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_missing_function_is_reported_and_can_come_from_a_migration() {
+    let world = World::unused(Store::Postgres, Library::Sqlx).await;
+    let (locks, mut tx) = (builder(&world.url).migrate(false).connect().await.unwrap(), world.begin().await);
+    let error = locks.mutex("/a").until_commit(&mut tx).await.unwrap_err();
+    assert!(error.to_string().contains("until_commit_function_sql"), "{error}");
+    tx.run(zklock::fence_table_sql::<sqlx::Postgres>()).await;
+    tx.run(zklock::until_commit_function_sql()).await;
+    tx.commit().await;
+    lock(&locks, "/a", &mut tx).await;
+}
+
+#[tokio::test]
+async fn a_dropped_function_fails_one_call_and_is_created_again() {
+    let world = World::new(Store::Postgres, Library::Diesel).await;
+    world.sql("DROP FUNCTION zklock_until_commit_v1").await;
+    assert!(world.ours.mutex("/a").until_commit(&mut world.begin().await).await.unwrap_err().is_retryable());
+    lock(&world.ours, "/a", &mut world.begin().await).await;
+}
+
+#[tokio::test]
+async fn g01_the_locks_can_be_in_another_database() {
+    let mut world = World::unused(Store::Postgres, Library::Diesel).await;
+    world.url = World::unused(Store::Postgres, Library::Diesel).await.url;
+    contend(&world, &world.url).await;
+}
+
+#[tokio::test]
+async fn g01_a_queued_lock_is_not_handed_to_a_plain_guard_before_the_commit() {
+    let world = World::new(Store::Postgres, Library::Diesel).await;
+    let (first, mut tx) = (world.theirs.mutex("/a").acquire().await.unwrap(), world.begin().await);
+    let (_, plain) = tokio::join!(lock(&world.ours, "/a", &mut tx), async {
+        world.queued("/a", 2).await;
+        let plain = tokio::spawn(world.ours.mutex("/a").acquire());
+        world.queued("/a", 3).await;
+        drop(first);
+        Some(plain)
+    });
+    let plain = plain.unwrap();
+    world.queued("/a", 1).await;
+    assert!(!plain.is_finished());
+    tx.commit().await;
+    drop(plain.await.unwrap().unwrap());
+}
+
+#[zk_lock(path = "/a", locks = locks, transactional)]
+async fn increment(locks: &Locks, #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {
+    let count: i64 = sqlx::query_scalar("SELECT n FROM counter").fetch_one(&mut *tx).await?;
+    sqlx::query("UPDATE counter SET n = $1").bind(count + 1).execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g01_transactional_calls_and_until_commit_exclude_each_other() {
+    for store in STORES {
+        let world = World::new(store, Library::Diesel).await;
+        let locks =
+            builder(&world.address).pool(PgPool::connect_lazy(&world.url).unwrap()).connect().await.unwrap();
+        let mut tx = world.begin().await;
+        for _ in 0..20 {
+            let (result, ()) = tokio::join!(increment(&locks), async {
+                lock(&world.ours, "/a", &mut tx).await;
+                tx.increment().await;
+                tx.commit().await;
+            });
+            result.unwrap();
+        }
+        assert_eq!(tx.count().await, 40);
+    }
+}
+
+#[tokio::test]
+async fn g02_a_fence_row_and_the_floor_row_reject_a_token() {
+    for store in STORES {
+        let world = World::new(store, Library::Diesel).await;
+        let mut tx = world.begin().await;
+        world.sql("UPDATE zklock_fence SET token = decode(repeat('fe', 14), 'hex')").await;
+        for level in ["READ COMMITTED", "SERIALIZABLE"] {
+            tx.run(&format!("ROLLBACK; BEGIN ISOLATION LEVEL {level}")).await;
+            for path in ["/a", "/new"] {
+                assert_eq!(world.ours.mutex(path).until_commit(&mut tx).await.unwrap_err().kind(), "fenced");
+            }
+        }
+        tx.run("UPDATE zklock_fence SET ensemble = decode(repeat('01', 16), 'hex')").await;
+        assert_eq!(world.ours.mutex("/a").until_commit(&mut tx).await.unwrap_err().kind(), "foreign fence");
+    }
+}
+
+#[tokio::test]
+async fn an_operator_sees_the_holder_and_can_break_its_lock() {
+    let world = World::new(Store::Postgres, Library::Diesel).await;
+    let (admin, mut tx) = (world.theirs.admin(), world.begin().await);
+    world.queued("/a", 0).await;
+    world.ours.mutex("/a").function("pay").until_commit(&mut tx).await.unwrap();
+    let page = admin.list("/", None, 10).await.unwrap();
+    let (path, holder) = (&page.locks[0].path, &page.locks[0].holders[0]);
+    assert_eq!(
+        (&**path, holder.identity.as_deref(), holder.function.as_deref()),
+        ("/a", Some("ours"), Some("pay"))
+    );
+    assert!(admin.break_lock(holder).await.unwrap());
+    tx.query_text("COMMIT", &[]).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_free_path_takes_one_statement_and_is_observed() {
+    struct Counting(Tx, usize);
+    impl SqlTransaction for Counting {
+        async fn query_text(&mut self, sql: &str, parameters: &[&str]) -> Result<Option<String>, SqlError> {
+            self.1 += 1;
+            self.0.query_text(sql, parameters).await
+        }
+
+        fn is_known_open(&mut self) -> bool {
+            true
+        }
+    }
+    struct Outcomes(Arc<Mutex<Vec<String>>>);
+    impl Observer for Outcomes {
+        fn on_event(&self, event: &Event<'_>) {
+            if let Event::Finished { outcome, .. } = event {
+                self.0.lock().unwrap().push((*outcome).to_owned());
+            }
+        }
+    }
+    let (world, outcomes) = (World::new(Store::Postgres, Library::Sqlx).await, Arc::default());
+    let locks = builder(&world.url).observer(Outcomes(Arc::clone(&outcomes))).connect().await.unwrap();
+    let mut tx = Counting(world.begin().await, 0);
+    lock(&locks, "/first", &mut tx.0).await;
+    locks.mutex("/b").until_commit(&mut tx).await.unwrap();
+    locks.all(["/c", "/d"]).until_commit(&mut tx).await.unwrap();
+    assert_eq!(tx.1, 2);
+    assert_eq!(*outcomes.lock().unwrap(), ["joined"; 3]);
+}
+
+#[tokio::test]
+async fn a_connection_outside_a_transaction_and_a_shared_lock_are_refused() {
+    let world = World::new(Store::Postgres, Library::Sqlx).await;
+    let (lock, url) = (|| world.ours.mutex("/a"), &world.url);
+    let mut own = UnitOfWork(client(url).await);
+    let mut new = <PgConnection as sqlx::Connection>::connect(url).await.unwrap();
+    let mut old = <sqlx_0_8::PgConnection as sqlx_0_8::Connection>::connect(url).await.unwrap();
+    let mut diesel =
+        <diesel_async::AsyncPgConnection as diesel_async::AsyncConnection>::establish(url).await.unwrap();
+    let is_refused = |result: Result<_, Error>, cause: &str| {
+        assert!(matches!(&result, Err(Error::Config { reason }) if reason.contains(cause)), "{result:?}");
+    };
+    is_refused(lock().until_commit(&mut own).await, "in no transaction");
+    is_refused(lock().until_commit(&mut new).await, "in no transaction");
+    is_refused(lock().until_commit(&mut old).await, "in no transaction");
+    is_refused(lock().until_commit(&mut diesel).await, "in no transaction");
+    own.0.batch_execute("BEGIN").await.unwrap();
+    is_refused(world.ours.read("/a").until_commit(&mut own).await, "exclusive lock");
+    is_refused(world.ours.semaphore("/a", 2).until_commit(&mut own).await, "exclusive lock");
+    lock().until_commit(&mut own).await.unwrap();
+    assert_eq!(try_lock(world.theirs.mutex("/a"), &mut world.begin().await).await, None);
+    let sqlite = sea_orm::Database::connect("sqlite::memory:").await.unwrap();
+    let mut tx = sea_orm::TransactionTrait::begin(&sqlite).await.unwrap();
+    is_refused(lock().until_commit(&mut tx).await, "only on PostgreSQL");
+}
+
+#[test]
+fn the_guide_shows_the_tested_adapter() {
+    assert!(include_str!("../../docs/guides/other-libraries.md").contains(include_str!("own_type.rs")));
+}
