@@ -199,8 +199,8 @@ mod mariadb {
         Ok(())
     }
 
-    /// With `isolation`, the call uses the queue and creates its fence rows in bulk.
-    #[zk_lock(path = ["/a", "/b", "/c", "/d", "/e", "/f"], locks = locks, transactional(isolation = "read committed"))]
+    /// With `requires_new`, the call uses the queue and creates its fence rows in bulk.
+    #[zk_lock(path = ["/a", "/b", "/c", "/d", "/e", "/f"], locks = locks, transactional(isolation = "read committed", requires_new))]
     async fn pay_all(locks: &Locks, #[tx] _tx: &mut MySqlConnection) -> Result<()> {
         Ok(())
     }

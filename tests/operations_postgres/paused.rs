@@ -28,8 +28,8 @@ async fn import(locks: &Locks, #[tx] tx: &mut PgConnection) -> Outcome {
     Ok(())
 }
 
-/// Stops this process during a COPY. The `isolation` option makes the call use the queue.
-#[zk_lock(path = "/accounts/1", locks = locks, transactional(isolation = "read committed"), timeout = "10m")]
+/// Stops this process during a COPY. The `requires_new` option makes the call use the queue.
+#[zk_lock(path = "/accounts/1", locks = locks, transactional(isolation = "read committed", requires_new), timeout = "10m")]
 async fn import_queued(locks: &Locks, #[tx] tx: &mut PgConnection) -> Outcome {
     stop_during_copy(tx).await
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::duplicate_mod, reason = "the same cases run on each database")]
 
 mod mariadb;
+mod mysql;
 mod postgres;
 mod sqlite;
 #[path = "../support/mod.rs"]

@@ -8,9 +8,16 @@ mod choice;
 mod forms;
 #[path = "cases/site.rs"]
 mod site;
+#[path = "cases/two_writers.rs"]
+mod two_writers;
+#[path = "cases/waiting.rs"]
+mod waiting;
 
 type Database = sqlx::MySql;
 type Connection = sqlx::MySqlConnection;
+
+/// Reads the setting that limits the wait for a row.
+const WAIT_LIMIT: &str = "SELECT CAST(@@innodb_lock_wait_timeout AS SIGNED)";
 
 /// Returns the URL of an empty database.
 async fn create(_folder: &std::path::Path) -> Outcome<String> {

@@ -64,6 +64,8 @@ pub use api::resume::{Resume, ResumeToken};
 #[cfg(feature = "postgres")]
 pub use api::until_commit::until_commit_function_sql;
 pub use background::clock::TestClock;
+#[cfg(all(feature = "sea-orm", feature = "sqlx"))]
+pub use call::sea_orm::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
 pub use error::{Cause, Error, LostReason, is_retryable};
 pub use handle::guard::Guard;
 pub use handle::locks::Locks;
@@ -83,5 +85,3 @@ pub use transaction::{
     Database, Replay, Source, SqlError, SqlTransaction, TestTransaction, TxParam, fence_table_sql,
     once_table_sql,
 };
-#[cfg(all(feature = "sea-orm", feature = "sqlx"))]
-pub use transaction::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};

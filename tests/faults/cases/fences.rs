@@ -41,7 +41,7 @@ impl Shop {
         Ok(())
     }
 
-    #[zk_lock(path = "/orders", timeout = "120s", locks = self.locks, transactional(isolation = "read committed"))]
+    #[zk_lock(path = "/orders", timeout = "120s", locks = self.locks, transactional(isolation = "read committed", requires_new))]
     async fn count_read_committed(
         &self,
         at: Option<Pause>,

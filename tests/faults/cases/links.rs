@@ -68,8 +68,8 @@ impl Shop {
         }
     }
 
-    /// An explicit isolation level makes the call use a queue entry instead of a transaction lock.
-    #[zk_lock(path = "/orders", timeout = "120s", locks = self.locks, transactional(isolation = "read committed"))]
+    /// `requires_new` makes the call use a queue entry instead of a transaction lock.
+    #[zk_lock(path = "/orders", timeout = "120s", locks = self.locks, transactional(isolation = "read committed", requires_new))]
     async fn write_queued(&self, id: i64, then: Then, #[tx] tx: &mut Connection) -> Result<(), Problem> {
         write_and(tx, id, then).await
     }

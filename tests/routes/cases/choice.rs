@@ -4,7 +4,7 @@ use zklock::{Locks, sqlx::Pool, zk_lock};
 
 use super::{
     Connection, Database,
-    site::{PATH, Site},
+    site::{PATH, Site, change},
 };
 use crate::support::{Outcome, Problem, queued, until};
 
@@ -59,4 +59,19 @@ impl Site {
 #[tokio::test]
 async fn a_function_that_selects_the_pool_runs_under_the_lock() -> Outcome {
     Ok(Site::open(4).await?.on_shard().await?)
+}
+
+#[zk_lock(path = "/stock", locks = site.locks, transactional(isolation = "read committed"))]
+async fn read_committed(site: &Site, #[tx] tx: &mut Connection) -> Result<bool, Problem> {
+    let count = || zklock::sqlx::query_scalar::<_, i64>("SELECT count(*) FROM changes");
+    let before = count().fetch_one(&mut *tx).await?;
+    change(&mut *site.pool.acquire().await?).await?;
+    assert_eq!(count().fetch_one(tx).await?, before + 1, "the transaction reads from a snapshot");
+    is_transaction_lock(&site.locks).await
+}
+
+#[tokio::test]
+async fn read_committed_takes_a_transaction_lock_at_that_level() -> Outcome {
+    let site = Site::open(4).await?;
+    takes_transaction_lock("`isolation`", async || read_committed(&site).await).await
 }

@@ -74,6 +74,12 @@ impl Expansion<'_> {
         } else {
             run
         };
+        let abandon = if self.plan.once.is_some() {
+            let answers = local("answers");
+            on_type(quote!(#rt::abandon_once::<#connection, _>(#call, #error, &#answers).await))
+        } else {
+            quote!(#rt::abandon(#call, #error).await)
+        };
         quote! {
             match #begin {
                 #ok(mut #tx) => {
@@ -81,7 +87,7 @@ impl Expansion<'_> {
                     let #out = #run;
                     #rt::finish(#call, #tx, #out).await
                 }
-                #err(#error) => #rt::abandon(#call, #error).await,
+                #err(#error) => #abandon,
             }
         }
     }
@@ -122,6 +128,8 @@ impl Expansion<'_> {
             let span = pool.unwrap_or_else(|| connection.span());
             let source = respan(&quote!(&#source), span);
             respan(&quote!(#rt::via::<#connection, _>(#kind, #locks, #spec, #source, #once)), span)
+        } else if transaction.source.joins() {
+            quote!(#rt::Via::Join)
         } else {
             quote!(#rt::Via::Queue)
         };

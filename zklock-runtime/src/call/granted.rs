@@ -1,10 +1,19 @@
 //! A call from the grant of its lock until the release.
 
+#[cfg(feature = "sqlx")]
+use std::sync::Arc;
+
 use crate::{
     call::chain::{Frame, OwnedFrame},
     error::Error,
     handle::guard::Guard,
     observe,
+};
+#[cfg(feature = "sqlx")]
+use crate::{
+    call::transactional::patience::Patience,
+    hold::Hold,
+    transaction::{Once, Record},
 };
 
 /// A call that has acquired its lock.
@@ -13,6 +22,12 @@ pub struct Call {
     pub(crate) guard: Guard,
     /// Records this call's lock and transaction, so that nested calls can find them.
     pub(crate) frame: OwnedFrame,
+    /// Lets a transactional call ask for its lock again, until its transaction has begun.
+    #[cfg(feature = "sqlx")]
+    pub(super) patience: Option<Box<Patience>>,
+    /// The call's key and its record, if the call has given up its lock but is a repeat.
+    #[cfg(feature = "sqlx")]
+    pub(super) repeats: Option<Box<(Arc<Once>, Record)>>,
 }
 
 impl Call {
@@ -21,7 +36,21 @@ impl Call {
         // function. The code that begins the transaction runs before that poll, and must see the
         // transactions of the enclosing calls.
         let frame = Frame::call(guard.locks().clone(), guard.hold().clone(), just_granted);
-        Self { guard, frame: OwnedFrame(frame) }
+        Self {
+            guard,
+            frame: OwnedFrame(frame),
+            #[cfg(feature = "sqlx")]
+            patience: None,
+            #[cfg(feature = "sqlx")]
+            repeats: None,
+        }
+    }
+
+    /// Continues under a new grant of the same paths. The body must not have started.
+    #[cfg(feature = "sqlx")]
+    pub(super) fn continue_with(&mut self, hold: Arc<Hold>) {
+        self.guard.continue_with(hold.clone());
+        self.frame = OwnedFrame(Frame::call(self.guard.locks().clone(), hold, false));
     }
 }
 

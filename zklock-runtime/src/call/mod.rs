@@ -7,7 +7,7 @@
 //!    lost or its `timeout` elapses (G3, G6, G7).
 //!
 //! `transactional` adds the steps of a call that has a transaction. `granted` has the state that the
-//! steps pass on.
+//! steps pass on, and `sea_orm` wraps the transaction for a body that uses SeaORM.
 //!
 //! `chain` connects the steps. It records which locks and transactions the running future is nested
 //! in.
@@ -18,6 +18,8 @@ pub(crate) mod granted;
 pub(crate) mod install;
 pub(crate) mod nested_wait;
 pub(crate) mod run_body;
+#[cfg(all(feature = "sea-orm", feature = "sqlx"))]
+pub(crate) mod sea_orm;
 #[cfg(feature = "mysql")]
 pub(crate) mod snapshot;
 #[cfg(feature = "sqlx")]

@@ -93,6 +93,7 @@ pub(crate) mod my {
     pub(crate) const DOES_NOT_EXIST: u16 = 1305;
     pub(crate) const STATEMENT_BINLOG: u16 = 1665;
     pub(crate) const PASSWORD_EXPIRED: u16 = 1820;
+    pub(crate) const STATEMENT_TIMEOUT: u16 = 1969;
     pub(crate) const MAX_EXECUTION_TIME_EXCEEDED: u16 = 3024;
     pub(crate) const TLS_REQUIRED: u16 = 3159;
 

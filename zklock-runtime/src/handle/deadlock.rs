@@ -31,6 +31,8 @@ struct Graph {
     /// removed.
     prune_at: usize,
     last_id: u64,
+    /// For each path, the number of waiting calls that occupy a database connection.
+    connections: HashMap<LockPath, usize>,
 }
 
 /// A call that is waiting for a lock.
@@ -68,7 +70,7 @@ impl WaitGraph {
         graph.last_id += 1;
         let id = graph.last_id;
         graph.enter(&*self.store, id, waiting)?;
-        Ok(Registration { wait_graph: self.clone(), id })
+        Ok(Registration { wait_graph: self.clone(), id, counted_at: None })
     }
 
     /// Records `hold` as the holder of its path, unless the store tracks holders itself.
@@ -100,6 +102,11 @@ impl WaitGraph {
         {
             entry.remove();
         }
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn has_waiter_with_connection(&self, path: &LockPath) -> bool {
+        self.graph.lock().connections.contains_key(path)
     }
 
     pub(crate) fn waiting_count(&self) -> usize {
@@ -156,9 +163,17 @@ impl Graph {
 pub(crate) struct Registration {
     wait_graph: Arc<WaitGraph>,
     id: u64,
+    /// The path under which `Graph::connections` counts this call.
+    counted_at: Option<LockPath>,
 }
 
 impl Registration {
+    /// Records that the call occupies a database connection while it waits for `path`.
+    pub(crate) fn note_connection(&mut self, path: &LockPath) {
+        *self.wait_graph.graph.lock().connections.entry(path.clone()).or_default() += 1;
+        self.counted_at = Some(path.clone());
+    }
+
     /// Updates which locks a waiting call holds, after its future has moved, for example to another
     /// task. Returns `Error::Deadlock` if the wait now completes a cycle.
     pub(crate) fn set_enclosing(&self, enclosing: Vec<u64>) -> Result<(), Error> {
@@ -170,6 +185,15 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.wait_graph.graph.lock().waiting.remove(&self.id);
+        let mut graph = self.wait_graph.graph.lock();
+        graph.waiting.remove(&self.id);
+        if let Some(path) = self.counted_at.take()
+            && let Entry::Occupied(mut count) = graph.connections.entry(path)
+        {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
     }
 }

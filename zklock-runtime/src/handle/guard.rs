@@ -172,6 +172,21 @@ impl Guard {
         hold.release_error().map_or(Ok(()), Err)
     }
 
+    /// Releases the lock without ending the call's span. Calling this more than once is harmless.
+    pub(crate) fn give_up(&self) {
+        // Remove this holder from the deadlock detector before releasing the lock. As soon as the
+        // lock is free, the next holder can register itself there under the same path.
+        self.hold().parts().iter().for_each(|part| self.locks().wait_graph().remove_holder(part));
+        self.hold().release();
+    }
+
+    /// Makes this the guard of `hold`, after [`give_up`](Self::give_up) has released the earlier grant.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn continue_with(&mut self, hold: Arc<Hold>) {
+        self.hold = hold;
+        self.span.granted_again(&self.hold);
+    }
+
     pub(crate) fn hold(&self) -> &Arc<Hold> {
         &self.hold
     }
@@ -188,10 +203,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         observe::tell(|| self.span.released(self.hold()));
-        // Remove this holder from the deadlock detector before releasing the lock. As soon as the
-        // lock is free, the next holder can register itself there under the same path.
-        self.hold().parts().iter().for_each(|part| self.locks().wait_graph().remove_holder(part));
-        self.hold().release();
+        self.give_up();
     }
 }
 

@@ -1,6 +1,6 @@
 //! Graceful shutdown: refuse new calls, wait for the running ones, and then close.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use crate::{handle::locks::Locks, observe::log};
 
@@ -59,7 +59,16 @@ impl Locks {
     /// counted first. A call that gets its lock is registered as a holder before it is removed from
     /// the waiters, so this order cannot miss the call.
     fn running_calls(&self) -> usize {
+        let beginning = || Arc::strong_count(&self.0.beginning) - 1;
+        let was_beginning = beginning();
         let waiting = self.wait_graph().waiting_count();
-        waiting + self.reaper().holds().len()
+        (waiting + self.reaper().holds().len()).max(was_beginning).max(beginning())
+    }
+
+    /// Makes `shutdown` wait until the result is dropped. A call that has given up its grant may be neither
+    /// a holder nor a waiter for a while.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn delay_shutdown(&self) -> Arc<()> {
+        self.0.beginning.clone()
     }
 }

@@ -86,6 +86,16 @@ impl CallSpan {
         }
     }
 
+    /// Counts the time since the call's first grant as waiting. The observer gets no second `Granted`.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn granted_again(&mut self, hold: &Hold) {
+        let Some(enabled) = &mut self.0 else { return };
+        if let Some(observed) = &mut enabled.observed {
+            observed.granted = Some(observed.clock.now());
+        }
+        enabled.span.record("token", field::display(hold.token()));
+    }
+
     pub(crate) fn refused(&self, clock: &Clock, asked: Tick, error: &Error) {
         let Some(Enabled { span, .. }) = self.0.as_deref() else { return };
         span.record("wait", micros(clock.elapsed(asked)));

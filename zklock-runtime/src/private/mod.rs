@@ -37,8 +37,8 @@ pub use self::{
         release_on_return,
     },
     once::{
-        Answers, Once, OnceSpec, Replay, Returns, Same, answers, begin_once, earlier, equal, is_busy, note,
-        once, once_all, path_of, paths_of, returns, same, with_name, without_lock,
+        Answers, Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, earlier, equal,
+        is_busy, note, once, once_all, path_of, paths_of, returns, same, with_name, without_lock,
     },
     transaction::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,

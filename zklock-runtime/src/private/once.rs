@@ -15,7 +15,7 @@ pub use crate::{
 use crate::{
     call::transactional::{
         begin::begin,
-        once::{replay_without_lock, set_replayed},
+        once::{abandon, replay_without_lock, set_replayed},
     },
     error::Error,
     handle::locks::Locks,
@@ -92,6 +92,15 @@ where
         Ok(once) => Box::pin(begin(call, *spec, source.origin(), Some(once))),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }
+}
+
+/// Ends a call after [`begin_once`] has failed.
+pub fn abandon_once<T: TxParam, R>(
+    call: Call,
+    error: Error,
+    answers: &Answers<R>,
+) -> Boxed<'_, Result<R, Error>> {
+    Box::pin(abandon::<R, T::Database>(call, error, answers))
 }
 
 /// Returns whether a call that failed to get its lock with `error` should try [`without_lock`].

@@ -66,9 +66,7 @@ pub(crate) type Granting = BoxFuture<Result<Arc<Hold>, Error>>;
 /// because the store runs its timers and I/O on the background thread of its `Locks`.
 pub(crate) trait Store: fmt::Debug + Send + Sync {
     /// Returns whether the store supports this kind of lock. Callers never request other kinds.
-    fn supports(&self, kind: Kind) -> bool {
-        !matches!(kind, Kind::Ttl(_))
-    }
+    fn supports(&self, kind: Kind) -> bool;
 
     /// Stores a number of permits that overrides the number declared by the callers of `path`.
     /// `None` removes the override.
@@ -175,14 +173,7 @@ pub(crate) trait Store: fmt::Debug + Send + Sync {
     }
 
     /// Returns whether the store can grant locks, without contacting its server.
-    fn health(&self) -> Health {
-        match self.lease() {
-            Some(lease) if !lease.is_connected() || lease.verdict(Tick::now()).is_some() => {
-                Health::Disconnected
-            }
-            _ => Health::Ready,
-        }
-    }
+    fn health(&self) -> Health;
 
     /// Removes this process's session and locks from the server, within a time limit. No lock is
     /// granted afterwards.

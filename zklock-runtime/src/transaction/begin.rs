@@ -15,49 +15,52 @@ use super::{
     function::{Arguments, Called, Version},
     once::{self, Claim, Claimed, Once},
     rollback,
+    row_wait::{RowWait, TimeLeft},
     run_to_completion::RunToCompletion,
     session::{self, OwnTransaction, Phase},
     tables::{Names, Needs, pool_id},
 };
 use crate::{
-    background::thread::Background,
+    background::{clock::Tick, thread::Background},
     backoff::{Backoff, jitter},
     error::{Cause, Error, code::is_outage},
     hold::Hold,
 };
 
-/// Takes a connection from `pool`, begins a transaction and advances the fence rows.
-///
-/// The work continues if the caller is dropped. If BEGIN were cancelled halfway, the connection
-/// could return to the pool with an open transaction that nothing would end.
-pub(crate) async fn begin<'a, DB: Database>(
-    pool: Pool<DB>,
-    hold: &Arc<Hold>,
-    spec: TxSpec,
-    background: &Arc<Background>,
-    fence: &Arc<Fence>,
-    grace: Duration,
-    once: Option<Arc<Once>>,
-) -> Result<Tx<'a, DB>, Error> {
-    let Ok(runtime) = Handle::try_current() else {
-        let advice = "a transaction needs a Tokio runtime; call this function from within one";
-        return Err(failed(hold, sqlx::Error::InvalidArgument(advice.to_owned())));
-    };
-    let (hold, background, fence) = (hold.clone(), background.clone(), fence.clone());
-    let work = Begin { pool, hold: hold.clone(), spec, background, fence, grace, once };
-    let begun = RunToCompletion::new(runtime, |reply| work.run(reply)).await;
-    begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
+/// The work between taking a connection and running the body.
+pub(crate) struct Begin<DB: Database> {
+    pub(crate) pool: Pool<DB>,
+    pub(crate) hold: Arc<Hold>,
+    pub(crate) spec: TxSpec,
+    pub(crate) background: Arc<Background>,
+    pub(crate) fence: Arc<Fence>,
+    /// How long zklock still waits for the reply to COMMIT after the lock has timed out.
+    pub(crate) grace: Duration,
+    /// The idempotency key to claim, if the call has `once`.
+    pub(crate) once: Option<Arc<Once>>,
+    /// If this is set, a fence row that stays locked fails the attempt with `Error::Busy`.
+    pub(crate) row_wait: Option<RowWait>,
 }
 
-struct Begin<DB: Database> {
-    pool: Pool<DB>,
-    hold: Arc<Hold>,
-    spec: TxSpec,
-    background: Arc<Background>,
-    fence: Arc<Fence>,
-    grace: Duration,
-    /// The idempotency key to claim, if the call has `once`.
-    once: Option<Arc<Once>>,
+/// The connection for a call's own transaction. Pass it to [`Begin::on`] before any other await.
+pub(crate) enum Connected<DB: Database> {
+    /// The call has a transaction lock, so its transaction is already open.
+    Begun(Box<Begun<DB>>),
+    Idle(PoolConnection<DB>),
+}
+
+impl<DB: Database> Connected<DB> {
+    /// Returns the connection that has taken the lock `hold`, or else waits for one from `pool`.
+    pub(crate) async fn to(pool: &Pool<DB>, hold: &Arc<Hold>, fence: &Fence) -> Result<Self, Error> {
+        if Handle::try_current().is_err() {
+            let advice = "a transaction needs a Tokio runtime; call this function from within one";
+            return Err(failed(hold, sqlx::Error::InvalidArgument(advice.to_owned())));
+        }
+        match hold.take_transaction() {
+            Some(begun) => Ok(Self::Begun(Box::new(begun))),
+            None => Box::pin(fence.shortages.connection(pool, hold)).await.map(Self::Idle),
+        }
+    }
 }
 
 /// An open transaction in which the call has already acquired its lock and written its fencing
@@ -85,24 +88,28 @@ enum Started<'a> {
 type Reply<DB> = Sender<Result<Tx<'static, DB>, Error>>;
 
 impl<DB: Database> Begin<DB> {
-    async fn run(self, mut reply: Reply<DB>) {
-        if let Some(Begun { connection, writer, identity, is_claimed }) =
-            self.hold.take_transaction::<Begun<DB>>()
-        {
-            debug_assert!(!self.spec.unfenced && self.spec.isolation.is_none());
-            // The attempt that acquired the lock has already looked up the names of zklock's tables.
-            let names = self.fence.tables.of(&self.pool);
-            let session = self.session(connection, &names, Some((writer, identity)));
-            return self.start_and_reply(session, &names, Some(is_claimed), reply).await;
-        }
-        let connection = tokio::select! {
-            biased;
-            connection = self.fence.shortages.connection(&self.pool, &self.hold) => connection,
-            () = reply.closed() => Err(Error::Closed),
-        };
-        let mut connection = match connection {
-            Ok(connection) => connection,
-            Err(error) => return drop(reply.send(Err(error))),
+    /// Begins the transaction, advances the fence rows and claims the `once` key.
+    ///
+    /// The work continues if the caller is dropped, and the lock is then held until the transaction has
+    /// been rolled back. If BEGIN were cancelled halfway, the connection could return to the pool with
+    /// an open transaction that nothing would end.
+    pub(crate) async fn on<'a>(self, connected: Connected<DB>) -> Result<Tx<'a, DB>, Error> {
+        let hold = self.hold.clone();
+        let begun = RunToCompletion::new(Handle::current(), |reply| self.run(connected, reply)).await;
+        begun.unwrap_or_else(|| Err(failed(&hold, "the Tokio runtime is shutting down")))
+    }
+
+    async fn run(self, connected: Connected<DB>, reply: Reply<DB>) {
+        let mut connection = match connected {
+            Connected::Idle(connection) => connection,
+            Connected::Begun(begun) => {
+                debug_assert!(!self.spec.unfenced);
+                let Begun { connection, writer, identity, is_claimed } = *begun;
+                // The attempt that acquired the lock has already looked up the names of zklock's tables.
+                let names = self.fence.tables.of(&self.pool);
+                let session = self.session(connection, &names, Some((writer, identity)));
+                return self.start_and_reply(session, &names, Some(is_claimed), reply).await;
+            }
         };
         let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
         let names = tokio::select! {
@@ -216,23 +223,37 @@ impl<DB: Database> Begin<DB> {
         let mut changed = 0;
         let mut conflicts = 0;
         let mut may_call = true;
+        let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
         // Read this before the claim, because a concurrent call may be creating the table for the first time.
         let had_once_table = self.once.is_some() && self.fence.once_tables.contains(&self.pool);
         loop {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
             session.enter(Phase::Busy);
-            let function = self.prepare(session, &running, may_call).await?;
-            self.hold.check().map_err(|reason| self.hold.error(reason))?;
-            let limits = self.limits(function.is_some());
+            let function = self.prepare(session, &running, may_call, &mut row_wait).await?;
+            time_left.restore(&self.hold)?;
+            let limits_set = Tick::now();
+            let limits = self.limits(function.is_some(), row_wait);
             let began = DB::begin(session.connection()?, &running.identity, limits).await;
+            if DB::ONE_WRITER && row_wait.is_some() && began.as_ref().is_err_and(DB::is_wait_over) {
+                return Err(self.busy());
+            }
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
             match self.first_statements(session, &running, records, function).await {
                 Ok(Started::Ready) if DB::must_lock_first(&running.identity, running.rows()) => {
                     self.undo(session).await?;
                 }
+                Ok(Started::Ready) if DB::IN_PROCESS || limits_set.elapsed() < SERVER_MARGIN => {
+                    return time_left.restore(&self.hold);
+                }
                 Ok(Started::Ready) => return Ok(()),
+                // The wait may have been for another lock, such as that of a sweep or of a tenant with
+                // the same path. The next iteration checks the rows, and has no limit if they are free.
+                Err(error) if !DB::ONE_WRITER && row_wait.is_some() && DB::is_wait_over(&error) => {
+                    self.undo(session).await?;
+                    row_wait = Some(RowWait::AGAIN);
+                }
                 Ok(Started::NoFunction(called)) => {
                     may_call = false;
                     self.fence.record_call(&self.pool, called);
@@ -307,11 +328,13 @@ impl<DB: Database> Begin<DB> {
 
     /// Does the work that must precede BEGIN, which is to create the fence rows that the transaction
     /// cannot create itself. Returns the version of the database function to call, if any.
+    /// If this method has found the rows free, it clears `row_wait`.
     async fn prepare(
         &self,
         session: &mut OwnTransaction<DB>,
         running: &Running<DB>,
         may_call: bool,
+        row_wait: &mut Option<RowWait>,
     ) -> Result<Option<Version>, Error> {
         let Some(row) = &running.row else { return Ok(None) };
         let connection = session.connection()?;
@@ -325,6 +348,25 @@ impl<DB: Database> Begin<DB> {
         };
         // The function creates the row of the first path, unless the isolation level forbids that.
         let creates_row = function.is_some() && !self.fence.has_snapshot(&self.pool, self.spec.isolation);
+        // `Limits::row_wait` costs no round trip, but covers only the function or the UPDATE of one row.
+        // On SQLite, it covers BEGIN, which locks all rows.
+        let is_covered = self.hold.parts().len() == 1
+            && function.is_some() == DB::HAS_FUNCTION
+            && (creates_row || self.fence.knows(&self.pool, row));
+        if let Some(wait) = row_wait.take_if(|wait| !DB::ONE_WRITER && (wait.was_locked || !is_covered)) {
+            match DB::are_free(connection, &running.rows().collect::<Vec<_>>(), wait.limit).await {
+                // The later statements deal with a missing table, or report the error.
+                Ok(true) | Err(sqlx::Error::Database(_)) => {}
+                Ok(false) => {
+                    // With `autocommit = 0`, the check has begun a transaction on MySQL.
+                    if !DB::CHECK_KEEPS_LOCKS || DB::plain_rollback(connection).await.is_ok() {
+                        session.enter(Phase::Idle);
+                    }
+                    return Err(self.busy());
+                }
+                Err(error) => return Err(self.to_error(error)),
+            }
+        }
         let rows = running.rows().skip(usize::from(creates_row)).collect();
         self.fence.prepare_all(connection, &self.pool, rows).await.map_err(not_ready)?;
         Ok(function)
@@ -415,14 +457,19 @@ impl<DB: Database> Begin<DB> {
         restored.map_err(|error| failed(&self.hold, error))
     }
 
-    fn limits(&self, calls_function: bool) -> Limits {
+    fn limits(&self, calls_function: bool, row_wait: Option<RowWait>) -> Limits {
         Limits {
             remaining: self.hold.remaining(),
             grace: self.grace,
             isolation: self.spec.isolation,
             fenced: !self.spec.unfenced,
             calls_function,
+            row_wait: row_wait.map(|wait| wait.limit),
         }
+    }
+
+    fn busy(&self) -> Error {
+        Error::Busy { path: self.hold.path().clone(), waited: Duration::ZERO, holder: None }
     }
 
     /// Converts a failed statement's error. If the lock has timed out or was lost, that is the
@@ -435,6 +482,9 @@ impl<DB: Database> Begin<DB> {
     }
 }
 
+/// How far the deadline may move after BEGIN. PostgreSQL's `transaction_timeout` is already running
+/// then, and is 500 ms later than the end of the grace period.
+const SERVER_MARGIN: Duration = Duration::from_millis(400);
 /// How many times BEGIN is retried after a serialization failure or deadlock. The pauses add up to
 /// a few seconds.
 const MAX_CONFLICTS: u32 = 12;

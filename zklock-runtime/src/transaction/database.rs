@@ -11,6 +11,7 @@ use super::{
     fence::{FenceTable, Row},
     function::{Arguments, Called, Version},
     once::Records,
+    row_wait::RowLocks,
     tables::Found,
 };
 
@@ -37,10 +38,10 @@ impl<T, F: Future<Output = sqlx::Result<T>> + Send> SqlFuture<T> for F {}
     note = "name `sqlx::Postgres`, `sqlx::MySql` or `sqlx::Sqlite`, and turn on zklock's feature of that name",
     note = "in a generic function, add the bound `{Self}: zklock::Database`"
 )]
-pub trait Database: Driver + Abort + FenceTable + Records {}
+pub trait Database: Driver + Abort + FenceTable + Records + RowLocks {}
 
 #[diagnostic::do_not_recommend]
-impl<DB: Driver + Abort + FenceTable + Records> Database for DB {}
+impl<DB: Driver + Abort + FenceTable + Records + RowLocks> Database for DB {}
 
 /// The transaction operations that differ between databases. Methods return plain sqlx errors,
 /// which the shared code classifies with the `is_*` methods.
@@ -332,6 +333,8 @@ pub struct Limits {
     pub(crate) fenced: bool,
     /// Whether the next statement calls zklock's database function, and then sets the savepoint.
     pub(crate) calls_function: bool,
+    /// How long to wait for the transaction that has locked the fence row, if less than `remaining`.
+    pub(crate) row_wait: Option<Duration>,
 }
 
 impl Limits {

@@ -91,13 +91,14 @@ impl Databases {
     /// installed pool and its clones qualify, because another pool with the same URL may select a
     /// different schema or role.
     pub(crate) fn offers_transaction_locks<DB: Database>(&self, store: &dyn Store, pool: &Pool<DB>) -> bool {
-        self.allows_transaction_locks
-            && store.takes() == Some(TypeId::of::<DB>())
-            && self.pool::<DB>().is_some_and(|installed| pool_id(&installed) == pool_id(pool))
+        self.allows_transaction_locks && store.takes() == Some(TypeId::of::<DB>()) && self.is_installed(pool)
     }
 
-    /// Returns the permits for waiting inside the database, or `None` if calls must not wait there.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(crate) fn is_installed<DB: Database>(&self, pool: &Pool<DB>) -> bool {
+        self.pool::<DB>().is_some_and(|installed| pool_id(&installed) == pool_id(pool))
+    }
+
+    /// Returns the permits for waiting for a lock with a connection, or `None` if calls must not do so.
     pub(crate) fn waiters<DB: Database>(&self) -> Option<Arc<Semaphore>> {
         self.waiters.get(&TypeId::of::<DB>()).filter(|_| self.waits_in_database).cloned()
     }

@@ -7,7 +7,8 @@
 //!    (`once`). If the locks are stored in the same database, `own_lock` may already have done all
 //!    that while acquiring the lock. A call that is given an open transaction uses a savepoint
 //!    instead (`join`). On PostgreSQL, one database `function` does these steps if it is available.
-//! 2. `param` lends the connection to the body, and `sea_orm` wraps it for SeaORM.
+//!    `row_wait` limits the wait for a fence row that an earlier transaction still has locked.
+//! 2. `param` lends the connection to the body.
 //! 3. `commit` checks that the guard savepoint still exists and that the lock is still held, and
 //!    sends COMMIT. If the reply is lost, `lost_commit` looks up the outcome.
 //! 4. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the
@@ -23,16 +24,16 @@
 //! This module keeps G2 (no stale commit), G12 (honest outcome) and G14 (once), and the
 //! transaction's part of G5 (release), G6 (overrun) and G7 (loss).
 
-use std::{borrow::Cow, pin::Pin, sync::Arc, time::Duration};
+use std::{borrow::Cow, pin::Pin, sync::Arc};
 
 use sqlx::Transaction;
 
-use crate::{background::thread::Background, error::Error, hold::Hold};
+use crate::{error::Error, hold::Hold};
 
 mod abort;
 mod begin;
 mod broken;
-mod commit;
+pub(crate) mod commit;
 mod database;
 mod databases;
 mod dialect;
@@ -44,12 +45,11 @@ mod once;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod own_lock;
 mod param;
-mod pool;
+pub(crate) mod pool;
 mod rollback;
+mod row_wait;
 mod run_to_completion;
-mod savepoint;
-#[cfg(feature = "sea-orm")]
-mod sea_orm;
+pub(crate) mod savepoint;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod second_connection;
 mod session;
@@ -68,21 +68,22 @@ pub(crate) use self::dialect::postgres::until_commit;
 pub(crate) use self::join::snapshot;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own_lock::Wanted;
-#[cfg(feature = "sea-orm")]
-pub use self::sea_orm::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
 pub(crate) use self::{
     abort::Running,
+    begin::{Begin, Connected, failed},
     broken::break_error,
     commit::{after_rollback, not_stored, reconnected},
     databases::Databases,
     fence::{Fence, adopt, clean_up},
-    join::OuterOwner,
+    join::{JoinStart, OuterOwner},
     once::{
         Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record, keep, replay,
         serialize,
     },
+    row_wait::RowWait,
     source::Origin,
     sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
+    tables::pool_id,
     test_transaction::{Outer, WeakTestTransaction},
 };
 pub use self::{
@@ -165,35 +166,6 @@ enum Inner<'a, DB: Database> {
 }
 
 impl<'a, DB: Database> Tx<'a, DB> {
-    /// Takes a connection, begins a transaction, advances the fence rows and claims the `once` key,
-    /// if there is one. `grace` is how long zklock still waits for the reply to COMMIT after the
-    /// lock has timed out.
-    ///
-    /// If the future is dropped, the transaction is rolled back in the background, and the lock is
-    /// held until the rollback has finished.
-    pub(crate) fn start<'f>(
-        origin: Origin<'a, DB>,
-        hold: &'f Arc<Hold>,
-        spec: TxSpec,
-        background: &'f Arc<Background>,
-        fence: &'f Arc<Fence>,
-        grace: Duration,
-        once: Option<Arc<Once>>,
-    ) -> BoxFuture<'f, Result<Self, Error>>
-    where
-        'a: 'f,
-    {
-        match origin {
-            Origin::Pool(pool) => Box::pin(begin::begin(pool, hold, spec, background, fence, grace, once)),
-            Origin::Installed | Origin::Pending(_) => {
-                Box::pin(std::future::ready(Err(begin::failed(hold, "no pool was looked up"))))
-            }
-            Origin::Outer(connection) => {
-                Self::join(Outer::Given(connection), hold, spec, fence, OuterOwner::Manual(None), once)
-            }
-        }
-    }
-
     /// Joins the caller's transaction by setting a savepoint in it.
     pub(crate) fn join<'f>(
         connection: Outer<'a, DB>,
@@ -208,7 +180,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     {
         Box::pin(async move {
             let joined = Joined::begin(connection, hold, spec, fence, outer_owner, once).await;
-            joined.map(|joined| Tx(Inner::Joined(Box::new(joined))))
+            joined.map(Self::joined)
         })
     }
 
@@ -293,6 +265,10 @@ impl<'a, DB: Database> Tx<'a, DB> {
         self.connection().ok().map(|connection| connection_id::<DB>(connection))
     }
 
+    pub(crate) fn joined(joined: Joined<'a, DB>) -> Self {
+        Self(Inner::Joined(Box::new(joined)))
+    }
+
     fn own(session: Box<OwnTransaction<DB>>) -> Self {
         Self(Inner::Own(Some(session)))
     }
@@ -322,7 +298,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    fn hold(&self) -> Option<&Arc<Hold>> {
+    pub(crate) fn hold(&self) -> Option<&Arc<Hold>> {
         match &self.0 {
             Inner::Own(session) => session.as_ref().map(|session| session.hold()),
             Inner::Joined(joined) => Some(joined.hold()),

@@ -33,8 +33,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const PROBE_LIFETIME: Duration = Duration::from_secs(1);
 /// While a pool is known to be overloaded, a call waits for only this fraction of its `timeout`.
 const OVERLOAD_DIVISOR: u32 = 10;
-/// A shorter wait for a connection does not restart the `timeout`.
-const NEGLIGIBLE_WAIT: Duration = Duration::from_millis(5);
+/// A shorter wait for a connection or a fence row does not restart the `timeout`.
+pub(super) const NEGLIGIBLE_WAIT: Duration = Duration::from_millis(5);
 
 /// The pools that have recently failed to supply a connection, by [`pool_id`].
 #[derive(Debug, Default)]
@@ -142,7 +142,7 @@ impl Shortages {
 }
 
 /// Returns whether the pool has an idle connection, or may open another one.
-fn has_room<DB: Database>(pool: &Pool<DB>) -> bool {
+pub(crate) fn has_room<DB: Database>(pool: &Pool<DB>) -> bool {
     pool.num_idle() > 0 || pool.size() < pool.options().get_max_connections()
 }
 
@@ -167,7 +167,7 @@ fn no_connection<DB: Database>(pool: &Pool<DB>, waited: Duration, is_exhausted: 
 /// If this future is dropped, the request goes on for up to `LINGER`. Dropping sqlx's own future while
 /// the pool is testing an idle connection would close that connection. That wastes a connection, and
 /// it can destroy an in-memory SQLite database.
-pub(super) async fn acquire<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<PoolConnection<DB>> {
+pub(crate) async fn acquire<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<PoolConnection<DB>> {
     let request = pool.acquire();
     let work = |mut reply: Sender<_>| async move {
         let mut request = pin!(request);

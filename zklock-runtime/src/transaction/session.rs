@@ -48,7 +48,7 @@ pub(crate) struct OwnTransaction<DB: Database> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Nothing has been sent since the connection came from the pool.
+    /// The connection is in the state in which it came from the pool.
     Idle,
     /// BEGIN, or a statement before it, is in progress. There are no writes to roll back, but
     /// sqlx's transaction depth may be wrong.

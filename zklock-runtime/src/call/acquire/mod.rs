@@ -38,6 +38,8 @@ use crate::{
 pub(crate) use self::many::start_all;
 #[cfg(feature = "postgres")]
 pub(super) use self::many::{Acquired, acquire_all};
+#[cfg(feature = "sqlx")]
+pub(crate) use self::waiter::with_connection;
 
 /// The locks that a call wants, with the defaults of its `Locks` filled in.
 #[derive(Clone, Debug)]
@@ -52,6 +54,23 @@ impl LockRequest {
     pub(crate) fn start(self, via: Via) -> Acquiring {
         start_all(self.locks, self.paths, self.options, self.written, via)
     }
+
+    /// Acquires the locks once more within `wait`, for a call that already has its guard and its span.
+    #[cfg(feature = "sqlx")]
+    pub(crate) async fn repeat(&self, wait: Option<Duration>) -> Result<Arc<Hold>, Error> {
+        let (options, now) = (LockOptions { wait, ..self.options }, self.locks.clock().now());
+        let hold = many::acquire_all(&self.locks, &self.paths, options, false, Via::Queue, now);
+        let hold = IS_REPEAT.scope((), hold).await?;
+        if !self.written.timeout_is_default {
+            hold.mark_timeout_as_written();
+        }
+        Ok(hold)
+    }
+}
+
+tokio::task_local! {
+    /// Set inside `LockRequest::repeat`, whose request is no new call.
+    static IS_REPEAT: ();
 }
 
 /// The result of starting to acquire a lock: either the final result, or a future to await.
@@ -67,12 +86,16 @@ pub(crate) enum Acquiring {
 pub enum Via {
     /// The call joins the store's queue for the path.
     Queue,
+    /// The call joins the queue, while the transaction of its caller occupies a connection.
+    Join,
     /// If possible, the lock is taken inside the call's own database transaction and is released
     /// when that transaction ends. Otherwise the call joins the store's queue.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     Transaction {
         /// The call's idempotency key, if it has one.
         once: Option<Arc<crate::transaction::Once>>,
+        /// The isolation level of the transaction, unless it is the default.
+        isolation: Option<crate::transaction::Isolation>,
     },
 }
 
@@ -86,13 +109,14 @@ impl Via {
     fn ask(self, locks: &Locks, request: Request, list: Option<(&Paths, LockOptions)>) -> Granting {
         match self {
             #[cfg(any(feature = "postgres", feature = "mysql"))]
-            Self::Transaction { once } => {
+            Self::Transaction { once, isolation } => {
                 let single = || (request.path.clone().into(), request.options);
                 let (paths, options) = list.map_or_else(single, |(paths, options)| (paths.clone(), options));
-                let wanted = crate::transaction::Wanted { paths, options, once, grace: locks.grace() };
+                let wanted =
+                    crate::transaction::Wanted { paths, options, once, isolation, grace: locks.grace() };
                 wanted.acquire(locks.store(), locks.databases(), request)
             }
-            Self::Queue => locks.store().acquire(request),
+            Self::Queue | Self::Join => locks.store().acquire(request),
         }
     }
 }
@@ -214,12 +238,13 @@ fn first_attempt(
     Ok(Attempt::Pending(ask(request), waiter))
 }
 
-/// Returns `Error::Closed` for every call after `close`. During `shutdown`, only calls outside any
+/// Returns `Error::Closed` for every call after `close`. During `shutdown`, only new calls outside any
 /// lock are refused. A call inside another lock is allowed, because the enclosing call needs it in
 /// order to finish.
 pub(super) fn check_open(locks: &Locks) -> Result<(), Error> {
     let is_nested = || chain::current().is_some_and(|frame| !frame.enclosing_holds().is_empty());
-    if locks.is_stopping() && (locks.is_closed() || !is_nested()) {
+    let is_new = || !is_nested() && IS_REPEAT.try_with(|()| ()).is_err();
+    if locks.is_stopping() && (locks.is_closed() || is_new()) {
         return Err(Error::Closed);
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::{sync::Arc, task::Poll};
 
 use crate::{
     background::clock::Tick,
-    call::chain::{Chain, Frame},
+    call::chain::{self, Chain, Frame},
     error::Error,
     handle::{deadlock::Registration, locks::Locks},
     path::LockPath,
@@ -30,7 +30,13 @@ impl Waiter {
         since: Tick,
     ) -> Result<Self, Error> {
         let enclosing = chain.as_ref().map_or_else(Vec::new, Chain::enclosing_holds);
-        Ok(Self { registration: locks.wait_graph().register(enclosing, path, function, since)?, chain })
+        let mut registration = locks.wait_graph().register(enclosing, path, function, since)?;
+        let is_in_transaction =
+            || chain::current().is_some_and(|frame| frame.transaction_owners().next().is_some());
+        if HAS_CONNECTION.try_with(|()| ()).is_ok() || is_in_transaction() {
+            registration.note_connection(path);
+        }
+        Ok(Self { registration, chain })
     }
 
     /// Registers a call that waits for its turn under a lock that its own transaction keeps. Kept
@@ -56,4 +62,16 @@ impl Waiter {
             Err(error) => Poll::Ready(error),
         }
     }
+}
+
+tokio::task_local! {
+    /// Set while a call waits inside `with_connection`.
+    static HAS_CONNECTION: ();
+}
+
+/// Runs `request`, which acquires locks for a caller that occupies a connection meanwhile. A holder that
+/// finds its pool exhausted lets such a waiter go first.
+#[cfg(feature = "sqlx")]
+pub(crate) fn with_connection<F: Future>(request: F) -> impl Future<Output = F::Output> {
+    HAS_CONNECTION.scope((), request)
 }

@@ -6,7 +6,7 @@ use super::{
     acquire,
     begin::begin,
     finish::finish,
-    once::{Answers, earlier, note, replay_without_lock},
+    once::{Answers, abandon, earlier, note, replay_without_lock},
     route,
     verdict::judge,
 };
@@ -51,9 +51,10 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
     // The box hides the lifetimes of this future. With them, the compiler could fail to prove that
     // the caller's future is `Send`.
     let begun: BoxFuture<'_, _> = Box::pin(begin(&mut call, SPEC, source.origin(), once));
-    let mut tx = match begun.await {
-        Ok(tx) => tx,
-        Err(error) => return Err(Box::pin(end(call, error)).await.into()),
+    let mut tx = match (begun.await, &answers) {
+        (Ok(tx), _) => tx,
+        (Err(error), Some(answers)) => return abandon::<_, DB>(call, error, answers).await?,
+        (Err(error), None) => return Err(Box::pin(end(call, error)).await.into()),
     };
     let stored = answers.as_ref().and_then(|answers| earlier(&call, &mut tx, answers));
     let verdict = if let Some(stored) = stored {

@@ -2,7 +2,8 @@
 //!
 //! 1. `route` chooses how the call gets its lock and its transaction.
 //! 2. [`acquire`] gets the lock.
-//! 3. `begin` begins or joins the transaction, unless `nesting` refuses it.
+//! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. If
+//!    the call is blocked there, `patience` gives up its grant and asks again.
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12).
@@ -13,15 +14,19 @@
 pub(crate) mod begin;
 pub(crate) mod closure;
 pub(crate) mod finish;
+mod join;
 mod nesting;
 pub(crate) mod once;
+mod own;
+pub(super) mod patience;
 pub(crate) mod route;
 pub(crate) mod storable;
 pub(crate) mod verdict;
 
+use self::patience::Patience;
 use crate::{
     call::{
-        acquire::{Acquiring, LockRequest, Via},
+        acquire::{Acquiring, LockRequest, Via, with_connection},
         granted::Call,
     },
     error::Error,
@@ -29,9 +34,13 @@ use crate::{
 
 /// Acquires the locks of a transactional call.
 pub(crate) async fn acquire(request: LockRequest, via: Via) -> Result<Call, Error> {
-    let guard = match request.start(via) {
-        Acquiring::Ready(guard) => guard?,
-        Acquiring::Pending(guard) => guard.await?,
+    let (asked, has_connection) = (request.locks.clock().now(), matches!(via, Via::Join));
+    let granted = async {
+        match request.clone().start(via) {
+            Acquiring::Ready(guard) => guard,
+            Acquiring::Pending(guard) => guard.await,
+        }
     };
-    Ok(Call::new(guard, false))
+    let guard = if has_connection { with_connection(granted).await? } else { granted.await? };
+    Ok(Call { patience: Some(Box::new(Patience::new(request, asked))), ..Call::new(guard, false) })
 }

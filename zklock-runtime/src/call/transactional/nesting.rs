@@ -83,3 +83,26 @@ pub(super) fn check_joining<DB: Database>(
         ))
     })
 }
+
+/// Adds the likely cause to the `error` of a call that got no connection from `pool`, if an enclosing
+/// transaction occupies one. Enough concurrent outer calls leave none for their inner calls.
+pub(super) fn explain_exhausted_pool<DB: Database>(call: &Call, pool: &Pool<DB>, error: Error) -> Error {
+    let outer = call.frame.find_transaction(|_, open| {
+        let around = open.running.downcast_ref::<Running<DB>>()?;
+        (transaction::pool_id(around.pool()) == transaction::pool_id(pool)).then_some(open.function)
+    });
+    match (outer, &error) {
+        (Some(outer), Error::Database { source, .. })
+            if error.is_retryable() && !transaction::pool::has_room(pool) =>
+        {
+            let advice = format!(
+                "`requires_new` needs a second connection while `{outer}` keeps its own, and the pool is \
+                 exhausted; give the inner call a separate pool, or run fewer outer calls at a time than the \
+                 pool has connections ({})",
+                source.inner()
+            );
+            transaction::failed(call.guard.hold(), advice)
+        }
+        _ => error,
+    }
+}

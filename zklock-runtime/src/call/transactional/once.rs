@@ -7,7 +7,10 @@ use super::{
     verdict::{End, Verdict},
 };
 use crate::{
-    call::{chain, granted::Call},
+    call::{
+        chain,
+        granted::{Call, end},
+    },
     error::{Cause, Error},
     handle::locks::Locks,
     transaction::{
@@ -82,20 +85,42 @@ pub(crate) fn replay_without_lock<'f, DB: Database, R: 'f>(
         // before the caller holds any lock.
         Origin::Outer(_) | Origin::Pending(_) => None,
     };
+    Box::pin(async move {
+        let (Some(locks), Some(pool), Ok(once)) = (locks, pool, once) else { return Err(busy) };
+        let Some(record) = look_up(&locks, pool, once.clone()).await else {
+            return Err(busy);
+        };
+        stored_result(&once, &record, answers, DB::COMMITS_BY_DDL).inspect(|_| set_replayed(true))
+    })
+}
+
+/// Ends a `once` call whose transaction did not begin. If the call has given up its lock, it still
+/// returns the stored result of an earlier call.
+pub(crate) async fn abandon<R, DB: Database>(
+    mut call: Call,
+    error: Error,
+    answers: &Answers<R>,
+) -> Result<R, Error> {
+    let Some(repeats) = call.repeats.take() else { return Err(Box::pin(end(call, error)).await) };
+    let result =
+        stored_result(&repeats.0, &repeats.1, answers, DB::COMMITS_BY_DDL).inspect(|_| set_replayed(true));
+    crate::observe::outcome(call.guard.span(), result.as_ref().map_or_else(Error::kind, |_| "repeated"));
+    result
+}
+
+/// Returns the record of an earlier call with the key `once`, if that call has finished.
+pub(super) async fn look_up<DB: Database>(
+    locks: &Locks,
+    pool: sqlx::Pool<DB>,
+    once: Arc<Once>,
+) -> Option<Record> {
     // If this call is nested inside other locks, limit the lookup to a quarter of their remaining
     // time, so that the enclosing calls still have time to roll back.
     let mut time_limit = LOOKUP_TIMEOUT;
     if let Some(frame) = chain::current() {
         frame.each_hold(|hold| time_limit = time_limit.min(hold.remaining().unwrap_or(Duration::MAX) / 4));
     }
-    Box::pin(async move {
-        let (Some(locks), Some(pool), Ok(once)) = (locks, pool, once) else { return Err(busy) };
-        let fence = locks.databases().fence().clone();
-        let Some(record) = finished_record(pool, fence, once.clone(), time_limit).await else {
-            return Err(busy);
-        };
-        stored_result(&once, &record, answers, DB::COMMITS_BY_DDL).inspect(|_| set_replayed(true))
-    })
+    finished_record(pool, locks.databases().fence().clone(), once, time_limit).await
 }
 
 /// The time limit for looking up the stored result of an idempotency key after the call has failed

@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     handle::locks::Locks,
     kind::Kind,
-    transaction::{BoxFuture, Database, Once, Origin, Source, TxSpec, WeakTestTransaction},
+    transaction::{BoxFuture, Database, Isolation, Once, Origin, Source, TxSpec, WeakTestTransaction},
 };
 
 /// The way in which a call gets its lock and its transaction.
@@ -53,7 +53,8 @@ impl<'a, DB: Database> Route<'a, DB> {
             && matches!(kind, Kind::Fair | Kind::Unfair)
             && !spec.unfenced
             && !spec.requires_new
-            && spec.isolation.is_none()
+            // At a higher level, PostgreSQL would take the snapshot before the lock.
+            && matches!(spec.isolation, None | Some(Isolation::ReadCommitted))
             // A transaction lock needs a pooled connection, so a nested call could wait for the
             // connection that an enclosing call is using.
             && chain::current().is_none_or(|frame| frame.enclosing_holds().is_empty());
@@ -73,10 +74,10 @@ pub(crate) fn via<'a, DB: Database>(
     source: &impl Source<'a, DB>,
     once: Option<&Arc<Once>>,
 ) -> Via {
-    let Some(pool) = source.own_pool(locks.databases().pool()) else { return Via::Queue };
+    let Some(pool) = source.own_pool(locks.databases().pool()) else { return Via::Join };
     match Route::choose(locks, kind, spec, Origin::Pool(pool)) {
         #[cfg(any(feature = "postgres", feature = "mysql"))]
-        Ok(Route::TransactionLock(_)) => Via::Transaction { once: once.cloned() },
+        Ok(Route::TransactionLock(_)) => Via::Transaction { once: once.cloned(), isolation: spec.isolation },
         _ => Via::Queue,
     }
 }

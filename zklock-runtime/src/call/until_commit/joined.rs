@@ -29,7 +29,7 @@ pub(super) async fn lock<DB: Database>(
     if DB::TransactionManager::get_transaction_depth(connection) == 0 {
         return Err(no_transaction(request.paths.first()));
     }
-    let mut call = acquire(request, Via::Queue).await?;
+    let mut call = acquire(request, Via::Join).await?;
     if let Err(error) = advance_fence::<DB>(&mut call, connection).await {
         return Err(end(call, error).await);
     }

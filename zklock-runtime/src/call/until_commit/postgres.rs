@@ -13,7 +13,9 @@ use crate::{
     background::clock::Tick,
     backoff::Backoff,
     call::{
-        acquire::{Acquired, LockRequest, Trace, Via, acquire_all, check_open, check_timeout},
+        acquire::{
+            Acquired, LockRequest, Trace, Via, acquire_all, check_open, check_timeout, with_connection,
+        },
         chain,
         granted::Call,
         nested_wait::{self, Wait},
@@ -207,7 +209,8 @@ impl Locking<'_> {
             ..*options
         };
         let (path, named) = loop {
-            let hold = match acquire_all(locks, paths, padded, false, Via::Queue, self.asked).await {
+            let granted = acquire_all(locks, paths, padded, false, Via::Queue, self.asked);
+            let hold = match with_connection(granted).await {
                 Err(Error::Busy { path, holder, .. }) => break (path, holder),
                 hold => hold?,
             };

@@ -34,6 +34,7 @@ use crate::{
     error::Error,
     hold::{Hold, Overseer, Register, reaper::Reaper},
     kind::{Kind, other_permits},
+    observe::Health,
     options::LockOptions,
     path::LockPath,
     sync::Mutex,
@@ -89,6 +90,14 @@ impl Memory {
 }
 
 impl Store for Memory {
+    fn supports(&self, kind: Kind) -> bool {
+        !matches!(kind, Kind::Ttl(_))
+    }
+
+    fn health(&self) -> Health {
+        Health::Ready
+    }
+
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
         let mut state = self.shared.state.lock();
         match permits {

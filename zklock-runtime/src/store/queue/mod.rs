@@ -56,6 +56,7 @@ use crate::{
     background::{clock::Tick, thread::Background, timers::Timers},
     error::Error,
     hold::{Hold, reaper::Reaper},
+    kind::Kind,
     observe::Health,
     path::LockPath,
 };
@@ -185,6 +186,10 @@ async fn in_use<S: Server>(server: Arc<S>, session_timeout: Duration) -> Option<
 }
 
 impl Store for QueueStore {
+    fn supports(&self, kind: Kind) -> bool {
+        !matches!(kind, Kind::Ttl(_))
+    }
+
     fn set_permits(&self, path: &LockPath, permits: Option<u32>) -> BoxFuture<Result<(), Error>> {
         let reply = self.ask(AdminCommand::Amend(Amendment::Permits { path: path.clone(), permits }));
         Box::pin(async { reply.await.map(drop) })

@@ -9,11 +9,11 @@ use super::{CreateIn, Fence, NotReady, Row, create};
 use crate::transaction::database::Database;
 
 /// The number of rows per message. It keeps a message under one megabyte, even with long paths.
-const ROWS_PER_MESSAGE: usize = 250;
+pub(crate) const ROWS_PER_MESSAGE: usize = 250;
 
 /// Up to this many rows are handled one at a time. The statements for a single row are prepared
 /// only once per connection, which makes them faster for a short list.
-const SHORT_LIST: usize = 3;
+pub(crate) const SHORT_LIST: usize = 3;
 
 impl Fence {
     /// Does the same as [`prepare`](Self::prepare) for each of `rows`, unless the transaction can

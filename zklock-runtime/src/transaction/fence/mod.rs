@@ -19,7 +19,7 @@
 //! `table` declares the statements that each dialect provides.
 
 mod adopt;
-mod list;
+pub(super) mod list;
 mod local;
 mod sweep;
 mod table;
@@ -200,7 +200,6 @@ impl Fence {
     }
 
     /// Returns whether the fence row is known to exist.
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
     pub(crate) fn knows<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> bool {
         self.known.lock().contains(self.name(pool, &row.key))
     }

@@ -5,6 +5,7 @@
 
 #[cfg(feature = "mysql")]
 pub(crate) mod snapshot;
+mod start;
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,6 +13,7 @@ use sqlx::{Pool, Transaction};
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+pub(crate) use self::start::JoinStart;
 use super::{
     TxSpec,
     begin::{failed, not_ready, refused},
@@ -19,11 +21,9 @@ use super::{
     database::{Database, ReadCounters, Visibility, unwind},
     fence::{self, CreateIn, Fence, NotReady, Row},
     once::{self, Claim, Once},
-    rollback,
     savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
     session,
     stale_read::stale_read_error,
-    tables::{Names, Needs},
     test_transaction::Outer,
 };
 use crate::{error::Error, hold::Hold};
@@ -69,74 +69,16 @@ pub(crate) enum OuterOwner<DB: Database> {
 }
 
 impl<'a, DB: Database> Joined<'a, DB> {
+    /// Joins without a limit on the wait for the fence rows, other than the lock's `timeout`.
     pub(crate) async fn begin(
-        mut connection: Outer<'a, DB>,
+        connection: Outer<'a, DB>,
         hold: &Arc<Hold>,
         spec: TxSpec,
         fence: &Fence,
         outer_owner: OuterOwner<DB>,
         once: Option<Arc<Once>>,
     ) -> Result<Self, Error> {
-        let outer_depth = Self::outer_depth(&mut connection, hold).await?;
-        hold.check().map_err(|reason| hold.error(reason))?;
-        tokio::select! {
-            biased;
-            set = DB::savepoint(&mut connection) => set.map_err(|error| failed(hold, error))?,
-            reason = session::over(hold) => return Err(hold.error(reason)),
-        }
-        let time_limit = rollback::TIMEOUT;
-        let mut joined = Self {
-            connection,
-            hold: hold.clone(),
-            outer_depth,
-            open: true,
-            stale_since: None,
-            claim: None,
-            time_limit,
-            server_table: None,
-            pool: match &outer_owner {
-                OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
-                OuterOwner::Test | OuterOwner::Manual(None) => None,
-            },
-        };
-        let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
-        let names = async {
-            match &outer_owner {
-                OuterOwner::Ours(pool) => fence.tables.locate(&mut *joined.connection, pool, needs).await,
-                OuterOwner::Test => Ok(Names::default()),
-                OuterOwner::Manual(pool) => {
-                    fence.tables.locate_manual(&mut *joined.connection, pool.as_ref(), needs).await
-                }
-            }
-        };
-        let Names { fence: table, once: records } = tokio::select! {
-            biased;
-            names = names => names.map_err(|error| failed(hold, error))?,
-            reason = session::over(hold) => return Err(hold.error(reason)),
-        };
-        // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
-        // transaction that the application began may be on a different database.
-        if let OuterOwner::Ours(pool) = &outer_owner {
-            joined.server_table = fence.local.server_table(pool, hold.token().ensemble().to_bytes());
-        }
-        let mut may_create = DB::TRANSACTIONAL_DDL && fence.migrates();
-        loop {
-            if !spec.unfenced {
-                tokio::select! {
-                    advanced = joined.advance(fence, table.clone()) => advanced?,
-                    reason = session::over(hold) => return Err(hold.error(reason)),
-                }
-            }
-            let Some(once) = &once else { return Ok(joined) };
-            let is_claimed = tokio::select! {
-                claimed = joined.claim(once, &records, may_create, (!spec.unfenced).then_some(&*table)) => claimed?,
-                reason = session::over(hold) => return Err(hold.error(reason)),
-            };
-            if is_claimed {
-                return Ok(joined);
-            }
-            may_create = false;
-        }
+        JoinStart::new(connection, hold, spec, fence, outer_owner, once).await?.finish(fence).await
     }
 
     /// Returns the nesting depth of the transaction to join, and fails if there is none.

@@ -216,7 +216,8 @@ impl<DB: OwnLock> Contest<DB> {
         Limits {
             remaining: self.options.timeout,
             grace,
-            isolation: None,
+            isolation: self.isolation,
+            row_wait: None,
             fenced: true,
             calls_function: false,
         }

@@ -24,7 +24,7 @@ use tokio::{
 
 use self::attempt::Missed;
 pub(super) use self::attempt::{Attempt, OwnLock, TakeOutcome, Target};
-use super::{databases::Databases, fence::Fence, once::Once, run_to_completion::RunToCompletion};
+use super::{Isolation, databases::Databases, fence::Fence, once::Once, run_to_completion::RunToCompletion};
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
@@ -64,6 +64,7 @@ pub(crate) struct Wanted {
     pub(crate) paths: Paths,
     pub(crate) options: LockOptions,
     pub(crate) once: Option<Arc<Once>>,
+    pub(crate) isolation: Option<Isolation>,
     pub(crate) grace: Duration,
 }
 
@@ -91,7 +92,7 @@ impl Wanted {
         databases: &Databases,
         request: &Request,
     ) -> Option<Granting> {
-        let Self { paths, options, once, grace } = self;
+        let Self { paths, options, once, isolation, grace } = self;
         let (pool, runtime) = (databases.pool::<DB>()?, Handle::try_current().ok()?);
         if databases.fence().lacks_function(&pool) || paths.iter().count() > MAX_PATHS {
             return None;
@@ -104,7 +105,8 @@ impl Wanted {
         let brief = if options.kind == Kind::Unfair { UNFAIR_WAIT } else { FAIR_WAIT }.min(wait / 2);
         let until = if waiters.is_some() { now + brief } else { now };
         let fence = databases.fence().clone();
-        let contest = Contest { pool, fence, waiters, reservation, options, once, grace, until, runtime };
+        let contest =
+            Contest { pool, fence, waiters, reservation, options, once, isolation, grace, until, runtime };
         Some(Box::pin(async move {
             // An attempt runs to its end even if the caller is dropped. Otherwise each cancelled call
             // would cost a connection, and leave a waiting backend behind on the server.
@@ -127,6 +129,7 @@ struct Contest<DB: OwnLock> {
     reservation: Arc<Reservation>,
     options: LockOptions,
     once: Option<Arc<Once>>,
+    isolation: Option<Isolation>,
     grace: Duration,
     /// The end of the brief wait.
     until: Tick,

@@ -24,7 +24,7 @@ use crate::{
     options::LockOptions,
     path::LockPath,
     token::{Ensemble, FencingToken},
-    transaction::{Fence, Origin, Tx, TxSpec, database::Options},
+    transaction::{Begin, Connected, Fence, Origin, Outer, OuterOwner, Tx, TxSpec, database::Options},
 };
 
 pub(super) const FENCED: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
@@ -228,7 +228,7 @@ pub(super) async fn dropped_after<F: Future>(steps: usize, future: F) -> bool {
 }
 
 impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
-    /// Calls `start` without an idempotency key.
+    /// Begins or joins a transaction without an idempotency key, and without a limit at its fence rows.
     pub(crate) fn begin<'f>(
         origin: Origin<'a, DB>,
         hold: &'f Arc<Hold>,
@@ -240,6 +240,18 @@ impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
     where
         'a: 'f,
     {
-        Self::start(origin, hold, spec, background, fence, grace, None)
+        match origin {
+            Origin::Outer(outer) => {
+                Self::join(Outer::Given(outer), hold, spec, fence, OuterOwner::Manual(None), None)
+            }
+            Origin::Pool(pool) => Box::pin(async move {
+                let connected = Connected::to(&pool, hold, fence).await?;
+                let (hold, background, fence) = (hold.clone(), background.clone(), fence.clone());
+                Begin { pool, hold, spec, background, fence, grace, once: None, row_wait: None }
+                    .on(connected)
+                    .await
+            }),
+            Origin::Installed | Origin::Pending(_) => unreachable!("the tests name their connection"),
+        }
     }
 }

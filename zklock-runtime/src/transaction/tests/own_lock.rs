@@ -37,7 +37,13 @@ const SPEC: Spec =
     Spec { function: "tests::body", fair: true, timeout: Limit::None, wait: Limit::None, template: None };
 
 fn enter(locks: &Locks, once: Option<Arc<Once>>) -> BoxFuture<'static, Result<Call, crate::Error>> {
-    private::enter_transaction(Kind::Fair, &SPEC, Some(locks), LockPath::new(PATH), Via::Transaction { once })
+    private::enter_transaction(
+        Kind::Fair,
+        &SPEC,
+        Some(locks),
+        LockPath::new(PATH),
+        Via::Transaction { once, isolation: None },
+    )
 }
 
 async fn begin<DB: TestDatabase>(locks: &Locks, once: Option<Arc<Once>>) -> (Call, Tx<'static, DB>) {

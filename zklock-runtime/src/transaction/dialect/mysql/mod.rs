@@ -26,6 +26,7 @@ mod abort;
 mod fence;
 mod once;
 mod own_lock;
+mod row_wait;
 mod settings;
 mod snapshot;
 
@@ -40,6 +41,8 @@ pub struct Identity {
     /// The assignments that release the named locks for which other calls wait, to be appended to
     /// `RESTORE`. See `own_lock`.
     release_gates: Mutex<String>,
+    /// The value of [`Limits::row_wait`].
+    row_wait: Mutex<Option<Duration>>,
 }
 
 #[derive(Clone, Debug)]
@@ -74,7 +77,12 @@ impl Driver for MySql {
     const UNDOES_ALL: bool = false;
 
     fn identity(_: Uuid, _: MayRun) -> Identity {
-        Identity { origin: Mutex::new(None), delete_label: Mutex::new(None), release_gates: Mutex::default() }
+        Identity {
+            origin: Mutex::new(None),
+            delete_label: Mutex::new(None),
+            release_gates: Mutex::default(),
+            row_wait: Mutex::new(None),
+        }
     }
 
     async fn begin(
@@ -84,6 +92,7 @@ impl Driver for MySql {
     ) -> sqlx::Result<()> {
         *identity.origin.lock() = None;
         *identity.delete_label.lock() = None;
+        *identity.row_wait.lock() = limits.row_wait;
         let mut text = set_limits(limits);
         if let Some(isolation) = limits.isolation {
             // With `autocommit = 0`, the previous statement has implicitly begun a transaction,
@@ -101,9 +110,13 @@ impl Driver for MySql {
     ) -> sqlx::Result<bool> {
         // Query the connection id before the update, so that the transaction can be killed while
         // the update waits for the row lock.
-        identify(connection, identity, format!("{IDENTIFY}; {}", update(row)))
-            .await
-            .map(|matched| matched == 1)
+        identify(
+            connection,
+            identity,
+            format!("{IDENTIFY}; {}{}", row_wait::before_update(identity, row), update(row)),
+        )
+        .await
+        .map(|matched| matched == 1)
     }
 
     async fn advance_joined(

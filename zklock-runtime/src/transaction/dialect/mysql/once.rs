@@ -43,6 +43,7 @@ impl Records for MySql {
         let mut text = identity.map_or_else(String::new, |_| format!("{IDENTIFY}; "));
         // Writing to a `String` cannot fail.
         if let Some(row) = row {
+            text.push_str(&super::row_wait::before_update(identity, row));
             // The INSERT below must run only if this UPDATE matched the fence row. Pass the row
             // count to the INSERT in a user variable, whose value is replicated. Calling
             // `ROW_COUNT()` inside the INSERT could give a different value on a replica.

@@ -226,7 +226,7 @@ async fn lock(
     start: &str,
     attempt: &Attempt<'_, MySql>,
 ) -> sqlx::Result<Vec<MySqlRow>> {
-    let &Attempt { targets, expected, .. } = attempt;
+    let &Attempt { targets, expected, limits, .. } = attempt;
     let (session, ensemble) = (Hex(expected.session.as_bytes()), Hex(&targets[0].row.ensemble));
     let each = |separator, part: &dyn Fn(usize, Hex<'_>) -> String| {
         let paths = targets.iter().map(|target| Hex(target.path.as_str().as_bytes()));
@@ -250,7 +250,11 @@ async fn lock(
          @zklock_free := @zklock_decides = 1 AND NOT ({lacks_row}) AND {no_entries} is_free \
          FROM zklock_server JOIN zklock_session s ON s.id = {session} {path_rows} \
          WHERE only_row = 1 AND ensemble = {ensemble}; \
-         COMMIT; START TRANSACTION; {lock_rows}; {release}",
+         COMMIT; {isolation}START TRANSACTION; {lock_rows}; {release}",
+        isolation = limits
+            .isolation
+            .map(|level| format!("SET TRANSACTION ISOLATION LEVEL {}; ", level.sql()))
+            .unwrap_or_default(),
         decide = each(" AND ", &|_, path| format!("GET_LOCK({}, 0)", deciding(&ensemble, &path))),
         release = release_deciding(targets),
         path_rows = each(" ", &|nth, path| format!("LEFT JOIN zklock_path p{nth} ON p{nth}.path = {path}")),

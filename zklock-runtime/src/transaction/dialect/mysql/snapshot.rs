@@ -113,7 +113,7 @@ async fn statements(connection: &mut MySqlConnection) -> sqlx::Result<Vec<(u32, 
 /// Returns whether `text` is certainly a locking SELECT or one of zklock's own. Returns `false` if
 /// in doubt.
 fn is_locking(text: &str) -> bool {
-    if text.starts_with(OURS) {
+    if text.starts_with(OURS) || text.starts_with(super::row_wait::MARKER) {
         return true;
     }
     // In a multi-statement message, each profile entry also contains the statements that follow.

@@ -21,7 +21,10 @@ use sqlx::{
     raw_sql,
 };
 
-use super::{Identity, Origin, advance::record_default, fence::Text, schemas::IS_SPLIT, start_time};
+use super::{
+    Identity, Origin, advance::record_default, fence::Text, limits::PendingLimits, row_wait,
+    schemas::IS_SPLIT, start_time,
+};
 use crate::{
     error::code::{code, pg},
     store::{
@@ -175,7 +178,7 @@ async fn send(
     arguments: Arguments<'_>,
     lock: Option<&Attempt<'_, Postgres>>,
 ) -> sqlx::Result<(Vec<String>, Option<FencingToken>)> {
-    let limits = std::mem::take(&mut *identity.limits.lock()).values;
+    let limits = std::mem::take(&mut *identity.limits.lock());
     let text = message(identity, &limits, arguments, lock, None);
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
     let mut values = result(&rows)?;
@@ -201,14 +204,14 @@ fn parse<T: FromStr<Err = ParseIntError>>(number: &str) -> sqlx::Result<T> {
 /// function only writes that token to their fence rows.
 fn message(
     identity: &Identity,
-    limits: &[String; 2],
+    limits: &PendingLimits,
     arguments: Arguments<'_>,
     lock: Option<&Attempt<'_, Postgres>>,
     granted: Option<FencingToken>,
 ) -> String {
     let Arguments { version, row, .. } = arguments;
     let or_null = |limit: &str| if limit.is_empty() { "NULL".to_owned() } else { Literal(limit).to_string() };
-    let [statement, idle] = limits.each_ref().map(|limit| or_null(limit));
+    let [statement, idle] = limits.values.each_ref().map(|limit| or_null(limit));
     // The first version takes single values where the current one takes arrays.
     let array = |items: String| if version == Version::First { items } else { format!("ARRAY[{items}]") };
     let each = |lock: &Attempt<'_, Postgres>, item: fn(&Target<'_>) -> String| {
@@ -251,6 +254,8 @@ fn message(
     text.push_str(") AS result");
     if let Some(lock) = lock {
         text = start_time::with_proof(&text, lock.targets);
+    } else if let Some(limit) = limits.row_wait {
+        text = row_wait::limit_call(&text, limit, &statement);
     }
     format!("SELECT {text}; SAVEPOINT {GUARD}")
 }

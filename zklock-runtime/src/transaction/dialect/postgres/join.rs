@@ -73,6 +73,17 @@ pub(super) async fn advance(
     search_for_floor(connection, row).await
 }
 
+/// Advances `row` if it exists and is not locked, and if neither SERIALIZABLE nor a second schema needs
+/// the further steps of [`advance`].
+pub(super) async fn advance_if_free(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
+    let table = &row.table;
+    let update = format!(
+        "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND NOT {IS_SPLIT} AND {MAY_FOLLOW} \
+         AND path = (SELECT path FROM {table} WHERE path = $1 FOR NO KEY UPDATE SKIP LOCKED) RETURNING 1"
+    );
+    Ok(bound(update, row).fetch_optional(connection).await?.is_some())
+}
+
 const IS_SERIALIZABLE: &str = "(current_setting('transaction_isolation') = 'serializable')";
 const ASSIGNMENTS: &str = "SET token = $3, attempt = $4, writer = $5, updated_at = now()";
 const MAY_FOLLOW: &str = "zklock_fence.ensemble = $2 \

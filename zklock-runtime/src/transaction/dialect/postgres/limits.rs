@@ -5,7 +5,7 @@
 //! by the extra columns that this module builds. Setting them in BEGIN is not necessary, because no
 //! other transaction waits for this one until it has locked its fence row.
 
-use std::fmt::Write;
+use std::{fmt::Write, time::Duration};
 
 use sqlx::PgConnection;
 
@@ -25,6 +25,8 @@ const NAMES: [(&str, usize); 4] = [
 pub(super) struct PendingLimits {
     /// The statement timeout and the idle timeout, as PostgreSQL setting values such as `5000ms`.
     pub(super) values: [String; 2],
+    /// The value of [`Limits::row_wait`], which only a call of zklock's function applies.
+    pub(super) row_wait: Option<Duration>,
     /// The entries of [`NAMES`] that the server has.
     names: &'static [(&'static str, usize)],
 }
@@ -32,7 +34,7 @@ pub(super) struct PendingLimits {
 impl PendingLimits {
     pub(super) fn new(limits: Limits, connection: &PgConnection) -> Self {
         let (Some(statement), Some(last)) = (limits.millis(), limits.last_millis()) else {
-            return Self::default();
+            return Self { row_wait: limits.row_wait, ..Self::default() };
         };
         // Add 500 ms, so that zklock's own abort at the end of the grace period comes before the
         // server's timeout. Only our abort can confirm the rollback.
@@ -40,6 +42,7 @@ impl PendingLimits {
         Self {
             // The settings accept at most `i32::MAX` milliseconds.
             values: values.map(|millis| format!("{}ms", millis.min(i32::MAX.unsigned_abs().into()))),
+            row_wait: limits.row_wait,
             names: if connection.server_version_num() >= Some(17_00_00) { &NAMES } else { &NAMES[..3] },
         }
     }
@@ -78,8 +81,6 @@ fn lower(name: &str, limit: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use sqlx::{AssertSqlSafe, Connection as _, Postgres, query, query_scalar, raw_sql};
     use uuid::Uuid;
 
@@ -100,7 +101,14 @@ mod tests {
         let url = server.create_database("unset").await.unwrap();
         let mut connection = PgConnection::connect(&url).await.unwrap();
         let (remaining, grace) = (Some(Duration::from_millis(59_999)), Duration::from_millis(59_500));
-        let limits = Limits { remaining, grace, isolation: None, fenced: false, calls_function: false };
+        let limits = Limits {
+            remaining,
+            grace,
+            isolation: None,
+            fenced: false,
+            calls_function: false,
+            row_wait: None,
+        };
         for sql in [Postgres::FENCE_TABLE, DEFINITION] {
             raw_sql(sql).execute(&mut connection).await.unwrap();
         }

@@ -15,6 +15,7 @@ mod join;
 mod limits;
 mod once;
 mod own_lock;
+mod row_wait;
 mod schemas;
 mod start_time;
 mod sync;

@@ -61,7 +61,7 @@ pub(super) async fn begin_again(
         .map(|name| keys.iter().map(|key| format!("{name}('{key}'::int8)")).collect::<Vec<_>>().join(", "));
     let check = if can_check_client(connection) { CHECK_CLIENT } else { "" };
     let text = format!(
-        "SELECT {keep}; ROLLBACK; BEGIN{check}; \
+        "SELECT {keep}; ROLLBACK; BEGIN ISOLATION LEVEL READ COMMITTED{check}; \
          SELECT {lock}, {release}, set_config('application_name', {}, true); \
          LOCK {}, zklock_server, zklock_run, zklock_session, zklock_line IN ACCESS SHARE MODE; {statements}",
         Literal(label),

@@ -23,6 +23,7 @@ macro_rules! advance {
 mod abort;
 mod fence;
 mod once;
+mod row_wait;
 
 use std::{
     path::Path,
@@ -95,17 +96,18 @@ impl Driver for Sqlite {
         }
         let millis =
             limits.millis().unwrap_or_else(|| own.unsigned_abs()).min(i32::MAX.unsigned_abs().into());
+        let wait = limits.row_wait.and_then(|limit| u64::try_from(limit.as_millis()).ok()).unwrap_or(millis);
         // SQLite cannot be interrupted while it waits for its write lock. Wait in steps of 100 ms,
         // and check after each step that the distributed lock is still held.
         let text = format!(
             "PRAGMA busy_timeout = {}; BEGIN IMMEDIATE; PRAGMA busy_timeout = {millis}; SAVEPOINT {GUARD}",
-            millis.min(100),
+            wait.min(100),
         );
         let mut waited = 0;
         loop {
             let text = AssertSqlSafe(text.clone()).into_sql_str();
             match SqliteTransactionManager::begin(connection, Some(text)).await {
-                Err(error) if sqlite::is_busy(&error) && waited < millis && identity.may_run() => {
+                Err(error) if sqlite::is_busy(&error) && waited < wait && identity.may_run() => {
                     waited += 100;
                 }
                 outcome => return outcome,

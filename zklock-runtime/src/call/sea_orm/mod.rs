@@ -20,15 +20,15 @@ use tokio::sync::{Mutex, oneshot};
 
 pub use self::backend::{SeaOrmDatabase, sea_orm_pool};
 use self::state::{State, Unusable};
-use super::{
-    BoxFuture, Tx, TxParam,
-    commit::{ended, not_committed},
-    connection_id,
-};
 use crate::{
     call::chain,
     error::Error,
     hold::{Certainty, Hold},
+    transaction::{
+        BoxFuture, Tx, TxParam,
+        commit::{ended, not_committed},
+        connection_id,
+    },
 };
 
 mod backend;

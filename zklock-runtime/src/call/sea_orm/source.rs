@@ -7,7 +7,7 @@ use sea_orm::DatabaseConnection;
 use super::{SeaOrmDatabase, SeaOrmTx, sea_orm_pool};
 use crate::{
     error::Error,
-    transaction::{Origin, Source, begin::failed},
+    transaction::{Origin, Source, failed},
 };
 
 macro_rules! pool {

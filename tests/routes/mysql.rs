@@ -1,0 +1,10 @@
+use zklock_testkit::MySql;
+
+use crate::support::Outcome;
+
+/// Repeats the MariaDB tests on MySQL.
+#[tokio::test]
+#[ignore = "needs MySQL; run scripts/test --mysql"]
+async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
+    Ok(MySql::repeat("mariadb::", &[]).await?)
+}

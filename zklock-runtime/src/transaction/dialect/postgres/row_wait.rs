@@ -1,0 +1,57 @@
+//! Limits the wait for a locked fence row on PostgreSQL, with `lock_timeout`.
+
+use std::time::Duration;
+
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, raw_sql};
+
+use super::{fence::Text, join};
+use crate::{
+    error::code::pg,
+    transaction::{fence::Row, row_wait::RowLocks},
+};
+
+impl RowLocks for Postgres {
+    const CHECK_KEEPS_LOCKS: bool = false;
+    const USUAL_WAIT: Option<Duration> = None;
+
+    async fn are_free(connection: &mut PgConnection, rows: &[&Row], limit: Duration) -> sqlx::Result<bool> {
+        let Some(first) = rows.first() else { return Ok(true) };
+        let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
+        let text = format!(
+            "SELECT set_config('zklock.fence_table', {}, true), set_config('zklock.row_wait', '{}', true), \
+             set_config('zklock.fence_keys', ARRAY[{}]::text, true) IS NULL; \
+             {}; SELECT current_setting('zklock.are_free')::bool",
+            Text(&first.table),
+            millis(limit),
+            keys.join(", "),
+            include_str!("row_wait.sql"),
+        );
+        let replies = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+        replies.last().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
+    }
+
+    async fn advance_if_free(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
+        join::advance_if_free(connection, row).await
+    }
+
+    fn is_wait_over(error: &sqlx::Error) -> bool {
+        pg::is(error, &[pg::LOCK_NOT_AVAILABLE])
+    }
+}
+
+/// Extends the select list `call`, which calls zklock's function, so that the function waits for at most
+/// `limit` at each lock. Afterwards `lock_timeout` has the value that the function would have given it:
+/// the lower of its usual value and `statement_limit`, which is an SQL literal or `NULL`.
+pub(super) fn limit_call(call: &str, limit: Duration, statement_limit: &str) -> String {
+    format!(
+        "{call}, set_config('lock_timeout', CASE WHEN nullif(usual, '0')::interval <= {statement_limit}::interval \
+         THEN usual ELSE coalesce({statement_limit}, usual) END, true) \
+         FROM (SELECT current_setting('lock_timeout') AS usual, set_config('lock_timeout', '{}', true) OFFSET 0) saved",
+        millis(limit)
+    )
+}
+
+/// Returns `limit` as a value for `lock_timeout`, where zero would mean no limit.
+fn millis(limit: Duration) -> i32 {
+    i32::try_from(limit.as_millis()).unwrap_or(i32::MAX).max(1)
+}

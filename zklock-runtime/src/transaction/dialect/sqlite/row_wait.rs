@@ -1,0 +1,52 @@
+//! Limits the wait for a locked fence row on SQLite, where one write lock covers all rows.
+
+use std::{
+    pin::pin,
+    task::{Context, Waker},
+    time::{Duration, Instant},
+};
+
+use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query_scalar, raw_sql};
+
+use crate::{
+    error::code::sqlite,
+    transaction::{fence::Row, row_wait::RowLocks},
+};
+
+impl RowLocks for Sqlite {
+    const CHECK_KEEPS_LOCKS: bool = true;
+    const USUAL_WAIT: Option<Duration> = Some(Duration::from_secs(5));
+
+    async fn are_free(connection: &mut SqliteConnection, _: &[&Row], limit: Duration) -> sqlx::Result<bool> {
+        let usual = query_scalar("PRAGMA busy_timeout").fetch_one(&mut *connection).await?;
+        let (lowered, since) = (LoweredTimeout { connection, usual }, Instant::now());
+        let text = format!(
+            "PRAGMA busy_timeout = {}; UPDATE zklock_fence SET token = token WHERE 0",
+            limit.as_millis()
+        );
+        match raw_sql(AssertSqlSafe(text)).execute(&mut *lowered.connection).await {
+            // SQLite fails at once if the transaction has already read, because waiting cannot help then.
+            Err(error) if sqlite::is_busy(&error) && since.elapsed() >= limit => Ok(false),
+            written => written.map(|_| true),
+        }
+    }
+
+    fn is_wait_over(error: &sqlx::Error) -> bool {
+        sqlite::is_busy(error)
+    }
+}
+
+/// Restores the `busy_timeout` of a connection when it is dropped, even if the call is cancelled.
+struct LoweredTimeout<'c> {
+    connection: &'c mut SqliteConnection,
+    usual: i64,
+}
+
+impl Drop for LoweredTimeout<'_> {
+    fn drop(&mut self) {
+        // The first poll passes the statement to sqlx's worker thread, which runs it before the next one.
+        let text = format!("PRAGMA busy_timeout = {}", self.usual);
+        let restore = pin!(raw_sql(AssertSqlSafe(text)).execute(&mut *self.connection));
+        let _ = restore.poll(&mut Context::from_waker(Waker::noop()));
+    }
+}

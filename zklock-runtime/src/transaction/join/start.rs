@@ -1,0 +1,183 @@
+//! The steps of a joined call before its body: the savepoint, the fence rows and the `once` key.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use uuid::Uuid;
+
+use super::{Joined, OuterOwner};
+use crate::{
+    error::Error,
+    hold::Hold,
+    transaction::{
+        Database, Once, Outer, TxSpec, failed,
+        fence::{Fence, Row, list::SHORT_LIST},
+        rollback,
+        row_wait::{RowWait, TimeLeft},
+        session,
+        tables::{Names, Needs},
+    },
+};
+
+/// A savepoint in the caller's transaction, for a call that may still give up its grant.
+pub(crate) struct JoinStart<'a, DB: Database> {
+    joined: Joined<'a, DB>,
+    spec: TxSpec,
+    once: Option<Arc<Once>>,
+    names: Names,
+    /// Whether `are_rows_free` has already advanced the call's only fence row.
+    is_advanced: bool,
+}
+
+impl<'a, DB: Database> JoinStart<'a, DB> {
+    /// Sets the savepoint, and finds zklock's tables.
+    pub(crate) async fn new(
+        mut connection: Outer<'a, DB>,
+        hold: &Arc<Hold>,
+        spec: TxSpec,
+        fence: &Fence,
+        outer_owner: OuterOwner<DB>,
+        once: Option<Arc<Once>>,
+    ) -> Result<Self, Error> {
+        let outer_depth = Joined::<DB>::outer_depth(&mut connection, hold).await?;
+        hold.check().map_err(|reason| hold.error(reason))?;
+        tokio::select! {
+            biased;
+            set = DB::savepoint(&mut connection) => set.map_err(|error| failed(hold, error))?,
+            reason = session::over(hold) => return Err(hold.error(reason)),
+        }
+        let time_limit = rollback::TIMEOUT;
+        let mut joined = Joined {
+            connection,
+            hold: hold.clone(),
+            outer_depth,
+            open: true,
+            stale_since: None,
+            claim: None,
+            time_limit,
+            server_table: None,
+            pool: match &outer_owner {
+                OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
+                OuterOwner::Test | OuterOwner::Manual(None) => None,
+            },
+        };
+        let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
+        let names = async {
+            match &outer_owner {
+                OuterOwner::Ours(pool) => fence.tables.locate(&mut *joined.connection, pool, needs).await,
+                OuterOwner::Test => Ok(Names::default()),
+                OuterOwner::Manual(pool) => {
+                    fence.tables.locate_manual(&mut *joined.connection, pool.as_ref(), needs).await
+                }
+            }
+        };
+        let names = tokio::select! {
+            biased;
+            names = names => names.map_err(|error| failed(hold, error))?,
+            reason = session::over(hold) => return Err(hold.error(reason)),
+        };
+        // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
+        // transaction that the application began may be on a different database.
+        if let OuterOwner::Ours(pool) = &outer_owner {
+            joined.server_table = fence.local.server_table(pool, hold.token().ensemble().to_bytes());
+        }
+        Ok(Self { joined, spec, once, names, is_advanced: false })
+    }
+
+    /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
+    pub(crate) async fn are_rows_free(&mut self, wait: RowWait) -> Result<bool, Error> {
+        let (hold, rows) = (self.joined.hold.clone(), self.rows());
+        let time_left = TimeLeft::of(&hold, Some(wait));
+        let check = async {
+            if let [row] = &rows[..] {
+                match DB::advance_if_free(&mut self.joined.connection, row).await {
+                    Ok(is_advanced) => self.is_advanced = is_advanced,
+                    Err(error) => return self.recover(error).await.map(|()| true),
+                }
+            }
+            Ok(self.is_advanced || self.check(&rows, wait.limit).await?)
+        };
+        let are_free = tokio::select! {
+            biased;
+            are_free = check => are_free?,
+            reason = session::over(&hold) => return Err(hold.error(reason)),
+        };
+        if are_free {
+            time_left.restore(&hold)?;
+        }
+        Ok(are_free)
+    }
+
+    /// Waits for up to `limit` for the fence rows, after the call has given up its grant.
+    pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<(), Error> {
+        let rows = self.rows();
+        match tokio::time::timeout(limit.saturating_add(session::RESTORE_TIMEOUT), self.check(&rows, limit))
+            .await
+        {
+            Ok(checked) => checked.map(drop),
+            Err(_) => Err(failed(
+                &self.joined.hold,
+                "the database did not respond while the call waited for its fence row",
+            )),
+        }
+    }
+
+    /// Returns the fence rows to check. On MySQL, that is only the first row of a long list, because the
+    /// locks on the gaps of many missing rows would cause deadlocks.
+    fn rows(&self) -> Vec<Row> {
+        let parts = self.joined.hold.parts();
+        let count = if DB::CHECK_KEEPS_LOCKS && parts.len() > 1 + SHORT_LIST { 1 } else { parts.len() };
+        parts[..count].iter().map(|part| Row::new(part, Uuid::new_v4(), self.names.fence.clone())).collect()
+    }
+
+    async fn check(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
+        match DB::are_free(&mut self.joined.connection, &Vec::from_iter(rows), limit).await {
+            Ok(are_free) => Ok(are_free),
+            Err(error) => self.recover(error).await.map(|()| true),
+        }
+    }
+
+    /// Undoes a failed check, so that `finish` can create a missing table or report the error.
+    async fn recover(&mut self, error: sqlx::Error) -> Result<(), Error> {
+        if DB::is_conflict(&error) || error.as_database_error().is_none() {
+            return Err(self.joined.to_error(error));
+        }
+        self.joined.return_to_savepoint().await
+    }
+
+    /// Continues under a new grant of the same paths.
+    pub(crate) fn continue_with(&mut self, hold: &Arc<Hold>) {
+        debug_assert!(!self.is_advanced);
+        self.joined.hold = hold.clone();
+    }
+
+    /// Removes the savepoint. A drop would leave it behind on PostgreSQL, where those of many tries add up.
+    pub(crate) async fn undo(mut self) {
+        self.joined.undo().await;
+    }
+
+    /// Advances the fence rows, and claims the `once` key.
+    pub(crate) async fn finish(self, fence: &Fence) -> Result<Joined<'a, DB>, Error> {
+        let Self { mut joined, spec, once, names: Names { fence: table, once: records }, mut is_advanced } =
+            self;
+        let hold = &joined.hold.clone();
+        let mut may_create = DB::TRANSACTIONAL_DDL && fence.migrates();
+        loop {
+            // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
+            if !spec.unfenced && !mem::take(&mut is_advanced) {
+                tokio::select! {
+                    advanced = joined.advance(fence, table.clone()) => advanced?,
+                    reason = session::over(hold) => return Err(hold.error(reason)),
+                }
+            }
+            let Some(once) = &once else { return Ok(joined) };
+            let is_claimed = tokio::select! {
+                claimed = joined.claim(once, &records, may_create, (!spec.unfenced).then_some(&*table)) => claimed?,
+                reason = session::over(hold) => return Err(hold.error(reason)),
+            };
+            if is_claimed {
+                return Ok(joined);
+            }
+            may_create = false;
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Limits the wait for fence rows that an earlier holder's transaction still has locked.
+//!
+//! A transaction can outlast its lock: the application may have begun it, or its process may be
+//! paused. The next holder then finds the fence row locked. It waits there only briefly, so that it can
+//! give up its grant and ask again.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    database::{Driver, SqlFuture},
+    fence::Row,
+    pool::NEGLIGIBLE_WAIT,
+};
+use crate::{background::clock::Tick, error::Error, hold::Hold};
+
+/// How one attempt to begin a transaction waits for its fence rows.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RowWait {
+    pub(crate) limit: Duration,
+    /// Whether the call has found a row locked before, so that it should check first.
+    pub(crate) was_locked: bool,
+}
+
+impl RowWait {
+    /// The wait of a call that has already found a row locked.
+    pub(crate) const AGAIN: Self = Self { limit: Duration::from_millis(20), was_locked: true };
+}
+
+/// The time that a lock had left before its call began to wait for fence rows.
+pub(super) struct TimeLeft {
+    remaining: Option<Duration>,
+    since: Tick,
+}
+
+impl TimeLeft {
+    /// Notes the time left. Without `wait`, the `timeout` is what limits the wait, and keeps running.
+    pub(super) fn of(hold: &Hold, wait: Option<RowWait>) -> Self {
+        Self { remaining: wait.and_then(|_| hold.remaining()), since: Tick::now() }
+    }
+
+    /// Checks that the lock is still held, and gives it back the time that has passed.
+    pub(super) fn restore(&self, hold: &Arc<Hold>) -> Result<(), Error> {
+        hold.check().map_err(|reason| hold.error(reason))?;
+        if self.remaining.is_some() && self.since.elapsed() >= NEGLIGIBLE_WAIT {
+            hold.restart(self.remaining).map_err(|reason| hold.error(reason))?;
+        }
+        Ok(())
+    }
+}
+
+/// The statements that find out whether another transaction has locked a fence row.
+pub trait RowLocks: Driver {
+    /// Whether [`are_free`](Self::are_free) keeps the rows, or the gaps of missing rows, locked until
+    /// the open transaction ends.
+    const CHECK_KEEPS_LOCKS: bool;
+
+    /// How long the database waits for a locked row by default. A call without a `timeout` waits for at
+    /// least this long.
+    const USUAL_WAIT: Option<Duration>;
+
+    /// Waits for up to `limit` for each transaction that has written or inserted one of `rows`.
+    /// Returns `false` if such a transaction is still open. This changes no data and no setting, and
+    /// works inside and outside a transaction.
+    fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
+
+    /// Advances `row` in a joined transaction if that needs no wait, which saves the call of `are_free`.
+    /// Returns `false` if the row was not advanced, for any reason.
+    fn advance_if_free(_connection: &mut Self::Connection, _row: &Row) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
+    /// Returns whether `error` reports the end of a wait that `Limits::row_wait` has limited.
+    fn is_wait_over(error: &sqlx::Error) -> bool;
+}
