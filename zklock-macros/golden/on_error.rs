@@ -13,7 +13,7 @@ impl Service {
             }
         };
         let kind = ::zklock::__private::Kind::Fair;
-        let via = ::zklock::__private::Via::Queue;
+        let via = ::zklock::__private::Via::Join;
         let out = match ::zklock::__private::enter_transaction(
                 kind,
                 spec,

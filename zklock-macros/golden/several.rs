@@ -186,7 +186,11 @@ impl Service {
                         ::zklock::__private::finish(call, tx, out).await
                     }
                     ::zklock::__private::core::result::Result::Err(error) => {
-                        ::zklock::__private::abandon(call, error).await
+                        ::zklock::__private::abandon_once::<
+                            PgConnection,
+                            _,
+                        >(call, error, &answers)
+                            .await
                     }
                 }
             }

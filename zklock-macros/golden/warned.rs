@@ -13,7 +13,7 @@ impl Service {
         }
         {
             #[deprecated(
-                note = "a transaction on `outer` that `#[zk_lock]` did not begin may commit after the lock is released; write `transactional(pool = outer)` to join the transaction, and use a separate `#[tx]` parameter of the same type in the body. If callers never pass a transaction, add `#[allow(deprecated)]` to the function"
+                note = "a transaction on `outer` that `#[zk_lock]` did not begin may commit after the lock is released; write `until_commit = outer`, which needs a feature of zklock unless you use sqlx 0.9. If callers never pass such a transaction, add `#[allow(deprecated)]` to the function"
             )]
             const fn lock_may_be_free_before_the_commit() {}
             lock_may_be_free_before_the_commit();
