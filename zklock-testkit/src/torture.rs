@@ -7,7 +7,7 @@
 //! and several `holder` processes. Each holder runs random operations (`work`) that read or
 //! increment a counter under its lock, and writes every `event` to a `log`. At the end, `history`
 //! compares the logs with the database. Some operations are `transfers`, which contend for a few
-//! accounts and lock up to two at once.
+//! accounts and lock up to two at once. Others take their lock inside an open transaction (`nested`).
 //!
 //! Two fault injectors run concurrently. One targets the lock store, its network and the actions of
 //! its operators (`faults`, `silence`, `operator` and `table_faults`). The other targets the holders, the
@@ -28,6 +28,7 @@ mod faults;
 mod history;
 mod holder;
 mod log;
+mod nested;
 mod operations;
 mod operator;
 mod process_faults;

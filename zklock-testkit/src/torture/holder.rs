@@ -78,7 +78,14 @@ pub(super) async fn open(holding: &HolderArgs) -> Result<Arc<Runner>, Error> {
         }
         match builder.pool(pool.clone()).connect().await {
             Ok(locks) => {
-                return Ok(Arc::new(Runner { locks, direct, log, has_ttl, has_mysql: mysql.is_some() }));
+                return Ok(Arc::new(Runner {
+                    locks,
+                    pool,
+                    direct,
+                    log,
+                    has_ttl,
+                    has_mysql: mysql.is_some(),
+                }));
             }
             Err(LockError::Unavailable { .. } | LockError::Backend { .. }) => {
                 tokio::time::sleep(Duration::from_millis(50)).await;

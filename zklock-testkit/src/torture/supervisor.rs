@@ -11,6 +11,7 @@ use super::faults;
 use super::history::{self, History, Increment, Violation};
 use super::holder;
 use super::log::Follower;
+use super::nested::Nesting;
 use super::operations;
 use super::operator::Contender;
 use super::process_faults::{self, Targets};
@@ -362,6 +363,10 @@ fn summary(events: &[Event], increments: usize, record: &Record) -> String {
     let _ = write!(text, ", grants on {} {} ({within} handed over within a process)", CROWDED.0, crowd.len());
     let transfers = granted.iter().filter(|op| op.ends_with('b')).count();
     let _ = write!(text, ", grants of two accounts {transfers}");
+    for (label, nesting) in [("nested calls", Nesting::Joined), ("until_commit", Nesting::UntilCommit)] {
+        let count = granted.iter().filter(|op| op.ends_with(nesting.suffix())).count();
+        let _ = write!(text, ", grants to {label} {count}");
+    }
     let _ = write!(text, ", cancelled before the grant {waiting}");
     let _ = write!(text, "\n  outcomes:");
     for (outcome, count) in outcomes {

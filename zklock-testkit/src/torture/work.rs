@@ -9,13 +9,22 @@ use zklock::{Error, Guard, LockPath, Locks, zk_lock};
 
 use super::event::{LockKind, Outcome, What};
 use super::log::{Log, now};
+use super::nested::{self, FENCED, Nesting};
 use super::random::Random;
 use super::transfers::{self, ACCOUNTS};
 
 /// The lock paths of a run, each with a flag for whether it is fair. Each path has a counter of the
 /// same name.
-pub(super) const PATHS: [(&str, bool); 7] =
-    [CROWDED, ("/fair/0", true), ("/fair/1", true), (WRAPPING, true), ("/plain/0", false), SHARED, WITH_TTL];
+pub(super) const PATHS: [(&str, bool); 8] = [
+    CROWDED,
+    ("/fair/0", true),
+    ("/fair/1", true),
+    (WRAPPING, true),
+    ("/plain/0", false),
+    SHARED,
+    WITH_TTL,
+    FENCED,
+];
 
 /// The path on which read locks, write locks, semaphores and mutexes are mixed.
 const SHARED: (&str, bool) = ("/shared", true);
@@ -35,6 +44,8 @@ pub(super) const WRAPPING: &str = "/wrapping";
 #[derive(Debug)]
 pub(super) struct Runner {
     pub(super) locks: Locks,
+    /// The pool for the transactions that an operation begins itself.
+    pub(super) pool: PgPool,
     /// A pool for readers that bypasses the proxy, so that a read can overtake a delayed COMMIT.
     pub(super) direct: PgPool,
     pub(super) log: Log,
@@ -53,6 +64,7 @@ pub(super) struct Work {
     pub(super) fair: bool,
     kind: LockKind,
     pub(super) increments: bool,
+    pub(super) nesting: Option<Nesting>,
     /// The body sleeps `steps` times for `step`, and checks its guard between the sleeps.
     pub(super) steps: u64,
     pub(super) step: Duration,
@@ -73,15 +85,27 @@ pub(super) enum Ending {
     AbandonedCopy,
 }
 
+impl Ending {
+    /// Returns the result of the body, or panics.
+    pub(super) fn result(self) -> Result<(), Failure> {
+        match self {
+            Self::Success | Self::AbandonedCopy => Ok(()),
+            Self::Error => Err(Failure::OnPurpose),
+            Self::Panic => panic!("on purpose"),
+        }
+    }
+}
+
 impl Work {
     /// Draws a random operation. Tasks with an even number always use the crowded path. One task
-    /// in six always uses the shared path, and one or two use the accounts.
+    /// in six always uses the shared path, and one or two use the accounts and the fenced path.
     pub(super) fn draw(op: String, task: usize, has_ttl: bool, random: &mut Random) -> Self {
         let drawn = PATHS[random.index(PATHS.len())];
         let (path, fair) = match task % 6 {
             0 | 2 | 4 => CROWDED,
             5 => SHARED,
             3 if random.percent(60) => drawn,
+            _ if random.percent(40) => FENCED,
             _ => (ACCOUNTS[random.index(ACCOUNTS.len())], true),
         };
         let is_account = ACCOUNTS.contains(&path);
@@ -94,7 +118,10 @@ impl Work {
         };
         let is_alone = kind.max_holders() == 1;
         // A few operations hold an account without a transaction, so that both forms of lock meet.
-        let increments = is_alone && random.percent(if is_account { 90 } else { 60 });
+        let increments = path == FENCED.0 || (is_alone && random.percent(if is_account { 90 } else { 60 }));
+        let may_nest = increments && fair && kind == LockKind::Mutex && !is_account;
+        let nesting = Nesting::draw(path, random).filter(|_| may_nest);
+        let op = op + nesting.map_or("", Nesting::suffix);
         let inspects = is_alone && random.percent(50);
         let second = ACCOUNTS[random.index(ACCOUNTS.len())];
         let second = (is_account && increments && second != path).then_some(second);
@@ -109,13 +136,26 @@ impl Work {
         let ending = match random.between(0, 100) {
             0..5 => Ending::Error,
             5 => Ending::Panic,
-            6..9 if !is_account => Ending::AbandonedCopy,
+            6..9 if !is_account && nesting.is_none() => Ending::AbandonedCopy,
             _ => Ending::Success,
         };
         // On the crowded path, waiting takes longer than this delay, so waiters get cancelled too.
         let cancel_after = random.percent(15).then(|| Duration::from_millis(random.between(0, 400)));
         let step = Duration::from_millis(millis) / u32::try_from(steps).unwrap_or(1);
-        Self { op, path, second, fair, kind, increments, steps, step, ending, cancel_after, inspects }
+        Self {
+            op,
+            path,
+            second,
+            fair,
+            kind,
+            increments,
+            nesting,
+            steps,
+            step,
+            ending,
+            cancel_after,
+            inspects,
+        }
     }
 
     /// Returns an operation id and a path for each path that the operation locks. The history treats
@@ -136,6 +176,7 @@ impl Work {
             fair,
             kind,
             increments: true,
+            nesting: None,
             steps,
             step,
             ending,
@@ -154,6 +195,7 @@ impl Runner {
         // Run the body as a separate task, so that a panic in the body does not unwind this task.
         let mut body = tokio::spawn(async move {
             match (work.increments, work.fair) {
+                _ if work.nesting.is_some() => nested::run(&runner, &work).await,
                 (true, _) if ACCOUNTS.contains(&work.path) => transfers::run(&runner, &work).await,
                 (true, _) if work.kind == LockKind::Write => increment_as_writer(&runner, &work).await,
                 (true, _) if work.kind == LockKind::Ttl => increment_with_ttl(&runner, &work).await,
@@ -274,37 +316,49 @@ impl Runner {
             tokio::time::sleep(work.step).await;
         }
         self.held(work, guard);
-        match work.ending {
-            Ending::Success | Ending::AbandonedCopy => Ok(()),
-            Ending::Error => Err(Failure::OnPurpose),
-            Ending::Panic => panic!("on purpose"),
-        }
+        work.ending.result()
     }
 
     /// Increments the counter with separate read and write statements. Without mutual exclusion,
     /// this would lose updates.
-    async fn increment(&self, work: &Work, guard: &Guard, tx: &mut PgConnection) -> Result<(), Failure> {
+    pub(super) async fn increment(
+        &self,
+        work: &Work,
+        guard: &Guard,
+        tx: &mut PgConnection,
+    ) -> Result<(), Failure> {
         self.granted(work, guard);
         let value = counter(&mut *tx, work.path).await? + 1;
         self.stay(work, guard).await?;
         if work.ending == Ending::AbandonedCopy {
             return abandon_copy(tx, work.path).await;
         }
-        sqlx::query("UPDATE counter SET value = $1 WHERE path = $2")
-            .bind(value)
-            .bind(work.path)
-            .execute(&mut *tx)
-            .await?;
-        sqlx::query("INSERT INTO increment (path, value, token, op) VALUES ($1, $2, $3, $4)")
-            .bind(work.path)
-            .bind(value)
-            .bind(token(guard, work.path))
-            .bind(&work.op)
-            .execute(tx)
-            .await?;
+        write_counter(tx, work, value, &token(guard, work.path)).await?;
         self.held(work, guard);
         Ok(())
     }
+}
+
+/// Sets the counter to `value`, and records the increment.
+pub(super) async fn write_counter(
+    tx: &mut PgConnection,
+    work: &Work,
+    value: i64,
+    token: &str,
+) -> sqlx::Result<()> {
+    sqlx::query("UPDATE counter SET value = $1 WHERE path = $2")
+        .bind(value)
+        .bind(work.path)
+        .execute(&mut *tx)
+        .await?;
+    sqlx::query("INSERT INTO increment (path, value, token, op) VALUES ($1, $2, $3, $4)")
+        .bind(work.path)
+        .bind(value)
+        .bind(token)
+        .bind(&work.op)
+        .execute(tx)
+        .await?;
+    Ok(())
 }
 
 /// Abandons a COPY, then sends updates that must never be committed, and ignores all errors.
@@ -319,8 +373,8 @@ async fn abandon_copy(tx: &mut PgConnection, path: &str) -> Result<(), Failure> 
     Ok(())
 }
 
-const HOLD: Duration = Duration::from_secs(1);
-const WAIT: Duration = Duration::from_secs(3);
+pub(super) const HOLD: Duration = Duration::from_secs(1);
+pub(super) const WAIT: Duration = Duration::from_secs(3);
 
 #[zk_lock(path = path(work), timeout = "1s", wait = "3s", locks = runner.locks, transactional)]
 async fn increment_fairly(
@@ -362,7 +416,7 @@ async fn increment_with_ttl(
     runner.increment(work, guard, tx).await
 }
 
-fn path(work: &Work) -> Result<LockPath, Error> {
+pub(super) fn path(work: &Work) -> Result<LockPath, Error> {
     LockPath::try_from(work.path)
 }
 
@@ -373,7 +427,7 @@ pub(super) fn token(guard: &Guard, path: &str) -> String {
     found.map_or_else(String::new, |(_, token)| format!("{}/{token}", token.ensemble()))
 }
 
-async fn counter(database: impl sqlx::PgExecutor<'_>, path: &str) -> sqlx::Result<i64> {
+pub(super) async fn counter(database: impl sqlx::PgExecutor<'_>, path: &str) -> sqlx::Result<i64> {
     sqlx::query_scalar("SELECT value FROM counter WHERE path = $1").bind(path).fetch_one(database).await
 }
 
@@ -383,6 +437,8 @@ pub(super) enum Failure {
     Lock(Error),
     /// A statement in the body failed, so the transaction is rolled back.
     Sql(sqlx::Error),
+    /// A transaction that the operation began itself may or may not have committed.
+    Unknown(String),
     OnPurpose,
 }
 
@@ -391,6 +447,7 @@ impl Failure {
         let error = match self {
             Self::OnPurpose => return (Outcome::RolledBack, String::new()),
             Self::Sql(error) => return (Outcome::RolledBack, error.to_string()),
+            Self::Unknown(why) => return (Outcome::CommitUnknown, why.clone()),
             Self::Lock(error) => error,
         };
         let outcome = match error {
