@@ -32,5 +32,8 @@ async fn sheds_on_evidence(setup: &str) -> Result<()> {
     };
     waited(TIMEOUT / 10).await;
     assert!(waited(TIMEOUT).await > TIMEOUT / 2);
-    Ok(wait_until(PATIENCE, "an early refusal", async || waited(TIMEOUT).await < TIMEOUT / 2).await?)
+    wait_until(PATIENCE, "an early refusal", async || waited(TIMEOUT).await < TIMEOUT / 2).await?;
+    // Early refusals are no evidence, so a later call gets its whole wait again.
+    let refusals = async { while waited(TIMEOUT).await < TIMEOUT / 2 {} };
+    Ok(tokio::time::timeout(PATIENCE, refusals).await?)
 }

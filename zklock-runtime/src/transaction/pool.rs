@@ -68,7 +68,7 @@ impl Shortages {
         let patience = timeout.unwrap_or(Duration::MAX).min(pool.options().get_acquire_timeout());
         let short_wait =
             timeout.filter(|_| self.is_overloaded(pool, patience)).map(|timeout| timeout / OVERLOAD_DIVISOR);
-        let had_room = has_room(pool);
+        let (had_room, mut is_shed) = (has_room(pool), false);
         let pool_error = tokio::select! {
             biased;
             connection = acquire(pool) => match connection {
@@ -85,7 +85,10 @@ impl Shortages {
                 LostReason::Overrun => None,
                 reason => return Err(hold.error(reason)),
             },
-            () = sleep(short_wait.unwrap_or_default()), if short_wait.is_some() => None,
+            () = sleep(short_wait.unwrap_or_default()), if short_wait.is_some() => {
+                is_shed = true;
+                None
+            }
         };
         // If the pool had room, it was waiting for the server: to test an idle connection, or to open one.
         let (waited, is_exhausted) = (asked.elapsed(), !(had_room && has_room(pool)));
@@ -96,7 +99,11 @@ impl Shortages {
                 (pool_error.unwrap_or_else(|| no_connection(pool, waited, is_exhausted)), is_exhausted)
             }
         };
-        if is_overload && let Some(shortage) = self.0.lock().get_mut(&pool_id(pool)) {
+        // A shortened wait is no evidence. If it counted, the shedding could keep itself going forever.
+        if is_overload
+            && !is_shed
+            && let Some(shortage) = self.0.lock().get_mut(&pool_id(pool))
+        {
             shortage.patience = shortage.patience.max(patience);
         }
         Err(Error::Database { path: hold.path().clone(), source })
