@@ -8,7 +8,7 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool, SqliteConnection, SqlitePool},
     zk_lock,
 };
-use zklock_testkit::Postgres;
+use zklock_testkit::{Postgres, wait_until};
 
 use crate::{PATIENCE, connect, database, error_of, in_memory, log, touch};
 
@@ -153,4 +153,19 @@ async fn a_dropped_table_of_records_is_reported() -> Result<()> {
     redeem(&locks, 0, "SELECT").await?;
     assert_eq!(warnings(), 1);
     Ok(())
+}
+
+#[tokio::test]
+async fn a_transaction_can_begin_again_with_privileges_on_columns() -> Result<()> {
+    let (pool, locks) = shop().await?;
+    let columns = "REVOKE ALL ON zklock_server FROM CURRENT_USER; \
+                   GRANT ALL (only_row, ensemble, run) ON zklock_server TO CURRENT_USER";
+    sqlx::raw_sql(columns).execute(&pool).await?;
+    touch(&locks, 1, PATIENCE).await?;
+    let has_transaction_lock = async || {
+        // A fence row from the future makes the transaction begin again.
+        sqlx::raw_sql("UPDATE zklock_fence SET updated_at = now() + '1 day'").execute(&pool).await.unwrap();
+        touch(&locks, 1, PATIENCE).await.unwrap()
+    };
+    Ok(wait_until(PATIENCE, "a transaction lock", has_transaction_lock).await?)
 }

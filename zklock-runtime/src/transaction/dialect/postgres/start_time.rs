@@ -49,7 +49,7 @@ pub(super) fn is_in_order(reply: &PgRow, targets: &[Target<'_>]) -> sqlx::Result
 ///
 /// The new transaction also locks the tables that the first one has read. Waiters of every release
 /// recognize the holder of an expired session by its lock on `zklock_session`, and a TRUNCATE of those
-/// tables must wait for the holder.
+/// tables must wait for the holder. Unlike LOCK, a SELECT also works with privileges on columns only.
 pub(super) async fn begin_again(
     connection: &mut PgConnection,
     attempt: &Attempt<'_, Postgres>,
@@ -63,7 +63,7 @@ pub(super) async fn begin_again(
     let text = format!(
         "SELECT {keep}; ROLLBACK; BEGIN{check}; \
          SELECT {lock}, {release}, set_config('application_name', {}, true); \
-         LOCK {}, zklock_server, zklock_run, zklock_session, zklock_line IN ACCESS SHARE MODE; {statements}",
+         SELECT FROM {}, zklock_server, zklock_run, zklock_session, zklock_line WHERE false; {statements}",
         Literal(label),
         attempt.targets[0].row.table
     );
