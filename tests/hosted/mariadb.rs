@@ -81,3 +81,27 @@ async fn a_node_of_galera_is_reported() -> Result<()> {
     assert!(!log::lines_with(&["several writers", "wsrep_on"]).is_empty());
     Ok(())
 }
+
+#[tokio::test]
+async fn a_body_that_gives_up_the_role_with_the_privileges_is_not_retryable() -> Result<()> {
+    let server = MariaDb::start().await?;
+    let url = server.create_database("hosted").await?;
+    let roles = format!(
+        "CREATE ROLE shop, guest; CREATE USER app; GRANT ALL ON {}.* TO shop; GRANT shop TO app; \
+         GRANT guest TO app; SET DEFAULT ROLE shop FOR app",
+        url.rsplit('/').next().unwrap()
+    );
+    server.sql(&url, &roles).await?;
+    let locks = Locks::database(MySqlPool::connect(&url.replace("root@", "app@")).await?);
+    let locks = locks.connect_timeout(PATIENCE).session_timeout(PATIENCE);
+    let locks = locks.default_timeout(PATIENCE).default_wait(PATIENCE).await?;
+    for key in 0..2 {
+        pay(&locks, key, "SET ROLE guest; SET ROLE shop").await?;
+    }
+    let error = error_of(pay(&locks, 2, "SET ROLE guest").await);
+    assert!(
+        !error.is_retryable() && matches!(error, Error::NotCommitted { rolled_back: true, .. }),
+        "{error}"
+    );
+    Ok(())
+}

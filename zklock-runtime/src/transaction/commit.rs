@@ -271,9 +271,11 @@ async fn release<DB: Database>(
         // reports no error after a release.
         let has_not_run = DB::is_no_savepoint(&error, GUARD) || is_after_failure(&error) || DB::IN_PROCESS;
         return match probe_savepoint::<DB>(connection, GUARD, Some(&error)).await {
-            SavepointState::Intact => {
+            SavepointState::Intact if is_after_failure(&error) => {
                 Ok(Err(undone::<DB>(connection, hold, IgnoredFailure::Error(error)).await))
             }
+            // zklock's own statement has failed, so its error decides whether a retry can help.
+            SavepointState::Intact => Ok(Err(undone::<DB>(connection, hold, error).await)),
             SavepointState::Gone if has_not_run => Err(Failed::Known(ended(hold, error))),
             SavepointState::Gone | SavepointState::Unknown => Err(Failed::Cut(error.into())),
         };
