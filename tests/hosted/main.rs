@@ -6,6 +6,7 @@ mod failovers;
 mod log;
 mod mariadb;
 mod overload;
+mod policies;
 mod records;
 mod signals;
 

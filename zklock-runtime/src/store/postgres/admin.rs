@@ -108,19 +108,21 @@ impl AdminServer for Postgres {
         if holder.kind == EntryKind::Transaction {
             return self.terminate(connection, holder).await;
         }
-        let gone = format!(
-            "WITH gone AS (DELETE FROM zklock_line WHERE path = {} AND ticket = {} AND session::text = {} \
-             RETURNING path, ticket, kind)",
+        let entry = format!(
+            "path = {} AND ticket = {} AND session::text = {}",
             Quoted(holder.path()),
             holder.number,
             Quoted(&holder.owner)
         );
+        let gone =
+            format!("WITH gone AS (DELETE FROM zklock_line WHERE {entry} RETURNING path, ticket, kind)");
         // The `UNION ALL` adds a row for the deleted entry, so the result shows whether the entry
         // existed even if there is no waiter to notify.
         let text = format!(
-            "{}{} UNION ALL SELECT 0, NULL FROM gone; ",
+            "{}{} UNION ALL SELECT 0, NULL FROM gone; {}",
             statements::begin(),
-            wake_next(&gone, None, connection.inventory.may_notify)
+            wake_next(&gone, None, connection.inventory.may_notify),
+            statements::check_none_left("zklock_line", &entry)
         );
         let rows = connection.run(text).await.map_err(|error| self.convert(error))?;
         Ok(!rows.is_empty())

@@ -27,7 +27,7 @@ mod holder;
 mod location;
 mod prepared;
 pub(crate) mod signal;
-mod statements;
+pub(crate) mod statements;
 
 use std::{
     any::TypeId,

@@ -205,16 +205,34 @@ pub(super) fn remove_orphans(path: &LockPath, may_notify: bool) -> String {
 pub(super) fn amend(session: Uuid, amendment: &Amendment) -> String {
     match amendment {
         Amendment::Downgrade { entry } => {
-            format!("UPDATE zklock_line SET kind = -1 WHERE session = '{session}' AND place = {entry}; ")
+            let own = format!("session = '{session}' AND place = {entry}");
+            let check = check_none_left("zklock_line", &format!("{own} AND kind <> -1"));
+            format!("UPDATE zklock_line SET kind = -1 WHERE {own}; {check}")
         }
         Amendment::Permits { path, permits: Some(permits) } => format!(
             "INSERT INTO zklock_permits VALUES ({}, {permits}) ON CONFLICT (path) DO UPDATE SET permits = {permits}; ",
             Quoted(path.as_str())
         ),
         Amendment::Permits { path, permits: None } => {
-            format!("DELETE FROM zklock_permits WHERE path = {}; ", Quoted(path.as_str()))
+            let stored = format!("path = {}", Quoted(path.as_str()));
+            format!(
+                "DELETE FROM zklock_permits WHERE {stored}; {}",
+                check_none_left("zklock_permits", &stored)
+            )
         }
     }
+}
+
+/// Returns SQL that fails if row security applies to `table`, and a visible row still meets `condition`.
+/// Row security makes UPDATE and DELETE skip rows silently, and a row count of zero can also mean that
+/// there was nothing to do. The SQL returns no rows, and must come last in its transaction.
+///
+/// With `row_security` off, the server refuses any query to which a policy applies, and names the table.
+pub(crate) fn check_none_left(table: &str, condition: &str) -> String {
+    format!(
+        "SELECT WHERE CASE WHEN row_security_active('{table}') AND EXISTS (SELECT FROM {table} WHERE {condition}) \
+         THEN set_config('row_security', 'off', true) IS NULL END; SELECT FROM {table} LIMIT 0; "
+    )
 }
 
 /// Selects the transaction that holds `path` directly, if there is one, and then the requests in

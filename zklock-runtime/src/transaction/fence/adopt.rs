@@ -46,6 +46,7 @@ pub(crate) async fn adopt<DB: Database>(
         DB::wait_for_new_rows(connection, &ensemble, None).await?;
         adopted += DB::adopt(connection, &floor, &ensemble, None).await?;
     }
+    DB::check_adopted(connection, &ensemble, key.as_deref()).await?;
     borrowed.is_done = true;
     Ok(adopted)
 }

@@ -40,6 +40,15 @@ pub trait FenceTable: Driver {
         async { Ok(()) }
     }
 
+    /// Fails if row security has kept the store `ensemble` from adopting the row `key`, or all rows.
+    fn check_adopted(
+        _connection: &mut Self::Connection,
+        _ensemble: &[u8],
+        _key: Option<&str>,
+    ) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
     /// Searches this database for the lock store with the id `ensemble`. Returns the qualified name
     /// of the `zklock_server` table that contains that id, or `None` if the connection can read no
     /// such table.

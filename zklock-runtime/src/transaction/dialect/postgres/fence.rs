@@ -11,10 +11,13 @@ use super::{
     Identity,
     schemas::{IS_SPLIT, keys_of},
 };
-use crate::transaction::{
-    database::Driver,
-    fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored},
-    tables::TABLE,
+use crate::{
+    store::postgres::statements::check_none_left,
+    transaction::{
+        database::Driver,
+        fence::{BATCH, CLOSED, FLOOR, FenceTable, Old, Row, Stored},
+        tables::TABLE,
+    },
 };
 
 impl FenceTable for Postgres {
@@ -70,6 +73,20 @@ impl FenceTable for Postgres {
         let reason = "row security keeps this role from writing its row in `zklock_fence`; add a policy for \
                       all rows and commands, or disable row security on that table";
         Err(sqlx::Error::Configuration(reason.into()))
+    }
+
+    async fn check_adopted(
+        connection: &mut PgConnection,
+        ensemble: &[u8],
+        key: Option<&str>,
+    ) -> sqlx::Result<()> {
+        let (ensemble, closed) = (Bytes(ensemble), Bytes(&CLOSED));
+        let skipped = match key {
+            Some(key) => format!("path = {} AND (ensemble <> {ensemble} OR token = {closed})", Text(key)),
+            // All rows of this store must be open now, and all rows of other stores closed.
+            None => format!("(ensemble = {ensemble}) = (token = {closed})"),
+        };
+        raw_sql(AssertSqlSafe(check_none_left(TABLE, &skipped))).execute(connection).await.map(drop)
     }
 
     async fn find_ensemble(connection: &mut PgConnection, ensemble: &[u8]) -> sqlx::Result<Option<String>> {
