@@ -39,7 +39,8 @@ impl fmt::Display for Error {
             Self::Fenced { path } => write!(
                 f,
                 "a newer holder of lock \"{path}\" has already written to the database, so this \
-                 transaction was rolled back; {}",
+                 transaction was rolled back; {}. If every retry fails, the lock store may have been \
+                 restored from a backup, so run `zklock doctor --database URL`",
                 self.advice()
             ),
             Self::ForeignFence { path, theirs, ours } => write!(

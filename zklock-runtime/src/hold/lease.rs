@@ -8,6 +8,7 @@ use std::sync::{
 use crate::{
     background::clock::{Clock, Tick},
     error::LostReason,
+    token::Ensemble,
 };
 
 /// The time until which the server is certain to keep a session's locks. All locks of one session
@@ -19,6 +20,9 @@ pub(crate) struct Lease {
     ended: AtomicBool,
     /// The ZooKeeper chroot of the session's paths. It is empty on other stores.
     chroot: Box<str>,
+    /// A second id of the session's ZooKeeper ensemble, whose tokens are comparable with ours.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code))]
+    alias: Option<Ensemble>,
     clock: Clock,
 }
 
@@ -32,20 +36,26 @@ impl Lease {
     /// Creates a lease that never expires. Locks with this lease measure their timeouts with
     /// `clock`.
     pub(crate) fn unlimited_on(clock: Clock) -> Arc<Self> {
-        Self::new(Tick::NEVER, "", clock)
+        Self::new(Tick::NEVER, "", None, clock)
     }
 
+    #[cfg_attr(not(any(feature = "sqlx", feature = "redis")), allow(dead_code))]
     pub(crate) fn until(until: Tick, chroot: &str) -> Arc<Self> {
-        Self::new(until, chroot, Clock::System)
+        Self::with_alias(until, chroot, None)
     }
 
-    fn new(until: Tick, chroot: &str, clock: Clock) -> Arc<Self> {
+    pub(crate) fn with_alias(until: Tick, chroot: &str, alias: Option<Ensemble>) -> Arc<Self> {
+        Self::new(until, chroot, alias, Clock::System)
+    }
+
+    fn new(until: Tick, chroot: &str, alias: Option<Ensemble>, clock: Clock) -> Arc<Self> {
         let (connected, ended) = (AtomicBool::new(true), AtomicBool::new(false));
         Arc::new(Self {
             until: AtomicU64::new(until.as_nanos()),
             connected,
             ended,
             chroot: chroot.into(),
+            alias,
             clock,
         })
     }
@@ -95,5 +105,13 @@ impl Lease {
         } else {
             None
         }
+    }
+}
+
+#[cfg(feature = "sqlx")]
+impl super::Hold {
+    /// Returns a second id of this lock's store, under which fence rows may have been written.
+    pub(crate) fn ensemble_alias(&self) -> Option<Ensemble> {
+        self.lease()?.alias
     }
 }

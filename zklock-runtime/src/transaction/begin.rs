@@ -315,6 +315,15 @@ impl<DB: Database> Begin<DB> {
             checked.map_err(|error| failed(&self.hold, error))?;
         }
         refused(hold, row, stored.as_ref(), is_last_try)?;
+        if let Some(stored) = stored.as_ref().filter(|stored| row.has_alias_of(stored)) {
+            // Change the rows of all paths at once, because the number of retries is limited.
+            let running = session.running().clone();
+            let rows: Vec<_> = running.rows().filter(|row| row.has_alias_of(stored)).collect();
+            for row in rows {
+                let replaced = DB::replace_alias(session.connection()?, row, &stored.ensemble).await;
+                replaced.map_err(|error| failed(&self.hold, error))?;
+            }
+        }
         if stored.is_none() {
             // Either the database function could not create the fence row, or the periodic cleanup
             // has deleted it. The rows of this call's other paths may be gone too, so remove all of
@@ -508,11 +517,13 @@ pub(crate) fn refused(
              deletes from `zklock_fence`",
         )),
         None => Ok(()),
-        Some(stored) if stored.ensemble != row.ensemble => Err(Error::ForeignFence {
-            path,
-            theirs: stored.ensemble_name(),
-            ours: hold.token().ensemble().to_string(),
-        }),
+        Some(stored) if stored.ensemble != row.ensemble && !row.has_alias_of(stored) => {
+            Err(Error::ForeignFence {
+                path,
+                theirs: stored.ensemble_name(),
+                ours: hold.token().ensemble().to_string(),
+            })
+        }
         Some(stored) if stored.token == CLOSED => Err(Error::ForeignFence {
             path,
             theirs: "(the ensemble that adopted all fence rows)".to_owned(),

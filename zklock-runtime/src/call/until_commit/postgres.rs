@@ -176,6 +176,7 @@ impl Locking<'_> {
             let arguments = Arguments {
                 targets: paths.iter().map(target).collect(),
                 ensemble,
+                alias: None,
                 known_floor: None,
                 has_room: true,
                 session: Some(session),
@@ -267,6 +268,7 @@ impl Locking<'_> {
         let arguments = Arguments {
             targets: hold.parts().iter().map(|part| target(part)).collect(),
             ensemble,
+            alias: hold.parts().first().and_then(|part| part.ensemble_alias()),
             known_floor,
             has_room,
             session,

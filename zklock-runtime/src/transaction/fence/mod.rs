@@ -80,6 +80,9 @@ pub struct Row {
     /// rows start with the token of the floor row.
     pub(crate) floor: String,
     pub(crate) ensemble: [u8; 16],
+    /// A second id of the same lock store. A ZooKeeper ensemble can have one id at its root and
+    /// another below a chroot, and releases up to 0.1.3 could switch between them.
+    pub(crate) alias: Option<[u8; 16]>,
     pub(crate) token: [u8; FencingToken::LENGTH],
     /// The unique id of this acquisition of the lock. A row accepts the same token twice only if
     /// this id matches, which lets one holder run several transactions.
@@ -354,6 +357,7 @@ impl Row {
         let token = hold.token();
         Self {
             token: token.to_bytes(),
+            alias: hold.ensemble_alias().map(Ensemble::to_bytes),
             attempt: hold.attempt().into_bytes(),
             writer: writer.into_bytes(),
             ..Self::named(&hold.fence_key(), token.ensemble(), table)
@@ -367,6 +371,7 @@ impl Row {
             key: key(fence_key),
             floor: floor(ensemble),
             ensemble: ensemble.to_bytes(),
+            alias: None,
             token: [0; FencingToken::LENGTH],
             attempt: [0; 16],
             writer: [0; 16],
@@ -374,11 +379,23 @@ impl Row {
         }
     }
 
+    /// Returns whether `stored` was written under the second id of this holder's lock store.
+    pub(crate) fn has_alias_of(&self, stored: &Stored) -> bool {
+        self.alias.is_some_and(|alias| stored.ensemble == alias)
+    }
+
+    /// Makes this holder write under its store's second id, if `stored` has that id.
+    pub(crate) fn use_id_of(&mut self, stored: &Stored) {
+        if let Some(alias) = self.alias.as_mut().filter(|alias| stored.ensemble == **alias) {
+            std::mem::swap(alias, &mut self.ensemble);
+        }
+    }
+
     /// Returns whether this holder may overwrite the row `stored`. The row must come from the same
     /// lock store. It must also have a lower token, or have been written under the same acquisition
     /// of the lock (equal `token` and `attempt`).
     pub(crate) fn may_follow(&self, stored: &Stored) -> bool {
-        stored.ensemble == self.ensemble
+        (stored.ensemble == self.ensemble || self.has_alias_of(stored))
             && (stored.token[..] < self.token[..]
                 || (stored.token == self.token && stored.attempt == self.attempt))
     }

@@ -186,7 +186,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// Advances the fence row of one path. Returns whether the transaction's snapshot is older than
     /// the commit of that path's previous holder.
     async fn advance_one(&mut self, fence: &Fence, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
-        let row = Row { server_table: self.server_table.clone(), ..Row::new(hold, Uuid::new_v4(), table) };
+        let mut row =
+            Row { server_table: self.server_table.clone(), ..Row::new(hold, Uuid::new_v4(), table) };
         // Update the fence row before running any SELECT. A SELECT could make the transaction take
         // its snapshot now. The user's function would then not see what the previous holder commits
         // while this update waits for the row lock.
@@ -212,7 +213,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
             let stored = DB::read_row(&mut self.connection, &row.table, &row.key).await;
             let stored = stored.map_err(|error| self.to_error(error))?;
             refused(hold, &row, stored.as_ref(), tries > 2)?;
-            if stored.is_none() {
+            if let Some(stored) = &stored {
+                // Do not call `replace_alias` here. On MySQL, that write would make the row look current
+                // in an outdated snapshot.
+                row.use_id_of(stored);
+            } else {
                 // Create the missing row inside the outer transaction, because no other connection
                 // is available.
                 let ready = fence::create::<DB>(&mut self.connection, &row, CreateIn::Outer).await;

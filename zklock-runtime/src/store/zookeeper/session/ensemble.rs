@@ -19,8 +19,7 @@ use crate::{
 ///
 /// The node is at the root because one lock can be reached through several chroots, and its tokens
 /// must be comparable through all of them. If the root is not accessible, the node is placed under
-/// the chroot instead. All services that share a database must then use the same chroot and
-/// permissions.
+/// the chroot instead. All services that share a database must then use the same chroot.
 ///
 /// No segment of a lock path may start with `_c_`, so this node cannot collide with a lock.
 pub(crate) const NODE: &str = "/_c_zklock_ensemble";
@@ -37,7 +36,6 @@ pub(crate) struct IdNode {
     pub(crate) node: String,
     /// The other id, if there is one both at the root and under the chroot. The tokens of both ids
     /// are transaction ids of the same servers, so they are comparable.
-    #[cfg_attr(not(feature = "sqlx"), allow(dead_code))]
     pub(crate) alias: Option<Ensemble>,
 }
 

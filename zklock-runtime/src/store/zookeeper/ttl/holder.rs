@@ -16,12 +16,13 @@ use crate::{
     background::clock::Tick,
     error::{Error, LostReason},
     hold::{Contender, Done, Grant, Hold, Lease},
-    token::{Ensemble, FencingToken},
+    store::zookeeper::session::ensemble::IdNode,
+    token::FencingToken,
 };
 
 /// Marks the nodes as held and grants the lock. Returns `None` if the nodes were lost first.
 /// Cancel-safe.
-pub(super) async fn grant(mut ttl_lock: TtlLock, ensemble: Ensemble) -> Result<Option<Arc<Hold>>, Error> {
+pub(super) async fn grant(mut ttl_lock: TtlLock, id_node: &IdNode) -> Result<Option<Arc<Hold>>, Error> {
     let nodes = &mut ttl_lock.nodes;
     let until = loop {
         let sent = Tick::now();
@@ -34,11 +35,11 @@ pub(super) async fn grant(mut ttl_lock: TtlLock, ensemble: Ensemble) -> Result<O
             break sent + nodes.periods.guard;
         }
     };
-    let lease = Lease::until(until, nodes.common.config.address.chroot());
+    let lease = Lease::with_alias(until, nodes.common.config.address.chroot(), id_node.alias);
     let grant = Grant {
         path: nodes.pair.path.clone(),
         options: nodes.options,
-        token: FencingToken::new(ensemble, nodes.pair.czxid.cast_unsigned(), 0, nodes.record.resumed),
+        token: FencingToken::new(id_node.ensemble, nodes.pair.czxid.cast_unsigned(), 0, nodes.record.resumed),
         attempt: crate::store::attempt::attempt(),
         lease: lease.clone(),
     };

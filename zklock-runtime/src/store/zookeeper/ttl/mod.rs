@@ -40,7 +40,7 @@ pub(crate) async fn contend(attempt: &Attempt<'_>, millis: u32) -> Result<Option
     if !is_first {
         return Ok(None);
     }
-    Ok(holder::grant(ttl_lock, session.id_node.ensemble).await?)
+    Ok(holder::grant(ttl_lock, &session.id_node).await?)
 }
 
 async fn create(session: Arc<Session>, call: Arc<Call>, periods: Periods) -> Result<TtlLock, AttemptError> {

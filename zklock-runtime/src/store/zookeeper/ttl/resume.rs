@@ -104,7 +104,5 @@ async fn attempt_resume(
         _open: common.recipe.persistent.subscribe(),
     };
     let ttl_lock = TtlLock { nodes, ending: Ending { detach: true, ..Ending::default() } };
-    Ok(holder::grant(ttl_lock, session.id_node.ensemble)
-        .await?
-        .map_or(Tried::Owned(Duration::ZERO), Tried::Granted))
+    Ok(holder::grant(ttl_lock, &session.id_node).await?.map_or(Tried::Owned(Duration::ZERO), Tried::Granted))
 }

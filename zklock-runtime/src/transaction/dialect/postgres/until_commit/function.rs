@@ -30,7 +30,7 @@ pub(super) const NAME: &str = "zklock_until_commit_v1";
 const CALL: &str = "SELECT zklock_until_commit_v1($1::text::text[], $2::text::text[], $3::text::bytea[], \
     $4::text::bytea[], $5::text::bytea, nullif($6::text, '')::bytea, $7::text::int8[], nullif($8::text, '')::uuid, \
     $9::text::int8[], $10::text::oid, $11::text, $12::text::int, $13::text, $14::text::int, $15::text::int, \
-    $16::text::int, $17::text::int) AS value";
+    $16::text::int, $17::text::int, nullif($18::text, '')::bytea) AS value";
 
 /// How long after the grace period the server ends an idle transaction, as for `transactional`.
 const IDLE_MARGIN: Duration = Duration::from_millis(500);
@@ -40,6 +40,7 @@ pub(crate) struct Arguments<'a> {
     /// The paths in byte order. The list is never empty.
     pub(crate) targets: Vec<Target<'a>>,
     pub(crate) ensemble: Ensemble,
+    pub(crate) alias: Option<Ensemble>,
     pub(crate) known_floor: Option<String>,
     /// Whether the transaction may take advisory locks for these paths.
     pub(crate) has_room: bool,
@@ -92,7 +93,7 @@ impl Arguments<'_> {
         reply.and_then(|reply| self.outcome(&reply, context)).ok_or_else(unexpected_reply)
     }
 
-    fn parameters(&self, context: &Context) -> [String; 17] {
+    fn parameters(&self, context: &Context) -> [String; 18] {
         let Self { targets, session, options, .. } = self;
         let bytea = |id: Uuid| format!("\\x{}", id.simple());
         let millis =
@@ -123,6 +124,7 @@ impl Arguments<'_> {
             millis(self.row_wait),
             millis(options.timeout.unwrap_or_default()),
             millis(idle_limit.unwrap_or_default()),
+            self.alias.map(|alias| bytea(Uuid::from_bytes(alias.to_bytes()))).unwrap_or_default(),
         ]
     }
 
@@ -146,7 +148,7 @@ impl Arguments<'_> {
     /// Returns the error for a fence row that has the given lock store and token.
     fn refusal(&self, path: LockPath, store: &str, token: &str) -> Option<Error> {
         let store = Ensemble::new(store.parse().ok()?);
-        let theirs = if store != self.ensemble {
+        let theirs = if store != self.ensemble && Some(store) != self.alias {
             store.to_string()
         } else if parse_token(store, token)?.to_bytes() == fence::CLOSED {
             "(the ensemble that adopted all fence rows)".to_owned()

@@ -27,7 +27,10 @@ CREATE OR REPLACE FUNCTION zklock_until_commit_v1(
     path_wait integer,
     row_wait integer,
     statement_limit integer,
-    idle_limit integer
+    idle_limit integer,
+
+    -- A second id of the same lock store, which existing fence rows may have, or else NULL.
+    store_alias bytea
 )
 -- The result consists of words. Unless the first is `ready`, the function has changed nothing.
 --
@@ -169,7 +172,7 @@ BEGIN
         ON CONFLICT (path) DO UPDATE
         SET token = excluded.token, attempt = excluded.attempt, updated_at = greatest(stored.updated_at, now()),
             writer = CASE WHEN stored.attempt = excluded.attempt THEN stored.writer ELSE excluded.writer END
-        WHERE stored.ensemble = store_id
+        WHERE stored.ensemble IN (store_id, store_alias)
             AND (stored.token < excluded.token OR stored.token = excluded.token AND stored.attempt = excluded.attempt)
         RETURNING stored.xmax = '0' INTO is_new;
         IF NOT FOUND THEN
