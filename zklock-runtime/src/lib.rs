@@ -35,7 +35,6 @@ mod backoff;
 mod call;
 mod error;
 mod handle;
-#[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only a database uses every part"))]
 mod hold;
 mod kind;
 mod observe;

@@ -60,12 +60,14 @@ impl Cause {
     ///
     /// `Cause::new` is enough for a `sqlx::Error::Database`, for an error reply of Redis and for an
     /// `Error` such as `Refused`, because the `reply` method recognizes those by their type.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn answered(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { reply: Some(Reply::Other), ..Self::new(error) }
     }
 
     /// Like `answered`, for a replica or a read-only server. The message then advises the user to
     /// connect to the primary. The usual error codes for this state are recognized by `Cause::new`.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only some stores report it"))]
     pub(crate) fn read_only(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { reply: Some(Reply::ReadOnly), ..Self::new(error) }
     }
@@ -73,6 +75,7 @@ impl Cause {
     /// Wraps the description of a mistake in the settings of a connection. An `Error::Unavailable`
     /// with this source is not retryable. The error is not a `Config`, because earlier releases
     /// reported these mistakes as `Unavailable`, and programs may match on that variant.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only some stores report it"))]
     pub(crate) fn mistake(description: String) -> Self {
         Self { reply: Some(Reply::Mistake), ..Self::new(description) }
     }

@@ -1,8 +1,4 @@
 //! The error codes of the SQL databases.
-#![cfg_attr(
-    not(all(feature = "postgres", feature = "mysql", feature = "sqlite")),
-    allow(dead_code, reason = "each database uses only its own codes")
-)]
 
 use std::borrow::Cow;
 
@@ -23,21 +19,32 @@ pub(crate) fn is_connection_limit(error: &sqlx::Error) -> bool {
 
 /// PostgreSQL's SQLSTATE codes.
 pub(crate) mod pg {
+    #[cfg(feature = "postgres")]
     pub(crate) const INVALID_PARAMETER_VALUE: &str = "22023";
     pub(crate) const READ_ONLY_TRANSACTION: &str = "25006";
+    #[cfg(feature = "postgres")]
     pub(crate) const NO_ACTIVE_TRANSACTION: &str = "25P01";
     pub(crate) const IN_FAILED_TRANSACTION: &str = "25P02";
+    #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_PREPARED_STATEMENT: &str = "26000";
+    #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_SAVEPOINT: &str = "3B001";
     pub(crate) const UNKNOWN_SCHEMA: &str = "3F000";
+    #[cfg(feature = "postgres")]
     pub(crate) const SERIALIZATION_FAILURE: &str = "40001";
+    #[cfg(feature = "postgres")]
     pub(crate) const DEADLOCK: &str = "40P01";
     pub(crate) const INSUFFICIENT_PRIVILEGE: &str = "42501";
     pub(crate) const UNKNOWN_COLUMN: &str = "42703";
+    #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_FUNCTION: &str = "42883";
+    #[cfg(feature = "postgres")]
     pub(crate) const UNKNOWN_TABLE: &str = "42P01";
+    #[cfg(feature = "postgres")]
     pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
+    #[cfg(feature = "postgres")]
     pub(crate) const QUERY_CANCELED: &str = "57014";
+    #[cfg(feature = "postgres")]
     pub(crate) const INTERNAL_ERROR: &str = "XX000";
     /// The default code of `RAISE` in PL/pgSQL.
     pub(crate) const RAISED: &str = "P0001";
@@ -55,6 +62,7 @@ pub(crate) mod pg {
 
     /// Returns whether the same request may succeed when it is repeated. 53200 means that no shared
     /// memory is left for locks.
+    #[cfg(feature = "postgres")]
     pub(crate) fn is_transient(error: &sqlx::Error) -> bool {
         is(error, &[SERIALIZATION_FAILURE, DEADLOCK, LOCK_NOT_AVAILABLE, QUERY_CANCELED, "53200"])
     }
@@ -75,26 +83,42 @@ pub(crate) mod pg {
 /// The error numbers of MySQL and MariaDB, where many different errors share one SQLSTATE.
 pub(crate) mod my {
     /// The row has changed since the snapshot, with `innodb_snapshot_isolation`.
+    #[cfg(feature = "mysql")]
     pub(crate) const RECORD_CHANGED: u16 = 1020;
     /// The credentials are wrong, or the account or a MariaDB server requires TLS.
+    #[cfg(feature = "mysql")]
     pub(crate) const LOGIN_DENIED: u16 = 1045;
+    #[cfg(feature = "mysql")]
     pub(crate) const NO_DATABASE_SELECTED: u16 = 1046;
+    #[cfg(feature = "mysql")]
     pub(crate) const NULL_IN_COLUMN: u16 = 1048;
     pub(crate) const UNKNOWN_COLUMN: u16 = 1054;
+    #[cfg(feature = "mysql")]
     pub(crate) const DUPLICATE_KEY: u16 = 1062;
+    #[cfg(feature = "mysql")]
     pub(crate) const SYNTAX_ERROR: u16 = 1064;
+    #[cfg(feature = "mysql")]
     pub(crate) const UNKNOWN_CONNECTION: u16 = 1094;
     pub(crate) const UNKNOWN_TABLE: u16 = 1146;
+    #[cfg(feature = "mysql")]
     pub(crate) const UNKNOWN_VARIABLE: u16 = 1193;
     /// A warning that changes to non-transactional tables could not be rolled back.
+    #[cfg(feature = "mysql")]
     pub(crate) const INCOMPLETE_ROLLBACK: u16 = 1196;
+    #[cfg(feature = "mysql")]
     pub(crate) const DEADLOCK: u16 = 1213;
     /// A function or savepoint does not exist.
+    #[cfg(feature = "mysql")]
     pub(crate) const DOES_NOT_EXIST: u16 = 1305;
+    #[cfg(feature = "mysql")]
     pub(crate) const STATEMENT_BINLOG: u16 = 1665;
+    #[cfg(feature = "mysql")]
     pub(crate) const PASSWORD_EXPIRED: u16 = 1820;
+    #[cfg(feature = "mysql")]
     pub(crate) const STATEMENT_TIMEOUT: u16 = 1969;
+    #[cfg(feature = "mysql")]
     pub(crate) const MAX_EXECUTION_TIME_EXCEEDED: u16 = 3024;
+    #[cfg(feature = "mysql")]
     pub(crate) const TLS_REQUIRED: u16 = 3159;
 
     /// Returns the server's error number.
@@ -122,6 +146,7 @@ pub(crate) mod my {
     }
 
     /// Returns whether a wait for a row lock timed out (1205), or `NOWAIT` found the row locked (3572).
+    #[cfg(feature = "mysql")]
     pub(crate) fn is_locked(error: &sqlx::Error) -> bool {
         matches!(number(error), Some(1205 | 3572))
     }
@@ -129,6 +154,7 @@ pub(crate) mod my {
     /// Returns whether the same request may succeed when it is repeated. The numbers mean a deadlock
     /// of named locks (3058), an interruption (1317), a statement timeout on MariaDB (1969) or MySQL
     /// (3024), and a table that was rebuilt meanwhile (1412).
+    #[cfg(feature = "mysql")]
     pub(crate) fn is_transient(error: &sqlx::Error) -> bool {
         is_locked(error)
             || matches!(number(error), Some(DEADLOCK | RECORD_CHANGED | 3058 | 1317 | 1969 | 3024 | 1412))
@@ -150,23 +176,33 @@ pub(crate) mod my {
 
 /// SQLite's primary result codes.
 pub(crate) mod sqlite {
+    #[cfg(feature = "sqlite")]
     pub(crate) const ERROR: u32 = 1;
+    #[cfg(feature = "sqlite")]
     pub(crate) const PERM: u32 = 3;
+    #[cfg(feature = "sqlite")]
     pub(crate) const BUSY: u32 = 5;
+    #[cfg(feature = "sqlite")]
     pub(crate) const LOCKED: u32 = 6;
     pub(crate) const READONLY: u32 = 8;
+    #[cfg(feature = "sqlite")]
     pub(crate) const CANTOPEN: u32 = 14;
+    #[cfg(feature = "sqlite")]
     pub(crate) const CONSTRAINT: u32 = 19;
+    #[cfg(feature = "sqlite")]
     pub(crate) const AUTH: u32 = 23;
+    #[cfg(feature = "sqlite")]
     pub(crate) const NOTADB: u32 = 26;
 
     /// Returns whether another connection holds a conflicting lock. SQLite reports `LOCKED` if that
     /// connection shares an in-memory database.
+    #[cfg(feature = "sqlite")]
     pub(crate) fn is_busy(error: &sqlx::Error) -> bool {
         matches!(primary(error), Some(BUSY | LOCKED))
     }
 
     /// Returns the primary result code, which is the low byte of the extended one.
+    #[cfg(feature = "sqlite")]
     pub(crate) fn primary(error: &sqlx::Error) -> Option<u32> {
         super::code(error)?.parse::<u32>().ok().map(|code| code & 0xff)
     }

@@ -7,7 +7,6 @@
 
 #[cfg(feature = "axum")]
 mod axum;
-#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "each store reports only some causes"))]
 mod cause;
 mod classify;
 #[cfg(feature = "sqlx")]

@@ -191,6 +191,7 @@ pub(crate) struct Done(pub(super) Option<Arc<Hold>>);
 impl Done {
     /// Reports that the queue entry could not be removed, or could not be left on the server for
     /// another process to resume. `Guard::release` or `Guard::detach` returns `error`.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn failed(self, error: Error) {
         if let Some(hold) = &self.0 {
             hold.slot.lock().work().release_error = Some(Box::new(error));

@@ -39,6 +39,7 @@ pub(super) struct InnerLoss {
 impl Hold {
     /// Gives the lock `inner` to this call's transaction. That lock, and any lock that it has
     /// re-entered, then stay taken until the transaction ends, even if their guards are dropped.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
     pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>, certainty: Certainty) {
         // Use the first transaction in the list. It is this call's own, because inner calls begin
         // theirs later.

@@ -39,7 +39,7 @@ impl Lease {
         Self::new(Tick::NEVER, "", None, clock)
     }
 
-    #[cfg_attr(not(any(feature = "sqlx", feature = "redis")), allow(dead_code))]
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn until(until: Tick, chroot: &str) -> Arc<Self> {
         Self::with_alias(until, chroot, None)
     }
@@ -62,19 +62,23 @@ impl Lease {
 
     /// Extends the lease to `until` after the server confirmed the session. A lease never gets
     /// shorter.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn confirm(&self, until: Tick) {
         self.until.fetch_max(until.as_nanos(), Ordering::AcqRel);
     }
 
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn connected(&self, connected: bool) {
         self.connected.store(connected, Ordering::Release);
     }
 
     /// Records that the session has ended. No later heartbeat can revive it.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Release);
     }
 
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn valid_until(&self) -> Tick {
         Tick::from_nanos(self.until.load(Ordering::Acquire))
     }
@@ -83,6 +87,7 @@ impl Lease {
         &self.clock
     }
 
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
     pub(crate) fn chroot(&self) -> &str {
         &self.chroot
     }
@@ -91,6 +96,7 @@ impl Lease {
         self.ended.load(Ordering::Acquire)
     }
 
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Acquire)
     }

@@ -136,6 +136,7 @@ struct Slot {
 impl Hold {
     /// Creates the `Hold` for a lock that a server has granted. `contender` is the handle that
     /// removes the lock from the server on release.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "the memory store does not use it"))]
     pub(crate) fn new(grant: Grant, contender: Box<dyn Contender>) -> Arc<Self> {
         let Grant { path, options, token, attempt, lease } = grant;
         let grant = Grant { path, options, token, attempt, lease: Some(lease) };
@@ -238,6 +239,7 @@ impl Hold {
         self.token
     }
 
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
     pub(crate) fn attempt(&self) -> Uuid {
         self.attempt
     }

@@ -4,8 +4,6 @@
 //! it, calls get their locks from the queue, and plain statements advance the fence row. Both
 //! ways write the same rows, so the function may appear or vanish at any time.
 
-#![cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has the function"))]
-
 use std::time::Duration;
 
 use sqlx::Pool;
@@ -33,6 +31,7 @@ pub enum Version {
 
 /// The fence row that the function writes, and the `once` record that is inserted after it.
 #[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "only PostgreSQL has the function"))]
 pub struct Arguments<'a> {
     pub(crate) version: Version,
     pub(crate) row: &'a Row,

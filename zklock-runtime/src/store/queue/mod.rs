@@ -26,7 +26,6 @@ mod limits;
 mod reconnect;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod reservation;
-#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "each server reads only the fields it needs"))]
 pub(super) mod server;
 mod session;
 mod shared;

@@ -201,10 +201,15 @@ pub(crate) struct Connecting {
     pub(crate) purpose: Purpose,
     /// Whether no caller is waiting for this connection. It must then create no tables, because a
     /// dump may be about to be loaded into the empty database.
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis does not need it"))]
     pub(crate) is_idle: bool,
     /// How long this process waits for the reply to one request before it reconnects. The server
     /// should abort the request sooner. Otherwise its transaction could keep the session's row
     /// locked, and block the heartbeats on the new connection.
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "mysql")),
+        allow(dead_code, reason = "only for database servers")
+    )]
     pub(crate) request_timeout: Duration,
 }
 
@@ -309,6 +314,7 @@ pub(crate) struct Batch {
 /// A request for the entries of this session whose ids are between `from` and `until`, inclusive.
 #[derive(Clone, Debug)]
 pub(crate) struct Reconcile {
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis does not need it"))]
     pub(crate) from: i64,
     pub(crate) until: i64,
     /// The ids in the range that the process believes to exist. A server may check only these ids,
@@ -333,6 +339,7 @@ pub(crate) struct Join {
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
     pub(crate) path: LockPath,
+    #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "Redis does not need it"))]
     pub(crate) kind: Kind,
     pub(crate) entry: i64,
 }
@@ -370,6 +377,10 @@ pub(crate) enum Turn {
     /// is just trying to take it.
     Blocked,
     /// Like `Blocked`, with a description of the transaction's owner for error messages.
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "mysql")),
+        allow(dead_code, reason = "only for database servers")
+    )]
     BlockedBy(String),
     /// The semaphore request was rejected, because other requests in the queue declare a different
     /// number of permits. The value is their number.
