@@ -1,4 +1,4 @@
-//! Calls stay right with and without the function `zklock_begin_v2`, and when it comes or goes.
+//! Calls stay right with and without the function `zklock_begin_v3`, and when it comes or goes.
 
 use tokio::sync::oneshot;
 use zklock::{
@@ -10,7 +10,7 @@ use zklock_testkit::{Proxy, Request, until_answered, wait_until};
 
 use crate::{Outcome, PATIENCE, database, name_of, touch};
 
-const FUNCTIONS: &str = "SELECT count(*) FROM pg_proc WHERE proname = 'zklock_begin_v2'";
+const FUNCTIONS: &str = "SELECT count(*) FROM pg_proc WHERE proname = 'zklock_begin_v3'";
 
 /// Returns the id of the transaction that first ran with `key`, and whether that transaction took its
 /// lock itself.
@@ -47,7 +47,7 @@ async fn g14_a_migration_may_add_and_drop_the_function_beside_a_running_service(
     let key = "it's \\ € $$";
     let with = pay(&locks, key).await?;
 
-    server.sql(&url, "DROP FUNCTION zklock_begin_v2").await?;
+    server.sql(&url, "DROP FUNCTION zklock_begin_v3").await?;
     assert_eq!(pay(&locks, key).await?, with);
     assert!(!pay(&locks, "new").await?.1);
     assert_eq!(server.sql(&url, FUNCTIONS).await?, "0");
@@ -67,7 +67,7 @@ async fn a_dropped_function_is_created_again_whichever_store_has_the_locks() -> 
                 server.sql(&url, FUNCTIONS).await.unwrap() == "1"
             };
             wait_until(PATIENCE, "the function", exists).await?;
-            server.sql(&url, "DROP FUNCTION zklock_begin_v2").await?;
+            server.sql(&url, "DROP FUNCTION zklock_begin_v3").await?;
         }
     }
     Ok(())
@@ -89,7 +89,7 @@ async fn a_role_needs_no_privilege_to_create_or_call_the_function() -> Outcome {
     server.sql(&url, zklock::begin_function_sql()).await?;
     let locks = Locks::database(PgPool::connect(&login).await?).await?;
     uses_the_function(&locks, "b").await?;
-    server.sql(&url, "REVOKE EXECUTE ON FUNCTION zklock_begin_v2 FROM PUBLIC").await?;
+    server.sql(&url, "REVOKE EXECUTE ON FUNCTION zklock_begin_v3 FROM PUBLIC").await?;
     for key in ["c", "d"] {
         assert!(!pay(&locks, key).await?.1);
     }
@@ -143,7 +143,7 @@ async fn a_pool_whose_default_level_has_a_snapshot_creates_new_rows_before_begin
     let pool = PgPoolOptions::new().max_connections(1).connect(&proxy.url(&url)).await?;
     let locks = Locks::builder("memory:").pool(pool).await?;
     touch(&locks, 0).await?;
-    let calls = proxy.count(Request::from("zklock_begin_v2("));
+    let calls = proxy.count(Request::from("zklock_begin_v3("));
     touch(&locks, 1).await?;
     assert_eq!(calls.seen(), 1);
     Ok(())

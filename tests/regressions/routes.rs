@@ -29,7 +29,7 @@ async fn calls_stop_holding_back_for_a_queue_that_never_drains() -> Outcome {
     gets_a_transaction_lock(&locks).await?;
     let joins_at_once = async || {
         let guard = other.mutex("/stock").fair(false).acquire().await.unwrap();
-        let attempts = proxy.count("zklock_begin_v2(");
+        let attempts = proxy.count("zklock_begin_v3(");
         let (counted, attempts) = tokio::join!(count_stock(&locks), async {
             let is_queued = async || other.inspect("/stock").await.unwrap().len() == 2;
             wait_until(PATIENCE, "the queue entry", is_queued).await.unwrap();

@@ -46,7 +46,7 @@ async fn g04_a_call_that_is_overtaken_after_begin_has_the_later_time() -> Outcom
             if is_known {
                 book(&fast, ids, async {}).await.unwrap();
             }
-            let call = proxy.hold_request("zklock_begin_v2(", 1);
+            let call = proxy.hold_request("zklock_begin_v3(", 1);
             let work = async {
                 if waits {
                     call.release();
@@ -141,7 +141,7 @@ async fn g01_a_call_begins_again_once_after_the_clock_stepped_back_and_keeps_its
                 .sql(&url, &format!("UPDATE zklock_fence SET updated_at = now() + '{step}'"))
                 .await
                 .unwrap();
-            let calls = proxy.count("zklock_begin_v2(");
+            let calls = proxy.count("zklock_begin_v3(");
             let is_held = async {
                 assert!(other.mutex("/accounts/2").wait(std::time::Duration::ZERO).acquire().await.is_err());
             };

@@ -1,4 +1,4 @@
-//! Today's code on a PostgreSQL database that has only the function of 16cb9a2, and may not be migrated.
+//! Today's code on a PostgreSQL database that has only a released function, and may not be migrated.
 
 use tokio::time::timeout;
 use zklock::{
@@ -6,11 +6,12 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool},
     zk_lock,
 };
+use zklock_testkit::Proxy;
 
 use crate::{
     counting::counter,
     support::{Outcome, SOON, postgres},
-    versions::{CountUnder::FairLockAndFence, Refused, Service as _, v16cb9a2},
+    versions::{CountUnder::FairLockAndFence, Refused, Service, v16cb9a2, v16f22fa},
 };
 
 #[tokio::test]
@@ -35,6 +36,46 @@ async fn the_released_function_still_takes_transaction_locks() -> Outcome {
     assert_eq!(functions(&pool).await?, ["zklock_begin_v1"]);
     locks.close().await;
     Ok(())
+}
+
+#[tokio::test]
+async fn g04_now_follows_the_lock_with_a_released_function() -> Outcome {
+    timeout(SOON, now_follows_the_lock::<v16cb9a2::OnPostgres>("zklock_begin_v1(")).await??;
+    timeout(SOON, now_follows_the_lock::<v16f22fa::OnPostgres>("zklock_begin_v2(")).await?
+}
+
+/// Delays the `call` of the function, which comes after BEGIN. Another holder could commit meanwhile.
+async fn now_follows_the_lock<Old: Service>(call: &'static str) -> Outcome {
+    let database = postgres().await?;
+    let old = counter::<Old>(&database, &database).await?;
+    old.count(FairLockAndFence, "one").await?;
+    let proxy = Proxy::start(&database).await?;
+    let pool = PgPool::connect(&proxy.url(&database)).await?;
+    let locks = Locks::database(pool).migrate(false).default_timeout(SOON).await?;
+    // On a slow machine a call may fall back to a queue entry, so repeat it until it does not.
+    loop {
+        let delayed = proxy.hold_request(call, 1);
+        let (began, before_the_lock) =
+            tokio::try_join!(async { Outcome::Ok(start_time(&locks).await?) }, async {
+                delayed.fired().await?;
+                let now = old.number(NOW).await;
+                delayed.release();
+                now
+            })?;
+        if let Some(began) = began {
+            assert!(began > before_the_lock);
+            return Ok(());
+        }
+    }
+}
+
+const NOW: &str = "SELECT (extract(epoch FROM now()) * 1000000)::int8";
+
+/// Returns `now()` in microseconds, if the call has a transaction lock.
+#[zk_lock(path = "/one", locks = locks, transactional)]
+async fn start_time(locks: &Locks, #[tx] tx: &mut PgConnection) -> Result<Option<i64>, Refused> {
+    let now = sqlx::query_scalar(NOW).fetch_one(&mut *tx).await?;
+    Ok((queue_entries(tx).await? == 0).then_some(now))
 }
 
 #[zk_lock(path = "/one", locks = locks, transactional)]

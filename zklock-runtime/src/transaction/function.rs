@@ -28,6 +28,8 @@ pub enum Version {
     /// The function of release 0.1.2, in a database that may not be migrated. It locks only one path
     /// and cannot wait.
     First,
+    /// The function of release 0.1.3. It does not notice that `now()` precedes that of the previous holder.
+    Second,
     Current,
 }
 

@@ -101,7 +101,7 @@ pub const fn once_table_sql<DB: Database>() -> &'static str {
     DB::ONCE_TABLE
 }
 
-/// Returns the SQL that creates `zklock_begin_v2`, a PostgreSQL function that does the work
+/// Returns the SQL that creates `zklock_begin_v3`, a PostgreSQL function that does the work
 /// before the body of a fenced transaction. Use it in your own migrations if you have turned off
 /// automatic table creation, and create it in the schema of `zklock_fence`.
 ///

@@ -118,20 +118,20 @@ const CHECKS: &[Check] = &[
     Check {
         level: Level::Note,
         name: "function",
-        query: "SELECT format('the schema %s lacks the function zklock_begin_v2', relnamespace::regnamespace) \
+        query: "SELECT format('the schema %s lacks the function zklock_begin_v3', relnamespace::regnamespace) \
                 FROM pg_class WHERE oid = to_regclass('zklock_fence') \
-                AND NOT EXISTS (SELECT FROM pg_proc WHERE proname = 'zklock_begin_v2' AND pronamespace = relnamespace)",
+                AND NOT EXISTS (SELECT FROM pg_proc WHERE proname = 'zklock_begin_v3' AND pronamespace = relnamespace)",
         advice: "Transactional calls stay correct, but they are slower without the function. Run the SQL from \
                  `zklock schema postgres --tables function` in that schema. A running service that has fallen \
-                 back on zklock_begin_v1 keeps using it until the service restarts.",
+                 back on an older version keeps using it until the service restarts.",
     },
     Check {
         level: Level::Note,
         name: "function",
-        query: "SELECT 'this role lacks EXECUTE on zklock_begin_v2', \
+        query: "SELECT 'this role lacks EXECUTE on zklock_begin_v3', \
                 format('GRANT EXECUTE ON FUNCTION %s.%I TO %I;', pronamespace::regnamespace, proname, current_user) \
                 FROM pg_class c JOIN pg_proc p ON pronamespace = relnamespace \
-                WHERE c.oid = to_regclass('zklock_fence') AND proname = 'zklock_begin_v2' \
+                WHERE c.oid = to_regclass('zklock_fence') AND proname = 'zklock_begin_v3' \
                 AND has_table_privilege(c.oid, 'UPDATE') AND NOT has_function_privilege(p.oid, 'EXECUTE')",
         advice: "Transactional calls stay correct, but they are slower without the function. If the service uses this \
                  role, run this as an administrator:",

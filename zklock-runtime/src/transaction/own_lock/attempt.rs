@@ -197,7 +197,7 @@ impl<DB: OwnLock> Contest<DB> {
             fence.prepare_floor::<DB>(connection, pool, row).await.map(|()| Some(Version::Current))
         };
         let version = version.map_err(|_| Missed::Failed)?;
-        Ok(version.filter(|version| *version == Version::Current || targets.len() == 1))
+        Ok(version.filter(|version| *version != Version::First || targets.len() == 1))
     }
 
     /// Divides the rest of the brief wait among the paths, because the servers limit each wait on its

@@ -105,7 +105,7 @@ impl TestDatabase for sqlx::Postgres {
 
     const WAITING_FOR_THE_FENCE: &'static str = "SELECT count(*) FROM pg_stat_activity \
         WHERE datname = current_database() AND wait_event_type = 'Lock' \
-        AND (query LIKE 'UPDATE %zklock_fence SET%' OR query LIKE 'SELECT %zklock_begin_v2(%')";
+        AND (query LIKE 'UPDATE %zklock_fence SET%' OR query LIKE 'SELECT %zklock_begin_v3(%')";
 
     const REMEMBERS_COMMITS: bool = true;
 

@@ -1,4 +1,4 @@
-CREATE OR REPLACE FUNCTION zklock_begin_v2(
+CREATE OR REPLACE FUNCTION zklock_begin_v3(
     -- The advisory lock by which another connection can find and abort this transaction.
     transaction_key bigint,
     -- The time limits, such as '5000ms', or NULL if the lock has no timeout.
@@ -28,6 +28,8 @@ CREATE OR REPLACE FUNCTION zklock_begin_v2(
 -- function. An array costs the server less than OUT parameters do.
 --
 --   ready        The body may run.
+--   early        The transaction holds the locks, but began before their previous holder did. The two
+--                parts of its token follow.
 --   refused      A fence row rejects the token, or is missing and cannot be created here.
 --   snapshot     The fence row was not advanced, and the isolation level forbids creating it.
 --   busy         A path has a holder or a queue entry. The transaction holds none of the locks.
@@ -179,8 +181,14 @@ BEGIN
     FOREACH fence_key IN ARRAY fence_keys LOOP
         UPDATE zklock_fence SET token = new_token, attempt = new_attempt, writer = new_writer, updated_at = now()
         WHERE path = fence_key AND ensemble = store_id
-            AND (token < new_token OR token = new_token AND attempt = new_attempt);
+            AND (token < new_token OR token = new_token AND attempt = new_attempt)
+            AND (updated_at < now() OR lock_keys IS NULL);
         CONTINUE WHEN FOUND;
+
+        -- `now()` is the time of BEGIN, and `updated_at` is that of the previous holder.
+        IF lock_keys IS NOT NULL AND EXISTS (SELECT FROM zklock_fence WHERE path = fence_key AND updated_at >= now()) THEN
+            RETURN ARRAY['early', token_run::text, token_number::text];
+        END IF;
 
         -- At a higher level, the floor could not be read afresh, and the insert could make
         -- transactions on other paths fail. The caller then creates the row before BEGIN.

@@ -42,7 +42,8 @@ use crate::{
 /// released definition must never change. A new definition needs a new version in [`NAME`].
 pub(crate) const DEFINITION: &str = include_str!("begin.sql").trim_ascii_end();
 
-const NAME: &str = "zklock_begin_v2";
+const NAME: &str = "zklock_begin_v3";
+const SECOND_NAME: &str = "zklock_begin_v2";
 const FIRST_NAME: &str = "zklock_begin_v1";
 
 /// The start of the year 2000, from which the wire format of a timestamp counts, in microseconds of
@@ -51,7 +52,11 @@ const WIRE_EPOCH: i64 = 946_684_800_000_000;
 
 /// Returns the name of the function that belongs to `fence_table`. Both are in the same schema.
 fn name(fence_table: &str, version: Version) -> String {
-    let name = if version == Version::First { FIRST_NAME } else { NAME };
+    let name = match version {
+        Version::First => FIRST_NAME,
+        Version::Second => SECOND_NAME,
+        Version::Current => NAME,
+    };
     format!("{}{name}", fence_table.strip_suffix(TABLE).unwrap_or_default())
 }
 
@@ -94,21 +99,23 @@ async fn probe(connection: &mut PgConnection, fence_table: &str) -> sqlx::Result
         )
     };
     let text = format!(
-        "SELECT {}, {} AND NOT ({IS_SPLIT}), has_schema_privilege(c.relnamespace, 'CREATE') \
+        "SELECT {}, {}, {} AND NOT ({IS_SPLIT}), has_schema_privilege(c.relnamespace, 'CREATE') \
          FROM pg_class c WHERE c.oid = to_regclass({})",
         may_call(NAME),
+        may_call(SECOND_NAME),
         may_call(FIRST_NAME),
         Text(fence_table)
     );
     let found = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
     let Some(found) = found.first() else { return Ok((None, false)) };
-    let (current, first): (Option<bool>, Option<bool>) = (found.try_get(0)?, found.try_get(1)?);
-    let version = match (current, first) {
-        (Some(true), _) => Some(Version::Current),
-        (_, Some(true)) => Some(Version::First),
+    let current: Option<bool> = found.try_get(0)?;
+    let version = match (current, found.try_get(1)?, found.try_get(2)?) {
+        (Some(true), _, _) => Some(Version::Current),
+        (_, Some(true), _) => Some(Version::Second),
+        (_, _, Some(true)) => Some(Version::First),
         _ => None,
     };
-    Ok((version, current.is_none() && found.try_get(2)?))
+    Ok((version, current.is_none() && found.try_get(3)?))
 }
 
 /// What the function returned.
@@ -179,9 +186,9 @@ async fn send(
     let text = message(identity, &limits, arguments, lock, None);
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
     let mut values = result(&rows)?;
-    let (Some(lock), [_, run, number, ..]) = (lock, &values[..]) else { return Ok((values, None)) };
+    let (Some(lock), [outcome, run, number, ..]) = (lock, &values[..]) else { return Ok((values, None)) };
     let token = token(parse(run)?, parse(number)?)?.fencing(lock.expected.ensemble, 0);
-    if !start_time::is_in_order(&rows[0], lock.targets)? {
+    if outcome == "early" || arguments.version != Version::Current {
         let text = message(identity, &limits, arguments, Some(lock), Some(token));
         values = result(&start_time::begin_again(connection, lock, &holder_label(lock), &text).await?)?;
     }
@@ -245,13 +252,10 @@ fn message(
         ),
         None => text.write_str("NULL, NULL, NULL, NULL, NULL"),
     };
-    if version == Version::Current {
+    if version != Version::First {
         let _ = write!(text, ", '{}'", lock.map_or(0, |lock| lock.wait.as_millis()));
     }
     text.push_str(") AS result");
-    if let Some(lock) = lock {
-        text = start_time::with_proof(&text, lock.targets);
-    }
     format!("SELECT {text}; SAVEPOINT {GUARD}")
 }
 
@@ -307,6 +311,6 @@ mod tests {
     #[test]
     fn a_changed_definition_needs_a_new_name() {
         let hash = format!("{:x}", Sha256::digest(DEFINITION.replace("\r\n", "\n")));
-        assert_eq!((NAME, &hash[..16]), ("zklock_begin_v2", "d15f7a4bf445d403"));
+        assert_eq!((NAME, &hash[..16]), ("zklock_begin_v3", "484abc147cbfdd81"));
     }
 }

@@ -4,42 +4,14 @@
 //! begin later and still hold the path first. A body that orders its rows by `now()` would then write
 //! a row that looks older than that of the previous holder.
 //!
-//! The statement that takes the locks therefore also looks for proof that this has not happened.
-//! Without such proof, the transaction begins again while its connection keeps the locks. One repeat
-//! is always enough, because the second BEGIN follows the grant.
+//! zklock's function reports such a transaction, which then begins again while its connection keeps the
+//! locks. One repeat is always enough, because the second BEGIN follows the grant. Older versions of the
+//! function do not compare the times, so their callers always begin again.
 
-use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow, raw_sql};
+use sqlx::{AssertSqlSafe, PgConnection, Postgres, postgres::PgRow, raw_sql};
 
 use super::{CHECK_CLIENT, can_check_client, function::Literal};
-use crate::{
-    store::postgres::Keys,
-    transaction::own_lock::{Attempt, Target},
-};
-
-/// Returns a select list with the expression `call`, which takes the locks and advances the fence rows
-/// of `targets`, and with the columns that [`is_in_order`] reads.
-///
-/// The subquery runs after `call`, but sees the fence rows as they were when the statement started.
-/// `updated_at` is the `now()` of the holder that wrote a row. `xmax` is the transaction that replaced
-/// the row, and has the age zero if no other holder came in between. A row that the subquery does not
-/// see must have been inserted by `call`, which the connection's statistics show.
-pub(super) fn with_proof(call: &str, targets: &[Target<'_>]) -> String {
-    let table = &targets[0].row.table;
-    let keys: Vec<_> = targets.iter().map(|target| Literal(&target.row.key).to_string()).collect();
-    let inserts = format!("pg_stat_get_xact_tuples_inserted({}::regclass)", Literal(table));
-    format!(
-        "{inserts} AS inserts_before, {call}, {inserts} AS inserts_after, \
-         ARRAY(SELECT true FROM {table} WHERE path IN ({}) AND updated_at < now() AND age(xmax) = 0) AS in_order",
-        keys.join(", ")
-    )
-}
-
-/// Returns whether `reply` proves that the transaction began after the previous holder of each path.
-pub(super) fn is_in_order(reply: &PgRow, targets: &[Target<'_>]) -> sqlx::Result<bool> {
-    let inserted = reply.try_get::<i64, _>("inserts_after")? - reply.try_get::<i64, _>("inserts_before")?;
-    let updated = reply.try_get::<Vec<bool>, _>("in_order")?.len();
-    Ok(usize::try_from(inserted).is_ok_and(|inserted| inserted + updated == targets.len()))
-}
+use crate::{store::postgres::Keys, transaction::own_lock::Attempt};
 
 /// Replaces the open transaction with a new one that has the same locks and the holder's `label`, and
 /// runs `statements` in it.
@@ -63,9 +35,8 @@ pub(super) async fn begin_again(
     let text = format!(
         "SELECT {keep}; ROLLBACK; BEGIN{check}; \
          SELECT {lock}, {release}, set_config('application_name', {}, true); \
-         SELECT FROM {}, zklock_server, zklock_run, zklock_session, zklock_line WHERE false; {statements}",
-        Literal(label),
-        attempt.targets[0].row.table
+         SELECT FROM zklock_server, zklock_run, zklock_session, zklock_line WHERE false; {statements}",
+        Literal(label)
     );
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await;
     if let Err(sqlx::Error::Database(_)) = rows {
