@@ -357,10 +357,10 @@ impl<DB: Database> Begin<DB> {
         };
         // The function creates the row of the first path, unless the isolation level forbids that.
         let creates_row = function.is_some() && !self.fence.has_snapshot(&self.pool, self.spec.isolation);
-        // `Limits::row_wait` costs no round trip, but covers only the function or the UPDATE of one row.
+        // `Limits::row_wait` costs no round trip, but covers only the current function or the UPDATE of one row.
         // On SQLite, it covers BEGIN, which locks all rows.
         let is_covered = self.hold.parts().len() == 1
-            && function.is_some() == DB::HAS_FUNCTION
+            && function == DB::HAS_FUNCTION.then_some(Version::Current)
             && (creates_row || self.fence.knows(&self.pool, row));
         if let Some(wait) = row_wait.take_if(|wait| !DB::ONE_WRITER && (wait.was_locked || !is_covered)) {
             match DB::are_free(connection, &running.rows().collect::<Vec<_>>(), wait.limit).await {

@@ -22,6 +22,7 @@ CREATE OR REPLACE FUNCTION zklock_begin_v3(
     released_entries bigint[],
     holder_label text,
     -- How many milliseconds to wait for the holder of each path. With '0', the function does not wait.
+    -- If the caller already has its locks, this limits the wait for each fence row, unless it is '0'.
     wait_limit text
 )
 -- The first element of the result is the outcome. After `ready` come the values at the end of this
@@ -159,6 +160,9 @@ BEGIN
             RETURN CASE WHEN FOUND THEN '{busy}' ELSE '{unsupported}' END::text[];
         END;
         new_token := substr(int8send(token_run), 5) || substr(int8send(token_number), 3) || int4send(0);
+    ELSIF wait_limit <> '0' THEN
+        usual_limit := current_setting('lock_timeout');
+        ignored := set_config('lock_timeout', wait_limit, true);
     END IF;
 
     -- Services with different search paths may have separate tables, and still write the same data.
@@ -234,6 +238,10 @@ BEGIN
             RAISE serialization_failure USING MESSAGE = 'the floor of zklock_fence rose while a row was created';
         END IF;
     END LOOP;
+
+    IF usual_limit IS NOT NULL THEN
+        ignored := set_config('lock_timeout', usual_limit, true);
+    END IF;
 
     -- Besides its token, the caller gets what it needs to look up the outcome of an unanswered COMMIT.
     RETURN ARRAY[

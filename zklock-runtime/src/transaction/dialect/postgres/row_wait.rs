@@ -39,19 +39,7 @@ impl RowLocks for Postgres {
     }
 }
 
-/// Extends the select list `call`, which calls zklock's function, so that the function waits for at most
-/// `limit` at each lock. Afterwards `lock_timeout` has the value that the function would have given it:
-/// the lower of its usual value and `statement_limit`, which is an SQL literal or `NULL`.
-pub(super) fn limit_call(call: &str, limit: Duration, statement_limit: &str) -> String {
-    format!(
-        "{call}, set_config('lock_timeout', CASE WHEN nullif(usual, '0')::interval <= {statement_limit}::interval \
-         THEN usual ELSE coalesce({statement_limit}, usual) END, true) \
-         FROM (SELECT current_setting('lock_timeout') AS usual, set_config('lock_timeout', '{}', true) OFFSET 0) saved",
-        millis(limit)
-    )
-}
-
 /// Returns `limit` as a value for `lock_timeout`, where zero would mean no limit.
-fn millis(limit: Duration) -> i32 {
+pub(super) fn millis(limit: Duration) -> i32 {
     i32::try_from(limit.as_millis()).unwrap_or(i32::MAX).max(1)
 }
