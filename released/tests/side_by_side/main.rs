@@ -21,4 +21,5 @@ mod roles;
 mod stored;
 mod support;
 mod ttl;
+mod until_commit;
 mod versions;
