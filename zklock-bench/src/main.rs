@@ -7,6 +7,7 @@
 
 #![allow(clippy::cast_precision_loss, reason = "all counts are small enough to convert to `f64` exactly")]
 
+mod curator;
 mod locks;
 mod measure;
 mod payment;
@@ -24,16 +25,17 @@ use crate::{
 };
 
 /// Measures zklock beside hand-written locking, rslock and Curator. Run it in a release build on an
-/// otherwise idle machine. Without arguments, it takes about five minutes.
+/// otherwise idle machine. Without arguments, it takes about six minutes.
 #[derive(Parser)]
 struct Args {
     /// The stores to measure.
-    #[arg(default_values = ["postgres", "hosted-postgres", "mariadb", "sqlite", "redis", "zookeeper"])]
+    #[arg(default_values = ["postgres", "hosted-postgres", "mariadb", "sqlite", "zookeeper-postgres", "redis", "zookeeper"])]
     stores: Vec<Store>,
 
     /// The payments to measure on each database, separated by commas. `2x4x1` means 2 instances, 4
     /// tasks in each, and 1 key. With 0 keys, each call has a new key. Append `t` for transfers, `o`
-    /// for `once`, or `u` for `fair = false`. `crowd` measures other keys while one key is crowded.
+    /// for `once`, `u` for `fair = false`, `c` for `until_commit`, or `s` for a body of 10 ms.
+    /// `crowd` measures other keys while one key is crowded.
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<Workload>,
 
@@ -53,6 +55,8 @@ enum Store {
     HostedPostgres,
     Mariadb,
     Sqlite,
+    /// Payments in PostgreSQL under locks on ZooKeeper, beside Curator with JDBC.
+    ZookeeperPostgres,
     Redis,
     Zookeeper,
 }
@@ -73,6 +77,7 @@ async fn main() -> anyhow::Result<()> {
             }
             Store::Mariadb => payment::mariadb(&workloads, plan, &mut payments).await,
             Store::Sqlite => payment::sqlite(&workloads, plan, &mut payments).await,
+            Store::ZookeeperPostgres => payment::on_zookeeper(&workloads, plan, &mut payments).await,
             Store::Redis => locks::redis(plan, &mut locks).await,
             Store::Zookeeper => locks::zookeeper(plan, &mut locks).await,
         };

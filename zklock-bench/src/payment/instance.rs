@@ -18,9 +18,10 @@ pub(super) const CONNECTIONS: u32 = 20;
 /// end the benchmark.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// A pool and a `Locks` that stores its locks in the pool's database.
+/// A pool and a `Locks`.
 pub(super) trait Instance: Clone + Send + Sync + 'static {
-    async fn connect(url: &str) -> anyhow::Result<Self>;
+    /// Connects to the database at `url`, which also stores the locks unless there is another `store`.
+    async fn connect(url: &str, store: Option<&str>) -> anyhow::Result<Self>;
     async fn close(self);
     /// Creates the accounts, and returns the version of the server.
     async fn set_up(&self) -> anyhow::Result<String>;
@@ -44,9 +45,13 @@ macro_rules! instance {
         }
 
         impl Instance for $name {
-            async fn connect(url: &str) -> anyhow::Result<Self> {
+            async fn connect(url: &str, store: Option<&str>) -> anyhow::Result<Self> {
                 let pool = PoolOptions::<$database>::new().max_connections(CONNECTIONS).connect(url).await?;
-                let locks = Locks::database(pool.clone()).default_timeout(LIMIT).default_wait(LIMIT).await?;
+                let builder = match store {
+                    Some(store) => Locks::builder(store).pool(pool.clone()),
+                    None => Locks::database(pool.clone()),
+                };
+                let locks = builder.default_timeout(LIMIT).default_wait(LIMIT).await?;
                 Ok(Self { pool, locks })
             }
 
@@ -75,7 +80,8 @@ macro_rules! instance {
             async fn pay(self, contestant: Contestant, payment: Payment) -> anyhow::Result<()> {
                 match (contestant, payment.style) {
                     (Contestant::Baseline, _) => self.by_hand(payment).await,
-                    (Contestant::Zklock, Style::Plain | Style::Slow) => self.fair(payment).await,
+                    (Contestant::Zklock, Style::Plain | Style::Slow(_)) => self.fair(payment).await,
+                    (Contestant::Zklock, Style::UntilCommit) => self.until_commit(payment).await,
                     (Contestant::Zklock, Style::Unfair) => self.unfair(payment).await,
                     (Contestant::Zklock, Style::Once) => self.once(payment, unused_number()).await,
                     (Contestant::Zklock, Style::Transfer) => self.transfer(payment).await,
@@ -91,6 +97,13 @@ macro_rules! instance {
             async fn by_hand(&self, payment: Payment) -> anyhow::Result<()> {
                 let mut tx = self.pool.begin_with($begin).await?;
                 Self::body(&mut tx, Self::LOCKING_READ, payment).await?;
+                Ok(tx.commit().await?)
+            }
+
+            async fn until_commit(&self, payment: Payment) -> anyhow::Result<()> {
+                let mut tx = self.pool.begin_with($begin).await?;
+                self.locks.mutex(format!("/accounts/{}", payment.key)).until_commit(&mut tx).await?;
+                Self::body(&mut tx, Self::READ, payment).await?;
                 Ok(tx.commit().await?)
             }
 
@@ -119,8 +132,8 @@ macro_rules! instance {
             async fn body(tx: &mut $connection, read: &'static str, payment: Payment) -> anyhow::Result<()> {
                 for (account, change) in changes(payment) {
                     let cents: i64 = query_scalar(read).bind(account).fetch_one(&mut *tx).await?;
-                    if payment.style == Style::Slow {
-                        tokio::time::sleep(Duration::from_millis(20)).await;
+                    if let Style::Slow(millis) = payment.style {
+                        tokio::time::sleep(Duration::from_millis(millis)).await;
                     }
                     query(Self::WRITE).bind(cents + change).bind(account).execute(&mut *tx).await?;
                 }

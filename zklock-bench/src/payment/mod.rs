@@ -5,6 +5,7 @@
 
 mod delay;
 mod instance;
+mod on_zookeeper;
 mod workload;
 
 use std::time::Duration;
@@ -17,18 +18,17 @@ use zklock::sqlx::{
 };
 use zklock_testkit::{Folder, MariaDb, Postgres};
 
-pub(crate) use self::workload::Workload;
 use self::{
     instance::{CONNECTIONS, Instance, OnMariaDb, OnPostgres, OnSqlite},
     workload::{ACCOUNTS, Load, Payment, Style, choose},
 };
+pub(crate) use self::{on_zookeeper::on_zookeeper, workload::Workload};
 use crate::{
     measure::{Comparison, Contestant, Plan, Run, compare, repeat},
     report::{Summary, number, print_header, print_row},
 };
 
-const SERVER_WORKLOADS: &str =
-    "1x1x1000,1x1x0,1x1x1000o,1x1x1000t,1x20x1000,2x1x1,2x4x1,2x20x1,4x5x1u,3x4x20t,crowd";
+const SERVER_WORKLOADS: &str = "1x1x1000,1x1x0,1x1x1000o,1x1x1000t,1x1x1000c,1x20x1000,2x1x1,2x1x1c,2x1x1s,2x4x1,2x20x1,4x5x1u,3x4x20t,crowd";
 
 /// SQLite runs one transaction at a time, so the number of keys and instances matters little.
 const SQLITE_WORKLOADS: &str = "1x1x1000,1x20x1000";
@@ -110,7 +110,7 @@ async fn measure<I: Instance>(
     plan: Plan,
     summary: &mut Summary,
 ) -> anyhow::Result<()> {
-    let first = I::connect(url).await?;
+    let first = I::connect(url, None).await?;
     print_header(&format!("Payments on {name} {}", first.set_up().await?), &COLUMNS);
     visit_all_accounts(&first).await?;
     let mut instances = vec![first];
@@ -127,7 +127,7 @@ async fn measure<I: Instance>(
             continue;
         };
         while instances.len() < load.instances as usize {
-            let instance = I::connect(url).await?;
+            let instance = I::connect(url, None).await?;
             visit_all_accounts(&instance).await?;
             instances.push(instance);
         }
@@ -175,7 +175,7 @@ async fn uniform(
 async fn crowd(instance: &impl Instance, contestant: Contestant, time: Duration) -> anyhow::Result<Run> {
     let (before, one, other) = (instance.total().await?, instance.clone(), instance.clone());
     let (crowd, others) = tokio::try_join!(
-        repeat(40, time, move |_, _| one.clone().pay(contestant, Payment::to(0, Style::Slow))),
+        repeat(40, time, move |_, _| one.clone().pay(contestant, Payment::to(0, Style::Slow(20)))),
         repeat(4, time, move |task, count| {
             other
                 .clone()

@@ -5,6 +5,7 @@ use std::{
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     str::FromStr,
     sync::atomic::{AtomicU32, Ordering},
+    time::Duration,
 };
 
 /// The number of rows in the table of accounts.
@@ -37,8 +38,16 @@ pub(super) enum Style {
     Transfer,
     Once,
     Unfair,
-    /// The body waits for 20 ms between its read and its write.
-    Slow,
+    /// The caller begins the transaction, and locks the account with `until_commit`.
+    UntilCommit,
+    /// The body waits for this many milliseconds between its read and its write.
+    Slow(u64),
+}
+
+impl Style {
+    pub(super) fn pause(self) -> Duration {
+        if let Self::Slow(millis) = self { Duration::from_millis(millis) } else { Duration::ZERO }
+    }
 }
 
 /// One call. It adds a cent to `account`. A transfer takes that cent from `payer`.
@@ -95,7 +104,14 @@ impl FromStr for Workload {
         if text == "crowd" {
             return Ok(Self::Crowd);
         }
-        let (numbers, style) = [('t', Style::Transfer), ('o', Style::Once), ('u', Style::Unfair)]
+        let suffixes = [
+            ('t', Style::Transfer),
+            ('o', Style::Once),
+            ('u', Style::Unfair),
+            ('c', Style::UntilCommit),
+            ('s', Style::Slow(10)),
+        ];
+        let (numbers, style) = suffixes
             .into_iter()
             .find_map(|(suffix, style)| Some((text.strip_suffix(suffix)?, style)))
             .unwrap_or((text, Style::Plain));
@@ -129,7 +145,9 @@ impl fmt::Display for Load {
             keys => write!(f, ", {keys} keys")?,
         }
         f.write_str(match self.style {
-            Style::Plain | Style::Slow => "",
+            Style::Plain => "",
+            Style::Slow(millis) => return write!(f, ", a body of {millis} ms"),
+            Style::UntilCommit => ", `until_commit`",
             Style::Transfer => ", transfers",
             Style::Once => ", `once`",
             Style::Unfair => ", `fair = false`",

@@ -1,16 +1,14 @@
 //! Compares plain locks with `rslock` on Redis, and with Curator on ZooKeeper. One call acquires a
 //! lock and releases it at once.
 
-mod curator;
-
 use std::time::Duration;
 
 use rslock::LockManager;
 use zklock::Locks;
-use zklock_testkit::{Redis, ZooKeeper, ZooKeeperBuilder};
+use zklock_testkit::Redis;
 
-use self::curator::Curator;
 use crate::{
+    curator::{self, Curator},
     measure::{Contestant, Plan, Run, compare, repeat},
     report::{Summary, number, print_header, print_row},
 };
@@ -48,18 +46,18 @@ pub(crate) async fn redis(plan: Plan, summary: &mut Summary) -> anyhow::Result<(
 }
 
 pub(crate) async fn zookeeper(plan: Plan, summary: &mut Summary) -> anyhow::Result<()> {
-    // These are ZooKeeper's usual settings. The testkit's own favor a fast start and little memory.
-    let options = ["-Xmx1g", "-XX:TieredStopAtLevel=4", "-Dzookeeper.preAllocSize=65536"];
-    let builder = options.into_iter().fold(ZooKeeper::builder(), ZooKeeperBuilder::java_option);
-    let server = builder.fsync(true).start().await?;
+    let server = curator::start_server().await?;
     let locks = Locks::builder(&server.url()).session_timeout(Duration::from_secs(30)).await?;
-    let mut curator = Curator::start(server.connect_string())?;
+    let mut curator = Curator::start(server.connect_string(), None)?;
+    let mut curator = async |load: Load, time| {
+        anyhow::Ok(curator.run(1, load.tasks, load.keys, Duration::ZERO, time).await?.0)
+    };
     // The server and Curator are slow until their JVMs have compiled the busy code.
-    curator.run(OWN_KEYS, plan.time * 40).await?;
+    curator(OWN_KEYS, plan.time * 40).await?;
     zklock(&locks, OWN_KEYS, plan.time * 20).await?;
     // Curator needs about a tenth of a second to queue 64 threads, which would distort a short run.
     let plan = Plan { time: plan.time * 3, ..plan };
-    let curator = async |load| curator.run(load, plan.time).await;
+    let curator = async |load| curator(load, plan.time).await;
     measure("ZooKeeper, Curator", &locks, curator, &[ONE_TASK, OWN_KEYS, ONE_KEY], plan, summary).await
 }
 

@@ -1,0 +1,68 @@
+//! Runs Curator, the usual Java client of ZooKeeper, as a baseline.
+
+use std::{env, process::Stdio, time::Duration};
+
+use anyhow::Context as _;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
+    process::{Child, ChildStdin, ChildStdout, Command},
+};
+use zklock_testkit::{ZooKeeper, ZooKeeperBuilder};
+
+use crate::measure::Run;
+
+/// A Java process that runs `CuratorPeer.java`.
+pub(crate) struct Curator {
+    requests: ChildStdin,
+    replies: Lines<BufReader<ChildStdout>>,
+    _process: Child,
+}
+
+impl Curator {
+    /// Starts the process with the jars in `CURATOR_CLASSPATH`, or with Debian's jars by default. With the
+    /// JDBC URL of a `database`, each call makes a payment under its lock.
+    pub(crate) fn start(connect_string: &str, database: Option<&str>) -> anyhow::Result<Self> {
+        let jars = ["slf4j-nop", "curator-recipes", "curator-framework", "curator-client", "postgresql"];
+        let debian = jars.map(|jar| format!("/usr/share/java/{jar}.jar")).join(":");
+        let mut process = Command::new("java")
+            .args(["-cp", &env::var("CURATOR_CLASSPATH").unwrap_or(debian)])
+            .args([concat!(env!("CARGO_MANIFEST_DIR"), "/src/CuratorPeer.java"), connect_string])
+            .args(database)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .context("`java` did not start; scripts/install-servers installs it")?;
+        let requests = process.stdin.take().context("the process has no input")?;
+        let replies = BufReader::new(process.stdout.take().context("the process has no output")?).lines();
+        Ok(Self { requests, replies, _process: process })
+    }
+
+    /// Runs `tasks` threads on each of `instances` clients for `time`. A payment waits for `pause` between
+    /// its read and its write. Returns the run, which has no durations, and the number of all calls.
+    pub(crate) async fn run(
+        &mut self,
+        instances: u32,
+        tasks: u32,
+        keys: u32,
+        pause: Duration,
+        time: Duration,
+    ) -> anyhow::Result<(Run, u32)> {
+        let request = format!("{instances} {tasks} {keys} {} {}\n", pause.as_millis(), time.as_millis());
+        self.requests.write_all(request.as_bytes()).await?;
+        let reply = self.replies.next_line().await?;
+        let count: u32 = reply.context("Curator has exited; scripts/install-servers installs it")?.parse()?;
+        // Exactly one call of each thread has ended late.
+        Ok((
+            Run { rate: f64::from(count) / time.as_secs_f64(), millis: Vec::new() },
+            count + instances * tasks,
+        ))
+    }
+}
+
+/// Starts a server with ZooKeeper's usual settings. The testkit's own favor a fast start and little memory.
+pub(crate) async fn start_server() -> anyhow::Result<ZooKeeper> {
+    let options = ["-Xmx1g", "-XX:TieredStopAtLevel=4", "-Dzookeeper.preAllocSize=65536"];
+    let builder = options.into_iter().fold(ZooKeeper::builder(), ZooKeeperBuilder::java_option);
+    Ok(builder.fsync(true).start().await?)
+}
