@@ -108,7 +108,7 @@ pub use zklock_runtime::{
 #[cfg(feature = "sqlx")]
 pub use zklock_runtime::{
     Database, LockDatabase, OnceCall, Replay, Source, SqlError, SqlTransaction, TestTransaction, TxParam,
-    fence_table_sql, lock_tables_sql, once_table_sql, track_replay,
+    after_commit, fence_table_sql, lock_tables_sql, once_table_sql, track_replay,
 };
 /// **Feature `sea-orm`:**
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]

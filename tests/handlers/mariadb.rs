@@ -1,6 +1,8 @@
 use zklock::sqlx;
 use zklock_testkit::MariaDb;
 
+#[path = "cases/after_commit.rs"]
+mod after_commit;
 #[path = "cases/retrying.rs"]
 mod retrying;
 

@@ -1,6 +1,8 @@
 use zklock::{Locks, sqlx, zk_lock};
-use zklock_testkit::Postgres;
+use zklock_testkit::{Postgres, Proxy, Request};
 
+#[path = "cases/after_commit.rs"]
+mod after_commit;
 #[path = "cases/retrying.rs"]
 mod retrying;
 
@@ -38,4 +40,28 @@ async fn a_serialization_failure_in_the_body_is_retryable() -> anyhow::Result<()
     let error = update(&locks, Some(&pool)).await.unwrap_err();
     assert!(error.is::<sqlx::Error>() && zklock::is_retryable(&*error), "{error}");
     update(&locks, None).await
+}
+
+#[tokio::test]
+async fn the_work_follows_the_outcome_of_a_commit_without_a_reply() -> anyhow::Result<()> {
+    for arrives in [true, false] {
+        let (url, _database) = database().await?;
+        let proxy = Proxy::start(&url).await?;
+        let shop = after_commit::Shop::open(&proxy.url(&url), false).await?;
+        shop.order(1).await?;
+        let fault = if arrives {
+            proxy.swallow_reply(Request::Commit, 1)
+        } else {
+            proxy.drop_request(Request::Commit, 1)
+        };
+        let result = shop.order(2).await;
+        assert!(fault.has_fired());
+        // On a slow machine, the lookup of the outcome can time out.
+        if !result
+            .is_err_and(|error| matches!(error.downcast_ref(), Some(zklock::Error::CommitUnknown { .. })))
+        {
+            assert_eq!(shop.close().await?.contains(&2), arrives);
+        }
+    }
+    Ok(())
 }

@@ -10,12 +10,16 @@
 //! - `transaction` runs a closure in a transaction under a lock (G2, G4).
 //! - `once` runs a transaction at most once per idempotency key (G14).
 //! - `until_commit` gives a lock to a transaction that the application commits (G4).
+//! - `idempotency_key` reads the key for `once` from a request's header.
+//! - `after_commit` registers work that runs after a transaction has committed.
 //! - `resume` passes a lock with a TTL from one process to another.
 //! - `fences` lets operators clean up and adopt fence rows (G2).
 //! - `admin` lets operators list and break the locks of all processes.
 //! - `outcome` has the traits that the return type of an annotated function implements.
 
 pub(crate) mod admin;
+#[cfg(feature = "sqlx")]
+pub(crate) mod after_commit;
 pub(crate) mod builder;
 #[cfg(feature = "sqlx")]
 pub(crate) mod fences;

@@ -26,6 +26,8 @@ use std::{
 
 use pin_project_lite::pin_project;
 
+#[cfg(feature = "sqlx")]
+use super::transactional::after_commit::WorkList;
 use crate::{
     handle::{guard::Guard, locks::Locks},
     hold::Hold,
@@ -77,6 +79,9 @@ struct Body {
     /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
     /// small.
     transaction: Mutex<Option<Box<OpenTransaction>>>,
+    /// The work to run after the commit. This is unset if the call cannot register any.
+    #[cfg(feature = "sqlx")]
+    work_list: OnceLock<Arc<WorkList>>,
 }
 
 /// The open transaction of a call, as nested calls see it.
@@ -270,6 +275,8 @@ impl Body {
             #[cfg(feature = "sqlx")]
             releases_on_return: AtomicBool::new(false),
             transaction: Mutex::new(None),
+            #[cfg(feature = "sqlx")]
+            work_list: OnceLock::new(),
         }
     }
 }
@@ -335,6 +342,21 @@ impl Frame {
             }
         }
         None
+    }
+
+    pub(crate) fn set_work_list(&self, list: Arc<WorkList>) {
+        if let Some(body) = self.as_body() {
+            body.work_list.get_or_init(|| list);
+        }
+    }
+
+    pub(crate) fn work_list(&self) -> Option<&Arc<WorkList>> {
+        self.as_body()?.work_list.get()
+    }
+
+    /// Returns the lists of this call and of the enclosing calls, innermost first.
+    pub(crate) fn work_lists(&self) -> impl Iterator<Item = &Arc<WorkList>> {
+        self.chain().filter_map(Self::work_list)
     }
 
     /// Returns `true` if a call nested in this body had its own transaction that may have been

@@ -66,8 +66,8 @@ pub(crate) struct Inner {
     /// Set by both `shutdown` and `close`. New calls are refused from then on.
     is_stopping: AtomicBool,
     stopping: Notify,
-    /// Each call that may give up its grant and ask again has a clone, so that `shutdown` can count them.
-    pub(super) beginning: Arc<()>,
+    /// Each clone of this `Arc` makes `shutdown` wait. `delay_shutdown` creates the clones.
+    pub(super) shutdown_delays: Arc<()>,
     closed: AtomicBool,
     closing: Notify,
     #[cfg(feature = "sqlx")]
@@ -124,7 +124,7 @@ impl Locks {
             reporter: parts.observer.map(Reporter::new),
             is_stopping: AtomicBool::new(false),
             stopping: Notify::new(),
-            beginning: Arc::default(),
+            shutdown_delays: Arc::default(),
             closed: AtomicBool::new(false),
             closing: Notify::new(),
             #[cfg(feature = "sqlx")]

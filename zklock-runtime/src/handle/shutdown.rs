@@ -18,6 +18,7 @@ impl Locks {
     ///   returns [`ShuttingDown`](crate::Health::ShuttingDown).
     /// - Calls that hold a lock or are already waiting for one continue. So do the calls that they
     ///   make from an annotated function or inside [`Guard::run`](crate::Guard::run).
+    /// - Work that a call has registered with `after_commit` counts as part of that call.
     /// - Leaders are asked to stop; see [`Term::is_stopping`](crate::Term::is_stopping). Candidates
     ///   that are not leading withdraw from their elections.
     ///
@@ -59,16 +60,16 @@ impl Locks {
     /// counted first. A call that gets its lock is registered as a holder before it is removed from
     /// the waiters, so this order cannot miss the call.
     fn running_calls(&self) -> usize {
-        let beginning = || Arc::strong_count(&self.0.beginning) - 1;
-        let was_beginning = beginning();
+        let delays = || Arc::strong_count(&self.0.shutdown_delays) - 1;
+        let earlier_delays = delays();
         let waiting = self.wait_graph().waiting_count();
-        (waiting + self.reaper().holds().len()).max(was_beginning).max(beginning())
+        (waiting + self.reaper().holds().len()).max(earlier_delays).max(delays())
     }
 
     /// Makes `shutdown` wait until the result is dropped. A call that has given up its grant may be neither
-    /// a holder nor a waiter for a while.
+    /// a holder nor a waiter for a while, and work that follows a commit is neither.
     #[cfg(feature = "sqlx")]
     pub(crate) fn delay_shutdown(&self) -> Arc<()> {
-        self.0.beginning.clone()
+        self.0.shutdown_delays.clone()
     }
 }

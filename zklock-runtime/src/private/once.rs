@@ -14,7 +14,7 @@ pub use crate::{
 };
 use crate::{
     call::transactional::{
-        begin::begin,
+        after_commit::begin_with_list,
         once::{abandon, replay_without_lock, set_replayed},
     },
     error::Error,
@@ -89,7 +89,7 @@ where
     S: Connections<'a, T::Database>,
 {
     match once {
-        Ok(once) => Box::pin(begin(call, *spec, source.origin(), Some(once))),
+        Ok(once) => Box::pin(begin_with_list(call, *spec, source.origin(), Some(once), T::IS_NESTED)),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }
 }

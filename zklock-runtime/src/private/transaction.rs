@@ -7,6 +7,7 @@ use super::{Boxed, Call, Interrupted, Kind, Locks, Paths, Spec, Via, end};
 use crate::{
     call::transactional::{
         self,
+        after_commit::begin_with_list,
         verdict::{End, judge},
     },
     error::Error,
@@ -56,7 +57,7 @@ where
     T: TxParam,
     S: Connections<'a, T::Database>,
 {
-    Box::pin(transactional::begin::begin(call, *spec, source.origin(), None))
+    Box::pin(begin_with_list(call, *spec, source.origin(), None, T::IS_NESTED))
 }
 
 /// Creates the temporary value (the slot) from which the user's function borrows its `#[tx]`

@@ -17,6 +17,7 @@ use sqlx_core::transaction::TransactionManager;
 use tokio::sync::oneshot;
 
 use super::{
+    Inner, Tx,
     database::{Database, GUARD, Verdict},
     lost_commit,
     once::{Claim, PendingResult},
@@ -74,6 +75,27 @@ pub(crate) async fn commit<DB: Database>(session: Box<OwnTransaction<DB>>) -> Re
     let runtime = session.handle().clone();
     let response = RunToCompletion::new(runtime, |reply| run(session, reply)).await;
     response.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
+}
+
+impl<DB: Database> Tx<'_, DB> {
+    /// Commits the call's own transaction, and spawns `work` if the commit is known to have succeeded.
+    /// Dropping the future cancels neither.
+    pub(crate) async fn commit_and_spawn(
+        mut self,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), Error> {
+        let Inner::Own(session) = &mut self.0 else { return Err(Error::Closed) };
+        let session = session.take().ok_or(Error::Closed)?;
+        let (hold, runtime) = (session.hold().clone(), session.handle().clone());
+        let response = RunToCompletion::new(runtime, |reply| async move {
+            let committed = commit(session).await;
+            if committed.is_ok() {
+                tokio::spawn(work);
+            }
+            let _ = reply.send(committed);
+        });
+        response.await.unwrap_or_else(|| Err(unknown(&hold, "the Tokio runtime was shut down")))
+    }
 }
 
 async fn run<DB: Database>(mut session: Box<OwnTransaction<DB>>, reply: oneshot::Sender<Result<(), Error>>) {

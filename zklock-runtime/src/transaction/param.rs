@@ -37,6 +37,10 @@ pub trait TxParam {
     /// The type that the body sees: `Self`, with the lifetime of the call.
     type Param<'t>: Send;
 
+    /// Whether the parameter is a `sqlx::Transaction` that is nested in the call's transaction.
+    #[doc(hidden)]
+    const IS_NESTED: bool = false;
+
     /// Creates the value (the slot) from which the user's function borrows its parameter. `tx` is
     /// the call's open transaction.
     #[doc(hidden)]
@@ -74,6 +78,8 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
     type Database = DB;
     type Slot<'t> = Nested<'t, DB>;
     type Param<'t> = Transaction<'t, DB>;
+
+    const IS_NESTED: bool = true;
 
     fn open<'t>(tx: &'t mut Tx<'_, DB>) -> BoxFuture<'t, Result<Nested<'t, DB>, Error>> {
         let Some(hold) = tx.hold().cloned() else {

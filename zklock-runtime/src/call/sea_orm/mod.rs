@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, oneshot};
 pub use self::backend::{SeaOrmDatabase, sea_orm_pool};
 use self::state::{State, Unusable};
 use crate::{
-    call::chain,
+    call::{chain, transactional::after_commit::set_orm_savepoint},
     error::Error,
     hold::{Certainty, Hold},
     transaction::{
@@ -97,7 +97,9 @@ impl<DB: SeaOrmDatabase> SeaOrmTx<'_, DB> {
     /// Fails if a savepoint of this value is still open, or if the outcome of an earlier savepoint
     /// is unknown.
     pub async fn connection(&mut self) -> Result<&mut DB::Connection, DbErr> {
-        lend(self.state.get_mut(), &self.hold).await
+        let connection = lend(self.state.get_mut(), &self.hold).await?;
+        set_orm_savepoint::<DB>(connection, self.savepoint.is_some());
+        Ok(connection)
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     acquire,
-    begin::begin,
+    after_commit::begin_with_list,
     finish::finish,
     once::{Answers, abandon, earlier, note, replay_without_lock},
     route,
@@ -50,7 +50,7 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
     };
     // The box hides the lifetimes of this future. With them, the compiler could fail to prove that
     // the caller's future is `Send`.
-    let begun: BoxFuture<'_, _> = Box::pin(begin(&mut call, SPEC, source.origin(), once));
+    let begun: BoxFuture<'_, _> = Box::pin(begin_with_list(&mut call, SPEC, source.origin(), once, false));
     let mut tx = match (begun.await, &answers) {
         (Ok(tx), _) => tx,
         (Err(error), Some(answers)) => return abandon::<_, DB>(call, error, answers).await?,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{
+    after_commit,
     once::set_replayed,
     verdict::{End, Verdict},
 };
@@ -172,7 +173,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     });
     let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
     let committed = match lost {
-        None => tx.commit().await,
+        None => after_commit::commit(&call, tx).await,
         Some(error) => Err(transaction::after_rollback(hold, error, tx.rollback().await)),
     };
     let Err(mut error) = committed else {
@@ -211,8 +212,10 @@ async fn check_snapshot<DB: Database>(
 /// Makes the call's writes part of its caller's transaction. `Ok` proves only that the call's
 /// savepoint still existed and was released. The outer transaction decides whether they commit.
 async fn commit_joined<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Error> {
-    let mut joining = Joining { call: Some(call), connection: tx.connection_id(), outcome: "unknown" };
-    let Err(error) = tx.commit().await else {
+    let connection = tx.connection_id();
+    let commit = after_commit::commit(&call, tx);
+    let mut joining = Joining { call: Some(call), connection, outcome: "unknown" };
+    let Err(error) = commit.await else {
         joining.outcome = "joined";
         return Ok(());
     };

@@ -7,10 +7,12 @@
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12).
+//! 6. `after_commit` starts the work that the body has registered.
 //!
 //! `closure` runs these steps around a closure. The attribute's generated code calls the same steps
 //! through `private`, so that it can await its body in place.
 
+pub(crate) mod after_commit;
 pub(crate) mod begin;
 pub(crate) mod closure;
 pub(crate) mod finish;

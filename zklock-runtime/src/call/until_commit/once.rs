@@ -10,7 +10,10 @@ use crate::{
     call::{
         granted::{Call, end},
         run_body::Interrupted,
-        transactional::once::{Answers, serialized, set_replayed, stored_result},
+        transactional::{
+            after_commit,
+            once::{Answers, serialized, set_replayed, stored_result},
+        },
     },
     error::{Cause, Error},
     observe,
@@ -38,7 +41,10 @@ pub(crate) async fn claim<R>(
     let failed = |error: SqlError| error.before_the_body(&once.first_path);
     savepoint(tx, "", &once).await.map_err(failed)?;
     let (key, record) = match insert(call, tx, &once).await {
-        Ok((key, None)) => return Ok(ControlFlow::Continue(key)),
+        Ok((key, None)) => {
+            after_commit::refuse(call);
+            return Ok(ControlFlow::Continue(key));
+        }
         Ok((key, Some(record))) => (key, record),
         Err(error) => {
             drop(roll_back(tx, &once).await);

@@ -1,0 +1,272 @@
+use std::{
+    future::{poll_fn, ready},
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicI64, Ordering},
+    },
+    task::Poll,
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use sea_orm::TransactionTrait;
+use tokio::sync::oneshot;
+use zklock::{
+    Error, Locks, SeaOrmTx, TestTransaction, after_commit,
+    sqlx::{self, AssertSqlSafe, Connection as _, Pool, Transaction},
+    zk_lock,
+};
+use zklock_testkit::wait_until;
+
+use super::{Connection, Db, database};
+use crate::PATIENCE;
+
+/// Writes numbered orders, and registers work that records each number.
+pub(super) struct Shop {
+    locks: Locks,
+    pool: Pool<Db>,
+    last_id: AtomicI64,
+    done: Arc<Mutex<Vec<i64>>>,
+}
+
+impl Shop {
+    pub(super) async fn open(url: &str, has_locks_in_database: bool) -> Result<Self> {
+        let pool = Pool::<Db>::connect(url).await?;
+        sqlx::raw_sql("CREATE TABLE orders (id BIGINT NOT NULL)").execute(&pool).await?;
+        let locks = if has_locks_in_database {
+            Locks::database(pool.clone())
+        } else {
+            Locks::builder("memory:").pool(pool.clone())
+        };
+        Ok(Self { locks: locks.default_timeout(None).await?, pool, last_id: 0.into(), done: Arc::default() })
+    }
+
+    async fn write(&self, tx: &mut Connection) -> Result<()> {
+        let (id, done) = (self.last_id.fetch_add(1, Ordering::Relaxed) + 1, self.done.clone());
+        after_commit(tx, async move { done.lock().expect("no panic").push(id) }).await?;
+        sqlx::raw_sql(AssertSqlSafe(format!("INSERT INTO orders VALUES ({id})"))).execute(tx).await?;
+        Ok(())
+    }
+
+    /// Drops `call` at the wake-up with the number `wakes`, counted from the start of its `write`.
+    /// With `polls_again`, the call first handles that wake-up.
+    async fn drop_after<F: Future>(&self, mut wakes: u32, polls_again: bool, call: F) -> Option<F::Output> {
+        let (mut call, before) = (pin!(call), self.last_id.load(Ordering::Relaxed));
+        poll_fn(|context| {
+            let has_written = self.last_id.load(Ordering::Relaxed) > before;
+            let is_due = has_written && wakes == 0;
+            wakes = wakes.saturating_sub(has_written.into());
+            if (polls_again || !is_due)
+                && let Poll::Ready(output) = call.as_mut().poll(context)
+            {
+                return Poll::Ready(Some(output));
+            }
+            if is_due { Poll::Ready(None) } else { Poll::Pending }
+        })
+        .await
+    }
+
+    /// Checks that the work has run for exactly the committed orders, and returns their numbers.
+    pub(super) async fn close(&self) -> Result<Vec<i64>> {
+        assert!(self.locks.shutdown(PATIENCE).await);
+        let mut done = self.done.lock().expect("no panic").clone();
+        done.sort_unstable();
+        let committed: Vec<i64> =
+            sqlx::query_scalar("SELECT id FROM orders ORDER BY id").fetch_all(&self.pool).await?;
+        assert_eq!(done, committed);
+        Ok(done)
+    }
+
+    async fn run(&self, body: impl AsyncFnOnce(&mut Connection) -> Result<()>) -> Result<()> {
+        self.locks.mutex("/outer").transaction(body).await
+    }
+
+    #[zk_lock(path = "/outer", once = "{key}", locks = self.locks, transactional)]
+    pub(super) async fn order(&self, key: u32, #[tx] tx: &mut Transaction<'_, Db>) -> Result<()> {
+        self.write(tx).await
+    }
+
+    /// Writes one order in each of `levels` nested calls. The outermost fails unless `succeeds`.
+    #[zk_lock(path = "/inner/{levels}", locks = self.locks, transactional(pool = outer))]
+    async fn join(
+        &self,
+        outer: &mut Connection,
+        levels: u8,
+        succeeds: bool,
+        #[tx] tx: &mut Connection,
+    ) -> Result<()> {
+        self.write(tx).await?;
+        if levels > 1 {
+            Box::pin(self.join(tx, levels - 1, true)).await?;
+        }
+        ensure!(succeeds, "declined");
+        Ok(())
+    }
+
+    #[zk_lock(path = "/until", locks = self.locks, until_commit = tx)]
+    async fn until(&self, tx: &mut Connection) -> Result<()> {
+        self.write(tx).await
+    }
+
+    #[zk_lock(path = "/until", once, locks = self.locks, until_commit = tx)]
+    async fn until_once(&self, tx: &mut Connection) -> Result<()> {
+        self.write(tx).await
+    }
+
+    #[zk_lock(path = "/outer", locks = self.locks, transactional)]
+    async fn with_orm(&self, #[tx] db: &mut SeaOrmTx<'_, Db>) -> Result<()> {
+        let mut savepoint = db.begin().await?;
+        assert_refused(self.write(savepoint.connection().await?).await, "savepoint");
+        assert_refused(self.join(savepoint.connection().await?, 1, true).await, "savepoint");
+        drop(savepoint);
+        self.write(db.connection().await?).await
+    }
+}
+
+fn assert_refused(result: Result<()>, text: &str) {
+    let error = result.expect_err("the work is refused");
+    assert!(
+        matches!(error.downcast_ref(), Some(Error::Config { reason }) if reason.contains(text)),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn the_work_runs_exactly_if_a_dropped_call_has_committed() -> Result<()> {
+    for has_locks_in_database in [true, false] {
+        let (url, _database) = database().await?;
+        let shop = Shop::open(&url, has_locks_in_database).await?;
+        for wakes in 0.. {
+            let mut has_returned = true;
+            for polls_again in [false, true] {
+                let id = shop.last_id.load(Ordering::Relaxed);
+                let call = shop.order(u32::try_from(id)?);
+                has_returned &= shop.drop_after(wakes, polls_again, call).await.transpose()?.is_some();
+            }
+            if has_returned {
+                break;
+            }
+        }
+        shop.close().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_work_runs_exactly_if_the_writes_of_a_dropped_joined_call_are_committed() -> Result<()> {
+    let (url, _database) = database().await?;
+    let shop = Shop::open(&url, false).await?;
+    for wakes in 0.. {
+        let mut has_returned = false;
+        let outer = shop.run(async |tx| {
+            has_returned = shop.drop_after(wakes, true, shop.join(tx, 1, true)).await.transpose()?.is_some();
+            Ok(())
+        });
+        if let Err(error) = outer.await {
+            assert!(!has_returned && zklock::is_retryable(&*error), "{error}");
+        }
+        if has_returned {
+            break;
+        }
+    }
+    assert!(!shop.close().await?.is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_rollback_or_a_repeat_runs_no_work() -> Result<()> {
+    let (url, _database) = database().await?;
+    let shop = Shop::open(&url, true).await?;
+    for commits in [false, true] {
+        let call = shop.run(async |tx| {
+            shop.write(tx).await?;
+            assert_eq!(shop.join(tx, 2, false).await.unwrap_err().to_string(), "declined");
+            shop.join(tx, 2, true).await?;
+            assert!(shop.done.lock().unwrap().is_empty());
+            ensure!(commits);
+            Ok(())
+        });
+        assert_eq!(call.await.is_ok(), commits);
+    }
+    wait_until(PATIENCE, "the work, in order", async || *shop.done.lock().unwrap() == [6, 9, 10]).await?;
+    let shop = Arc::new(shop);
+    for shop in [shop.clone(), shop.clone()] {
+        tokio::spawn(async move { shop.order(1).await }).await??;
+    }
+    assert_eq!(shop.close().await?, [6, 9, 10, 11]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn registering_fails_where_zklock_would_not_learn_the_outcome() -> Result<()> {
+    let (url, _database) = database().await?;
+    let shop = Shop::open(&url, false).await?;
+    shop.run(async |tx| {
+        assert_refused(shop.write(&mut *shop.pool.acquire().await?).await, "that zklock commits");
+        let mut savepoint = tx.begin().await?;
+        assert_refused(shop.write(&mut savepoint).await, "savepoint");
+        assert_refused(shop.join(&mut savepoint, 1, true).await, "savepoint");
+        drop(savepoint);
+        shop.write(tx).await
+    })
+    .await?;
+    shop.with_orm().await?;
+    let mut own = shop.pool.begin().await?;
+    assert_refused(shop.join(&mut own, 1, true).await, "that zklock commits");
+    own.commit().await?;
+    assert_eq!(shop.close().await?, [4, 7]);
+
+    let test = TestTransaction::begin(&shop.pool).await?;
+    let locks = Locks::builder("memory:").default_timeout(None).test_transaction(&test).await?;
+    assert_refused(Shop { locks, ..shop }.order(1).await, "TestTransaction");
+    Ok(())
+}
+
+#[tokio::test]
+async fn until_commit_can_register_work_only_directly_in_a_transaction_of_zklock() -> Result<()> {
+    let (url, _database) = database().await?;
+    let shop = Shop::open(&url, false).await?;
+    shop.order(1).await?;
+    shop.run(async |tx| {
+        assert_refused(shop.until_once(tx).await, "savepoint");
+        shop.until(tx).await
+    })
+    .await?;
+    let mut own = shop.pool.begin().await?;
+    assert_refused(shop.until(&mut own).await, "that zklock commits");
+    own.commit().await?;
+    assert_eq!(shop.close().await?, [1, 3]);
+    Ok(())
+}
+
+#[zk_lock(path = "/outer")]
+async fn lock_again(has_locked: oneshot::Sender<()>) -> Result<bool> {
+    Ok(has_locked.send(()).is_ok())
+}
+
+#[tokio::test]
+async fn failed_work_affects_nothing_else_and_shutdown_waits_for_the_rest() -> Result<()> {
+    for finishes in [true, false] {
+        let (url, _database) = database().await?;
+        let shop = Shop::open(&url, false).await?;
+        let ((has_locked, locked), (proceed, gate)) = (oneshot::channel(), oneshot::channel::<()>());
+        let call = shop.run(async |tx| {
+            after_commit(tx, ready(Err::<(), _>("the cache is down"))).await?;
+            after_commit(tx, async { assert_eq!("this work", "panics") }).await?;
+            after_commit(tx, lock_again(has_locked)).await?;
+            after_commit(tx, gate).await?;
+            shop.write(tx).await
+        });
+        shop.locks.scope(call).await?;
+        locked.await?;
+        wait_until(PATIENCE, "the release", async || shop.locks.snapshot().held.is_empty()).await?;
+        if finishes {
+            let (done, ()) = tokio::join!(biased; shop.close(), async { drop(proceed) });
+            assert_eq!(done?, [1]);
+        } else {
+            assert!(!shop.locks.shutdown(Duration::ZERO).await);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! Collects the work that bodies register with `after_commit`, and starts it after the COMMIT.
+//!
+//! Each call whose outcome zklock will learn has a [`WorkList`] in its frame. A joined call moves its
+//! work to its caller's list when its savepoint is released, and the outermost call starts the work.
+//! If a call ends in any other way, its list is simply dropped.
+
+use std::{mem, sync::Arc};
+
+use sqlx_core::transaction::TransactionManager;
+
+use super::begin::begin;
+use crate::{
+    call::{chain, granted::Call},
+    error::Error,
+    observe::log,
+    sync::Mutex,
+    transaction::{
+        BoxFuture, Database, Once, Origin, Tx, TxSpec, after_rollback, commit::not_committed, connection_id,
+    },
+};
+
+/// The work that depends on the writes of one call.
+pub(crate) struct WorkList {
+    /// The id of the call's connection, or `None` if the list refuses the work of every connection.
+    connection: Option<usize>,
+    /// The list of the call that this call has joined.
+    outer: Option<Arc<WorkList>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    work: Vec<Work>,
+    /// sqlx's transaction depth in the body. At a greater depth, the body has set its own savepoint,
+    /// whose rollback zklock would not notice.
+    depth: usize,
+    /// Whether the body last got its connection from a SeaORM savepoint, which `depth` does not count.
+    is_in_orm_savepoint: bool,
+    /// Whether a joined call with work was interrupted while it released its savepoint. Its writes
+    /// may or may not be part of the transaction, so this call must not commit.
+    is_uncertain: bool,
+}
+
+/// A registered future, which returns a message if it fails.
+type Work = BoxFuture<'static, Option<String>>;
+
+/// Begins or joins the transaction for a body, and gives `call` a list if zklock will learn whether
+/// the body's writes are committed. `is_nested` says that the body gets a nested `sqlx::Transaction`.
+pub(crate) async fn begin_with_list<'a, DB: Database>(
+    call: &mut Call,
+    spec: TxSpec,
+    origin: Origin<'a, DB>,
+    once: Option<Arc<Once>>,
+    is_nested: bool,
+) -> Result<Tx<'a, DB>, Error> {
+    let mut tx = begin(call, spec, origin, once).await?;
+    let is_own = tx.running().is_some();
+    let (connection, depth) = position::<DB>(tx.connection()?);
+    let outer = WorkList::find(connection).filter(|outer| !is_own && outer.accepts(depth.saturating_sub(1)));
+    if is_own || outer.is_some() {
+        let state = Mutex::new(State { depth: depth + usize::from(is_nested), ..State::default() });
+        call.frame.set_work_list(Arc::new(WorkList { connection: Some(connection), outer, state }));
+    }
+    Ok(tx)
+}
+
+/// Keeps the body of `call` from adding work to the lists of the enclosing calls, because the body runs
+/// in a savepoint that sqlx does not count.
+pub(crate) fn refuse(call: &Call) {
+    call.frame.set_work_list(Arc::new(WorkList { connection: None, outer: None, state: Mutex::default() }));
+}
+
+/// Records whether the running body is getting `connection` from a SeaORM savepoint.
+#[cfg(feature = "sea-orm")]
+pub(crate) fn set_orm_savepoint<DB: Database>(connection: &DB::Connection, is_savepoint: bool) {
+    let (connection, depth) = position::<DB>(connection);
+    if let Some(list) = WorkList::find(connection) {
+        let mut state = list.state.lock();
+        // At a greater depth, the list may belong to an outer call whose savepoint is still open.
+        if is_savepoint || state.depth == depth {
+            state.is_in_orm_savepoint = is_savepoint;
+        }
+    }
+}
+
+/// Adds `work` to the list of the innermost call that runs on `connection`.
+pub(crate) async fn register<DB: Database>(connection: &mut DB::Connection, work: Work) -> Result<(), Error> {
+    // On SQLite, the depth is too high until a dropped savepoint has been rolled back. If the
+    // connection has failed, the commit reports that.
+    let _ = DB::settle(connection).await;
+    let (connection, depth) = position::<DB>(connection);
+    let list = WorkList::find(connection).ok_or_else(|| {
+        Error::config(
+            "`after_commit` needs a transaction that zklock commits; call it in a `transactional` body that \
+             has not joined a transaction of your own or a `TestTransaction`, or run the work after your own COMMIT",
+        )
+    })?;
+    if !list.accepts(depth) {
+        return Err(Error::config(
+            "`after_commit` was called inside a savepoint from `begin`, or from `until_commit` with `once`, and \
+             cannot follow its rollback; register the work in the `transactional` body, after that savepoint has ended",
+        ));
+    }
+    list.state.lock().work.push(work);
+    Ok(())
+}
+
+/// Commits `tx`. If that succeeds, the call's work is started or passed to the outer call.
+pub(super) fn commit<'a, DB: Database>(call: &Call, tx: Tx<'a, DB>) -> BoxFuture<'a, Result<(), Error>> {
+    let Some(list) = call.frame.work_list() else { return tx.commit() };
+    let State { work, is_uncertain, .. } = mem::take(&mut *list.state.lock());
+    if is_uncertain {
+        let hold = call.guard.hold().clone();
+        let reason = "a joined call that used `after_commit` was interrupted while it released its savepoint, \
+                      so zklock cannot tell whether its work must run";
+        return Box::pin(async move {
+            Err(after_rollback(&hold, not_committed(&hold, reason), tx.rollback().await))
+        });
+    }
+    if work.is_empty() {
+        return tx.commit();
+    }
+    if let Some(outer) = list.outer.clone() {
+        return Box::pin(release(tx, work, outer));
+    }
+    let (path, unfinished) = (call.guard.path().clone(), call.guard.locks().delay_shutdown());
+    Box::pin(tx.commit_and_spawn(async move {
+        for work in work {
+            // Each future gets its own task, so that a panic does not affect the others.
+            if let Some(error) = tokio::spawn(work).await.unwrap_or_else(|error| Some(error.to_string())) {
+                log!(warn: %path, error, "a transaction was committed, but its `after_commit` work failed");
+            }
+        }
+        drop(unfinished);
+    }))
+}
+
+/// Releases the savepoint of a joined call, and moves its `work` to the `outer` list.
+async fn release<DB: Database>(tx: Tx<'_, DB>, work: Vec<Work>, outer: Arc<WorkList>) -> Result<(), Error> {
+    let was_uncertain = mem::replace(&mut outer.state.lock().is_uncertain, true);
+    let released = tx.commit().await;
+    let mut outer = outer.state.lock();
+    outer.is_uncertain = was_uncertain || released.as_ref().is_err_and(Error::may_have_committed);
+    if released.is_ok() {
+        outer.work.extend(work);
+    }
+    released
+}
+
+/// Returns the id of `connection` and sqlx's transaction depth on it.
+fn position<DB: Database>(connection: &DB::Connection) -> (usize, usize) {
+    (connection_id::<DB>(connection), DB::TransactionManager::get_transaction_depth(connection))
+}
+
+impl WorkList {
+    fn find(connection: usize) -> Option<Arc<Self>> {
+        chain::current()?
+            .work_lists()
+            .find(|list| list.connection.is_none_or(|own| own == connection))
+            .cloned()
+    }
+
+    /// Returns whether a write at `depth` commits exactly if the call of this list does.
+    fn accepts(&self, depth: usize) -> bool {
+        let state = self.state.lock();
+        self.connection.is_some() && state.depth == depth && !state.is_in_orm_savepoint
+    }
+}
