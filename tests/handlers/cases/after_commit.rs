@@ -216,10 +216,29 @@ async fn registering_fails_where_zklock_would_not_learn_the_outcome() -> Result<
     assert_refused(shop.join(&mut own, 1, true).await, "that zklock commits");
     own.commit().await?;
     assert_eq!(shop.close().await?, [4, 7]);
+    Ok(())
+}
 
+#[tokio::test]
+async fn a_test_transaction_runs_the_work_of_the_calls_that_succeed() -> Result<()> {
+    let (url, _database) = database().await?;
+    let shop = Shop::open(&url, false).await?;
     let test = TestTransaction::begin(&shop.pool).await?;
     let locks = Locks::builder("memory:").default_timeout(None).test_transaction(&test).await?;
-    assert_refused(Shop { locks, ..shop }.order(1).await, "TestTransaction");
+    let shop = Shop { locks, ..shop };
+    shop.order(1).await?;
+    shop.order(1).await?;
+    for commits in [false, true] {
+        let call = shop.run(async |tx| {
+            assert_eq!(shop.join(tx, 1, false).await.unwrap_err().to_string(), "declined");
+            shop.join(tx, 1, true).await?;
+            ensure!(commits);
+            Ok(())
+        });
+        assert_eq!(call.await.is_ok(), commits);
+    }
+    assert!(shop.locks.shutdown(PATIENCE).await);
+    assert_eq!(*shop.done.lock().unwrap(), [1, 5]);
     Ok(())
 }
 

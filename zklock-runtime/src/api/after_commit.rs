@@ -36,13 +36,13 @@ use crate::{
 /// ```
 ///
 /// For a `&mut Transaction`, pass `&mut **tx`. For a `&mut SeaOrmTx`, pass `db.connection().await?`.
+/// In a [`TestTransaction`](crate::TestTransaction), the work starts when the outermost call succeeds.
 ///
 /// # Errors
 ///
 /// Returns [`Error::Config`] where zklock would not learn the outcome: outside a transaction, in a
-/// transaction that the application began, in a [`TestTransaction`](crate::TestTransaction), and in
-/// a savepoint from `begin` or from `until_commit` with `once`.
-/// zklock cannot see a `SAVEPOINT` statement in plain SQL.
+/// transaction that the application began, and in a savepoint from `begin` or from `until_commit` with
+/// `once`. zklock cannot see a `SAVEPOINT` statement in plain SQL, so a rollback to one cancels no work.
 ///
 /// # Cancel safety
 ///

@@ -79,12 +79,17 @@ pub(crate) async fn commit<DB: Database>(session: Box<OwnTransaction<DB>>) -> Re
 
 impl<DB: Database> Tx<'_, DB> {
     /// Commits the call's own transaction, and spawns `work` if the commit is known to have succeeded.
-    /// Dropping the future cancels neither.
+    /// Dropping the future cancels neither, except in a `TestTransaction`, where the release of a savepoint
+    /// stands in for the commit.
     pub(crate) async fn commit_and_spawn(
         mut self,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), Error> {
-        let Inner::Own(session) = &mut self.0 else { return Err(Error::Closed) };
+        let Inner::Own(session) = &mut self.0 else {
+            self.commit().await?;
+            tokio::spawn(work);
+            return Ok(());
+        };
         let session = session.take().ok_or(Error::Closed)?;
         let (hold, runtime) = (session.hold().clone(), session.handle().clone());
         let response = RunToCompletion::new(runtime, |reply| async move {

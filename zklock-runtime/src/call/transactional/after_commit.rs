@@ -54,7 +54,7 @@ pub(crate) async fn begin_with_list<'a, DB: Database>(
     is_nested: bool,
 ) -> Result<Tx<'a, DB>, Error> {
     let mut tx = begin(call, spec, origin, once).await?;
-    let is_own = tx.running().is_some();
+    let is_own = !tx.is_joined();
     let (connection, depth) = position::<DB>(tx.connection()?);
     let outer = WorkList::find(connection).filter(|outer| !is_own && outer.accepts(depth.saturating_sub(1)));
     if is_own || outer.is_some() {
@@ -92,7 +92,7 @@ pub(crate) async fn register<DB: Database>(connection: &mut DB::Connection, work
     let list = WorkList::find(connection).ok_or_else(|| {
         Error::config(
             "`after_commit` needs a transaction that zklock commits; call it in a `transactional` body that \
-             has not joined a transaction of your own or a `TestTransaction`, or run the work after your own COMMIT",
+             has not joined a transaction of your own, or run the work after your own COMMIT",
         )
     })?;
     if !list.accepts(depth) {
