@@ -44,6 +44,9 @@ pub(crate) struct Warning {
     pub(crate) name: &'static str,
     pub(crate) span: Span,
     pub(crate) message: String,
+    /// Whether `deny(warnings)` turns the warning into an error. That must not happen to correct programs
+    /// that an earlier release compiled without the warning.
+    pub(crate) is_deniable: bool,
 }
 
 /// Returns the end of an error message about the unknown name `word`. The text suggests a similar

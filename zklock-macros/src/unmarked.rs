@@ -84,27 +84,26 @@ pub(crate) fn warnings(sig: &Signature, is_joined: impl Fn(&str) -> bool) -> imp
     sig.inputs.iter().filter_map(move |input| {
         let FnArg::Typed(param) = input else { return None };
         let name = name(param).filter(|name| !is_joined(name))?;
-        let (span, advice) = advice(&param.ty, &name, sig)?;
+        let option = format!("write `until_commit = {name}`");
+        let advice = advice(&param.ty, &option, sig);
+        let is_deniable = advice.is_some();
+        let (span, advice) = advice.or_else(|| advice_for_other_library(&param.ty, &option, sig))?;
         let message = format!(
             "a transaction on `{name}` that `#[zk_lock]` did not begin may commit after the lock is released; \
              {advice}. If callers never pass such a transaction, add `#[allow(deprecated)]` to the function"
         );
-        Some(Warning { name: EARLY_RELEASE, span, message })
+        Some(Warning { name: EARLY_RELEASE, span, message, is_deniable })
     })
 }
 
-/// Returns how to keep the lock until the commit, if the parameter `name` can have a transaction.
-fn advice(ty: &Type, name: &str, sig: &Signature) -> Option<(Span, String)> {
-    let option = format!("write `until_commit = {name}`");
+/// Returns how to keep the lock until the commit, if `ty` can have a transaction of sqlx or SeaORM.
+fn advice(ty: &Type, option: &str, sig: &Signature) -> Option<(Span, String)> {
     if let Some(connection) = mutable_referent(ty).filter(|ty| is_connection(ty)) {
         return Some((
             connection.span(),
             format!("{option}, which needs a feature of zklock unless you use sqlx 0.9"),
         ));
     }
-    let referent = if let Type::Reference(reference) = ungrouped(ty) { &reference.elem } else { ty };
-    // The lifetime tells the transaction of a database library from an application's own `Transaction`.
-    let is_transaction = is_named(referent, "Transaction") && mentions(referent.to_token_stream(), "'");
     let advice = if CHECKS_ORM && hides_orm_connection(ty, sig) {
         format!(
             "on PostgreSQL, take a `&DatabaseTransaction` and {option}. Otherwise take a `&SeaOrmTx`, which keeps \
@@ -112,7 +111,19 @@ fn advice(ty: &Type, name: &str, sig: &Signature) -> Option<(Span, String)> {
         )
     } else if hides_connection(ty, sig) {
         format!("change the parameter to a `&mut` connection, and {option}")
-    } else if is_named(referent, "AsyncPgConnection") || has_bound(referent, sig, &["AsyncConnection"]) {
+    } else {
+        return None;
+    };
+    Some((ty.span(), advice))
+}
+
+/// Does the same as [`advice`] for diesel-async and tokio-postgres.
+fn advice_for_other_library(ty: &Type, option: &str, sig: &Signature) -> Option<(Span, String)> {
+    let referent = if let Type::Reference(reference) = ungrouped(ty) { &reference.elem } else { ty };
+    // The lifetime tells the transaction of a database library from an application's own `Transaction`.
+    let is_transaction = is_named(referent, "Transaction") && mentions(referent.to_token_stream(), "'");
+    let advice = if is_named(referent, "AsyncPgConnection") || has_bound(referent, sig, &["AsyncConnection"])
+    {
         format!("take a `&mut AsyncPgConnection`, enable zklock's feature `diesel-async-0_10`, and {option}")
     } else if is_named(referent, "AsyncMysqlConnection") {
         "`until_commit` supports diesel-async only on PostgreSQL, so lock the function that commits"
@@ -244,6 +255,13 @@ mod tests {
         assert!(message(parse_quote!(fn f(tx: &Transaction<'_>))).contains("tokio-postgres-0_7"));
         assert!(message(parse_quote!(fn f(tx: &impl GenericClient))).contains("until_commit = tx"));
         assert_eq!(message(parse_quote!(fn f(payment: &Transaction, pool: &Pool<AsyncPgConnection>))), "");
+    }
+
+    #[test]
+    fn a_new_warning_does_not_break_a_program_that_denies_warnings() {
+        let is_deniable = |sig: Signature| warnings(&sig, |_| false).any(|each| each.is_deniable);
+        assert!(!is_deniable(parse_quote!(fn f(conn: &mut AsyncPgConnection, tx: &Transaction<'_>))));
+        assert!(is_deniable(parse_quote!(fn f(conn: &mut PgConnection))));
     }
 
     #[test]

@@ -251,9 +251,10 @@ impl Expansion<'_> {
     /// deprecated function. Each function has its own block, which keeps its name out of the user's
     /// scope.
     fn warnings(&self) -> TokenStream {
-        let warn = |Warning { name, span, message }: &Warning| {
+        let warn = |Warning { name, span, message, is_deniable }: &Warning| {
             let name = Ident::new(name, Span::mixed_site().located_at(*span));
-            quote!({ #[deprecated(note = #message)] const fn #name() {} #name(); })
+            let level = (!is_deniable).then(|| quote!(#[warn(warnings)]));
+            quote!({ #[deprecated(note = #message)] const fn #name() {} #level #name(); })
         };
         self.plan.warnings.iter().map(warn).collect()
     }

@@ -65,6 +65,7 @@ impl Template {
         }
         let warning = foreign_placeholder::find(&segments, &names).map(|(written, meant)| Warning {
             name: "one_lock_for_all_values",
+            is_deniable: true,
             span,
             message: format!(
                 "`{written}` is not a placeholder, so all calls share one lock; did you mean \
