@@ -5,6 +5,7 @@
 mod attribute;
 mod joined;
 mod libraries;
+mod limits;
 mod own_type;
 mod setups;
 mod suite;

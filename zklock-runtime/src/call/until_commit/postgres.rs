@@ -184,6 +184,7 @@ impl Locking<'_> {
                 path_wait,
                 row_wait: path_wait.max(SHORTEST_WAIT),
                 options: *options,
+                timeout_is_default: self.request.written.timeout_is_default,
                 grace: locks.grace(),
             };
             match arguments.call(self.tx, context).await.map_err(|error| self.failed(error))? {
@@ -276,6 +277,7 @@ impl Locking<'_> {
             path_wait: TAKEOVER_WAIT,
             row_wait: BRIEF_WAIT,
             options: *options,
+            timeout_is_default: self.request.written.timeout_is_default,
             grace: locks.grace(),
         };
         match arguments

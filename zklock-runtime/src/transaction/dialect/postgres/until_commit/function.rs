@@ -30,7 +30,7 @@ pub(super) const NAME: &str = "zklock_until_commit_v1";
 const CALL: &str = "SELECT zklock_until_commit_v1($1::text::text[], $2::text::text[], $3::text::bytea[], \
     $4::text::bytea[], $5::text::bytea, nullif($6::text, '')::bytea, $7::text::int8[], nullif($8::text, '')::uuid, \
     $9::text::int8[], $10::text::oid, $11::text, $12::text::int, $13::text, $14::text::int, $15::text::int, \
-    $16::text::int, $17::text::int, nullif($18::text, '')::bytea) AS value";
+    $16::text::int, $17::text::int, nullif($18::text, '')::bytea, $19::text::bool) AS value";
 
 /// How long after the grace period the server ends an idle transaction, as for `transactional`.
 const IDLE_MARGIN: Duration = Duration::from_millis(500);
@@ -49,6 +49,7 @@ pub(crate) struct Arguments<'a> {
     pub(crate) path_wait: Duration,
     pub(crate) row_wait: Duration,
     pub(crate) options: LockOptions,
+    pub(crate) timeout_is_default: bool,
     pub(crate) grace: Duration,
 }
 
@@ -93,7 +94,7 @@ impl Arguments<'_> {
         reply.and_then(|reply| self.outcome(&reply, context)).ok_or_else(unexpected_reply)
     }
 
-    fn parameters(&self, context: &Context) -> [String; 18] {
+    fn parameters(&self, context: &Context) -> [String; 19] {
         let Self { targets, session, options, .. } = self;
         let bytea = |id: Uuid| format!("\\x{}", id.simple());
         let millis =
@@ -125,6 +126,7 @@ impl Arguments<'_> {
             millis(options.timeout.unwrap_or_default()),
             millis(idle_limit.unwrap_or_default()),
             self.alias.map(|alias| bytea(Uuid::from_bytes(alias.to_bytes()))).unwrap_or_default(),
+            self.timeout_is_default.to_string(),
         ]
     }
 

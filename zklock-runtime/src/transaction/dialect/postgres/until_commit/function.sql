@@ -30,7 +30,9 @@ CREATE OR REPLACE FUNCTION zklock_until_commit_v1(
     idle_limit integer,
 
     -- A second id of the same lock store, which existing fence rows may have, or else NULL.
-    store_alias bytea
+    store_alias bytea,
+    -- Whether the time limits come from a default `timeout`, which only the transaction's first lock applies.
+    is_default_limit boolean
 )
 -- The result consists of words. Unless the first is `ready`, the function has changed nothing.
 --
@@ -58,6 +60,7 @@ DECLARE
     has_room boolean := lock_keys <> '{}';
     is_local boolean := is_direct;
     held text := current_setting('zklock.held', true);
+    is_first_lock boolean := concat(current_setting('zklock.highest', true)) = '';
     nth integer := 1;
     direct_token bytea;
     is_new boolean;
@@ -217,7 +220,7 @@ BEGIN
     );
 
     -- Lower the time limits, but keep any lower value that an operator or an earlier lock has set.
-    IF statement_limit > 0 THEN
+    IF statement_limit > 0 AND (is_first_lock OR NOT is_default_limit) THEN
         ignored := concat(
             CASE WHEN longest_wait IS NULL OR current_setting('statement_timeout')::interval > statement_limit * interval '1ms'
                 THEN set_config('statement_timeout', statement_limit::text, true) END,
