@@ -1,4 +1,4 @@
-//! The time limits of a transaction with several locks.
+//! The limits on the time and on the advisory locks of a transaction.
 
 use crate::{
     libraries::Library,
@@ -20,4 +20,14 @@ async fn g06_a_default_timeout_does_not_shorten_the_limit_of_an_earlier_lock() {
         lock(&world.ours, "/b", &mut tx).await;
         assert_eq!(tx.value(LIMIT).await, "5min");
     }
+}
+
+#[tokio::test]
+async fn g10_reentering_a_long_list_takes_no_lock_out_of_order() {
+    let world = World::new(Store::Postgres, Library::Diesel).await;
+    let mut tx = world.begin().await;
+    world.ours.all((10..30).map(|row| format!("/rows/{row}"))).until_commit(&mut tx).await.unwrap();
+    lock(&world.ours, "/rows/29", &mut tx).await;
+    world.queued("/rows/29", 0).await;
+    assert!(world.ours.inspect("/rows/29").await.unwrap().is_empty());
 }

@@ -244,12 +244,14 @@ impl Locking<'_> {
     ) -> Result<Option<LockPath>, Error> {
         let LockRequest { locks, options, .. } = self.request;
         let ids: Vec<_> = hold.parts().iter().map(|part| self.id(part.path())).collect();
-        let unlisted = ids.iter().filter(|id| !survey.held.0.contains_key(*id)).count();
-        let has_room = survey.held.0.len() + unlisted <= MOST_HELD;
+        // Paths that do not fit fill up the list, so that the transaction takes no more advisory locks. A
+        // waiter could otherwise queue behind such a lock while it keeps the grant of an earlier path,
+        // which this transaction has at the fence row and needs in order to re-enter.
+        let has_room = survey.held.0.len() + ids.len() <= MOST_HELD;
         let list = |is_transaction_lock| {
             let mut all = survey.held.clone();
             for (id, part) in ids.iter().zip(hold.parts()) {
-                if has_room || all.0.contains_key(id) {
+                if all.0.len() < MOST_HELD || all.0.contains_key(id) {
                     all.0.insert(
                         id.clone(),
                         Entry { token: part.token(), attempt: part.attempt(), is_transaction_lock },
