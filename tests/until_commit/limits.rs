@@ -2,7 +2,7 @@
 
 use crate::{
     libraries::Library,
-    world::{LONG, Store, World, lock},
+    world::{LONG, Store, World, builder, lock, try_lock},
 };
 
 #[tokio::test]
@@ -30,4 +30,17 @@ async fn g10_reentering_a_long_list_takes_no_lock_out_of_order() {
     lock(&world.ours, "/rows/29", &mut tx).await;
     world.queued("/rows/29", 0).await;
     assert!(world.ours.inspect("/rows/29").await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn the_builder_turns_transaction_locks_off() {
+    let world = World::new(Store::Postgres, Library::Diesel).await;
+    let locks = builder(&world.url).transaction_locks(false).connect().await.unwrap();
+    let (mut tx, mut other) = (world.begin().await, world.begin().await);
+    for path in ["/a", "/b"] {
+        lock(&locks, path, &mut tx).await;
+        world.queued(path, 0).await;
+        assert!(locks.inspect(path).await.unwrap().is_empty());
+        assert_eq!(try_lock(world.theirs.mutex(path), &mut other).await, None);
+    }
 }

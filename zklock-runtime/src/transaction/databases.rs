@@ -87,6 +87,11 @@ impl Databases {
         self.allows_transaction_locks = are_allowed;
     }
 
+    #[cfg(feature = "postgres")]
+    pub(crate) fn allows_transaction_locks(&self) -> bool {
+        self.allows_transaction_locks
+    }
+
     /// Returns whether transactions on `pool` may take the locks of `store` themselves. Only the
     /// installed pool and its clones qualify, because another pool with the same URL may select a
     /// different schema or role.

@@ -260,7 +260,9 @@ impl Locking<'_> {
             }
             all
         };
-        let (ensemble, session) = (hold.token().ensemble(), self.session(paths));
+        let ensemble = hold.token().ensemble();
+        // Without a session, the function treats the store like one outside its database.
+        let session = self.session(paths).filter(|_| locks.databases().allows_transaction_locks());
         // An advisory lock excludes plain guards only if the grant was still valid when that lock was
         // taken. Such a path is therefore listed by a second statement, after a check of the grant.
         let may_lock = session.is_some() && has_room;
