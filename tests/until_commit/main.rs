@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod attribute;
+mod concurrent;
 mod joined;
 mod libraries;
 mod limits;

@@ -27,6 +27,8 @@ use std::{
 use pin_project_lite::pin_project;
 
 #[cfg(feature = "sqlx")]
+use super::transaction_turn::TransactionTurn;
+#[cfg(feature = "sqlx")]
 use super::transactional::after_commit::WorkList;
 use crate::{
     handle::{guard::Guard, locks::Locks},
@@ -76,6 +78,9 @@ struct Body {
     /// Set if the call has `until_commit = false`, so that no outer transaction keeps its lock.
     #[cfg(feature = "sqlx")]
     releases_on_return: AtomicBool,
+    /// The turn of an `until_commit` call in a shared transaction.
+    #[cfg(feature = "sqlx")]
+    turn: Mutex<Option<Box<TransactionTurn>>>,
     /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
     /// small.
     transaction: Mutex<Option<Box<OpenTransaction>>>,
@@ -137,6 +142,8 @@ impl Drop for OwnedFrame {
     fn drop(&mut self) {
         let open = self.as_body().and_then(|body| body.transaction.lock().take());
         drop(open);
+        #[cfg(feature = "sqlx")]
+        self.set_turn(None);
     }
 }
 
@@ -274,6 +281,8 @@ impl Body {
             may_have_committed: AtomicBool::new(false),
             #[cfg(feature = "sqlx")]
             releases_on_return: AtomicBool::new(false),
+            #[cfg(feature = "sqlx")]
+            turn: Mutex::new(None),
             transaction: Mutex::new(None),
             #[cfg(feature = "sqlx")]
             work_list: OnceLock::new(),
@@ -299,6 +308,20 @@ impl Frame {
             inside,
         };
         *body.transaction.lock() = Some(Box::new(open));
+    }
+
+    /// Gives this call its turn in a shared transaction, or ends that turn.
+    pub(super) fn set_turn(&self, turn: Option<TransactionTurn>) {
+        if let Some(body) = self.as_body() {
+            *body.turn.lock() = turn.map(Box::new);
+        }
+    }
+
+    /// Counts the calls of this chain that have a turn in `transaction`.
+    pub(super) fn turns_in(&self, transaction: usize) -> usize {
+        self.bodies()
+            .filter(|body| body.turn.lock().as_ref().is_some_and(|turn| turn.transaction == transaction))
+            .count()
     }
 
     /// Makes sure that the lock's deadline is checked before the user's function starts. That check

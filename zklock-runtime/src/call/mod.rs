@@ -23,6 +23,8 @@ pub(crate) mod sea_orm;
 #[cfg(feature = "mysql")]
 pub(crate) mod snapshot;
 #[cfg(feature = "sqlx")]
+mod transaction_turn;
+#[cfg(feature = "sqlx")]
 pub(crate) mod transactional;
 #[cfg(feature = "sqlx")]
 pub(crate) mod until_commit;

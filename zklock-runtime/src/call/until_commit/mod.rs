@@ -10,12 +10,18 @@ pub(crate) mod once;
 #[cfg(feature = "postgres")]
 mod postgres;
 
+use std::time::Duration;
+
 use crate::{
-    call::{acquire::LockRequest, granted::Call},
+    background::clock::Tick,
+    call::{acquire::LockRequest, chain, granted::Call, transaction_turn::TransactionTurn},
     error::Error,
     kind::Kind,
     transaction::{Backend, BoxFuture, DynTransaction, unsupported_database},
 };
+
+/// How long even a try waits for its turn in a shared transaction, because its path may well be free.
+const SHORTEST_TURN_WAIT: Duration = Duration::from_secs(5);
 
 /// What a call does after it has got its lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +52,11 @@ pub(crate) fn lock(
                  transaction; use a mutex without a `ttl`, or a write lock"
             )));
         }
-        match route(tx) {
+        let turn = match tx.shared_id() {
+            Some(transaction) => Some(take_turn(&request, transaction).await?),
+            None => None,
+        };
+        let call = match route(tx) {
             #[cfg(feature = "postgres")]
             Backend::OtherLibrary => postgres::lock(request, tx, purpose).await,
             #[cfg(not(feature = "postgres"))]
@@ -58,8 +68,26 @@ pub(crate) fn lock(
             #[cfg(feature = "sqlite")]
             Backend::Sqlite(connection) => joined::lock::<sqlx::Sqlite>(request, connection).await,
             Backend::Unsupported(database) => Err(unsupported_database(path, database)),
-        }
+        }?;
+        call.frame.set_turn(turn);
+        Ok(call)
     })
+}
+
+async fn take_turn(request: &LockRequest, transaction: usize) -> Result<TransactionTurn, Error> {
+    let LockRequest { locks, paths, options, .. } = request;
+    let depth = chain::current().map_or(0, |frame| frame.turns_in(transaction));
+    let asked = locks.clock().now();
+    let until = options.wait.map_or(Tick::NEVER, |wait| asked + wait.max(SHORTEST_TURN_WAIT));
+    tokio::select! {
+        biased;
+        turn = TransactionTurn::take(transaction, depth) => Ok(turn),
+        () = locks.background().sleep_until(until) => Err(Error::Busy {
+            path: paths.first().clone(),
+            waited: locks.clock().elapsed(asked),
+            holder: Some("another call in the same transaction".to_owned()),
+        }),
+    }
 }
 
 /// Returns the connection of sqlx 0.9 if the call must take the steps of a joined call.

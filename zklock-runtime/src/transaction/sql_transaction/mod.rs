@@ -51,6 +51,12 @@ pub trait SqlTransaction: Send {
         false
     }
 
+    /// Identifies the transaction if concurrent calls can use it through shared references.
+    #[doc(hidden)]
+    fn shared_address(&self) -> Option<usize> {
+        None
+    }
+
     /// Says which database this is, and reveals a connection of sqlx 0.9.
     #[doc(hidden)]
     fn backend(&mut self) -> Backend<'_> {
@@ -66,6 +72,10 @@ impl<T: SqlTransaction> SqlTransaction for &mut T {
 
     fn is_known_open(&mut self) -> bool {
         T::is_known_open(self)
+    }
+
+    fn shared_address(&self) -> Option<usize> {
+        T::shared_address(self)
     }
 
     fn backend(&mut self) -> Backend<'_> {
@@ -147,6 +157,7 @@ pub(crate) trait DynTransaction: Send {
     fn query<'a>(&'a mut self, sql: &'a str, parameters: &'a [&'a str]) -> BoxFuture<'a, Reply>;
     #[cfg(feature = "postgres")]
     fn is_open(&mut self) -> bool;
+    fn shared_id(&self) -> Option<usize>;
     fn connection(&mut self) -> Backend<'_>;
 }
 
@@ -158,6 +169,10 @@ impl<T: SqlTransaction> DynTransaction for T {
     #[cfg(feature = "postgres")]
     fn is_open(&mut self) -> bool {
         self.is_known_open()
+    }
+
+    fn shared_id(&self) -> Option<usize> {
+        self.shared_address()
     }
 
     fn connection(&mut self) -> Backend<'_> {

@@ -17,6 +17,10 @@ macro_rules! transaction {
                 true
             }
 
+            fn shared_address(&self) -> Option<usize> {
+                Some(std::ptr::from_ref::<DatabaseTransaction>(self).addr())
+            }
+
             fn backend(&mut self) -> Backend<'_> {
                 match self.get_database_backend() {
                     DbBackend::Postgres => Backend::OtherLibrary,

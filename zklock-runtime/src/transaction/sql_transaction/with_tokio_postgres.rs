@@ -18,6 +18,10 @@ macro_rules! transaction {
             fn is_known_open(&mut self) -> bool {
                 true
             }
+
+            fn shared_address(&self) -> Option<usize> {
+                Some(std::ptr::from_ref(Transaction::client(self)).addr())
+            }
         }
     )*};
 }
