@@ -212,3 +212,50 @@ async fn a_connection_outside_a_transaction_and_a_shared_lock_are_refused() {
 fn the_guide_shows_the_tested_adapter() {
     assert!(include_str!("../../docs/guides/other-libraries.md").contains(include_str!("own_type.rs")));
 }
+
+#[tokio::test]
+async fn g01_transactions_with_separate_schemas_exclude_each_other() {
+    for store in STORES {
+        let world = World::new(store, Library::Diesel).await;
+        world.sql(r#"CREATE SCHEMA "it's $$""#).await;
+        let tenant = builder(&world.address).connect().await.unwrap();
+        let (mut usual, mut separate) = (world.begin().await, world.begin().await);
+        separate.run(r#"SET search_path = "it's $$""#).await;
+        lock(&tenant, "/a", &mut separate).await;
+        separate.commit().await;
+        lock(&tenant, "/a", &mut separate).await;
+        world.queued("/a", 0).await;
+        assert_eq!(try_lock(world.ours.mutex("/a"), &mut usual).await, None);
+        separate.commit().await;
+        lock(&world.ours, "/a", &mut usual).await;
+        world.queued("/a", 0).await;
+        assert_eq!(try_lock(tenant.mutex("/a"), &mut separate).await, None);
+    }
+}
+
+#[tokio::test]
+async fn a_role_that_may_not_create_the_function_gets_advice() {
+    let world = World::unused(Store::Postgres, Library::Diesel).await;
+    let mut tx = world.begin().await;
+    tx.run("REVOKE CREATE ON SCHEMA public FROM PUBLIC; SET LOCAL ROLE pg_read_all_data").await;
+    let message = world.ours.mutex("/a").until_commit(&mut tx).await.unwrap_err().to_string();
+    assert!(message.contains("permission denied") && message.contains("migration"), "{message}");
+    assert_eq!(tx.count().await, 0);
+}
+
+#[zk_lock(path = "/a", locks = locks, until_commit = tx, once)]
+async fn overrun(locks: &Locks, tx: &mut Tx, #[guard] guard: &zklock::Guard) -> Result<(), Error> {
+    tx.increment().await;
+    guard.extend(std::time::Duration::from_millis(1))?;
+    std::future::pending().await
+}
+
+#[tokio::test]
+async fn g06_a_body_with_a_key_is_stopped_and_undone_when_it_overruns() {
+    for store in STORES {
+        let world = World::new(store, Library::Diesel).await;
+        let mut tx = world.begin().await;
+        assert_eq!(overrun(&world.ours, &mut tx).await.unwrap_err().kind(), "overrun");
+        assert_eq!((tx.count().await, &*tx.value("SELECT count(*) FROM zklock_once").await), (0, "0"));
+    }
+}
