@@ -6,9 +6,11 @@
 #[path = "../recorder/mod.rs"]
 mod recorder;
 
+#[forbid(unused_imports)]
 mod arguments;
 mod attributes;
 mod future_size;
+#[forbid(unused_imports)]
 mod options;
 mod order;
 mod shapes;

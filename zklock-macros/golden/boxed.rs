@@ -90,7 +90,6 @@ impl Service {
                                     let out = ::zklock::__private::run(
                                             &call,
                                             {
-                                                #[allow(unused_imports)]
                                                 use ::zklock::__private::NotWatched as _;
                                                 ::zklock::__private::Returning::<
                                                     Result<(), AppError>,
@@ -104,7 +103,6 @@ impl Service {
                                                         return ret;
                                                     }
                                                     {
-                                                        #[allow(unused_imports)]
                                                         use ::zklock::__private::Fallback as _;
                                                         ::zklock::__private::keep_lock(
                                                             &[

@@ -37,12 +37,10 @@ impl Service {
             &[&key],
             &[
                 {
-                    #[allow(unused_imports)]
                     use ::zklock::__private::same::*;
                     (&&&&&::zklock::__private::Same(&amount)).compared_text()
                 },
                 {
-                    #[allow(unused_imports)]
                     use ::zklock::__private::same::*;
                     (&&&&&::zklock::__private::Same(&from)).compared_text()
                 },

@@ -91,7 +91,6 @@ impl Service {
                                                 return ret;
                                             }
                                             {
-                                                #[allow(unused_imports)]
                                                 use ::zklock::__private::Fallback as _;
                                                 ::zklock::__private::keep_lock(
                                                     &[

@@ -45,7 +45,6 @@ impl Service {
         {
             ::zklock::__private::core::result::Result::Ok(call) => {
                 if let ::zklock::__private::core::result::Result::Err(error) = {
-                    #[allow(unused_imports)]
                     use ::zklock::__private::Unwatched as _;
                     ::zklock::__private::Snapshot(&mut *outer).watch(&call).await
                 } {
@@ -54,7 +53,6 @@ impl Service {
                     let out = ::zklock::__private::run(
                             &call,
                             {
-                                #[allow(unused_imports)]
                                 use ::zklock::__private::NotWatched as _;
                                 ::zklock::__private::Returning::<
                                     Result<(), AppError>,
@@ -68,7 +66,6 @@ impl Service {
                                         return ret;
                                     }
                                     {
-                                        #[allow(unused_imports)]
                                         use ::zklock::__private::Fallback as _;
                                         ::zklock::__private::keep_lock(
                                             &[

@@ -47,7 +47,6 @@ impl Expansion<'_> {
         }
         let body = block(quote!(#guess #rt::Returning::<#output>::start_watching().await;));
         quote!({
-            #[allow(unused_imports)]
             use #rt::NotWatched as _;
             #rt::Returning::<#output>::watched(#body)
         })
@@ -81,7 +80,6 @@ impl Expansion<'_> {
                 }
             });
         quote!({
-            #[allow(unused_imports)]
             use #rt::Fallback as _;
             #rt::keep_lock(&[#(#arguments),*]);
         })
@@ -103,7 +101,6 @@ impl Expansion<'_> {
         let (error, err) = (local("error"), quote!(#rt::core::result::Result::Err));
         quote! {
             #(if let #err(#error) = {
-                #[allow(unused_imports)]
                 use #rt::Unwatched as _;
                 #rt::Snapshot(&mut *#names).watch(&#call).await
             } {

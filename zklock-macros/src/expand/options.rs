@@ -111,7 +111,7 @@ impl Expansion<'_> {
             let same = respan(&quote!(#rt::Same), span);
             let here = Span::mixed_site().located_at(span);
             let text = quote_spanned!(here=> (&&&&&#same(&#value)).compared_text());
-            Some(quote!({ #[allow(unused_imports)] use #rt::same::*; #text }))
+            Some(quote!({ use #rt::same::*; #text }))
         });
         quote!(&[#(#texts),*])
     }
@@ -133,7 +133,6 @@ impl Expansion<'_> {
         let method =
             Ident::new("stored_result_of_commit_if", Span::mixed_site().located_at(commit_if.span()));
         quote!({
-            #[allow(unused_imports)]
             use #rt::returns::{ZklockReplays as _, ZklockStoresErrors as _, #warning};
             (&&&#rt::Returns::<#output>(#rt::core::marker::PhantomData)).#method()
         })

@@ -70,7 +70,6 @@ impl Expansion<'_> {
         let rt = &self.rt;
         let method = respan(&quote!(.as_zklock_transaction()), tx.span());
         quote!(&mut {
-            #[allow(unused_imports)]
             use #rt::until_commit::{Exclusive as _, Shared as _};
             #tx #method
         })
