@@ -3,6 +3,7 @@
 #![allow(deprecated, reason = "the compiler warns that a connection may be in a transaction of the caller")]
 #![allow(clippy::large_futures, reason = "the tests nest several locked calls")]
 
+mod advice;
 mod deadlines;
 mod guess;
 mod serializable;

@@ -1,6 +1,6 @@
 //! Classifies errors: their kind, their path, and whether the call can be retried.
 
-use super::{Cause, Error, repeatable};
+use super::{Cause, Error, marks::Mark};
 use crate::path::LockPath;
 
 impl Error {
@@ -33,14 +33,14 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Busy { .. } | Self::Fenced { .. } | Self::Deadlock { .. } => true,
-            Self::Lost { path, rolled_back, .. } => *rolled_back || repeatable::is_marked(path),
+            Self::Lost { path, rolled_back, .. } => *rolled_back || Mark::Repeatable.is_on(path),
             Self::NotCommitted { rolled_back, source, .. } => {
                 (*rolled_back || source.is_idempotent) && !source.is_permanent() && !source.is_violation()
             }
             Self::Unavailable { source, .. } => !source.as_ref().is_some_and(Cause::is_mistake),
             Self::Database { source, .. } => !source.is_permanent(),
             Self::CommitUnknown { source, .. } => source.is_idempotent,
-            Self::Overrun { path, .. } => repeatable::is_marked(path),
+            Self::Overrun { path, .. } => Mark::Repeatable.is_on(path),
             Self::ForeignFence { .. }
             | Self::TransactionEnded { .. }
             | Self::InvalidPath { .. }
@@ -115,7 +115,7 @@ impl Error {
                 source.is_idempotent = true;
             }
             Self::Lost { path, rolled_back: false, .. } | Self::Overrun { path, rolled_back: false, .. } => {
-                repeatable::mark(path);
+                Mark::Repeatable.put_on(path);
             }
             _ => {}
         }

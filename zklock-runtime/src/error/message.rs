@@ -4,7 +4,7 @@
 
 use std::{fmt, time::Duration};
 
-use super::{Cause, Error, LostReason, cause::Reply};
+use super::{Cause, Error, LostReason, cause::Reply, marks::Mark};
 use crate::path::LockPath;
 
 /// The advice for a caller that declares a different number of permits than the other users of the
@@ -19,8 +19,21 @@ pub(crate) const UPGRADE_ADVICE: &str = "a read lock cannot be upgraded, because
 /// The advice for a nested call that requests a different kind of lock than the outer call holds.
 pub(crate) const REENTRY_ADVICE: &str = "request the same kind of lock in the outer and the inner call";
 
+const GUESS_ADVICE: &str = ". zklock kept the lock of an inner function until the outer commit, because an \
+    argument could contain the connection; if that function never uses it, write `until_commit = false`";
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.describe(f)?;
+        if self.path().is_some_and(|path| Mark::Guessed.is_on(path)) {
+            f.write_str(GUESS_ADVICE)?;
+        }
+        Ok(())
+    }
+}
+
+impl Error {
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Busy { path, waited, holder } => busy(f, path, *waited, holder.as_deref()),
             Self::Overrun { path, held, .. } if self.is_retryable() => write!(

@@ -12,8 +12,8 @@ mod classify;
 #[cfg(feature = "sqlx")]
 pub(crate) mod code;
 mod http;
+mod marks;
 pub(crate) mod message;
-mod repeatable;
 mod retry;
 #[cfg(feature = "sea-orm")]
 mod sea_orm;

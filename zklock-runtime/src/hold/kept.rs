@@ -34,6 +34,7 @@ pub(super) struct InnerLoss {
     reason: LostReason,
     pub(super) path: LockPath,
     pub(super) held: Duration,
+    pub(super) is_guessed: bool,
 }
 
 impl Hold {
@@ -95,6 +96,14 @@ impl Hold {
         self.state() == State::Released && self.is_needed_outside()
     }
 
+    /// Returns `true` if this guard belongs to a transaction that keeps the lock only on a guess.
+    pub(crate) fn is_kept_on_guess(&self) -> bool {
+        let slot = self.root().slot.lock();
+        let certainty =
+            slot.transactions().iter().filter_map(|open| Some(open.keeper.as_ref()?.certainty)).max();
+        self.is_given_away() && certainty == Some(Certainty::Guessed)
+    }
+
     /// Returns `true` if this call wrote in an outer call's transaction, and that transaction is
     /// still running.
     pub(super) fn is_needed_outside(&self) -> bool {
@@ -113,8 +122,9 @@ impl Hold {
 
     /// Stops the bodies of the keepers, because this lock has ended and they can no longer commit.
     pub(super) fn stop_keepers(&self, reason: LostReason) {
-        for (keeper, _) in self.affected_keepers(reason) {
-            let loss = InnerLoss { reason, path: self.path.clone(), held: self.held_for() };
+        for (keeper, certainty) in self.affected_keepers(reason) {
+            let is_guessed = certainty == Certainty::Guessed;
+            let loss = InnerLoss { reason, path: self.path.clone(), held: self.held_for(), is_guessed };
             keeper.slot.lock().work().inner_loss.get_or_insert_with(|| Box::new(loss));
             keeper.end(reason);
         }

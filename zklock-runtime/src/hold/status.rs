@@ -116,16 +116,17 @@ impl Hold {
     /// Builds the error that the caller gets when its lock ended for `reason`.
     pub(crate) fn error(&self, reason: LostReason) -> Error {
         let inner = self.inner_loss(reason);
-        let (path, held) = match &inner {
-            Some(inner) => (&inner.path, inner.held),
-            None => (self.part_that_ended().path(), self.held_for()),
+        let (path, held, is_guessed) = match &inner {
+            Some(inner) => (&inner.path, inner.held, inner.is_guessed),
+            None => (self.part_that_ended().path(), self.held_for(), self.is_kept_on_guess()),
         };
         // The caller may have taken this path from another call's error, which can have marked it.
         let path = path.unshared();
-        match reason {
+        let error = match reason {
             LostReason::Overrun => Error::Overrun { path, held, rolled_back: false },
             reason => Error::Lost { path, reason, rolled_back: false },
-        }
+        };
+        error.with_guess(is_guessed)
     }
 }
 

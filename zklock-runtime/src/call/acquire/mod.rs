@@ -301,7 +301,9 @@ fn reenter(locks: &Locks, outer: &Arc<Hold>, options: LockOptions) -> Result<Arc
         let advice = if is_upgrade { UPGRADE_ADVICE } else { REENTRY_ADVICE };
         let found =
             format!("the enclosing call `{}` holds {}; {advice}", outer.function(), outer.granted_kind());
-        return Err(Error::WrongKind { path: outer.path().clone(), found });
+        return Err(
+            Error::WrongKind { path: outer.path().clone(), found }.with_guess(outer.is_kept_on_guess())
+        );
     }
     outer.check().map_err(|reason| outer.error(reason))?;
     let hold = Hold::nested(outer, options);
