@@ -77,3 +77,21 @@ async fn g10_the_wait_for_a_turn_is_limited_and_checked_for_deadlocks() -> Outco
     })
     .await
 }
+
+#[zk_lock(path = "/customers/{id}", locks = locks, until_commit = false)]
+async fn ship(locks: &Locks, id: u32, inside: &Cell<u32>) -> Called {
+    guessed(locks, "shipping", visit(inside, 1)).await
+}
+
+#[tokio::test]
+async fn g10_waiting_for_a_call_that_waits_for_its_turn_is_no_deadlock() -> Outcome {
+    on_every_store(async |locks| {
+        let inside = &Cell::new(0);
+        let called = outer::<Postgres, _>(locks, async |_| {
+            ship(locks, 0, inside).await?;
+            try_join_all([1, 2, 1, 2].map(|id| ship(locks, id, inside))).await
+        });
+        Ok(soon("all calls", called).await.map(drop)?)
+    })
+    .await
+}

@@ -31,7 +31,7 @@ use super::transaction_turn::TransactionTurn;
 #[cfg(feature = "sqlx")]
 use super::transactional::after_commit::WorkList;
 use crate::{
-    handle::{guard::Guard, locks::Locks},
+    handle::{deadlock::Held, guard::Guard, locks::Locks},
     hold::Hold,
     path::LockPath,
     sync::Mutex,
@@ -221,16 +221,17 @@ impl Frame {
         self.bodies().filter(|body| body.transaction.lock().is_some()).map(|body| &body.hold)
     }
 
-    /// Does the same as [`enclosing_holds`](Self::enclosing_holds), but leaves out the kept locks.
-    pub(crate) fn holds_of_callers(&self) -> Vec<u64> {
-        self.bodies().flat_map(|body| body.hold.parts()).map(|part| part.root_id()).collect()
-    }
-
-    /// Returns the ids of the locks that this call and its enclosing calls hold. None of these
+    /// Returns the locks that this call and its enclosing calls hold, innermost first. None of these
     /// locks is released before the innermost call ends.
-    pub(crate) fn enclosing_holds(&self) -> Vec<u64> {
+    pub(crate) fn enclosing_holds(&self) -> Vec<Held> {
         let mut enclosing = Vec::new();
-        self.each_hold(|hold| enclosing.push(hold.root_id()));
+        for body in self.bodies() {
+            enclosing.extend(body.hold.parts().iter().map(|part| Held::by_call(part, &body.hold)));
+            if let Some(open) = &*body.transaction.lock() {
+                enclosing
+                    .extend(open.kept.values().flatten().map(|kept| Held::by_transaction(kept, &body.hold)));
+            }
+        }
         enclosing
     }
 
@@ -503,18 +504,18 @@ impl Chain {
     }
 
     /// Checks whether the waiting future has moved since its last poll, for example to another
-    /// task. If so, this returns the ids of the locks that its new enclosing calls hold. Otherwise
+    /// task. If so, this returns the locks that its new enclosing calls hold. Otherwise
     /// it returns `None`.
-    pub(crate) fn follow(&mut self) -> Option<Vec<u64>> {
+    pub(crate) fn follow(&mut self) -> Option<Vec<Held>> {
         let now = Self::of(current().as_ref());
         let is_same = self.0.ptr_eq(&now.0);
         *self = now;
         (!is_same).then(|| self.enclosing_holds())
     }
 
-    /// Returns the ids of the locks that the enclosing calls hold. None of these locks is released
+    /// Returns the locks that the enclosing calls hold. None of these locks is released
     /// while the nested call is waiting.
-    pub(crate) fn enclosing_holds(&self) -> Vec<u64> {
+    pub(crate) fn enclosing_holds(&self) -> Vec<Held> {
         self.0.upgrade().map_or_else(Vec::new, |frame| frame.enclosing_holds())
     }
 }

@@ -41,10 +41,37 @@ pub(crate) struct Waiting {
     pub(crate) path: LockPath,
     pub(crate) function: &'static str,
     pub(crate) since: Tick,
-    /// The ids of the locks that the enclosing calls hold. These locks cannot be released while
+    /// The locks that the enclosing calls hold. These locks cannot be released while
     /// this call waits. Locks of sibling futures, for example in a `join!`, can still be released
     /// and are not included.
-    enclosing: Vec<u64>,
+    enclosing: Vec<Held>,
+}
+
+/// A lock that stays taken while a call waits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Held {
+    /// The id of the `Hold` that the store granted.
+    grant: u64,
+    /// The id of the `Hold` of the enclosing call that has the lock.
+    call: u64,
+    /// Whether the transaction of that call keeps the lock for an inner call.
+    is_kept: bool,
+}
+
+impl Held {
+    pub(crate) fn by_call(lock: &Hold, call: &Hold) -> Self {
+        Self { grant: lock.root_id(), call: call.id(), is_kept: false }
+    }
+
+    pub(crate) fn by_transaction(lock: &Hold, call: &Hold) -> Self {
+        Self { is_kept: true, ..Self::by_call(lock, call) }
+    }
+
+    /// Returns `true` if a call inside the locks `enclosing` must wait for this lock. The calls of a
+    /// transaction can re-enter a lock that it keeps.
+    fn blocks(&self, enclosing: &[Self]) -> bool {
+        !self.is_kept || enclosing.iter().all(|held| held.call != self.call)
+    }
 }
 
 impl WaitGraph {
@@ -53,14 +80,14 @@ impl WaitGraph {
     }
 
     /// Registers a call as waiting for `path` until the returned value is dropped. `enclosing` has
-    /// the ids of the locks that the call already holds.
+    /// the locks that the call already holds.
     ///
     /// Returns `Error::Deadlock` if the holder of `path` waits, directly or indirectly, for one of
     /// those locks. Only a wait can complete a cycle, so it is enough to check when a wait starts
     /// or when its future moves inside other locks.
     pub(crate) fn register(
         self: &Arc<Self>,
-        enclosing: Vec<u64>,
+        enclosing: Vec<Held>,
         path: &LockPath,
         function: &'static str,
         since: Tick,
@@ -130,27 +157,32 @@ impl Graph {
     }
 
     /// Checks whether a call would deadlock by waiting for `path`, and returns the paths of the
-    /// cycle if so. `enclosing` has the ids of the locks that the call already holds.
-    fn cycle(&self, store: &dyn Store, enclosing: &[u64], path: &LockPath) -> Option<Vec<LockPath>> {
+    /// cycle if so. `enclosing` has the locks that the call already holds.
+    fn cycle(&self, store: &dyn Store, enclosing: &[Held], path: &LockPath) -> Option<Vec<LockPath>> {
         if enclosing.is_empty() {
             return None;
         }
-        let mut routes = vec![vec![path.clone()]];
-        let mut seen = vec![path.clone()];
-        while let Some(route) = routes.pop() {
+        // Each route has the locks of the call that waits for its last path.
+        let mut routes = vec![(vec![path.clone()], enclosing)];
+        let mut seen = Vec::new();
+        while let Some((route, waiter)) = routes.pop() {
             let on = |path| store.holder(path).or_else(|| self.holders.get(path).map(|(id, _)| *id));
             let Some(holder) = route.last().and_then(on) else { continue };
-            if enclosing.contains(&holder) {
+            let obstacle = |locks: &[Held]| {
+                locks.iter().copied().find(|held| held.grant == holder && held.blocks(waiter))
+            };
+            if obstacle(enclosing).is_some() {
                 return Some(route);
             }
             // One holder can wait for several paths at once, for example with `join!`, so the
             // search follows every path that the holder waits for.
-            for next in self.waiting.values().filter(|waiting| waiting.enclosing.contains(&holder)) {
-                if !seen.contains(&next.path) {
-                    seen.push(next.path.clone());
+            for next in self.waiting.values() {
+                let Some(held) = obstacle(&next.enclosing) else { continue };
+                if !seen.contains(&(held.call, &next.path)) {
+                    seen.push((held.call, &next.path));
                     let mut longer = route.clone();
                     longer.push(next.path.clone());
-                    routes.push(longer);
+                    routes.push((longer, &next.enclosing));
                 }
             }
         }
@@ -176,7 +208,7 @@ impl Registration {
 
     /// Updates which locks a waiting call holds, after its future has moved, for example to another
     /// task. Returns `Error::Deadlock` if the wait now completes a cycle.
-    pub(crate) fn set_enclosing(&self, enclosing: Vec<u64>) -> Result<(), Error> {
+    pub(crate) fn set_enclosing(&self, enclosing: Vec<Held>) -> Result<(), Error> {
         let mut graph = self.wait_graph.graph.lock();
         let Some(waiting) = graph.waiting.remove(&self.id) else { return Ok(()) };
         graph.enter(&*self.wait_graph.store, self.id, Waiting { enclosing, ..waiting })

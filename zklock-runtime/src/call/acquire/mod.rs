@@ -219,11 +219,8 @@ fn first_attempt(
     };
     // A call with a `wait` of zero never blocks, so it cannot be part of a deadlock.
     let is_try = options.wait == Some(Duration::ZERO);
-    let waiter = match &frame {
-        _ if is_try => Waiter::new(locks, None, &path, options.function, asked)?,
-        Some(frame) if !kept.is_empty() => Waiter::for_turn(locks, frame, &path, options.function, asked)?,
-        frame => Waiter::new(locks, Some(Chain::of(frame.as_ref())), &path, options.function, asked)?,
-    };
+    let chain = (!is_try).then(|| Chain::of(frame.as_ref()));
+    let waiter = Waiter::new(locks, chain, &path, options.function, asked)?;
     let wait = Wait { limit: options.wait, is_default: wait_is_default };
     let wait_until = nested_wait::wait_until(wait, asked, &path, frame.as_deref());
     let request = Request { path, options, wait_until, overseer: Some(locks.reaper().clone()) };

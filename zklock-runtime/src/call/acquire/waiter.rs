@@ -1,11 +1,11 @@
 //! Keeps a waiting call registered for deadlock detection, even if its future moves to another
 //! task.
 
-use std::{sync::Arc, task::Poll};
+use std::task::Poll;
 
 use crate::{
     background::clock::Tick,
-    call::chain::{self, Chain, Frame},
+    call::chain::{self, Chain},
     error::Error,
     handle::{deadlock::Registration, locks::Locks},
     path::LockPath,
@@ -37,19 +37,6 @@ impl Waiter {
             registration.note_connection(path);
         }
         Ok(Self { registration, chain })
-    }
-
-    /// Registers a call that waits for its turn under a lock that its own transaction keeps. Kept
-    /// locks do not count as held by that call, because concurrent calls can still re-enter them.
-    pub(super) fn for_turn(
-        locks: &Locks,
-        frame: &Arc<Frame>,
-        path: &LockPath,
-        function: &'static str,
-        since: Tick,
-    ) -> Result<Self, Error> {
-        let registration = locks.wait_graph().register(frame.holds_of_callers(), path, function, since)?;
-        Ok(Self { registration, chain: Some(Chain::of(Some(frame))) })
     }
 
     /// Repeats the deadlock check if the waiting future has moved, for example to another task, and
