@@ -66,3 +66,23 @@ async fn an_overrun_that_the_outer_body_ignores_names_the_guess() -> Outcome {
     check(soon("the outer call", called).await, is_overrun, true);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_deadlock_names_the_guess() -> Outcome {
+    let locks = &patient("memory:").pool(PgPool::connect(&postgres_url().await?).await?).await?;
+    for is_guessed in [true, false] {
+        let both_hold = tokio::sync::Barrier::new(2);
+        let first = outer::<Postgres, _>(locks, async |_| {
+            keep(locks, is_guessed).await?;
+            both_hold.wait().await;
+            Ok(locks.mutex("/other").acquire().await.map(drop)?)
+        });
+        let second = guessed(locks, "other", async {
+            both_hold.wait().await;
+            declared(locks).await
+        });
+        let (first, second) = soon("both calls", async { tokio::join!(first, second) }).await;
+        check(first.and(second), |error| matches!(error, Error::Deadlock { .. }), is_guessed);
+    }
+    Ok(())
+}
