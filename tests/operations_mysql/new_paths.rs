@@ -129,11 +129,9 @@ mod mariadb {
         let pool = MySqlPool::connect(&url).await?;
         let locks = patient(Locks::database(pool.clone())).await?;
         pay(&locks, 0).await?;
-        // The call does not see this row, so its INSERT waits, as after a race on a new path.
-        let insert = "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) \
-                      SELECT '/orders/1', ensemble, '', '', '' FROM zklock_fence WHERE path = '/orders/0'";
+        // A lock on the gap of the missing row makes the call's INSERT wait.
         let mut rival = pool.begin().await?;
-        query(insert).execute(&mut *rival).await?;
+        query("SELECT 1 FROM zklock_fence WHERE path = '/orders/1' FOR UPDATE").execute(&mut *rival).await?;
         let start = async {
             // The call first tries a transaction lock. Wait for the INSERT of its second try, which
             // it makes with a lock from the queue.
