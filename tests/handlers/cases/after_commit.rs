@@ -289,3 +289,19 @@ async fn failed_work_affects_nothing_else_and_shutdown_waits_for_the_rest() -> R
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn the_work_can_take_locks_during_a_shutdown() -> Result<()> {
+    let (url, _database) = database().await?;
+    let shop = Shop::open(&url, false).await?;
+    let ((has_locked, locked), (proceed, gate)) = (oneshot::channel(), oneshot::channel::<()>());
+    let call = shop.run(async |tx| {
+        after_commit(tx, gate).await?;
+        Ok(after_commit(tx, lock_again(has_locked)).await?)
+    });
+    shop.locks.scope(call).await?;
+    let (has_finished, ()) = tokio::join!(biased; shop.locks.shutdown(PATIENCE), async { drop(proceed) });
+    assert!(has_finished);
+    assert!(locked.await.is_ok(), "the work did not get its lock");
+    Ok(())
+}

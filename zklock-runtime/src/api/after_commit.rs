@@ -6,6 +6,7 @@ use sqlx::Connection;
 
 use crate::{
     call::{
+        acquire::as_running_call,
         chain::{self, Frame},
         transactional::after_commit::register,
     },
@@ -23,8 +24,8 @@ use crate::{
 ///
 /// The futures of one transaction run in the background, in the order of their registration, and
 /// without the lock. Each returns `()` or a `Result`, and zklock logs an `Err` or a panic. The call
-/// does not wait for them, but [`Locks::shutdown`](crate::Locks::shutdown) does. Like any other
-/// task, they cannot take new locks during the shutdown.
+/// does not wait for them, but [`Locks::shutdown`](crate::Locks::shutdown) does, and they can still
+/// take locks meanwhile.
 ///
 /// ```
 /// # use zklock_runtime as zklock;
@@ -62,7 +63,7 @@ where
             None => work.await.failure(),
         }
     };
-    register::<DB>(connection, Box::pin(work)).await
+    register::<DB>(connection, Box::pin(as_running_call(work))).await
 }
 
 /// The output of a future that [`after_commit`] accepts.

@@ -60,7 +60,7 @@ impl LockRequest {
     pub(crate) async fn repeat(&self, wait: Option<Duration>) -> Result<Arc<Hold>, Error> {
         let (options, now) = (LockOptions { wait, ..self.options }, self.locks.clock().now());
         let hold = many::acquire_all(&self.locks, &self.paths, options, false, Via::Queue, now);
-        let hold = IS_REPEAT.scope((), hold).await?;
+        let hold = as_running_call(hold).await?;
         if !self.written.timeout_is_default {
             hold.mark_timeout_as_written();
         }
@@ -69,8 +69,14 @@ impl LockRequest {
 }
 
 tokio::task_local! {
-    /// Set inside `LockRequest::repeat`, whose request is no new call.
-    static IS_REPEAT: ();
+    /// Set inside `as_running_call`.
+    static IS_RUNNING_CALL: ();
+}
+
+/// Runs `future` as part of a call that has already started, so that it may take locks during a shutdown.
+#[cfg(feature = "sqlx")]
+pub(crate) fn as_running_call<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    IS_RUNNING_CALL.scope((), future)
 }
 
 /// The result of starting to acquire a lock: either the final result, or a future to await.
@@ -240,7 +246,7 @@ fn first_attempt(
 /// order to finish.
 pub(super) fn check_open(locks: &Locks) -> Result<(), Error> {
     let is_nested = || chain::current().is_some_and(|frame| !frame.enclosing_holds().is_empty());
-    let is_new = || !is_nested() && IS_REPEAT.try_with(|()| ()).is_err();
+    let is_new = || !is_nested() && IS_RUNNING_CALL.try_with(|()| ()).is_err();
     if locks.is_stopping() && (locks.is_closed() || is_new()) {
         return Err(Error::Closed);
     }
