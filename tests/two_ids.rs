@@ -39,6 +39,17 @@ macro_rules! share_fence_rows {
         let mut outer = pool.begin().await?;
         $other.mutex("/orders/1").until_commit(&mut outer).await?;
         outer.commit().await?;
+        // Release 0.1.3 accepts only one id, so each row must keep its own, even in a list with both.
+        let ids = || {
+            let text = "SELECT ensemble FROM zklock_fence WHERE path LIKE '/%' ORDER BY path";
+            sqlx::query_scalar::<_, Vec<u8>>(text).fetch_all(&pool)
+        };
+        $other.scope(pay(&pool, &[0, 8])).await?;
+        let before = ids().await?;
+        for locks in [$one, $other] {
+            locks.scope(pay(&pool, &[0, 1, 2, 3, 4, 5, 6, 7, 8])).await?;
+            assert_eq!(ids().await?, before);
+        }
         // A newer token rejects the holders of both ids.
         sqlx::query(concat!("UPDATE zklock_fence SET token = ", $high_token)).execute(&pool).await?;
         for locks in [$one, $other] {

@@ -38,6 +38,9 @@ pub(crate) struct Running<DB: Database> {
     pub(crate) row: Option<Row>,
     /// The fence rows of the remaining paths, if the call locks several.
     others: Vec<Row>,
+    /// Replaces all of [`Self::rows`] if a stored row has the lock store's second id. It is set before
+    /// the body runs.
+    pub(super) rows_with_stored_ids: OnceLock<Vec<Row>>,
     /// Set when a nested call acquires a lock and finds this transaction's snapshot outdated. The
     /// value is the connection's read counters at that moment. If they grow before the transaction
     /// ends, a query may have read outdated data.
@@ -93,6 +96,7 @@ impl<DB: Database> Running<DB> {
             identity,
             row: rows.next(),
             others: rows.collect(),
+            rows_with_stored_ids: OnceLock::new(),
             stale_since: OnceLock::new(),
             holds_own_lock,
             end: Mutex::default(),
@@ -102,7 +106,10 @@ impl<DB: Database> Running<DB> {
 
     /// Returns the fence rows of all locked paths, in the same order as `Hold::parts`.
     pub(crate) fn rows(&self) -> impl Iterator<Item = &Row> {
-        self.row.iter().chain(&self.others)
+        match self.rows_with_stored_ids.get() {
+            Some(rows) => None.into_iter().chain(rows),
+            None => self.row.as_ref().into_iter().chain(&self.others),
+        }
     }
 
     pub(crate) fn pool(&self) -> &Pool<DB> {

@@ -315,14 +315,17 @@ impl<DB: Database> Begin<DB> {
             checked.map_err(|error| failed(&self.hold, error))?;
         }
         refused(hold, row, stored.as_ref(), is_last_try)?;
-        if let Some(stored) = stored.as_ref().filter(|stored| row.has_alias_of(stored)) {
-            // Change the rows of all paths at once, because the number of retries is limited.
-            let running = session.running().clone();
-            let rows: Vec<_> = running.rows().filter(|row| row.has_alias_of(stored)).collect();
-            for row in rows {
-                let replaced = DB::replace_alias(session.connection()?, row, &stored.ensemble).await;
-                replaced.map_err(|error| failed(&self.hold, error))?;
+        if stored.as_ref().is_some_and(|stored| row.has_alias_of(stored)) {
+            // Read the ids of all paths at once, because the number of retries is limited.
+            let mut rows: Vec<_> = session.running().rows().cloned().collect();
+            for row in &mut rows {
+                let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
+                if let Some(stored) = stored.map_err(|error| failed(&self.hold, error))? {
+                    row.use_id_of(&stored);
+                }
             }
+            // If an id changes a second time, the retries run out and the call fails.
+            let _ = session.running().rows_with_stored_ids.set(rows);
         }
         if stored.is_none() {
             // Either the database function could not create the fence row, or the periodic cleanup

@@ -384,10 +384,12 @@ impl Row {
         self.alias.is_some_and(|alias| stored.ensemble == alias)
     }
 
-    /// Makes this holder write under its store's second id, if `stored` has that id.
+    /// Makes this holder write under its store's second id, if `stored` has that id. A stored row
+    /// must keep its id, because releases up to 0.1.3 accept only one.
     pub(crate) fn use_id_of(&mut self, stored: &Stored) {
         if let Some(alias) = self.alias.as_mut().filter(|alias| stored.ensemble == **alias) {
             std::mem::swap(alias, &mut self.ensemble);
+            self.floor = floor(Ensemble::new(Uuid::from_bytes(self.ensemble)));
         }
     }
 

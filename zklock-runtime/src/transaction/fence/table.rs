@@ -66,9 +66,6 @@ pub trait FenceTable: Driver {
         async { Ok(true) }
     }
 
-    /// Changes the id in the stored row from `alias` to `row.ensemble`, and keeps its token.
-    fn replace_alias(connection: &mut Self::Connection, row: &Row, alias: &[u8]) -> impl SqlFuture<()>;
-
     /// Reads the fence row with this `key`.
     fn read_row(connection: &mut Self::Connection, table: &str, key: &str) -> impl SqlFuture<Option<Stored>>;
 

@@ -214,8 +214,6 @@ impl<'a, DB: Database> Joined<'a, DB> {
             let stored = stored.map_err(|error| self.to_error(error))?;
             refused(hold, &row, stored.as_ref(), tries > 2)?;
             if let Some(stored) = &stored {
-                // Do not call `replace_alias` here. On MySQL, that write would make the row look current
-                // in an outdated snapshot.
                 row.use_id_of(stored);
             } else {
                 // Create the missing row inside the outer transaction, because no other connection

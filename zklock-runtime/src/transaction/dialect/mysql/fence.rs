@@ -81,16 +81,6 @@ impl FenceTable for MySql {
         Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())
     }
 
-    async fn replace_alias(connection: &mut MySqlConnection, row: &Row, alias: &[u8]) -> sqlx::Result<()> {
-        let text = format!(
-            "UPDATE zklock_fence SET ensemble = {} WHERE path = {} AND ensemble = {}",
-            Hex(&row.ensemble),
-            Hex(row.key.as_bytes()),
-            Hex(alias)
-        );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     async fn read_row(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
         // The `/* zklock */` marker tells the check for stale reads that this SELECT does not come
         // from the user's function.

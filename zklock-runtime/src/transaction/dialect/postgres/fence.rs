@@ -111,17 +111,6 @@ impl FenceTable for Postgres {
         Ok(!rows.await?.is_empty())
     }
 
-    async fn replace_alias(connection: &mut PgConnection, row: &Row, alias: &[u8]) -> sqlx::Result<()> {
-        let text = format!(
-            "UPDATE {} SET ensemble = {} WHERE path = {} AND ensemble = {}",
-            row.table,
-            Bytes(&row.ensemble),
-            Text(&row.key),
-            Bytes(alias)
-        );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     async fn read_row(connection: &mut PgConnection, table: &str, key: &str) -> sqlx::Result<Option<Stored>> {
         let text = format!(
             "SELECT encode(ensemble, 'hex'), encode(token, 'hex'), encode(attempt, 'hex'), encode(writer, 'hex') \

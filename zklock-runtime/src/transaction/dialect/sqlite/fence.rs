@@ -45,16 +45,6 @@ impl FenceTable for Sqlite {
         .map(|done| done.rows_affected() == 1)
     }
 
-    async fn replace_alias(connection: &mut SqliteConnection, row: &Row, alias: &[u8]) -> sqlx::Result<()> {
-        query("UPDATE zklock_fence SET ensemble = $1 WHERE path = $2 AND ensemble = $3")
-            .bind(&row.ensemble[..])
-            .bind(&row.key)
-            .bind(alias)
-            .execute(connection)
-            .await
-            .map(drop)
-    }
-
     async fn read_row(connection: &mut SqliteConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
         query("SELECT ensemble, token, attempt, writer FROM zklock_fence WHERE path = $1")
             .bind(key)
