@@ -27,12 +27,21 @@ pub(super) async fn reconnect(session: Arc<Session>) -> Option<(Connection, Hear
     let (mut head_start, mut backoff) = (first_head_start(&session), BACKOFF);
     loop {
         let connection = resume(&session, &suspect, head_start).await?;
+        if connection.session_timeout() < session.timeout {
+            log!(warn: server = %connection.handle.server, timeout = ?connection.session_timeout(),
+                "a server has shortened the session, so zklock gives up its locks and opens a new session; \
+                use the same maxSessionTimeout on all servers");
+            // Dropping an open connection would free the locks before their holders are told.
+            connection.handle.abort().await;
+            return None;
+        }
         let sent = Tick::now();
         match session.check_quorum(&connection).await {
             Ok(true) => return Some((connection, Heartbeat { sent, answered: Tick::now() })),
             Ok(false) => {
                 log!(warn: "the session could not be verified after a reconnect, because its nodes were \
                     deleted; zklock gives up the session's locks and opens a new session");
+                connection.handle.abort().await;
                 return None;
             }
             Err(zk::Error::Throttled) => {}
