@@ -7,7 +7,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use zklock::{Locks, LocksBuilder};
+use zklock::{Acl, Error, Locks, LocksBuilder};
 use zklock_testkit::{Proxy, ZooKeeper};
 
 const LONG: Duration = Duration::from_mins(1);
@@ -45,5 +45,16 @@ async fn g01_a_lock_is_lost_if_a_server_shortens_its_session() -> anyhow::Result
     timeout(LONG, guard.lost()).await?;
     drop(guard);
     locks.mutex("/a").acquire().await?.release().await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn lead_returns_if_the_acl_lacks_credentials() -> anyhow::Result<()> {
+    let url = ZooKeeper::shared().await?.chroot("no-credentials").await?.url();
+    // This service creates the ensemble id, so that the next one can connect.
+    let _first = builder(&url).await?;
+    let locks = builder(&url).acl(Acl::Creator).await?;
+    let result = timeout(LONG, locks.lead("/a", |_| async { Ok(()) })).await?;
+    assert!(matches!(result, Err(Error::Refused { .. })), "{result:?}");
     Ok(())
 }

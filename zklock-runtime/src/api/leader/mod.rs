@@ -70,8 +70,9 @@ impl Locks {
     ///
     /// # Errors
     ///
-    /// Returns an error only for a mistake in the program: [`Error::InvalidPath`], or
-    /// [`Error::WrongKind`] before this process has been the leader. The error is also logged,
+    /// Returns an error only for a mistake in the program: [`Error::InvalidPath`],
+    /// [`Error::WrongKind`], or [`Error::Refused`] for `Acl::Creator` without credentials. Once this
+    /// process has been the leader, these are retried too. The error is also logged,
     /// because the result of a spawned future is easily overlooked. Everything that an operator can
     /// repair, such as an outage, a certificate or a missing permission, is logged and retried.
     ///
@@ -348,9 +349,13 @@ async fn run_term(guard: Guard, work: &mut Work) -> Result<WorkResult, Error> {
     done
 }
 
-/// Returns `true` if only a change to the program can cure the error. `Refused` and `Config` do not
-/// count, because they also report the state of a server or of a TLS file.
+/// Returns `true` if only a change to the program can cure the error. Most `Refused` and `Config`
+/// errors do not count, because they report the state of a server or of a TLS file.
 fn is_mistake_in_program(error: &Error) -> bool {
+    #[cfg(feature = "zookeeper")]
+    if crate::store::zookeeper::errors::is_rejected_acl(error) {
+        return true;
+    }
     matches!(error, Error::InvalidPath { .. } | Error::WrongKind { .. })
 }
 

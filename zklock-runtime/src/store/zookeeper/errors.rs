@@ -53,6 +53,13 @@ pub(crate) fn is_caused_by(error: &Error, cause: &zk::Error) -> bool {
     matches!(error, Error::Unavailable { source: Some(source), .. } if source.inner().downcast_ref() == Some(cause))
 }
 
+const REJECTED_ACL: &str = "ZooKeeper rejected the ACL";
+
+/// Returns whether `error` says that the program uses `Acl::Creator` without credentials.
+pub(crate) fn is_rejected_acl(error: &Error) -> bool {
+    matches!(error, Error::Refused { reason, .. } if reason.starts_with(REJECTED_ACL))
+}
+
 /// The reason why an attempt to acquire a lock stopped.
 #[derive(Debug)]
 pub(crate) enum AttemptError {
@@ -82,7 +89,7 @@ pub(crate) fn refused(path: Option<&LockPath>, right: &str, node: &str, error: z
         zk::Error::InvalidAcl => Error::Refused {
             path: path.cloned(),
             reason: format!(
-                "ZooKeeper rejected the ACL for node \"{node}\"; `Acl::Creator` needs credentials, so set them \
+                "{REJECTED_ACL} for node \"{node}\"; `Acl::Creator` needs credentials, so set them \
                  with `auth`, or use a SASL login or a client certificate that the servers verify"
             ),
         },

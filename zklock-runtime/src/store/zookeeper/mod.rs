@@ -32,7 +32,7 @@ mod call;
 mod config;
 #[cfg(feature = "sqlx")]
 mod dry_run;
-mod errors;
+pub(crate) mod errors;
 mod inspect;
 #[cfg(test)]
 mod model;
