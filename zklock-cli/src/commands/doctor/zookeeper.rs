@@ -57,6 +57,12 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
     let Ok(builder) = store.builder() else { return };
     match zookeeper_dry_run(&builder).await {
         Ok(()) => report.add(Level::Ok, "lock", "a lock can be taken", ""),
+        Err(error @ zklock::Error::Refused { .. }) => report.add(
+            Level::Note,
+            "lock",
+            format_args!("a trial lock failed: {error}"),
+            "Ignore this if your services use another login, or have the permission on their own paths.",
+        ),
         Err(error) => report.add(Level::Warning, "lock", format_args!("a trial lock failed: {error}"), ""),
     }
 }
