@@ -167,3 +167,16 @@ fn array(items: impl Iterator<Item: Display>) -> String {
         items.map(|item| format!("\"{}\"", item.to_string().replace('\\', "\\\\").replace('"', "\\\"")));
     format!("{{{}}}", escaped.collect::<Vec<_>>().join(","))
 }
+
+#[cfg(test)]
+mod tests {
+    use sha2::{Digest, Sha256};
+
+    use super::{DEFINITION, NAME};
+
+    #[test]
+    fn a_changed_definition_needs_a_new_name() {
+        let hash = format!("{:x}", Sha256::digest(DEFINITION.replace("\r\n", "\n")));
+        assert_eq!((NAME, &hash[..16]), ("zklock_until_commit_v1", "fa390b6c525ac47e"));
+    }
+}

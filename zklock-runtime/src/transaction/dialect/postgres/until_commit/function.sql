@@ -52,7 +52,7 @@ SET jit = off
 SET lock_timeout = 50
 AS $$
 -- zklock calls this function inside a transaction of the application, with the rights and the search
--- path of that transaction. It takes the same locks as `zklock_begin_v2`, in the same order.
+-- path of that transaction. It takes the same locks as `zklock_begin_v3`, in the same order.
 DECLARE
     fence_oid oid := to_regclass('zklock_fence');
     has_snapshot boolean := current_setting('transaction_isolation') NOT LIKE 'read %';
