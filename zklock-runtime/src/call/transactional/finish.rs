@@ -195,7 +195,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
 }
 
 /// Checks before COMMIT that no call whose argument hid a MySQL connection had an outdated snapshot.
-#[cfg_attr(not(feature = "mysql"), expect(unused_variables, reason = "only for MySQL"))]
+#[cfg_attr(not(feature = "mysql"), expect(unused_variables, clippy::unused_async, reason = "only for MySQL"))]
 async fn check_snapshot<DB: Database>(
     call: &Call,
     tx: &mut Tx<'_, DB>,
