@@ -320,7 +320,8 @@ async fn g14_only_a_key_allows_a_repeat_after_an_unconfirmed_rollback() -> Outco
 async fn g14_a_key_allows_a_repeat_while_the_server_is_still_down() -> Outcome {
     let url = create(Postgres::shared().await?).await?;
     let shop = Shop::open("memory:", &url).await?;
-    for (name, message) in [("a", "UPDATE"), ("b", "RELEASE SAVEPOINT zklock_guard"), ("c", "COMMIT")] {
+    // The first call also starts a sweep, whose statement contains `FOR UPDATE` and must not take the fault.
+    for (name, message) in [("a", "SET answer"), ("b", "RELEASE SAVEPOINT zklock_guard"), ("c", "COMMIT")] {
         let outage = || {
             shop.proxy.refuse();
             shop.proxy.drop_request(message, 1);
