@@ -152,3 +152,23 @@ async fn the_lock_file_of_an_sqlite_address_with_a_line_break_is_reported() {
     std::fs::write(site.file("shop.db\n-locks"), "").unwrap();
     expect(&findings(&site, &site.url).await, &[r#"warning second-tables: "shop.db\n-locks""#]);
 }
+
+#[tokio::test]
+async fn a_missing_or_forbidden_function_of_until_commit_is_reported() {
+    let site = Site::new(Store::Postgres).await;
+    sql(Store::Postgres, &site, &finish(site.zklock("schema")).await.expect_code(0).stdout).await;
+    let url = read_only_url(Store::Postgres, &site).await;
+    for (change, finding) in [
+        (
+            "GRANT ALL ON zklock_fence TO PUBLIC; REVOKE ALL ON FUNCTION zklock_until_commit_v1 FROM PUBLIC",
+            "note function: this role lacks EXECUTE on zklock_until_commit_v1",
+        ),
+        (
+            "DROP FUNCTION zklock_until_commit_v1",
+            "note function: the search path lacks the function zklock_until_commit_v1",
+        ),
+    ] {
+        sql(Store::Postgres, &site, change).await;
+        expect(&findings(&site, &url).await, &[finding]);
+    }
+}
