@@ -13,13 +13,57 @@ use crate::{Outcome, PATIENCE, patient};
 const URL: &str = "ZKLOCK_TEST_FROZEN_URL";
 const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The stores with a queue share this code, and ZooKeeper expires sessions by itself.
+const HEARTBEAT: &str = "UPDATE zklock_session SET beat = beat + 1 WHERE identity = 'holder'";
+const HOLDER: &str = "0123456789abcdef0123456789abcdef";
+
+/// Returns the SQL that gives the lock to a new session `id`. The databases differ in the `column` for the function.
+fn hold(id: &str, column: &str) -> String {
+    format!(
+        "DELETE FROM zklock_line; INSERT INTO zklock_session (id, beat, lease, identity) VALUES ({id}, 1, 2000, 'holder'); \
+         INSERT INTO zklock_line (path, ticket, session, place, {column}) VALUES ('/job', 0, {id}, 1, 'f')"
+    )
+}
+
 #[tokio::test]
-async fn g08_a_process_that_runs_only_for_moments_expires_a_dead_holder_but_no_live_one() -> Outcome {
+async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_postgres() -> Outcome {
     let server = Postgres::shared().await?;
     let url = server.create_database("frozen").await?;
+    let run = async |text: &str| Ok(server.sql(&url, text).await.map(drop)?);
+    check_expiry(&url, &hold(&format!("'{HOLDER}'"), "function"), HEARTBEAT, run).await
+}
+
+#[tokio::test]
+async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_mariadb() -> Outcome {
+    let server = MariaDb::shared().await?;
+    let url = server.create_database("frozen").await?;
+    let run = async |text: &str| Ok(server.sql(&url, text).await.map(drop)?);
+    check_expiry(&url, &hold(&format!("X'{HOLDER}'"), "caller"), HEARTBEAT, run).await
+}
+
+#[tokio::test]
+async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_redis() -> Outcome {
+    let server = Redis::start(&[]).await?;
+    let mut connection = redis::Client::open(server.url())?.get_connection()?;
+    let heartbeat = format!("redis.call('HINCRBY', 'zklock:server', 'beat:{HOLDER}', 1)");
+    let hold = format!(
+        "local entry = '/job\\0010000000000000001 {HOLDER} 0 1 f'; redis.call('ZADD', 'zklock:line', 0, entry); \
+         redis.call('HSET', 'zklock:places:{HOLDER}', 1, entry); \
+         redis.call('HSET', 'zklock:sessions', '{HOLDER}', '2000 holder'); {heartbeat}"
+    );
+    let run = async |script: &str| Ok(redis::cmd("EVAL").arg(script).arg(0).exec(&mut connection)?);
+    check_expiry(&server.url(), &hold, &heartbeat, run).await
+}
+
+/// Checks that a mostly frozen process spares a holder that sends a `heartbeat`, and expires it afterwards.
+/// ZooKeeper expires sessions by itself, and such platforms share no SQLite file.
+async fn check_expiry(
+    url: &str,
+    hold: &str,
+    heartbeat: &str,
+    mut run: impl AsyncFnMut(&str) -> Outcome,
+) -> Outcome {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["--exact", "frozen::instance", "--ignored", "--nocapture"]).env(URL, &url);
+    command.args(["--exact", "frozen::instance", "--ignored", "--nocapture"]).env(URL, url);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (mut input, mut output) =
         (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()).lines());
@@ -36,14 +80,11 @@ async fn g08_a_process_that_runs_only_for_moments_expires_a_dead_holder_but_no_l
     };
     gets_the_lock().await?;
     // The test plays the holder, so that no other process expires any session.
-    let hold = "DELETE FROM zklock_line; INSERT INTO zklock_session VALUES (gen_random_uuid(), 1, 2000, 'holder'); \
-                INSERT INTO zklock_line (path, ticket, session, place, function) \
-                SELECT '/job', 0, id, 1, 'f' FROM zklock_session WHERE identity = 'holder'";
-    server.sql(&url, hold).await?;
+    run(hold).await?;
     let freeze = || tokio::time::sleep(SESSION_TIMEOUT * 5 / 8);
     for _ in 0..2 {
         freeze().await;
-        server.sql(&url, "UPDATE zklock_session SET beat = beat + 1 WHERE identity = 'holder'").await?;
+        run(heartbeat).await?;
         assert!(!gets_the_lock().await?);
     }
     for _ in 0..12 {
