@@ -64,3 +64,18 @@ async fn a_change_of_a_lock_that_skips_its_row_fails() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_run_of_tokens_that_cannot_rise_is_not_used_again() -> Result<()> {
+    let server = Postgres::shared().await?;
+    let (admin, url) = database(server, "").await?;
+    let pool = PgPool::connect(&url).await?;
+    connect(&pool).await?.close().await;
+    server.sql(&admin, &restrict("zklock_server", "UPDATE", "false")).await?;
+    connect(&pool).await?.close().await;
+    // A crash empties this table.
+    server.sql(&admin, "DELETE FROM zklock_run").await?;
+    assert!(is_refused(connect(&pool).await.map_err(|error| error.downcast().unwrap())));
+    server.sql(&admin, "ALTER POLICY few_update ON zklock_server USING (true)").await?;
+    touch(&connect(&pool).await?, 1, PATIENCE).await.map(drop)
+}

@@ -106,17 +106,18 @@ pub(super) fn create_ensemble(new: Uuid) -> String {
 /// only one process do this at a time.
 ///
 /// The new run is higher than the stored one and at least the current Unix time. If the clocks are
-/// right, it is therefore also higher than any run that the server has lost.
+/// right, it is therefore also higher than any run that the server has lost. Only a run that the
+/// UPDATE has raised becomes valid, because tokens would otherwise repeat.
 pub(super) fn begin_run() -> String {
     format!(
         "SELECT {NOTHING}, ensemble::text FROM zklock_server FOR UPDATE; \
-         UPDATE zklock_server SET run = greatest(run + 1, date_part('epoch', clock_timestamp())::int8) \
-         WHERE {run} IS NULL; \
          DELETE FROM zklock_run WHERE {run} IS NULL; \
-         INSERT INTO zklock_run SELECT new.* FROM zklock_server s, \
-         LATERAL (VALUES (s.run, {STARTED}), (-s.run, (txid_current() & 4294967295) # {storage})) new \
-         WHERE {run} IS NULL; \
-         SELECT {NOTHING}, ensemble::text FROM zklock_server; ",
+         WITH raised AS (UPDATE zklock_server SET run = greatest(run + 1, date_part('epoch', clock_timestamp())::int8) \
+         WHERE {run} IS NULL RETURNING run) \
+         INSERT INTO zklock_run SELECT new.* FROM raised s, \
+         LATERAL (VALUES (s.run, {STARTED}), (-s.run, (txid_current() & 4294967295) # {storage})) new; \
+         SELECT {NOTHING}, ensemble::text FROM zklock_server; {check}",
+        check = check_none_left("zklock_server", &format!("{} IS NULL", current_run())),
         run = current_run(),
         storage = storage()
     )
