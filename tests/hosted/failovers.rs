@@ -43,6 +43,22 @@ async fn connections_to_a_standby_leave_the_pool() -> Result<()> {
     Ok(wait_until(PATIENCE, "a transaction lock", has_transaction_lock).await?)
 }
 
+#[zk_lock(path = "/unfenced", locks = locks, transactional(unfenced))]
+async fn run_unfenced(locks: &Locks, body: &'static str, #[tx] tx: &mut PgConnection) -> Result<()> {
+    sqlx::raw_sql(body).execute(tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_unfenced_call_closes_its_read_only_connection() -> Result<()> {
+    let (url, _) = database(Postgres::shared().await?, "CREATE TABLE orders ()").await?;
+    let locks = in_memory(&PgPoolOptions::new().max_connections(1).connect(&url).await?).await?;
+    run_unfenced(&locks, "SET default_transaction_read_only = on").await?;
+    run_unfenced(&locks, "SELECT FROM orders").await?;
+    assert!(run_unfenced(&locks, "DELETE FROM orders").await.is_err());
+    run_unfenced(&locks, "DELETE FROM orders").await
+}
+
 #[zk_lock(path = "/payments", once, locks = locks, timeout = timeout, transactional)]
 async fn pay(locks: &Locks, timeout: Duration, fault: impl Fn(), #[tx] tx: &mut PgConnection) -> Result<()> {
     fault();

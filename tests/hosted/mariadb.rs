@@ -43,6 +43,24 @@ async fn a_read_only_connection_leaves_the_pool() -> Result<()> {
     pay(&locks, 1, "DO 0").await
 }
 
+#[zk_lock(path = "/unfenced", locks = locks, transactional(unfenced))]
+async fn run_unfenced(locks: &Locks, body: &'static str, #[tx] tx: &mut MySqlConnection) -> Result<u64> {
+    sqlx::raw_sql(body).execute(&mut *tx).await?;
+    Ok(sqlx::query_scalar("SELECT CONNECTION_ID()").fetch_one(tx).await?)
+}
+
+#[tokio::test]
+async fn a_failed_unfenced_call_closes_its_read_only_connection() -> Result<()> {
+    let server = MariaDb::start().await?;
+    let locks = in_memory(&MySqlPoolOptions::new().max_connections(1).connect(&server.url()).await?).await?;
+    server.sql(&server.url(), "SET GLOBAL read_only = ON").await?;
+    let first = run_unfenced(&locks, "DO 0").await?;
+    assert_eq!(run_unfenced(&locks, "DO 0").await?, first);
+    assert!(run_unfenced(&locks, "SIGNAL SQLSTATE '45000'").await.is_err());
+    assert_ne!(run_unfenced(&locks, "DO 0").await?, first);
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_read_only_storage_engine_is_an_outage() -> Result<()> {
     let server = MariaDb::builder().option("--innodb-read-only").start().await?;
@@ -99,6 +117,7 @@ async fn a_body_that_gives_up_the_role_with_the_privileges_is_not_retryable() ->
         pay(&locks, key, "SET ROLE guest; SET ROLE shop").await?;
     }
     let error = error_of(pay(&locks, 2, "SET ROLE guest").await);
+    assert!(error.to_string().contains("SET ROLE"), "{error}");
     assert!(
         !error.is_retryable() && matches!(error, Error::NotCommitted { rolled_back: true, .. }),
         "{error}"

@@ -148,6 +148,21 @@ impl Cause {
         false
     }
 
+    /// Returns a remark on roles if the database has denied access to one of zklock's tables, and otherwise
+    /// an empty text.
+    #[cfg_attr(not(feature = "sqlx"), allow(clippy::unused_self, reason = "only databases have roles"))]
+    pub(super) fn role_hint(&self) -> &'static str {
+        #[cfg(feature = "sqlx")]
+        if let Some(error @ sqlx::Error::Database(reply)) = self.error.downcast_ref()
+            && (pg::is(error, &[pg::INSUFFICIENT_PRIVILEGE]) || my::is_access_denied(error))
+            && reply.message().contains("zklock_")
+        {
+            return " (the connection's current role needs access to zklock's tables; grant it, or switch \
+                    back after `SET ROLE`)";
+        }
+        ""
+    }
+
     /// Returns `true` if the same request will fail again until the program, its configuration or
     /// its privileges change.
     pub(super) fn is_permanent(&self) -> bool {

@@ -117,7 +117,8 @@ impl Error {
             }
             Self::Database { path, source } => write!(
                 f,
-                "the database failed before the body under lock \"{path}\" ran, so nothing was written: {source}"
+                "the database failed before the body under lock \"{path}\" ran, so nothing was written: {source}{}",
+                source.role_hint()
             ),
         }
     }
@@ -199,7 +200,7 @@ fn not_committed(
     source: &Cause,
     advice: &str,
 ) -> fmt::Result {
-    write!(f, "the transaction under lock \"{path}\" was not committed: {source}; ")?;
+    write!(f, "the transaction under lock \"{path}\" was not committed: {source}{}; ", source.role_hint())?;
     if !rolled_back && !source.is_idempotent {
         f.write_str(
             "some writes may have been committed (the rollback was not confirmed, a nested call had its own \

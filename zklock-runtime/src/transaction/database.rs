@@ -271,6 +271,11 @@ pub trait Driver: sqlx::Database {
         false
     }
 
+    /// Returns whether [`identify`](Self::identify) found that the connection accepts no writes.
+    fn is_read_only(_identity: &Self::Identity) -> bool {
+        false
+    }
+
     /// Returns whether two sets of connect options name the same database, judging by the options
     /// alone. Returns `false` if in doubt.
     fn is_same_address(one: &Options<Self>, other: &Options<Self>) -> bool;

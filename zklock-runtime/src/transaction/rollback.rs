@@ -88,7 +88,8 @@ impl<DB: Database> OwnTransaction<DB> {
                 // The connection works, and still did not confirm the rollback.
                 self.running.mark_partial();
             }
-            if self.conclude() {
+            // The body may have failed because a failover has left this connection on a standby.
+            if self.conclude() && !DB::is_read_only(&self.running.identity) {
                 self.give_back().await;
             } else {
                 self.cut();

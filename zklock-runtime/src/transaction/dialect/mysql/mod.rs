@@ -60,6 +60,8 @@ struct Origin {
     /// When the query for these values was sent. If the server's uptime is later found to be
     /// shorter than the time since then, the server has restarted.
     since: Tick,
+    /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
+    is_read_only: bool,
 }
 
 impl Driver for MySql {
@@ -133,7 +135,11 @@ impl Driver for MySql {
     }
 
     async fn identify(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
-        identify(connection, Some(identity), IDENTIFY.to_owned()).await.map(drop)
+        // The comparison of texts works whether `read_only` is a number or a word.
+        let text = format!(
+            "{IDENTIFY}, CONCAT(@@read_only) NOT IN ('0', 'OFF') OR @@innodb_read_only AS is_read_only"
+        );
+        identify(connection, Some(identity), text).await.map(drop)
     }
 
     async fn release_guard(
@@ -186,6 +192,10 @@ impl Driver for MySql {
     async fn restore(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
         let text = format!("{RESTORE}{}", identity.release_gates.lock());
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
+    fn is_read_only(identity: &Identity) -> bool {
+        identity.origin.lock().as_ref().is_some_and(|origin| origin.is_read_only)
     }
 
     fn is_same_address(one: &MySqlConnectOptions, other: &MySqlConnectOptions) -> bool {
@@ -296,6 +306,7 @@ impl Origin {
             server: row.try_get(2)?,
             short_id: row.try_get(3)?,
             since,
+            is_read_only: row.try_get("is_read_only").unwrap_or(false),
         })
     }
 

@@ -75,6 +75,8 @@ pub struct Identity {
     origin: Mutex<Option<Origin>>,
     /// Set when an abort found the transaction open and confirmed that it was rolled back.
     undone: AtomicBool,
+    /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
+    is_read_only: AtomicBool,
     /// A time before the transaction began. A server event that is older cannot have affected it.
     since: Tick,
 }
@@ -149,6 +151,7 @@ impl Driver for Postgres {
             lock_order: Mutex::default(),
             origin: Mutex::new(None),
             undone: AtomicBool::new(false),
+            is_read_only: AtomicBool::new(false),
             since: Tick::now(),
         }
     }
@@ -296,6 +299,10 @@ impl Driver for Postgres {
 
     async fn nested(connection: &mut PgConnection) -> sqlx::Result<Transaction<'_, Self>> {
         or_forgotten(Transaction::begin(connection, None)).await
+    }
+
+    fn is_read_only(identity: &Identity) -> bool {
+        identity.is_read_only.load(Ordering::Relaxed)
     }
 
     fn is_same_address(one: &PgConnectOptions, other: &PgConnectOptions) -> bool {
