@@ -76,6 +76,7 @@ async fn a_joined_call_under_a_role_without_rights_is_not_retryable() -> Result<
         sqlx::raw_sql(SWITCH).execute(&mut *outer).await?;
         let error = error_of(redeem_in(&locks, 1, "SELECT", &mut outer).await);
         assert!(!error.is_retryable() && error.to_string().contains("zklock_fence"), "{error}");
+        assert!(error.to_string().contains("SET ROLE"), "{error}");
     }
     Ok(())
 }
@@ -88,6 +89,22 @@ async fn g14_a_result_that_cannot_be_stored_fails_for_good() -> Result<()> {
     for body in [delete, read_only] {
         let error = error_of(redeem_in(&locks, 1, body, &mut *pool.begin().await?).await);
         assert!(!error.is_retryable(), "{error}");
+    }
+    Ok(())
+}
+
+#[zk_lock(path = "/until", once, locks = locks, until_commit = tx)]
+async fn redeem_until_commit(locks: &Locks, body: &'static str, tx: &mut PgConnection) -> Result<()> {
+    sqlx::raw_sql(body).execute(&mut *tx).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_a_result_that_until_commit_cannot_store_fails_for_good() -> Result<()> {
+    let (pool, locks) = shop().await?;
+    for body in [SWITCH, "DELETE FROM zklock_once", "SET TRANSACTION READ ONLY"] {
+        let error = error_of(redeem_until_commit(&locks, body, &mut *pool.begin().await?).await);
+        assert!(matches!(error, Error::NotCommitted { .. }) && !error.is_retryable(), "{error}");
     }
     Ok(())
 }
@@ -152,6 +169,33 @@ async fn a_dropped_table_of_records_is_reported() -> Result<()> {
     sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
     redeem(&locks, 0, "SELECT").await?;
     assert_eq!(warnings(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_joined_call_reports_a_missing_table_of_records() -> Result<()> {
+    log::start();
+    let (pool, locks) = shop().await?;
+    let warnings = || log::lines_with(&["`zklock_once` was missing", "/joined/404"]).len();
+    redeem_in(&locks, 404, "SELECT", &mut *pool.begin().await?).await?;
+    assert_eq!(warnings(), 0);
+    sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
+    redeem_in(&locks, 404, "SELECT", &mut *pool.begin().await?).await?;
+    assert_eq!(warnings(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g04_a_joined_call_keeps_the_later_time_of_the_previous_holder() -> Result<()> {
+    let (pool, locks) = shop().await?;
+    let mut older = pool.begin().await?;
+    let mut newer = pool.begin().await?;
+    redeem_in(&locks, 1, "SELECT", &mut newer).await?;
+    sqlx::raw_sql("DELETE FROM zklock_once").execute(&mut *newer).await?;
+    newer.commit().await?;
+    redeem_in(&locks, 1, "SELECT", &mut older).await?;
+    let is_later = "SELECT updated_at > now() FROM zklock_fence WHERE path = '/joined/1'";
+    assert!(sqlx::query_scalar::<_, bool>(is_later).fetch_one(&mut *older).await?);
     Ok(())
 }
 

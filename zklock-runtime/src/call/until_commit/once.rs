@@ -23,6 +23,10 @@ use crate::{
 /// How long a failed call waits for its rollback. A statement of its body may still be running.
 const ROLLBACK_TIME: Duration = Duration::from_secs(1);
 
+/// The error codes with which a retry would fail to store its result again: a missing privilege on PostgreSQL
+/// and MySQL, a read-only transaction on PostgreSQL and SQLite, and a character that the encoding lacks.
+const PERMANENT: [&str; 6] = ["42501", "42000", "25006", "8", "22021", "22P05"];
+
 /// A key that a call has claimed, and whose result is still to be stored.
 #[derive(Debug)]
 pub struct ClaimedKey {
@@ -134,10 +138,13 @@ impl ClaimedKey {
     async fn store(&self, tx: &mut dyn DynTransaction, answer: &str) -> Result<(), Error> {
         let Self { once, table, is_mysql } = self;
         let path = || once.first_path.clone();
-        let failed = |error: SqlError| Error::NotCommitted {
-            path: path(),
-            rolled_back: true,
-            source: Cause::new(error),
+        let not_committed = |source| Error::NotCommitted { path: path(), rolled_back: true, source };
+        let refused = |reason| not_committed(Cause::new(Error::Config { reason }));
+        let failed = |error: SqlError| match error.sqlstate() {
+            Some(code) if PERMANENT.contains(&code) => {
+                refused(format!("the result of `once` cannot be stored: {error}"))
+            }
+            _ => not_committed(Cause::new(error)),
         };
         let values = [answer, &once.template, &once.key];
         if *is_mysql {
@@ -152,10 +159,7 @@ impl ClaimedKey {
              RETURNING path AS value"
         );
         if tx.query(&update, &values).await.map_err(failed)?.is_none() {
-            return Err(failed(SqlError::new(
-                None,
-                "the body has removed or hidden its record in `zklock_once`",
-            )));
+            return Err(refused("the body has removed or hidden its record in `zklock_once`".to_owned()));
         }
         savepoint(tx, "RELEASE", once).await.map_err(failed)
     }

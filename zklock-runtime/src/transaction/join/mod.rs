@@ -26,7 +26,7 @@ use super::{
     stale_read::stale_read_error,
     test_transaction::Outer,
 };
-use crate::{error::Error, hold::Hold};
+use crate::{error::Error, hold::Hold, observe::log};
 
 /// A savepoint in the caller's transaction. The caller controls that transaction's time limits,
 /// isolation level and commit.
@@ -133,7 +133,16 @@ impl<'a, DB: Database> Joined<'a, DB> {
                     self.return_to_savepoint().await?;
                 }
                 match DB::create_once_table(&mut self.connection, records).await {
-                    Ok(()) => Ok(false),
+                    Ok(()) => {
+                        // This transaction may be on any database, so zklock cannot know whether the table is new.
+                        if !self.is_test_transaction() {
+                            log!(warn: path = %self.hold.path(), table = &**records, "the table `zklock_once` was \
+                                missing, so this call has created it in its caller's transaction. If the table \
+                                existed before, repeats of earlier requests will run again; restore its rows \
+                                from a backup");
+                        }
+                        Ok(false)
+                    }
                     Err(error) if DB::is_forbidden(&error) => {
                         Err(once::no_table::<DB>(&self.hold, Some(&error)))
                     }

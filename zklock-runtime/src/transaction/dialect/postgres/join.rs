@@ -85,7 +85,9 @@ pub(super) async fn advance_if_free(connection: &mut PgConnection, row: &Row) ->
 }
 
 const IS_SERIALIZABLE: &str = "(current_setting('transaction_isolation') = 'serializable')";
-const ASSIGNMENTS: &str = "SET token = $3, attempt = $4, writer = $5, updated_at = now()";
+/// The joined transaction may be older than the previous holder's, and `start_time` needs the later time.
+const ASSIGNMENTS: &str =
+    "SET token = $3, attempt = $4, writer = $5, updated_at = greatest(zklock_fence.updated_at, now())";
 const MAY_FOLLOW: &str = "zklock_fence.ensemble = $2 \
     AND (zklock_fence.token < $3 OR (zklock_fence.token = $3 AND zklock_fence.attempt = $4))";
 
