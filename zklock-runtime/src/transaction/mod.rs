@@ -66,6 +66,8 @@ mod writer_queue;
 pub(crate) use self::dialect::postgres::until_commit;
 #[cfg(feature = "mysql")]
 pub(crate) use self::join::snapshot;
+#[cfg(feature = "axum")]
+pub(crate) use self::once::NOTHING;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own_lock::Wanted;
 pub(crate) use self::{
@@ -77,7 +79,7 @@ pub(crate) use self::{
     fence::{Fence, adopt, clean_up},
     join::{JoinStart, OuterOwner},
     once::{
-        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record, keep, replay,
+        Claim, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record, keep, replay,
         serialize,
     },
     row_wait::RowWait,

@@ -14,6 +14,7 @@ mod function;
 mod join;
 mod limits;
 mod once;
+pub(crate) mod once_result;
 mod own_lock;
 mod row_wait;
 mod schemas;
