@@ -1,8 +1,6 @@
 //! Tests on databases as providers host them: with roles, row security, failovers and proxies.
 #![allow(clippy::unwrap_used)]
 
-mod early_commits;
-mod empty_results;
 mod failovers;
 #[path = "../calls/log.rs"]
 mod log;

@@ -66,8 +66,6 @@ mod writer_queue;
 pub(crate) use self::dialect::postgres::until_commit;
 #[cfg(feature = "mysql")]
 pub(crate) use self::join::snapshot;
-#[cfg(feature = "axum")]
-pub(crate) use self::once::NOTHING;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own_lock::Wanted;
 pub(crate) use self::{
@@ -79,7 +77,7 @@ pub(crate) use self::{
     fence::{Fence, adopt, clean_up},
     join::{JoinStart, OuterOwner},
     once::{
-        Claim, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record, keep, replay,
+        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record, keep, replay,
         serialize,
     },
     row_wait::RowWait,

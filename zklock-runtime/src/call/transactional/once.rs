@@ -13,7 +13,10 @@ use crate::{
     },
     error::{Cause, Error},
     handle::locks::Locks,
-    transaction::{BoxFuture, Database, NotStorable, Once, Origin, Record, State, Tx, finished_record},
+    transaction::{
+        BoxFuture, Database, NOTHING, NotStorable, Once, Origin, Record, State, Tx, UNFINISHED,
+        finished_record,
+    },
 };
 
 /// The functions that serialize and deserialize a result of type `R`. Only [`answers`] requires `R:
@@ -126,7 +129,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks that `record` belongs to the same request as `once`, and deserializes its result.
 ///
-/// A finished record proves the first call's commit, because its result was written after the body.
+/// The record proves the first call's commit, because it was written in the same transaction. A
+/// record without a result proves that only where the body cannot commit by accident, through DDL.
 pub(crate) fn stored_result<R>(
     once: &Once,
     record: &Record,
@@ -159,7 +163,7 @@ pub(crate) fn stored_result<R>(
              distinguishes them to the key"
         );
     }
-    if !record.is_finished(commits_by_ddl) {
+    if record.answer.as_deref().map_or(commits_by_ddl, |answer| answer == UNFINISHED) {
         return Err(Error::TransactionEnded {
             path: path.clone(),
             source: Cause::new(format!(
@@ -202,9 +206,10 @@ pub async fn note<R, DB: Database>(
     let (once, table) = (claim.once.clone(), claim.table.clone());
     claim.state = State::Over;
     let answer = serialized(&once, answers, &value)?;
-    if DB::STORES_AFTER_CHECK && is_own {
+    let must_store = answer != NOTHING || DB::COMMITS_BY_DDL;
+    if must_store && DB::STORES_AFTER_CHECK && is_own {
         claim.state = State::Ends(answer);
-    } else {
+    } else if must_store {
         let hold = call.guard.hold();
         let noted = tokio::select! {
             biased;

@@ -36,9 +36,9 @@ pub struct Once {
     pub(crate) first_path: LockPath,
     /// How long the record is kept. `None` means forever.
     pub(crate) keep: Option<Duration>,
-    /// Where, and under which role, PostgreSQL has inserted the key's record.
+    /// The value of PostgreSQL's setting `role` when the key was claimed.
     #[cfg(feature = "postgres")]
-    pub(crate) inserted: crate::sync::Mutex<crate::transaction::dialect::postgres::once_result::Inserted>,
+    pub(crate) role: crate::sync::Mutex<String>,
 }
 
 /// The `once` options of an attribute, which the macro emits as a constant.
@@ -138,7 +138,7 @@ impl Once {
         let is_list = paths.iter().nth(1).is_some();
         Self {
             #[cfg(feature = "postgres")]
-            inserted: crate::sync::Mutex::default(),
+            role: crate::sync::Mutex::default(),
             number: NUMBERS.fetch_add(1, Ordering::Relaxed),
             template: stored(template),
             key: stored(key),

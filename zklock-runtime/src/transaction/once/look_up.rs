@@ -2,7 +2,7 @@
 //! lock.
 //!
 //! Many retries of a request that has already succeeded can compete for the lock until some of them
-//! time out. These retries can read the stored result without the lock, because a finished record
+//! time out. These retries can read the stored result without the lock, because a committed record
 //! never changes.
 
 use std::{sync::Arc, time::Duration};
@@ -45,6 +45,8 @@ pub(crate) async fn finished_record<DB: Database>(
         None
     });
     let record = timeout(time_limit, task).await.ok()?.ok()??;
-    // A body can commit its record early, so an unfinished record may belong to a call that is still running.
-    (record.is_finished(DB::COMMITS_BY_DDL) && !record.is_expired).then_some(record)
+    // On MySQL, DDL in the user's function commits the record early. A record without a result may
+    // then belong to a call that is still running.
+    let is_finished = record.answer.is_some() || !DB::COMMITS_BY_DDL;
+    (is_finished && !record.is_expired).then_some(record)
 }

@@ -27,7 +27,7 @@ pub(crate) use self::{
     record::{
         Claim, Claimed, PendingResult, Record, Records, State, claim, finish_claim, no_table, not_written,
     },
-    result::{keep, replay, serialize},
+    result::{NOTHING, keep, replay, serialize},
     round_trip::NotStorable,
     sweep::clean_up_soon,
     vanished::UsedTables,
@@ -36,10 +36,6 @@ pub(crate) use self::{
 /// The number of expired records that are deleted at a time.
 pub(super) const BATCH: u64 = 1000;
 
-/// The JSON of a result without data, such as `()`. A record whose `answer` column is NULL means
-/// the same.
-pub(crate) const NOTHING: &str = "null";
-
-/// Stands in for the result of a call until its body has finished, in case the record is committed too early.
-/// This is not JSON, so an earlier release fails to read it instead of reporting a success.
+/// Stands in for the result of an `until_commit` call until its body has finished. This is not JSON, so
+/// an earlier release fails to read it instead of reporting a success.
 pub(crate) const UNFINISHED: &str = "Unfinished";

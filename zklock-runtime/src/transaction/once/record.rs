@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use sqlx::{ColumnIndex, Decode, Type};
 
-use super::{Once, UNFINISHED, in_flight::InFlight};
+use super::{Once, in_flight::InFlight};
 use crate::{
     error::Error,
     hold::Hold,
@@ -23,8 +23,9 @@ pub trait Records: Driver {
 
     /// Whether a DDL statement, such as `CREATE TABLE`, implicitly commits the open transaction.
     ///
-    /// On such a database, a record without a result belongs to an unfinished call. On the others, it
-    /// stands for an empty result, so the claim writes the mark `UNFINISHED`.
+    /// If so, the user's function can commit the record of its idempotency key too early. Every
+    /// finished call therefore stores a result, even an empty one. A record without a result then
+    /// belongs to an unfinished call.
     const COMMITS_BY_DDL: bool = false;
 
     /// Whether a call's own transaction stores its result with
@@ -60,8 +61,7 @@ pub trait Records: Driver {
     ///
     /// If the transaction has already ended or failed, this method must not overwrite another
     /// call's result. It should return `Ok` in that case, because a separate check before COMMIT
-    /// reports the problem. If the write matches no row for another reason, the method must fail,
-    /// unless the result is empty and no unfinished record is left.
+    /// reports the problem. If the write matches no row for another reason, the method must fail.
     fn store_result(
         connection: &mut Self::Connection,
         table: &str,
@@ -130,11 +130,6 @@ pub struct Record {
 }
 
 impl Record {
-    /// Returns whether the record's call has stored its result. See [`Records::COMMITS_BY_DDL`].
-    pub(crate) fn is_finished(&self, commits_by_ddl: bool) -> bool {
-        self.answer.as_deref().map_or(!commits_by_ddl, |answer| answer != UNFINISHED)
-    }
-
     /// Decodes a row with the columns `function_name, parameters, path, answer`, followed by a
     /// boolean for `is_expired`.
     #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "MySQL reads these columns as bytes"))]

@@ -3,7 +3,7 @@
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    NOTHING, Record,
+    Record,
     round_trip::{self, NotStorable},
 };
 
@@ -74,6 +74,10 @@ impl<T: Serialize + DeserializeOwned, E> Replay for Result<T, E> {
         Ok(kept)
     }
 }
+
+/// The JSON of a result without data, such as `()`. A record whose `answer` column is NULL means
+/// the same.
+pub(crate) const NOTHING: &str = "null";
 
 /// Serializes a result to JSON. It also deserializes the JSON once and compares the two values, so
 /// that the first call fails if a repeat would get no result or a different one.

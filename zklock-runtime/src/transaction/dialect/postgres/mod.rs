@@ -14,7 +14,6 @@ mod function;
 mod join;
 mod limits;
 mod once;
-pub(crate) mod once_result;
 mod own_lock;
 mod row_wait;
 mod schemas;

@@ -1,6 +1,6 @@
 //! The PostgreSQL statements for `once` records.
 
-use std::time::Duration;
+use std::{fmt::Write, time::Duration};
 
 use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
 
@@ -8,15 +8,14 @@ use super::{
     Identity,
     advance::{self, Query},
     fence::Text,
-    function::Literal,
-    once_result::{self, Inserted},
+    sync::out_of_sync,
 };
 use crate::{
     error::code::pg,
     transaction::{
         database::{Driver, GUARD},
         fence::Row,
-        once::{BATCH, Claimed, Once, PendingResult, Record, Records, UNFINISHED},
+        once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
         tables::ONCE_TABLE,
     },
 };
@@ -48,10 +47,7 @@ impl Records for Postgres {
                 {
                     return Ok(Claimed::Refused);
                 }
-                let insert = insert(table, 0, "");
-                query(AssertSqlSafe(format!(
-                    "WITH claimed AS ({insert}) SELECT * FROM (SELECT) told LEFT JOIN claimed ON true"
-                )))
+                query(AssertSqlSafe(format!("WITH claimed AS ({}) SELECT {OUTCOME}", insert(table, 0, ""))))
             }
         };
         let Some(claimed) = bind(claim, once).fetch_optional(&mut *connection).await? else {
@@ -62,11 +58,8 @@ impl Records for Postgres {
             (Some(identity), None) => advance::record_identity(identity, &claimed)?,
             (None, _) => {}
         }
-        if claimed.try_get::<Option<bool>, _>("is_first")?.is_none() {
-            return Ok(Claimed::Repeat);
-        }
-        *once.inserted.lock() = Inserted::read(&claimed)?;
-        Ok(Claimed::First)
+        *once.role.lock() = claimed.try_get("claimed_as")?;
+        Ok(if claimed.try_get("is_first")? { Claimed::First } else { Claimed::Repeat })
     }
 
     async fn read_record(
@@ -103,13 +96,24 @@ impl Records for Postgres {
 
     async fn store_result(
         connection: &mut PgConnection,
-        _: &str,
+        table: &str,
         once: &Once,
         answer: &str,
     ) -> sqlx::Result<()> {
-        match once_result::store_after(connection, "", once, answer).await {
-            Err(error) if pg::is(&error, &[pg::IN_FAILED_TRANSACTION]) => Ok(()),
-            stored => stored?,
+        // The claim has given the transaction an id, so a missing id means that the body has ended it.
+        let text = "SELECT current_setting('role') AS body_role, txid_current_if_assigned() IS NULL";
+        let rows = match raw_sql(text).fetch_all(&mut *connection).await {
+            Err(error) if pg::is(&error, &[pg::IN_FAILED_TRANSACTION]) => return Ok(()),
+            rows => rows?,
+        };
+        match &rows[..] {
+            [row] if row.try_column("body_role").is_ok() => {
+                if row.try_get(1)? {
+                    return update(connection, table, once, answer).await.map(drop);
+                }
+                store_as_claimed(connection, row.try_get(0)?, table, once, answer).await
+            }
+            _ => Err(out_of_sync()),
         }
     }
 
@@ -120,14 +124,23 @@ impl Records for Postgres {
         pending_result: &PendingResult,
     ) -> sqlx::Result<sqlx::Result<()>> {
         let PendingResult { once, table, answer } = pending_result;
-        let release = format!("RELEASE SAVEPOINT {GUARD}; ");
-        let stored = once_result::store_after(connection, &release, once, answer).await;
-        if stored.as_ref().is_err_and(|error| pg::is(error, &[pg::NO_ACTIVE_TRANSACTION])) {
-            // If the body has committed the record, none of its writes is left to roll back. The call
-            // fails, but it is complete, so repeats get its result.
-            let _ = once_result::update(connection, table, once, answer).await;
+        // As in `release_guard`, the column's name shows that the reply belongs to this request. Reading
+        // the role in the same message saves a round trip.
+        let text = format!("RELEASE SAVEPOINT {GUARD}; SELECT current_setting('role') AS zklock_role");
+        let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
+            Err(error) if pg::is(&error, &[pg::NO_ACTIVE_TRANSACTION]) => {
+                // The body may have committed the record itself. The call fails, but repeats need its result.
+                let _ = update(connection, table, once, answer).await;
+                return Err(error);
+            }
+            rows => rows?,
+        };
+        match &rows[..] {
+            [row] if row.try_column("zklock_role").is_ok() => {
+                Ok(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await)
+            }
+            _ => Err(out_of_sync()),
         }
-        stored
     }
 
     async fn expire(connection: &mut PgConnection, table: &str, once: &Once) -> sqlx::Result<()> {
@@ -163,14 +176,71 @@ impl Records for Postgres {
     }
 }
 
+/// Stores `answer` under the role that claimed the key, because `body_role` may not see the record.
+/// The body's role is selected again afterwards, for deferred triggers and for an outer transaction.
+async fn store_as_claimed(
+    connection: &mut PgConnection,
+    body_role: &str,
+    table: &str,
+    once: &Once,
+    answer: &str,
+) -> sqlx::Result<()> {
+    let role = once.role.lock().clone();
+    let select = |role| query("SELECT set_config('role', $1, true)").bind(role);
+    if role != body_role {
+        select(role.as_str()).execute(&mut *connection).await?;
+    }
+    if !update(connection, table, once, answer).await? {
+        return Err(not_written());
+    }
+    if role != body_role {
+        select(body_role).execute(connection).await?;
+    }
+    Ok(())
+}
+
+/// Writes `answer` to the key's record. Returns `false` if no record without a result was found.
+async fn update(connection: &mut PgConnection, table: &str, once: &Once, answer: &str) -> sqlx::Result<bool> {
+    // The database's encoding may lack a character that is in the result. Send a non-ASCII
+    // result both as UTF-8 and with JSON escapes, and let the server pick the form that it can
+    // store. Both are sent as bytes, so that the server does not try to convert the other form.
+    let value = if answer.is_ascii() {
+        "$3"
+    } else {
+        "convert_from(CASE WHEN getdatabaseencoding() IN ('UTF8', 'SQL_ASCII') THEN $3 ELSE $4 END, 'UTF8')"
+    };
+    let text = format!(
+        "UPDATE {table} SET answer = {value} WHERE template = $1 AND once_key = $2 AND answer IS NULL"
+    );
+    let update = query(AssertSqlSafe(text)).bind(&once.template).bind(&once.key);
+    let update = if answer.is_ascii() {
+        update.bind(answer)
+    } else {
+        update.bind(answer.as_bytes()).bind(escaped(answer).into_bytes())
+    };
+    Ok(update.execute(connection).await?.rows_affected() == 1)
+}
+
+/// Returns equivalent JSON that has only ASCII characters. Other characters can occur only inside
+/// JSON strings, where an escape sequence may replace them.
+fn escaped(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte) if byte.is_ascii() => text.push(byte.into()),
+            // Writing to a `String` cannot fail.
+            _ => _ = write!(text, "\\u{unit:04x}"),
+        }
+    }
+    text
+}
+
 /// Wraps the SQL statement `first` in a query that also inserts the record of the idempotency key,
-/// provided that `first` returns a row. The row gains the columns of [`insert`], which are NULL unless the
-/// key was new. `parameters` is the number of parameters that `first` uses.
+/// provided that `first` returns a row. The row gains a column `is_first`, which is true if the key
+/// was new. `parameters` is the number of parameters that `first` uses.
 fn claim_after(first: &str, parameters: usize, table: &str) -> String {
     let insert = insert(table, parameters, " FROM told");
-    format!(
-        "WITH told AS ({first}), claimed AS ({insert}) SELECT *, {PLANNER} FROM told LEFT JOIN claimed ON true"
-    )
+    format!("WITH told AS ({first}), claimed AS ({insert}) SELECT told.*, {OUTCOME}, {PLANNER} FROM told")
 }
 
 fn bind(claim: Query, once: &Once) -> Query {
@@ -183,26 +253,20 @@ fn bind(claim: Query, once: &Once) -> Query {
         .bind(once.keep.map(|keep| i64::try_from(keep.as_micros()).unwrap_or(i64::MAX)))
 }
 
-/// Returns the INSERT for the record. Its six parameters are numbered from `before + 1`. It returns the
-/// column `is_first` and those of [`Inserted`].
-///
-/// A role without the UPDATE privilege could never remove the mark [`UNFINISHED`], so it writes none.
-/// Such a role can still make calls that return `()`.
+/// Returns the INSERT for the record. Its six parameters are numbered from `before + 1`.
 fn insert(table: &str, before: usize, from: &str) -> String {
     let [template, key, function, parameters, path, keep] = std::array::from_fn(|index| before + index + 1);
-    let oid = format!("{}::regclass::oid", Literal(table));
     format!(
-        "INSERT INTO {table} (template, once_key, function_name, parameters, path, answer, expires_at) \
+        "INSERT INTO {table} (template, once_key, function_name, parameters, path, expires_at) \
          SELECT ${template}::text, ${key}::text, ${function}::text, ${parameters}::text, ${path}::text, \
-         CASE WHEN has_column_privilege({oid}, 'answer', 'UPDATE') THEN '{UNFINISHED}' END, \
-         now() + ${keep}::int8 * interval '1 microsecond'{from} ON CONFLICT DO NOTHING \
-         RETURNING true AS is_first, {}",
-        Inserted::columns(&oid)
+         now() + ${keep}::int8 * interval '1 microsecond'{from} ON CONFLICT DO NOTHING RETURNING 1"
     )
 }
+
+/// The result columns of a claim.
+const OUTCOME: &str = "EXISTS (SELECT FROM claimed) AS is_first, current_setting('role') AS claimed_as";
 
 /// A result column that disables sequential scans if the idempotency key already has a record. The
 /// call reads that record next, and at SERIALIZABLE a scan would conflict with every other write to
 /// the table. The user's function does not run in that case, so the setting need not be reset.
-const PLANNER: &str =
-    "CASE WHEN is_first IS NULL THEN set_config('enable_seqscan', 'off', true) END AS planner";
+const PLANNER: &str = "CASE WHEN NOT EXISTS (SELECT FROM claimed) THEN set_config('enable_seqscan', 'off', true) END AS planner";

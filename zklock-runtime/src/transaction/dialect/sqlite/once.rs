@@ -5,7 +5,7 @@ use sqlx::{Sqlite, SqliteConnection, query, query_scalar, raw_sql};
 use super::{Identity, bind_advance};
 use crate::transaction::{
     fence::Row,
-    once::{BATCH, Claimed, NOTHING, Once, Record, Records, UNFINISHED, not_written},
+    once::{BATCH, Claimed, Once, Record, Records, not_written},
 };
 
 /// The current time in milliseconds since 1970, the format of all timestamps in these tables.
@@ -46,18 +46,18 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
             Some(row) => bind_advance(
                 concat!(
                     advance!(),
-                    "; INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at, answer) ",
+                    "; INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
                     "SELECT $7, $8, $9, $10, $11, ",
                     now!(),
-                    " + $12, $13 WHERE changes() = 1 ON CONFLICT DO NOTHING"
+                    " + $12 WHERE changes() = 1 ON CONFLICT DO NOTHING"
                 ),
                 row,
             ),
             None => query(concat!(
-                "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at, answer) ",
+                "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, expires_at) ",
                 "VALUES ($1, $2, $3, $4, $5, ",
                 now!(),
-                " + $6, $7) ON CONFLICT DO NOTHING"
+                " + $6) ON CONFLICT DO NOTHING"
             )),
         };
         let written = claim
@@ -67,7 +67,6 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
             .bind(once.parameters.as_deref())
             .bind(once.path.as_str())
             .bind(once.keep.map(|keep| i64::try_from(keep.as_millis()).unwrap_or(i64::MAX / 2)))
-            .bind(UNFINISHED)
             .execute(connection)
             .await?;
         Ok(match written.rows_affected().checked_sub(row.is_some().into()) {
@@ -106,20 +105,13 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
 
     async fn store_result(
         connection: &mut SqliteConnection,
-        table: &str,
+        _: &str,
         once: &Once,
         answer: &str,
     ) -> sqlx::Result<()> {
-        let text = "UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer = $4";
-        let update = keyed(text, once).bind((answer != NOTHING).then_some(answer)).bind(UNFINISHED);
-        if update.execute(&mut *connection).await?.rows_affected() == 1 {
-            return Ok(());
-        }
-        if answer == NOTHING
-            && Self::read_record(connection, table, once)
-                .await?
-                .is_none_or(|record| record.is_finished(false))
-        {
+        let text =
+            "UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer IS NULL";
+        if keyed(text, once).bind(answer).execute(&mut *connection).await?.rows_affected() == 1 {
             return Ok(());
         }
         // BEGIN succeeds only if the transaction has ended, which the check before COMMIT reports.
