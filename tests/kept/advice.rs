@@ -1,9 +1,9 @@
 //! An error names `until_commit = false` if a guess has caused it.
 
-use std::future::pending;
+use std::{future::pending, time::Duration};
 
 use zklock::{
-    Error, Locks,
+    Error, Locks, TestClock,
     sqlx::{PgPool, Postgres},
     zk_lock,
 };
@@ -46,6 +46,24 @@ async fn a_lost_lock_and_an_upgrade_name_the_guess() -> Outcome {
         Ok(locks.write("/inner").acquire().await.map(drop)?)
     });
     check(upgraded.await, |error| matches!(error, Error::WrongKind { .. }), true);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_overrun_that_the_outer_body_ignores_names_the_guess() -> Outcome {
+    let (clock, pool) = (TestClock::new(), PgPool::connect(&postgres_url().await?).await?);
+    let locks =
+        &Locks::builder("memory:").grace(Duration::from_hours(100)).test_clock(&clock).pool(pool).await?;
+    let is_overrun = |error: &Error| matches!(error, Error::Overrun { .. });
+    let called = outer::<Postgres, _>(locks, async |_| {
+        let slow = async {
+            clock.advance(Duration::from_hours(2));
+            pending().await
+        };
+        check(guessed(locks, "inner", slow).await, is_overrun, false);
+        Ok(())
+    });
+    check(soon("the outer call", called).await, is_overrun, true);
     Ok(())
 }
 

@@ -61,7 +61,7 @@ impl Hold {
     /// Returns at once if an outer call's transaction still needs the lock. That transaction cannot
     /// end before this call returns, so waiting would deadlock.
     pub(crate) async fn released(&self) {
-        if !self.is_kept() {
+        if !self.is_needed_outside() {
             self.gone().await;
         }
     }
