@@ -1,6 +1,6 @@
 //! Tests of `until_commit` without a transaction argument, and of the guess that it replaces.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Instant};
 
 use zklock::{
     Error, Locks,
@@ -89,6 +89,29 @@ async fn g02_an_old_snapshot_spares_a_guessed_call_that_sent_no_statement() -> O
 async fn g02_an_old_snapshot_spares_an_idle_call_on_mysql() -> Outcome {
     let server = zklock_testkit::MySql::start().await?.ok_or("MySQL is not installed")?;
     check_old_snapshots(&server.create_database("kept").await?).await
+}
+
+#[tokio::test]
+async fn guessed_calls_share_their_extra_connections() -> Outcome {
+    let server = zklock_testkit::MariaDb::start().await?;
+    let pool = PoolOptions::<MySql>::new()
+        .max_connections(1)
+        .connect(&server.create_database("kept").await?)
+        .await?;
+    let locks = &patient("memory:").pool(pool.clone()).await?;
+    let connections = async || -> Outcome<u64> {
+        let (_, count): (String, String) =
+            sqlx::query_as("SHOW GLOBAL STATUS LIKE 'Connections'").fetch_one(&pool).await?;
+        Ok(count.parse()?)
+    };
+    let (before, since) = (connections().await?, Instant::now());
+    for _ in 0..200 {
+        outer::<MySql, _>(locks, async |_| guessed(locks, "inner", async { Ok(()) }).await).await?;
+    }
+    // Up to four connections are opened every two seconds.
+    let opened = connections().await? - before;
+    assert!(opened <= 4 + 2 * since.elapsed().as_secs(), "{opened} connections were opened");
+    Ok(())
 }
 
 #[zk_lock(path = "/inner", locks = locks)]
