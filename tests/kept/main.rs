@@ -6,6 +6,7 @@
 mod advice;
 mod deadlines;
 mod guess;
+mod lock_timeout;
 mod serializable;
 #[path = "../support/mod.rs"]
 mod support;

@@ -22,6 +22,7 @@ pub(crate) mod once;
 mod own;
 pub(super) mod patience;
 pub(crate) mod route;
+mod row_limit;
 pub(crate) mod storable;
 pub(crate) mod verdict;
 
