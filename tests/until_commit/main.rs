@@ -8,7 +8,10 @@ mod joined;
 mod libraries;
 mod limits;
 mod own_type;
+mod process;
 mod setups;
+#[path = "../support/size.rs"]
+mod size;
 mod suite;
 mod world;
 

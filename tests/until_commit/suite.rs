@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use zklock::{Error, Locks, SqlError, SqlTransaction as _, zk_lock};
-use zklock_testkit::{PgBouncer, Request, wait_until};
+use zklock_testkit::{PgBouncer, Request, Signal, wait_until};
 
 use crate::{
     libraries::{Library, Tx},
+    process::Holder,
+    size::size,
     world::{LONG, Store, World, lock, try_lock},
 };
 
@@ -93,20 +95,21 @@ pub(crate) async fn g04_a_request_dropped_during_commit_keeps_its_lock_until_the
     assert_eq!(increment(&world.theirs, &mut second).await.unwrap(), 2);
 }
 
-/// To the database, a killed process is a connection that closes without a message.
 pub(crate) async fn g08_a_killed_holder_is_freed(world: World) {
-    let (proxy, mut killed) = world.begin_behind_proxy().await;
-    increment(&world.ours, &mut killed).await.unwrap();
-    proxy.cut();
-    assert_eq!(increment(&world.theirs, &mut world.begin().await).await.unwrap(), 1);
+    let (killed, mut next) = (Holder::start(&world, LONG), world.begin().await);
+    world.queued("/a", 0).await;
+    assert_eq!(try_lock(world.theirs.mutex("/a"), &mut next).await, None);
+    killed.signal(Signal::Kill);
+    assert_eq!(increment(&world.theirs, &mut next).await.unwrap(), 1);
 }
 
 pub(crate) async fn g06_a_paused_holder_is_freed_and_cannot_commit(world: World) {
-    let mut paused = world.begin().await;
-    paused.increment().await;
-    world.ours.mutex("/a").timeout(Duration::from_millis(200)).until_commit(&mut paused).await.unwrap();
+    let paused = Holder::start(&world, Duration::from_millis(500));
+    world.queued("/a", 0).await;
+    paused.signal(Signal::Stop);
     assert_eq!(increment(&world.theirs, &mut world.begin().await).await.unwrap(), 1);
-    paused.query_text("COMMIT", &[]).await.unwrap_err();
+    paused.signal(Signal::Continue);
+    paused.fails_to_commit();
 }
 
 pub(crate) async fn g13_a_busy_lock_names_its_holder_and_leaves_the_transaction_unchanged(world: World) {
@@ -215,8 +218,8 @@ pub(crate) async fn g14_a_failed_call_frees_its_key_and_a_dropped_one_is_reporte
 }
 
 pub(crate) async fn a_transaction_locks_thousands_of_paths(world: World) {
-    // The number of paths does not concern the library, so one library is enough for the full size.
-    let size = if world.library == Library::Diesel { 5000 } else { 100 };
+    // The number of paths hardly concerns the library, so a normal run has the full size on only one.
+    let size = if world.library == Library::Diesel { 5000 } else { size(100, 5000) };
     let paths: Vec<_> = (0..size).map(|number| format!("/rows/{number:04}")).collect();
     let (mut tx, mut other) = (world.begin().await, world.begin().await);
     for list in paths[..30].chunks(1).chain(paths[30..].chunks(50)) {
