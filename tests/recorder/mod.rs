@@ -120,6 +120,22 @@ pub mod __private {
         enter(spec, locks, path)
     }
 
+    pub fn request<'a>(
+        _: Kind,
+        spec: &'static Spec,
+        locks: Option<&'a Locks>,
+        path: Result<zklock::LockPath, Error>,
+    ) -> Entering<'a> {
+        Box::pin(enter(spec, locks, path))
+    }
+
+    type Entering<'a> = std::pin::Pin<Box<dyn Future<Output = Result<Call, Error>> + Send + 'a>>;
+
+    pub fn enter_joining<'a, T, S>(request: Entering<'a>, _: Via, _: &mut S) -> Entering<'a> {
+        let _ = std::marker::PhantomData::<T>;
+        request
+    }
+
     pub fn guard(call: &Call) -> &zklock::Guard {
         zklock::__private::guard(call.inner())
     }

@@ -9,6 +9,7 @@ mod libraries;
 mod limits;
 mod own_type;
 mod process;
+mod reentry;
 mod setups;
 #[path = "../support/size.rs"]
 mod size;

@@ -14,13 +14,17 @@ impl Service {
         };
         let kind = ::zklock::__private::Kind::Fair;
         let via = ::zklock::__private::Via::Join;
-        let out = match ::zklock::__private::enter_transaction(
-                kind,
-                spec,
-                ::zklock::__private::core::option::Option::None,
-                path,
-                via,
-            )
+        let request = ::zklock::__private::request(
+            kind,
+            spec,
+            ::zklock::__private::core::option::Option::None,
+            path,
+        );
+        let mut source = &mut *outer;
+        let out = match ::zklock::__private::enter_joining::<
+            PgConnection,
+            _,
+        >(request, via, &mut source)
             .await
         {
             ::zklock::__private::core::result::Result::Ok(mut call) => {

@@ -83,6 +83,15 @@ impl Source {
         }
     }
 
+    /// Returns `true` if the source may be a transaction, and can be used before the lock is granted.
+    pub(crate) fn may_join_before_lock(&self) -> bool {
+        match self {
+            Self::Join(_) | Self::Generic(_) => true,
+            Self::Reference(Expr::Reference(reference)) => self.joins() && is_place(&reference.expr),
+            _ => false,
+        }
+    }
+
     /// Returns `true` if the call joins the caller's transaction instead of beginning one.
     pub(crate) fn joins(&self) -> bool {
         match self {

@@ -156,7 +156,8 @@ impl Expansion<'_> {
         };
         let (bind_spec, spec) = self.spec();
         let arguments = quote!(#spec, #given_locks, #path_of);
-        let enter = self.enter(&arguments);
+        let (bind_outer, enter) =
+            self.enter_joining(&arguments).unwrap_or_else(|| (TokenStream::new(), self.enter(&arguments)));
         let bind_via = plan.transaction.as_ref().map(|transaction| self.bind_via(transaction, &given_locks));
         let mutable = plan.transaction.as_ref().map(|_| quote!(mut));
         let replay_if_busy = self.replay_if_busy(&given_locks);
@@ -175,6 +176,7 @@ impl Expansion<'_> {
             #bind_locks
             #bind_spec
             #bind_via
+            #bind_outer
             #bind_refusal
             let #out = match #enter.await {
                 #ok(#mutable #call) => {

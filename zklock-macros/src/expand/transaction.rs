@@ -136,6 +136,21 @@ impl Expansion<'_> {
         quote!(let #kind = #given_kind; let #via = #chosen;)
     }
 
+    /// Generates the statements and the call that acquire the lock, if the transaction to join can be
+    /// asked for the locks that it already has.
+    pub(super) fn enter_joining(&self, arguments: &TokenStream) -> Option<(TokenStream, TokenStream)> {
+        let Self { plan, rt, .. } = self;
+        let Transaction { connection, source, .. } =
+            plan.transaction.as_ref().filter(|transaction| transaction.source.may_join_before_lock())?;
+        let [kind, via, request] = ["kind", "via", "request"].map(local);
+        // A generic parameter cannot be reborrowed, so it moves into a mutable variable of the same name.
+        let outer = if let Source::Generic(name) = source { name.clone() } else { local("source") };
+        let (source, span) = self.source(source);
+        let bind = quote!(let #request = #rt::request(#kind, #arguments); let mut #outer = #source;);
+        let enter = quote!(#rt::enter_joining::<#connection, _>(#request, #via, &mut #outer));
+        Some((bind, respan(&enter, span?)))
+    }
+
     /// Generates the match arm for a `once` call that did not get its lock. Such a call still
     /// returns the stored result if an earlier call has finished. `locks` is the optional `Locks`.
     pub(super) fn replay_if_busy(&self, locks: &TokenStream) -> Option<TokenStream> {

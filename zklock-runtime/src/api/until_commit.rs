@@ -60,6 +60,8 @@ impl Lock {
 
     /// Does the same as [`until_commit`](Self::until_commit) if the lock is free. Otherwise it returns
     /// `None`, and the transaction stays usable.
+    ///
+    /// On SQLite, the call waits for any other writing transaction, and can fail with [`Error::Database`].
     pub async fn try_until_commit(self, tx: &mut impl SqlTransaction) -> Result<Option<FencingToken>, Error> {
         match self.wait(Duration::ZERO).until_commit(tx).await {
             Ok(token) => Ok(Some(token)),

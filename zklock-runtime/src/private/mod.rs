@@ -42,7 +42,7 @@ pub use self::{
     },
     transaction::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,
-        enter_transaction, finish, open, param, via,
+        enter_joining, enter_transaction, finish, open, param, request, via,
     },
     watched::{NotWatched, Returning},
 };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{Boxed, Call, Interrupted, Kind, Locks, Paths, Spec, Via, end};
 use crate::{
+    call::acquire::LockRequest,
     call::transactional::{
         self,
         after_commit::begin_with_list,
@@ -45,6 +46,37 @@ pub fn enter_transaction(
 ) -> Boxed<'static, Result<Call, Error>> {
     let request = spec.request(kind, locks, paths.map(Into::into));
     Box::pin(async move { transactional::acquire(request?, via).await })
+}
+
+/// The locks that a call wants. It borrows nothing, because the expressions for `locks` and `pool` may
+/// borrow the same argument.
+#[derive(Debug)]
+pub struct Request(Result<LockRequest, Error>);
+
+/// Builds the argument of [`enter_joining`].
+pub fn request(
+    kind: Kind,
+    spec: &Spec,
+    locks: Option<&Locks>,
+    paths: Result<impl Into<Paths>, Error>,
+) -> Request {
+    Request(spec.request(kind, locks, paths.map(Into::into)))
+}
+
+/// Replaces [`enter_transaction`] if `source` may be a transaction that already has one of the locks.
+pub fn enter_joining<'f, 'a, T, S>(
+    request: Request,
+    via: Via,
+    source: &'f mut S,
+) -> Boxed<'f, Result<Call, Error>>
+where
+    T: TxParam,
+    S: Connections<'a, T::Database>,
+{
+    match request.0 {
+        Ok(request) => transactional::acquire_in::<T::Database>(request, via, source.outer_connection()),
+        Err(error) => Box::pin(std::future::ready(Err(error))),
+    }
 }
 
 /// Begins the transaction of a call.

@@ -34,6 +34,12 @@ pub trait Source<'a, DB: Database>: Send {
     fn own_pool(&self, _installed: Option<Pool<DB>>) -> Option<Pool<DB>> {
         None
     }
+
+    /// Returns the connection to join, if the application may have begun its transaction.
+    #[doc(hidden)]
+    fn outer_connection(&mut self) -> Option<&mut DB::Connection> {
+        None
+    }
 }
 
 /// The kinds of [`Source`], without their concrete types.
@@ -88,6 +94,10 @@ impl<'a, DB: Database> Source<'a, DB> for &'a mut Transaction<'_, DB> {
     fn origin(self) -> Origin<'a, DB> {
         Origin::Outer(&mut **self)
     }
+
+    fn outer_connection(&mut self) -> Option<&mut DB::Connection> {
+        Some(&mut ***self)
+    }
 }
 
 macro_rules! connection {
@@ -97,6 +107,10 @@ macro_rules! connection {
         impl<'a> Source<'a, $database> for &'a mut $connection {
             fn origin(self) -> Origin<'a, $database> {
                 Origin::Outer(self)
+            }
+
+            fn outer_connection(&mut self) -> Option<&mut $connection> {
+                Some(self)
             }
         }
     };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    acquire,
+    acquire_in,
     after_commit::begin_with_list,
     finish::finish,
     once::{Answers, abandon, earlier, note, replay_without_lock},
@@ -25,7 +25,7 @@ type Key<R> = (Arc<Once>, Answers<R>);
 /// Acquires the lock, runs `body` in a transaction from `source`, and commits if `body` returns `Ok`.
 pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
     request: LockRequest,
-    source: impl Source<'a, DB>,
+    mut source: impl Source<'a, DB>,
     key: Option<Key<Result<T, E>>>,
     body: impl AsyncFnOnce(&mut DB::Connection) -> Result<T, E>,
 ) -> Result<T, E> {
@@ -40,7 +40,8 @@ pub(crate) async fn run<'a, DB: Database, T, E: From<Error>>(
     }
     let via = route::via(&locks, kind, SPEC, &source, once.as_ref());
     let mut refusal = Refusal::default();
-    let mut call = match (refusal.defer(acquire(request, via)).await, &once, &answers) {
+    let acquired = acquire_in::<DB>(request, via, source.outer_connection());
+    let mut call = match (refusal.defer(acquired).await, &once, &answers) {
         (Ok(call), ..) => call,
         (Err(busy @ Error::Busy { .. }), Some(once), Some(answers)) => {
             let replay = replay_without_lock(Some(&locks), source.origin(), Ok(once.clone()), answers, busy);

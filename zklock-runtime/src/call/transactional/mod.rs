@@ -3,7 +3,7 @@
 //! 1. `route` chooses how the call gets its lock and its transaction.
 //! 2. [`acquire`] gets the lock.
 //! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. If
-//!    the call is blocked there, `patience` gives up its grant and asks again.
+//!    the call is blocked there, `patience` gives up its grant and asks again, within the `row_limit`.
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12).
@@ -33,6 +33,7 @@ use crate::{
         granted::Call,
     },
     error::Error,
+    transaction::{BoxFuture, Database},
 };
 
 /// Acquires the locks of a transactional call.
@@ -46,4 +47,26 @@ pub(crate) async fn acquire(request: LockRequest, via: Via) -> Result<Call, Erro
     };
     let guard = if has_connection { with_connection(granted).await? } else { granted.await? };
     Ok(Call { patience: Some(Box::new(Patience::new(request, asked))), ..Call::new(guard, false) })
+}
+
+/// Acquires the locks of a call that may join the transaction on `outer`. If that transaction has locked
+/// one of the paths with `until_commit`, the queue would grant the path only after the commit.
+#[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has such locks"))]
+pub(crate) fn acquire_in<DB: Database>(
+    request: LockRequest,
+    via: Via,
+    outer: Option<&mut DB::Connection>,
+) -> BoxFuture<'_, Result<Call, Error>> {
+    #[cfg(feature = "postgres")]
+    if let Some(outer) = outer.and_then(|outer| (outer as &mut dyn std::any::Any).downcast_mut()) {
+        use super::until_commit::{Purpose, lock, reentry::holds_any};
+        return Box::pin(async move {
+            if holds_any(outer, &request).await {
+                lock(request, outer, Purpose::Body).await
+            } else {
+                acquire(request, via).await
+            }
+        });
+    }
+    Box::pin(acquire(request, via))
 }

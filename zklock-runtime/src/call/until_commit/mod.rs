@@ -9,6 +9,8 @@ mod joined;
 pub(crate) mod once;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "postgres")]
+pub(super) mod reentry;
 
 use std::time::Duration;
 

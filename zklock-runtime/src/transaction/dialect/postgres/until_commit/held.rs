@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
+use sqlx::{PgConnection, Row as _, raw_sql};
 use uuid::Uuid;
 
 use crate::{
@@ -33,6 +34,18 @@ pub(crate) struct Entry {
 }
 
 impl Held {
+    /// Reads the list, unless the transaction lacks the label that comes with a transaction lock.
+    pub(crate) async fn read(connection: &mut PgConnection) -> sqlx::Result<Self> {
+        // Unlike SHOW, a SELECT could fix the transaction's snapshot before the call has its lock.
+        let label: String = raw_sql("SHOW application_name").fetch_one(&mut *connection).await?.try_get(0)?;
+        if !label.starts_with("zk:") {
+            return Ok(Self::default());
+        }
+        let row =
+            raw_sql("SELECT concat(current_setting('zklock.held', true))").fetch_one(connection).await?;
+        row.try_get::<String, _>(0).map(Self::from)
+    }
+
     pub(crate) async fn write(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
         tx.query("SELECT set_config('zklock.held', $1::text, true) AS value", &[&self.to_string()])
             .await

@@ -37,12 +37,22 @@ pub(crate) struct Context {
     /// Whether a transaction has lacked the function. Other ones may lack it too, for example because
     /// each tenant has its own schema.
     has_missed_function: AtomicBool,
+    is_used: AtomicBool,
 }
 
 impl Context {
     pub(crate) fn new(identity: &str, url: &str) -> Self {
         let store = url.starts_with("postgres").then(|| url.parse().ok()).flatten();
         Self { identity: identity.to_owned(), store, ..Self::default() }
+    }
+
+    pub(crate) fn mark_as_used(&self) {
+        self.is_used.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether any call has given a lock to a transaction of the application.
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
     }
 
     /// Returns whether an earlier call has found the lock tables in its caller's database.

@@ -1,0 +1,80 @@
+//! A joined call re-enters a lock that its transaction has taken with `until_commit`.
+
+use sqlx::{Connection as _, PgConnection, Postgres};
+use zklock::{Error, Locks, Source, zk_lock};
+
+use crate::{
+    libraries::Library,
+    world::{Store, World, lock, try_lock},
+};
+
+#[zk_lock(path = "/a", wait = "20s", locks = locks, transactional(pool = outer))]
+async fn joined(locks: &Locks, outer: &mut PgConnection, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = ["/a", "/b"], once = "{key}", locks = locks, transactional(pool = db))]
+async fn list(
+    locks: &Locks,
+    db: impl Source<'_, Postgres>,
+    key: u32,
+    #[tx] _tx: &mut PgConnection,
+) -> Result<(), Error> {
+    Ok(())
+}
+
+struct Repository<'a>(&'a Locks, &'a mut PgConnection);
+
+impl Repository<'_> {
+    fn locks(&self) -> &Locks {
+        self.0
+    }
+
+    #[zk_lock(path = "/a", locks = self.locks(), transactional(pool = &mut *self.1))]
+    async fn joined(&mut self, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn g10_a_joined_call_does_not_wait_for_its_own_transaction() {
+    for store in [Store::Postgres, Store::ZooKeeper] {
+        let world = World::unused(store, Library::Sqlx).await;
+        let (locks, mut connection) = (&world.ours, PgConnection::connect(&world.url).await.unwrap());
+        // Only the second round takes its lock without the queue.
+        for round in 0..2 {
+            let mut tx = connection.begin().await.unwrap();
+            locks.mutex("/a").until_commit(&mut tx).await.unwrap();
+            joined(locks, &mut tx).await.unwrap();
+            list(locks, &mut tx, round).await.unwrap();
+            Repository(locks, &mut tx).joined().await.unwrap();
+            locks
+                .mutex("/a")
+                .transaction_on(&mut tx, async |_: &mut PgConnection| Ok::<_, Error>(()))
+                .await
+                .unwrap();
+            for path in ["/a", "/b"] {
+                assert_eq!(try_lock(world.theirs.mutex(path), &mut world.begin().await).await, None);
+            }
+            tx.commit().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn g01_a_joined_call_waits_for_a_lock_that_its_transaction_has_given_up() {
+    let world = World::new(Store::Postgres, Library::Sqlx).await;
+    let (mut connection, mut other) = (PgConnection::connect(&world.url).await.unwrap(), world.begin().await);
+    let mut tx = connection.begin().await.unwrap();
+    world.ours.mutex("/c").until_commit(&mut tx).await.unwrap();
+    let mut savepoint = tx.begin().await.unwrap();
+    world.ours.mutex("/a").until_commit(&mut savepoint).await.unwrap();
+    savepoint.rollback().await.unwrap();
+    lock(&world.theirs, "/a", &mut other).await;
+    world.queued("/a", 0).await;
+    let (called, ()) = tokio::join!(list(&world.ours, &mut tx, 0), async {
+        world.queued("/a", 1).await;
+        other.commit().await;
+    });
+    called.unwrap();
+}

@@ -1,0 +1,28 @@
+//! Lets a joined call find the transaction locks that its transaction has taken with `until_commit` (G10).
+
+use std::time::Duration;
+
+use sqlx::{PgConnection, Postgres};
+
+use super::joined::is_enclosing;
+use crate::{
+    call::{acquire::LockRequest, chain},
+    transaction::until_commit::held::{self, Held},
+};
+
+/// Returns `true` if the transaction on `connection` has a transaction lock on a path of `request`, which
+/// no enclosing call holds. If the connection fails, the later steps of the call report that.
+pub(crate) async fn holds_any(connection: &mut PgConnection, request: &LockRequest) -> bool {
+    let LockRequest { locks, paths, options, .. } = request;
+    if !locks.databases().until_commit().is_used() || is_enclosing::<Postgres>(connection) {
+        return false;
+    }
+    let Some(session) = locks.store().expected(paths) else { return false };
+    let read = tokio::time::timeout(options.timeout.unwrap_or(Duration::MAX), Held::read(connection));
+    let Ok(Ok(Held(held))) = read.await else { return false };
+    paths
+        .iter()
+        .filter(|path| chain::current().is_none_or(|frame| frame.hold_of(locks.id(), path).is_none()))
+        .filter_map(|path| held.get(&held::id(&session.ensemble.to_bytes(), path)))
+        .any(|entry| entry.is_transaction_lock)
+}
