@@ -109,6 +109,55 @@ async fn g14_a_result_that_until_commit_cannot_store_fails_for_good() -> Result<
     Ok(())
 }
 
+#[zk_lock(path = "/keyed", once = "{key}", locks = locks, until_commit = tx)]
+async fn redeem_key(locks: &Locks, key: &str, tx: &mut PgConnection) -> Result<()> {
+    Ok(sqlx::raw_sql("SELECT").execute(&mut *tx).await.map(drop)?)
+}
+
+#[tokio::test]
+async fn until_commit_reports_a_dropped_table_of_records() -> Result<()> {
+    log::start();
+    let (pool, locks) = shop().await?;
+    let warnings = || log::lines_with(&["`zklock_once` is missing", "/keyed"]).len();
+    redeem_key(&locks, "a", &mut *pool.begin().await?).await?;
+    assert_eq!(warnings(), 0);
+    sqlx::raw_sql("DROP TABLE zklock_once").execute(&pool).await?;
+    redeem_key(&locks, "a", &mut *pool.begin().await?).await?;
+    assert_eq!(warnings(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn g14_until_commit_fails_for_good_on_a_record_that_it_may_not_read() -> Result<()> {
+    let (url, login) = database(Postgres::shared().await?, "").await?;
+    let pool = PgPool::connect(&login).await?;
+    let locks = connect(&pool).await?;
+    let mut tx = pool.begin().await?;
+    redeem_key(&locks, "a", &mut tx).await?;
+    tx.commit().await?;
+    let hide = "ALTER TABLE zklock_once ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; \
+                CREATE POLICY own ON zklock_once USING (created_at = now())";
+    Postgres::shared().await?.sql(&url, hide).await?;
+    let error = error_of(redeem_key(&locks, "a", &mut *pool.begin().await?).await);
+    assert!(!error.is_retryable() && error.to_string().contains("cannot be read"), "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn until_commit_blames_the_request_for_a_character_that_the_encoding_lacks() -> Result<()> {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("encoding").await?;
+    let name = url.rsplit('/').next().unwrap();
+    let create = format!("CREATE DATABASE {name}_l TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'");
+    server.sql(&url, &create).await?;
+    let pool = PgPool::connect(&format!("{url}_l")).await?;
+    let locks = in_memory(&pool).await?;
+    redeem_key(&locks, "é", &mut *pool.begin().await?).await?;
+    let error = error_of(redeem_key(&locks, "€", &mut *pool.begin().await?).await);
+    assert_eq!((error.http_status(), error.is_retryable()), (400, false), "{error}");
+    Ok(())
+}
+
 #[tokio::test]
 async fn g14_a_body_may_make_its_own_transaction_read_only() -> Result<()> {
     let (_, locks) = shop().await?;

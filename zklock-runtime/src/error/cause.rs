@@ -16,6 +16,8 @@ pub struct Cause {
     pub(super) is_idempotent: bool,
     /// `true` if this failure kept zklock from checking whether its transaction was still open.
     pub(super) hides_state: bool,
+    /// `true` if this cause comes from `unencodable`.
+    is_unencodable: bool,
     /// Set by the lock store's code if it knows that the server responded and declined the request.
     reply: Option<Reply>,
 }
@@ -41,7 +43,13 @@ impl Cause {
         let error = error.into();
         #[cfg(feature = "sqlx")]
         let error = error.downcast_ref().and_then(without_pem).map_or(error, Into::into);
-        Self { error: Arc::from(error), is_idempotent: false, hides_state: false, reply: None }
+        Self {
+            error: Arc::from(error),
+            is_idempotent: false,
+            hides_state: false,
+            is_unencodable: false,
+            reply: None,
+        }
     }
 
     /// Returns the message of `error`, without any part of a private key.
@@ -85,6 +93,21 @@ impl Cause {
     #[cfg(feature = "sqlx")]
     pub(crate) fn hiding_state(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { hides_state: true, ..Self::new(error) }
+    }
+
+    /// Wraps an error of any database library which says that the encoding cannot represent a text.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn unencodable(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
+        Self { is_unencodable: true, ..Self::new(error) }
+    }
+
+    /// Returns whether the database's encoding cannot represent a text of the request.
+    pub(super) fn is_unencodable(&self) -> bool {
+        #[cfg(feature = "sqlx")]
+        if let Some(error) = self.error.downcast_ref() {
+            return pg::is_unencodable(error);
+        }
+        self.is_unencodable
     }
 
     /// Returns the cause for a call that has waited while zklock keeps reconnecting. That call can
@@ -170,10 +193,11 @@ impl Cause {
         if let Some(error) = self.error.downcast_ref() {
             return is_permanent(error);
         }
-        matches!(
-            self.error.downcast_ref(),
-            Some(Error::Closed | Error::Config { .. } | Error::Refused { .. })
-        )
+        self.is_unencodable
+            || matches!(
+                self.error.downcast_ref(),
+                Some(Error::Closed | Error::Config { .. } | Error::Refused { .. })
+            )
     }
 }
 

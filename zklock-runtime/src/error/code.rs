@@ -73,10 +73,11 @@ pub(crate) mod pg {
         is(error, &[READ_ONLY_TRANSACTION, "0A000", "57P01", "57P02", "57P03"])
     }
 
-    /// Returns whether a text is invalid in the database's encoding (22021), or has a character that
-    /// the encoding lacks (22P05).
+    /// A text is invalid in the database's encoding (22021), or has a character that the encoding lacks (22P05).
+    pub(crate) const UNENCODABLE: [&str; 2] = ["22021", "22P05"];
+
     pub(crate) fn is_unencodable(error: &sqlx::Error) -> bool {
-        is(error, &["22021", "22P05"])
+        is(error, &UNENCODABLE)
     }
 }
 

@@ -48,10 +48,7 @@ impl Error {
     pub(super) fn is_invalid_identifier(&self) -> bool {
         match self {
             Self::InvalidPath { .. } => true,
-            #[cfg(feature = "sqlx")]
-            Self::Database { source, .. } => {
-                source.inner().downcast_ref().is_some_and(super::code::pg::is_unencodable)
-            }
+            Self::Database { source, .. } => source.is_unencodable(),
             _ => false,
         }
     }

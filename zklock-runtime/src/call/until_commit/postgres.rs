@@ -132,6 +132,9 @@ impl Locking<'_> {
         let (needs_once, until) =
             (self.purpose == Purpose::BodyWithKey, self.until.max(self.asked + SETUP_TIME));
         let survey = Survey::read(self.tx, needs_once).await.map_err(|error| self.failed(error))?;
+        if needs_once {
+            locks.databases().until_commit().watch_once_table(&survey, paths.first());
+        }
         if survey.is_installed {
             return Ok(survey);
         }

@@ -17,7 +17,7 @@ use std::{error::Error as StdError, fmt};
 
 use super::BoxFuture;
 use crate::{
-    error::{Cause, Error},
+    error::{Cause, Error, code::pg},
     path::LockPath,
 };
 
@@ -125,9 +125,10 @@ impl SqlError {
     /// Returns the error of a call on `path` whose body has not run.
     pub(crate) fn before_the_body(self, path: &LockPath) -> Error {
         match self.sqlstate() {
-            // A retry cannot help if a privilege is missing, or if the database's encoding cannot
-            // represent a path or a key.
-            Some("42501" | "22021" | "22P05") => {
+            Some(code) if pg::UNENCODABLE.contains(&code) => {
+                Error::Database { path: path.clone(), source: Cause::unencodable(self) }
+            }
+            Some(pg::INSUFFICIENT_PRIVILEGE) => {
                 Error::config(format!("the database refused `until_commit` for lock \"{path}\": {self}"))
             }
             _ => Error::Database { path: path.clone(), source: Cause::new(self) },

@@ -20,6 +20,7 @@ use sqlx::{PgPool, postgres::PgConnectOptions};
 
 use crate::{
     error::{Error, code::pg},
+    observe::log,
     path::LockPath,
     transaction::{DynTransaction, SqlError},
 };
@@ -38,6 +39,8 @@ pub(crate) struct Context {
     /// each tenant has its own schema.
     has_missed_function: AtomicBool,
     is_used: AtomicBool,
+    /// Whether the last call with `once` has found `zklock_once`.
+    had_once_table: AtomicBool,
 }
 
 impl Context {
@@ -53,6 +56,15 @@ impl Context {
     /// Returns whether any call has given a lock to a transaction of the application.
     pub(crate) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
+    }
+
+    /// Logs a warning if a call with `once` on `path` lacks the table that the previous such call has found.
+    pub(crate) fn watch_once_table(&self, survey: &Survey, path: &LockPath) {
+        if self.had_once_table.swap(survey.has_once_table, Ordering::Relaxed) && !survey.has_once_table {
+            log!(warn: path = %path, "the table `zklock_once` is missing, although an earlier call found it. \
+                Unless this call uses a new database or schema, repeats of earlier requests will run again; \
+                restore the table's rows from a backup");
+        }
     }
 
     /// Returns whether an earlier call has found the lock tables in its caller's database.
@@ -72,6 +84,7 @@ impl Context {
 pub(crate) struct Survey {
     /// Whether the function and the needed tables are on the search path.
     pub(crate) is_installed: bool,
+    has_once_table: bool,
     pub(crate) held: held::Held,
     /// Of the paths that the transaction has locked, the one that sorts last.
     pub(crate) highest: String,

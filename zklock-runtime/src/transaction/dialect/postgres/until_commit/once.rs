@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use super::{from_json, outside};
-use crate::transaction::{
-    Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, clean_up_soon, tables::ONCE_TABLE,
+use crate::{
+    error::code::pg,
+    transaction::{
+        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, clean_up_soon, tables::ONCE_TABLE,
+    },
 };
 
 /// Returns the table's qualified name, because the body may change the search path.
@@ -47,5 +50,7 @@ pub(crate) async fn claim(
             return Ok((table, Some(Record { function, parameters, path, answer, is_expired: false })));
         }
     }
-    Err(SqlError::new(None, "the record of the `once` key exists in `zklock_once`, but cannot be read"))
+    let reason = "the record of the `once` key exists in `zklock_once`, but cannot be read; check the table's \
+                  row security";
+    Err(SqlError::new(Some(pg::INSUFFICIENT_PRIVILEGE.to_owned()), reason))
 }
