@@ -58,11 +58,6 @@ pub trait RowLocks: Driver {
     /// least this long.
     const USUAL_WAIT: Option<Duration>;
 
-    /// Returns the connection's limit on the wait for a row, if an operator has lowered it.
-    fn lowered_wait(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Duration>> {
-        async { Ok(None) }
-    }
-
     /// Waits for up to `limit` for each transaction that has written or inserted one of `rows`.
     /// Returns `false` if such a transaction is still open. This changes no data and no setting, and
     /// works inside and outside a transaction.

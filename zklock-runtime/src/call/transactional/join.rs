@@ -6,7 +6,6 @@ use super::{
     begin::before_the_body,
     nesting::{UNSEEN, check_joining},
     patience::Patience,
-    row_limit::RowLimit,
 };
 use crate::{
     background::clock::Tick,
@@ -62,25 +61,15 @@ async fn wait_for_rows<DB: Database>(
 ) -> Result<(), Error> {
     let since = Tick::now();
     let mut next_long_wait = since;
-    let mut row_limit = RowLimit::default();
-    while let Some(wait) = patience.row_wait::<DB>() {
-        let step = Tick::now();
-        if start.are_rows_free(wait).await? {
-            break;
-        }
-        if !patience.is_try() {
-            row_limit.add(step);
-            row_limit.read::<DB>(start.connection(), call.guard.hold()).await?;
-        }
-        let allowed = row_limit.check(call.guard.hold())?;
+    while let Some(wait) = patience.row_wait::<DB>()
+        && !start.are_rows_free(wait).await?
+    {
         // Two transactions may each have locked the row that the other one wants. PostgreSQL detects that
         // only during a long wait, so the call makes one from time to time, without its lock.
         if !DB::CHECK_KEEPS_LOCKS && !patience.is_try() && Tick::now() >= next_long_wait {
             call.guard.give_up();
             let limit = DEADLOCK_WAIT.max(since.elapsed()).min(patience.remaining().unwrap_or(Duration::MAX));
-            let step = Tick::now();
-            start.wait_without_lock(limit.min(allowed)).await?;
-            row_limit.add(step);
+            start.wait_without_lock(limit).await?;
             next_long_wait = Tick::now() + DEADLOCK_WAIT;
         }
         patience.ask_again(call).await?;

@@ -3,7 +3,7 @@
 //! 1. `route` chooses how the call gets its lock and its transaction.
 //! 2. [`acquire`] gets the lock.
 //! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. If
-//!    the call is blocked there, `patience` gives up its grant and asks again, within the `row_limit`.
+//!    the call is blocked there, `patience` gives up its grant and asks again.
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12).
@@ -22,7 +22,6 @@ pub(crate) mod once;
 mod own;
 pub(super) mod patience;
 pub(crate) mod route;
-mod row_limit;
 pub(crate) mod storable;
 pub(crate) mod verdict;
 

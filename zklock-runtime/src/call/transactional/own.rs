@@ -9,10 +9,8 @@ use super::{
     begin::before_the_body,
     nesting::{check_nesting, explain_exhausted_pool, nesting_error},
     patience::Patience,
-    row_limit::RowLimit,
 };
 use crate::{
-    background::clock::Tick,
     call::{acquire::with_connection, granted::Call},
     error::Error,
     transaction::{self, Begin, Connected, Database, Once, Tx, TxSpec},
@@ -31,16 +29,8 @@ pub(super) async fn begin_own<'a, DB: Database>(
     check_nesting(call, spec, pool)?;
     let (locks, mut patience) = (call.guard.locks().clone(), Patience::take::<DB>(call));
     let fence = locks.databases().fence();
-    let mut row_limit = RowLimit::default();
     let mut tx = loop {
-        let mut connected = connect(call, patience.as_deref_mut(), pool).await.map_err(before_the_body)?;
-        if let Connected::Idle(connection) = &mut connected
-            && let Err(error) = row_limit.read::<DB>(connection, call.guard.hold()).await
-        {
-            connection.close_on_drop();
-            return Err(before_the_body(error));
-        }
-        let since = Tick::now();
+        let connected = connect(call, patience.as_deref_mut(), pool).await.map_err(before_the_body)?;
         let attempt = Begin {
             pool: pool.clone(),
             hold: call.guard.hold().clone(),
@@ -55,11 +45,7 @@ pub(super) async fn begin_own<'a, DB: Database>(
                 .and_then(|patience| patience.row_wait::<DB>()),
         };
         match (attempt.on(connected).await, &mut patience) {
-            (Err(Error::Busy { .. }), Some(patience)) => {
-                row_limit.add(since);
-                row_limit.check(call.guard.hold())?;
-                patience.ask_again(call).await?;
-            }
+            (Err(Error::Busy { .. }), Some(patience)) => patience.ask_again(call).await?,
             (begun, _) => break begun.map_err(before_the_body)?,
         }
     };

@@ -144,10 +144,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         self.joined.return_to_savepoint().await
     }
 
-    pub(crate) fn connection(&mut self) -> &mut DB::Connection {
-        self.joined.connection()
-    }
-
     /// Continues under a new grant of the same paths.
     pub(crate) fn continue_with(&mut self, hold: &Arc<Hold>) {
         debug_assert!(!self.is_advanced);

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, raw_sql};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, raw_sql};
 
 use super::{Hex, Identity};
 use crate::{
@@ -22,12 +22,6 @@ pub(super) const MARKER: &str = "/* zklock */ ";
 impl RowLocks for MySql {
     const CHECK_KEEPS_LOCKS: bool = true;
     const USUAL_WAIT: Option<Duration> = Some(Duration::from_secs(50));
-
-    async fn lowered_wait(connection: &mut MySqlConnection) -> sqlx::Result<Option<Duration>> {
-        let text = format!("{MARKER}SELECT @@innodb_lock_wait_timeout LIMIT 1");
-        let seconds = raw_sql(AssertSqlSafe(text)).fetch_one(connection).await?.try_get_unchecked(0)?;
-        Ok(Some(Duration::from_secs(seconds)).filter(|wait| Some(*wait) < Self::USUAL_WAIT))
-    }
 
     async fn are_free(
         connection: &mut MySqlConnection,

@@ -14,12 +14,6 @@ impl RowLocks for Postgres {
     const CHECK_KEEPS_LOCKS: bool = false;
     const USUAL_WAIT: Option<Duration> = None;
 
-    async fn lowered_wait(connection: &mut PgConnection) -> sqlx::Result<Option<Duration>> {
-        let text = "SELECT (date_part('epoch', current_setting('lock_timeout')::interval) * 1000)::int8";
-        let millis: i64 = raw_sql(text).fetch_one(connection).await?.try_get(0)?;
-        Ok((millis > 0).then(|| Duration::from_millis(millis.unsigned_abs())))
-    }
-
     async fn are_free(connection: &mut PgConnection, rows: &[&Row], limit: Duration) -> sqlx::Result<bool> {
         let Some(first) = rows.first() else { return Ok(true) };
         let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
