@@ -1,6 +1,6 @@
 //! Tests of `until_commit` without a transaction argument, and of the guess that it replaces.
 
-use std::{rc::Rc, time::Instant};
+use std::rc::Rc;
 
 use zklock::{
     Error, Locks,
@@ -10,7 +10,7 @@ use zklock::{
 
 use crate::{
     Called, declared, guessed, mariadb_url, outer,
-    support::{Outcome, Problem, patient},
+    support::{Outcome, Problem, patient, soon},
 };
 
 #[zk_lock(path = "/inner", locks = locks, until_commit = false)]
@@ -91,27 +91,40 @@ async fn g02_an_old_snapshot_spares_an_idle_call_on_mysql() -> Outcome {
     check_old_snapshots(&server.create_database("kept").await?).await
 }
 
+async fn status(pool: &MySqlPool, name: &str) -> Outcome<u64> {
+    let text = "SELECT CAST(VARIABLE_VALUE AS UNSIGNED) FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = ?";
+    Ok(sqlx::query_scalar(text).bind(name).fetch_one(pool).await?)
+}
+
 #[tokio::test]
-async fn guessed_calls_share_their_extra_connections() -> Outcome {
+async fn guessed_calls_open_few_extra_connections() -> Outcome {
     let server = zklock_testkit::MariaDb::start().await?;
-    let pool = PoolOptions::<MySql>::new()
-        .max_connections(1)
-        .connect(&server.create_database("kept").await?)
-        .await?;
-    let locks = &patient("memory:").pool(pool.clone()).await?;
-    let connections = async || -> Outcome<u64> {
-        let (_, count): (String, String) =
-            sqlx::query_as("SHOW GLOBAL STATUS LIKE 'Connections'").fetch_one(&pool).await?;
-        Ok(count.parse()?)
+    let mut tenants = Vec::new();
+    let call = async |locks: &Locks| {
+        outer::<MySql, _>(locks, async |_| guessed(locks, "inner", async { Ok(()) }).await).await
     };
-    let (before, since) = (connections().await?, Instant::now());
-    for _ in 0..200 {
-        outer::<MySql, _>(locks, async |_| guessed(locks, "inner", async { Ok(()) }).await).await?;
+    for tenant in 0..30 {
+        let url = server.create_database("kept").await?;
+        let pool = PoolOptions::<MySql>::new().max_connections(1).connect(&url).await?;
+        tenants.push((patient("memory:").pool(pool.clone()).await?, pool));
+        call(&tenants[tenant].0).await?;
     }
-    // Up to four connections are opened every two seconds.
-    let opened = connections().await? - before;
-    assert!(opened <= 4 + 2 * since.elapsed().as_secs(), "{opened} connections were opened");
-    Ok(())
+    let (locks, pool) = &tenants[0];
+    let most = status(pool, "MAX_USED_CONNECTIONS").await?;
+    assert!(most < 55, "30 pools have used {most} connections at once");
+    // Another pool of this process may have the spare connections at first.
+    let reuse = async {
+        loop {
+            let before = status(pool, "CONNECTIONS").await?;
+            for _ in 0..10 {
+                call(locks).await?;
+            }
+            if status(pool, "CONNECTIONS").await? < before + 10 {
+                return Ok(());
+            }
+        }
+    };
+    soon("calls that reuse a connection", reuse).await
 }
 
 #[zk_lock(path = "/inner", locks = locks)]

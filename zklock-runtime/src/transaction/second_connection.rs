@@ -6,11 +6,19 @@ use std::{
     time::Duration,
 };
 
-use sqlx::{AssertSqlSafe, Connection, Executor, Pool, pool::PoolOptions, raw_sql};
+use sqlx::{
+    AssertSqlSafe, ConnectOptions, Connection, Executor, Pool,
+    pool::{CloseEvent, PoolOptions},
+    raw_sql,
+};
+use tokio::sync::Semaphore;
 
 use crate::sync::Mutex;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Limits how many of these queries run at a time in the whole process.
+static QUERIES: Semaphore = Semaphore::const_new(SPARE_CONNECTIONS as usize);
 
 /// The size of a [`Spare`] pool, and the time after which it is closed unless a query is using it.
 const SPARE_CONNECTIONS: u32 = 4;
@@ -27,6 +35,7 @@ where
     for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
 {
     let fetch = async {
+        let _permit = QUERIES.acquire().await.ok()?;
         let query = || raw_sql(AssertSqlSafe(query.as_str()));
         // Never wait for the pool, whose connections may all be waiting for the caller's lock.
         if let Some(mut pooled) = pool.try_acquire() {
@@ -36,9 +45,14 @@ where
                 Err(_) => pooled.close_on_drop(),
             }
         }
-        let spare = Spare::of(pool);
-        let mut connection = spare.pool.acquire().await.ok()?;
-        connection.fetch_all(query()).await.ok()
+        if let Some(spare) = Spare::of(pool) {
+            let mut connection = spare.pool.acquire().await.ok()?;
+            return connection.fetch_all(query()).await.ok();
+        }
+        let mut fresh = pool.connect_options().connect().await.ok()?;
+        let rows = fresh.fetch_all(query()).await;
+        let _ = fresh.close().await;
+        rows.ok()
     };
     let limit = remaining.map_or(TIMEOUT, |left| TIMEOUT.min(left / 4));
     tokio::time::timeout(limit, fetch).await.ok()?
@@ -52,29 +66,31 @@ struct Spare<DB: sqlx::Database> {
 }
 
 impl<DB: sqlx::Database> Spare<DB> {
-    fn of(pool: &Pool<DB>) -> Arc<Self> {
-        static OPEN: Mutex<Vec<Weak<dyn Any + Send + Sync>>> = Mutex::new(Vec::new());
-        let (options, mut open) = (pool.connect_options(), OPEN.lock());
-        open.retain(|spare| spare.strong_count() > 0);
-        let mut spares = open.iter().filter_map(|spare| spare.upgrade()?.downcast::<Self>().ok());
-        if let Some(spare) = spares.find(|spare| Arc::ptr_eq(&spare.options, &options)) {
-            return spare;
+    /// Returns `None` while another pool has a spare pool. A process keeps only one, because a service
+    /// with a pool for each tenant would otherwise exceed the server's limit on connections.
+    fn of(original: &Pool<DB>) -> Option<Arc<Self>> {
+        static OPEN: Mutex<Option<Weak<dyn Any + Send + Sync>>> = Mutex::new(None);
+        let (options, mut open) = (original.connect_options(), OPEN.lock());
+        if let Some(spare) = open.as_ref().and_then(Weak::upgrade) {
+            return spare.downcast::<Self>().ok().filter(|spare| Arc::ptr_eq(&spare.options, &options));
         }
         let pool =
             PoolOptions::new().max_connections(SPARE_CONNECTIONS).connect_lazy_with((*options).clone());
         let spare = Arc::new(Self { options, pool });
-        open.push(Arc::<Self>::downgrade(&spare));
-        tokio::spawn(spare.clone().close_later());
-        spare
+        *open = Some(Arc::<Self>::downgrade(&spare));
+        tokio::spawn(spare.clone().close_later(original.close_event()));
+        Some(spare)
     }
 
-    async fn close_later(mut self: Arc<Self>) {
+    /// Does not wait once the application's pool is `closed`, because a connection delays `DROP DATABASE`.
+    async fn close_later(mut self: Arc<Self>, closed: CloseEvent) {
+        let _ = tokio::time::timeout(SPARE_LIFETIME, closed).await;
         loop {
-            tokio::time::sleep(SPARE_LIFETIME).await;
             match Arc::try_unwrap(self) {
                 Ok(unused) => return unused.pool.close().await,
                 Err(used) => self = used,
             }
+            tokio::time::sleep(SPARE_LIFETIME).await;
         }
     }
 }
