@@ -1,5 +1,7 @@
 //! A joined call re-enters a lock that its transaction has taken with `until_commit`.
 
+use std::time::Duration;
+
 use sqlx::{Connection as _, PgConnection, Postgres};
 use zklock::{Error, Locks, Source, zk_lock};
 
@@ -77,4 +79,21 @@ async fn g01_a_joined_call_waits_for_a_lock_that_its_transaction_has_given_up() 
         other.commit().await;
     });
     called.unwrap();
+}
+
+#[zk_lock(path = ["/a", "/b"], timeout = "1h", locks = locks, transactional(pool = outer))]
+async fn timed(locks: &Locks, outer: &mut PgConnection, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_timeout_of_a_joined_list_does_not_limit_its_transaction() {
+    let world = World::new(Store::Postgres, Library::Sqlx).await;
+    let mut connection = PgConnection::connect(&world.url).await.unwrap();
+    let mut tx = connection.begin().await.unwrap();
+    world.ours.mutex("/a").timeout(Duration::from_hours(2)).until_commit(&mut tx).await.unwrap();
+    let limit = || sqlx::query_scalar::<_, String>("SHOW statement_timeout");
+    let before = limit().fetch_one(&mut *tx).await.unwrap();
+    timed(&world.ours, &mut tx).await.unwrap();
+    assert_eq!(limit().fetch_one(&mut *tx).await.unwrap(), before);
 }

@@ -61,6 +61,10 @@ pub(crate) fn acquire_in<DB: Database>(
         use super::until_commit::{Purpose, lock, reentry::holds_any};
         return Box::pin(async move {
             if holds_any(outer, &request).await {
+                // A joined call must not change the time limits of its caller's transaction. After that
+                // transaction's first lock, `lock` leaves them alone for a default `timeout`.
+                let mut request = request;
+                request.written.timeout_is_default = true;
                 lock(request, outer, Purpose::Body).await
             } else {
                 acquire(request, via).await
