@@ -104,7 +104,7 @@ pub(super) async fn transactions_exclude<A: FullService, B: FullService>(site: &
 
     let held = a.take(Kind::Mutex, "/tx/0").await?;
     let (_, before) = A::token(&held);
-    assert_is_busy(&b, 0).await;
+    assert!(is_busy(&b, 0).await?, "a transaction ran while a guard held its path");
     A::release(held).await?;
     let after = b.transaction(0, None, Box::pin(async {})).await?;
     assert!(before < after, "{after} was granted after {before}");
@@ -137,7 +137,7 @@ async fn transaction_excludes(a: &impl FullService, b: &impl FullService, id: u3
                 "{kind:?} was granted during a transaction"
             );
         }
-        assert_is_busy(b, id).await;
+        assert!(is_busy(b, id).await?, "two transactions hold {path}");
         let wait = async {
             let body = async { assert!(finished.get(), "two transactions hold {path}") };
             Outcome::Ok(b.transaction(id, None, Box::pin(body)).await?)
@@ -155,9 +155,19 @@ async fn transaction_excludes(a: &impl FullService, b: &impl FullService, id: u3
     Ok(was_queued)
 }
 
-async fn assert_is_busy(service: &impl FullService, id: u32) {
-    let result = until_answered(|| service.transaction(id, Some(Duration::ZERO), Box::pin(async {}))).await;
-    assert_eq!(result.expect_err("the other version holds the lock").kind, "busy");
+/// Tries a transactional call, and returns whether it got `Busy`.
+///
+/// A late `Busy` counts too. On PostgreSQL, 5800c38 first waits for a second if the holder has not yet
+/// committed the path's fence row, and each repeat would wait again.
+async fn is_busy(service: &impl FullService, id: u32) -> Outcome<bool> {
+    until_answered(|| async {
+        match service.transaction(id, Some(Duration::ZERO), Box::pin(async {})).await {
+            Ok(_) => Ok(false),
+            Err(error) if error.kind == "busy" => Ok(true),
+            Err(error) => Err(error.into()),
+        }
+    })
+    .await
 }
 
 /// `A` stores a fence row, a `once` record and a number of permits, and stops. `B` must continue from
