@@ -156,18 +156,18 @@ async fn transaction_excludes(a: &impl FullService, b: &impl FullService, id: u3
 }
 
 /// Tries a transactional call, and returns whether it got `Busy`.
-///
-/// A late `Busy` counts too. On PostgreSQL, 5800c38 first waits for a second if the holder has not yet
-/// committed the path's fence row, and each repeat would wait again.
 async fn is_busy(service: &impl FullService, id: u32) -> Outcome<bool> {
-    until_answered(|| async {
+    let attempt = || async {
         match service.transaction(id, Some(Duration::ZERO), Box::pin(async {})).await {
-            Ok(_) => Ok(false),
-            Err(error) if error.kind == "busy" => Ok(true),
-            Err(error) => Err(error.into()),
+            // Each repeat would be just as late, so `until_answered` must not see this error.
+            Err(error) if error.kind == "busy" && service.may_report_busy_late() => Ok(true),
+            result => result.map(|_| false),
         }
-    })
-    .await
+    };
+    match until_answered(attempt).await {
+        Err(error) if error.kind == "busy" => Ok(true),
+        result => Ok(result?),
+    }
 }
 
 /// `A` stores a fence row, a `once` record and a number of permits, and stops. `B` must continue from

@@ -23,6 +23,9 @@ pub(super) trait FullService: Service {
 
     /// Awaits `body` in a fenced transaction under the lock `/tx/{id}`, and returns the token.
     async fn transaction(&self, id: u32, wait: Option<Duration>, body: Body<'_>) -> Result<String, Refused>;
+    /// Returns whether a transactional try waits for a second if the holder has not yet committed the
+    /// path's fence row.
+    fn may_report_busy_late(&self) -> bool;
     /// Adds `amount` to the counter once for each `key`, and returns the new value of the counter.
     async fn pay(&self, key: &str, amount: i64) -> Result<i64, Refused>;
 }
@@ -132,6 +135,10 @@ macro_rules! full_service {
                     body: Body<'_>,
                 ) -> Result<String, Refused> {
                     transaction(&self.locks, id, wait, body).await
+                }
+
+                fn may_report_busy_late(&self) -> bool {
+                    (stringify!($version), stringify!($database)) == ("v5800c38", "Postgres")
                 }
 
                 async fn pay(&self, key: &str, amount: i64) -> Result<i64, Refused> {
