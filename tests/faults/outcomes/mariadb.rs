@@ -90,7 +90,7 @@ async fn g14_a_key_does_not_allow_repeating_writes_to_a_non_transactional_table(
     let url = create(&server).await?;
     server.sql(&url, "ALTER TABLE payments ENGINE = MyISAM").await?;
     let shop = Shop::open("memory:", &url).await?;
-    for (name, message) in [("a", "RELEASE SAVEPOINT zklock_guard"), ("b", "COMMIT")] {
+    for (name, message) in [("a", "RELEASE SAVEPOINT zklock_guard".into()), ("b", Request::Commit)] {
         let sql = format!("INSERT INTO payments VALUES ('{name}')");
         let error = lock_error(shop.run_once(name, &sql, || drop(shop.proxy.drop_request(message, 1))).await);
         assert_eq!(stored(&url, name).await?, 1);

@@ -320,8 +320,9 @@ async fn g14_only_a_key_allows_a_repeat_after_an_unconfirmed_rollback() -> Outco
 async fn g14_a_key_allows_a_repeat_while_the_server_is_still_down() -> Outcome {
     let url = create(Postgres::shared().await?).await?;
     let shop = Shop::open("memory:", &url).await?;
-    // The first call also starts a sweep, whose statement contains `FOR UPDATE` and must not take the fault.
-    for (name, message) in [("a", "SET answer"), ("b", "RELEASE SAVEPOINT zklock_guard"), ("c", "COMMIT")] {
+    // zklock may still be aborting the previous round's transaction. No statement of that abort may match.
+    let messages = ["SET answer".into(), "RELEASE SAVEPOINT zklock_guard".into(), Request::Commit];
+    for (name, message) in ["a", "b", "c"].into_iter().zip(messages) {
         let outage = || {
             shop.proxy.refuse();
             shop.proxy.drop_request(message, 1);

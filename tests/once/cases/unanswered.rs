@@ -1,5 +1,5 @@
 use zklock::Error;
-use zklock_testkit::Proxy;
+use zklock_testkit::{Proxy, Request};
 
 use super::bank::Bank;
 use crate::support::{Outcome, Problem, soon};
@@ -12,7 +12,11 @@ async fn g14_a_call_can_be_repeated_after_a_commit_without_a_reply() -> Outcome 
     let proxy = Proxy::start(&bank.url).await?;
     let cut_off = Bank::at(&proxy.url(&bank.url)).await?;
     for (key, arrives) in [("a", true), ("b", false)] {
-        let lost = if arrives { proxy.swallow_reply("COMMIT", 1) } else { proxy.drop_request("COMMIT", 1) };
+        let lost = if arrives {
+            proxy.swallow_reply(Request::Commit, 1)
+        } else {
+            proxy.drop_request(Request::Commit, 1)
+        };
         let unknown = soon("a call", cut_off.pay_unfenced(1, key)).await;
         assert!(lost.has_fired());
         let Err(Problem::Lock(error @ Error::CommitUnknown { .. })) = unknown else { panic!("{unknown:?}") };

@@ -52,7 +52,7 @@ use crate::port::Port;
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), zklock_testkit::Error> {
-/// use zklock_testkit::{Op, Postgres, Proxy, ZooKeeper};
+/// use zklock_testkit::{Op, Postgres, Proxy, Request, ZooKeeper};
 ///
 /// // The lock is taken, but the client does not learn of it.
 /// let zookeeper = ZooKeeper::shared().await?;
@@ -65,7 +65,7 @@ use crate::port::Port;
 /// // The transaction is committed, but the client does not learn of it.
 /// let url = Postgres::shared().await?.create_database("shop").await?;
 /// let proxy = Proxy::start(&url).await?;
-/// let lost = proxy.swallow_reply("COMMIT", 1);
+/// let lost = proxy.swallow_reply(Request::Commit, 1);
 /// println!("connect to {}", proxy.url(&url));
 /// # Ok(())
 /// # }

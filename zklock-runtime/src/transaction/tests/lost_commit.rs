@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sqlx::{ConnectOptions, Connection};
-use zklock_testkit::{Direction, Proxy};
+use zklock_testkit::{Direction, Proxy, Request};
 
 use super::{
     database::TestDatabase,
@@ -58,7 +58,7 @@ async fn a_commit_whose_reply_is_lost_is_resolved_as_committed<DB: TestDatabase>
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
-    let lost = proxy.swallow_reply("COMMIT", 1);
+    let lost = proxy.swallow_reply(Request::Commit, 1);
     soon(tx.commit()).await.unwrap();
     assert!(lost.has_fired());
     assert_eq!(direct.ids().await, [1]);
@@ -72,7 +72,7 @@ async fn a_commit_that_did_not_arrive_is_resolved_as_not_committed<DB: TestDatab
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
-    let lost = proxy.drop_request("COMMIT", 1);
+    let lost = proxy.drop_request(Request::Commit, 1);
     let error = soon(tx.commit()).await.unwrap_err();
     assert!(lost.has_fired());
     assert!(matches!(error, Error::NotCommitted { .. }), "{error}");
@@ -89,7 +89,11 @@ async fn a_lost_unfenced_commit_is_unknown<DB: TestDatabase>() {
         let mut tx = lab.begin_as(&hold, UNFENCED).await.unwrap();
         DB::insert(connection(&mut tx), id).await.unwrap();
         DB::touch(connection(&mut tx)).await.unwrap();
-        let _lost = if arrives { proxy.swallow_reply("COMMIT", 1) } else { proxy.drop_request("COMMIT", 1) };
+        let _lost = if arrives {
+            proxy.swallow_reply(Request::Commit, 1)
+        } else {
+            proxy.drop_request(Request::Commit, 1)
+        };
         let error = soon(tx.commit()).await.unwrap_err();
         assert!(matches!(error, Error::CommitUnknown { .. }), "{error}");
         hold.release();
@@ -104,7 +108,7 @@ async fn a_commit_without_a_reply_is_resolved_after_the_grace_period<DB: TestDat
     let (hold, mut released) = lab.hold_for("/a", Some(SHORT));
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
-    let _held = proxy.hold_reply("COMMIT", 1);
+    let _held = proxy.hold_reply(Request::Commit, 1);
     soon(tx.commit()).await.unwrap();
     assert!(hold.held_for() >= SHORT + GRACE, "the commit did not wait for the reply");
     assert_eq!(direct.ids().await, [1]);
@@ -118,7 +122,7 @@ async fn a_commit_that_is_stuck_in_the_network_is_aborted<DB: TestDatabase>() {
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
     DB::touch(connection(&mut tx)).await.unwrap();
-    let rule = proxy.hold_request("COMMIT", 1);
+    let rule = proxy.hold_request(Request::Commit, 1);
     let error = soon(tx.commit()).await.unwrap_err();
     assert!(matches!(error, Error::NotCommitted { .. }), "{error}");
     assert!(direct.is_free().await);
@@ -274,7 +278,7 @@ async fn an_unreachable_server_leaves_the_commit_unknown_and_the_lock_held<DB: T
     let (hold, mut released) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
-    let _lost = proxy.swallow_reply("COMMIT", 1);
+    let _lost = proxy.swallow_reply(Request::Commit, 1);
     proxy.refuse();
     let error = soon(tx.commit()).await.unwrap_err();
     assert!(matches!(error, Error::CommitUnknown { .. }), "{error}");
@@ -290,7 +294,7 @@ async fn a_newer_grant_causes_no_wrong_outcome_for_a_lost_commit<DB: TestDatabas
     let (hold, _) = lab.hold("/a");
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 1).await.unwrap();
-    let rule = proxy.hold_reply("COMMIT", 1);
+    let rule = proxy.hold_reply(Request::Commit, 1);
     let commit = tokio::spawn(tx.commit());
     rule.fired().await.unwrap();
     // The transaction has committed, but its reply has not arrived yet.
@@ -325,7 +329,7 @@ async fn an_earlier_commit_of_the_same_grant_is_not_mistaken_for_a_lost_one<DB: 
     let hold = Hold::nested(&outer, options);
     let mut tx = lab.begin(&hold).await.unwrap();
     DB::insert(connection(&mut tx), 2).await.unwrap();
-    let _lost = proxy.drop_request("COMMIT", 1);
+    let _lost = proxy.drop_request(Request::Commit, 1);
     match soon(tx.commit()).await {
         Err(Error::NotCommitted { .. }) if DB::REMEMBERS_COMMITS => {}
         Err(Error::CommitUnknown { .. }) if !DB::REMEMBERS_COMMITS => {}
