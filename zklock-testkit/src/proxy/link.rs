@@ -1,5 +1,6 @@
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -77,8 +78,11 @@ impl Link {
                 _ = faults.wait_for(|faults| faults.refuse) => {}
                 () = self.accept(&listener) => {}
             }
-            drop(listener);
-            self.set(|status| status.listening = false);
+            let stopped = stop_listening(listener);
+            self.set(|status| {
+                status.listening = false;
+                status.last_error = stopped.err();
+            });
         }
     }
 
@@ -173,5 +177,31 @@ impl Link {
 
     fn status(&self) -> MutexGuard<'_, Status> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Makes the port refuse connections at once. Closing the listener is not enough, because a child
+/// process that another thread is starting shares the socket until it calls `exec`.
+fn stop_listening(listener: TcpListener) -> io::Result<()> {
+    // The standard library offers `shutdown` only on streams.
+    std::net::TcpStream::from(OwnedFd::from(listener.into_std()?)).shutdown(Shutdown::Both)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd;
+
+    use super::*;
+    use crate::port::Port;
+
+    #[tokio::test]
+    async fn a_copy_of_the_socket_does_not_keep_the_port_open() {
+        let port = Port::claim().unwrap();
+        let address = (Ipv4Addr::LOCALHOST, port.number());
+        let listener = TcpListener::bind(address).await.unwrap();
+        let _copy = listener.as_fd().try_clone_to_owned().unwrap();
+        stop_listening(listener).unwrap();
+        assert_eq!(TcpStream::connect(address).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        TcpListener::bind(address).await.unwrap();
     }
 }
