@@ -84,8 +84,15 @@ async fn check_expiry(
     let freeze = || tokio::time::sleep(SESSION_TIMEOUT * 5 / 8);
     for _ in 0..2 {
         freeze().await;
-        run(heartbeat).await?;
-        assert!(!gets_the_lock().await?);
+        // A slow child may stay awake for a whole lease, so the heartbeats continue until it replies.
+        let mut attempt = std::pin::pin!(gets_the_lock());
+        let is_granted = loop {
+            run(heartbeat).await?;
+            if let Ok(result) = tokio::time::timeout(Duration::from_millis(500), &mut attempt).await {
+                break result?;
+            }
+        };
+        assert!(!is_granted);
     }
     for _ in 0..12 {
         freeze().await;

@@ -104,7 +104,7 @@ pub(crate) async fn g08_a_killed_holder_is_freed(world: World) {
 }
 
 pub(crate) async fn g06_a_paused_holder_is_freed_and_cannot_commit(world: World) {
-    let paused = Holder::start(&world, Duration::from_millis(500));
+    let paused = Holder::start(&world, Duration::from_secs(2));
     world.queued("/a", 0).await;
     paused.signal(Signal::Stop);
     assert_eq!(increment(&world.theirs, &mut world.begin().await).await.unwrap(), 1);

@@ -14,6 +14,8 @@ pub enum Request {
     Sql(String),
     /// A COMMIT statement, unless the same message also begins a transaction. The string `"COMMIT"`
     /// would match such a message too, as well as `READ COMMITTED`.
+    ///
+    /// On MySQL, this also matches the background sweep that a `once` call with `keep` starts.
     Commit,
     /// A ROLLBACK statement, including a rollback to a savepoint, unless the same message also
     /// begins a transaction.
