@@ -83,15 +83,13 @@ fn candidates() -> (u16, u16) {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn a_port_is_ours_until_dropped() {
+    #[test]
+    fn a_port_is_ours_until_dropped() {
         let port = Port::claim().unwrap();
         assert!(claim(port.number()).unwrap().is_none());
         let number = port.number();
         drop(port);
-        // A child process that another test is starting shares the claim until it calls `exec`.
-        let is_free = async || claim(number).unwrap().is_some();
-        crate::wait_until(std::time::Duration::from_secs(30), "a free port", is_free).await.unwrap();
+        assert!(claim(number).unwrap().is_some());
     }
 
     #[test]
