@@ -320,7 +320,8 @@ async fn g14_only_a_key_allows_a_repeat_after_an_unconfirmed_rollback() -> Outco
 async fn g14_a_key_allows_a_repeat_while_the_server_is_still_down() -> Outcome {
     let url = create(Postgres::shared().await?).await?;
     let shop = Shop::open("memory:", &url).await?;
-    // zklock may still be aborting the previous round's transaction. No statement of that abort may match.
+    // zklock may still be aborting the previous round's transaction in the background. These
+    // rules must match no statement of that abort, or the abort would take the fault.
     let messages = ["SET answer".into(), "RELEASE SAVEPOINT zklock_guard".into(), Request::Commit];
     for (name, message) in ["a", "b", "c"].into_iter().zip(messages) {
         let outage = || {

@@ -10,7 +10,7 @@ use super::random::{Deck, Random};
 use super::record::Record;
 use super::store::Store;
 use crate::error::Error;
-use crate::proxy::{Direction, Proxy};
+use crate::proxy::{Direction, Proxy, Request};
 use crate::signal::{self, Signal};
 use crate::sql::{Postgres, Shutdown};
 use crate::wait::wait_until;
@@ -197,9 +197,9 @@ impl Fault {
             Self::CutSql => sql.cut(),
             Self::BlackHoleSql { direction } => sql.black_hole(direction),
             Self::DelaySql { delay } => sql.delay(delay, Direction::Both),
-            Self::SwallowCommit { nth } => rule = Some(sql.swallow_reply("COMMIT", nth)),
-            Self::DropCommit { nth } => rule = Some(sql.drop_request("COMMIT", nth)),
-            Self::HoldCommit { nth } => rule = Some(sql.hold_request("COMMIT", nth)),
+            Self::SwallowCommit { nth } => rule = Some(sql.swallow_reply(Request::Commit, nth)),
+            Self::DropCommit { nth } => rule = Some(sql.drop_request(Request::Commit, nth)),
+            Self::HoldCommit { nth } => rule = Some(sql.hold_request(Request::Commit, nth)),
             Self::BlockWorkers { .. } => {}
         }
         match self {
