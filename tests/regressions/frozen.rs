@@ -86,7 +86,9 @@ async fn check_expiry(
         freeze().await;
         // A slow child may stay awake for a whole lease, so the heartbeats continue until it replies.
         let mut attempt = std::pin::pin!(gets_the_lock());
+        let start = std::time::Instant::now();
         let is_granted = loop {
+            assert!(start.elapsed() < PATIENCE, "the child did not reply");
             run(heartbeat).await?;
             if let Ok(result) = tokio::time::timeout(Duration::from_millis(500), &mut attempt).await {
                 break result?;
