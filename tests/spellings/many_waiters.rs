@@ -1,0 +1,70 @@
+//! The load on the lock store must grow no faster than the number of waiters.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use futures_util::future::try_join_all;
+use tokio::task::LocalSet;
+use zklock_testkit::{Proxy, Rule};
+
+use crate::{
+    request::Request,
+    servers::Addresses,
+    site::{Running, Site},
+    table::{Database, Spelling, Store},
+};
+
+#[tokio::test]
+async fn ten_times_the_waiters_at_most_double_the_requests_per_call_on_postgres() -> Result<()> {
+    LocalSet::new().run_until(compare(Database::Postgres)).await
+}
+
+#[tokio::test]
+async fn ten_times_the_waiters_at_most_double_the_requests_per_call_on_mariadb() -> Result<()> {
+    LocalSet::new().run_until(compare(Database::MariaDb)).await
+}
+
+/// Redis is left out, because the proxy cannot count its requests. It has the same queue as the databases.
+async fn compare(database: Database) -> Result<()> {
+    let mut failures = Vec::new();
+    for store in [Store::Database, Store::ZooKeeper] {
+        let mut addresses = Addresses::create(database, store).await?;
+        let url = addresses.locks.as_ref().unwrap_or(&addresses.data);
+        let proxy = Proxy::start(url).await?;
+        addresses.locks = Some(proxy.url(url));
+        let requests = proxy.count(zklock_testkit::Request::Any);
+        let site = Site::open(&addresses, 45).await?;
+        for spelling in [Spelling::Joined, Spelling::UntilCommit] {
+            let few = requests_for(8, &site, spelling, &requests).await?;
+            let many = requests_for(80, &site, spelling, &requests).await?;
+            let line =
+                format!("{database:?} {store:?} {spelling:?}: {few} requests for 8 calls, {many} for 80");
+            println!("{line}");
+            if few == 0 || many > 2 * 10 * few {
+                failures.push(line);
+            }
+        }
+        site.close().await?;
+    }
+    ensure!(failures.is_empty(), failures.join("\n"));
+    Ok(())
+}
+
+/// Returns how many requests the store gets while `waiters` calls wait behind a transaction of the
+/// application, and are then served.
+async fn requests_for(waiters: usize, site: &Site, spelling: Spelling, requests: &Rule) -> Result<u64> {
+    let order = site.known_order().await?;
+    let holder = site.hold(Spelling::Joined, Request::new([order])).await?;
+    let before = requests.seen();
+    let request = || Request { work: Duration::from_millis(30), ..Request::new([order]) };
+    let mut running: Vec<_> = (0..waiters).map(|caller| site.start(caller, spelling, request())).collect();
+    for waiter in &mut running {
+        waiter.asked().await?;
+    }
+    // The holder is slow too, so that the waiters find the fence row locked.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    holder.result().await?;
+    try_join_all(running.into_iter().map(Running::result)).await?;
+    site.expect_entries(order, i64::try_from(waiters)? + 2).await?;
+    Ok(requests.seen() - before)
+}

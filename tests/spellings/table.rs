@@ -1,0 +1,262 @@
+//! The axes of the table, and the choice of the cells that a run covers.
+
+use std::{collections::HashSet, env, fmt};
+
+use anyhow::{Result, ensure};
+
+use crate::differences::Difference;
+
+/// One question about one spelling, with the data in `database` and the locks in `store`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cell {
+    pub(crate) database: Database,
+    pub(crate) store: Store,
+    pub(crate) spelling: Spelling,
+    pub(crate) question: Question,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Database {
+    Postgres,
+    MariaDb,
+    MySql,
+    Sqlite,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Store {
+    /// The locks are in the database that has the data.
+    Database,
+    ZooKeeper,
+    Redis,
+}
+
+/// A way to lock a path and to write under that lock. `service` has the code of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Spelling {
+    /// A function with `transactional`.
+    Transactional,
+    /// A function with `transactional` and `once`.
+    Once,
+    /// `Lock::transaction`.
+    Closure,
+    /// A function with `transactional` and a list of paths.
+    List,
+    /// A function that joins the transaction of an enclosing `transactional` call.
+    Nested,
+    /// A function without `transactional`, whose lock an enclosing `transactional` call keeps.
+    Kept,
+    /// A function that joins a transaction of the application.
+    Joined,
+    /// The same with `once`.
+    JoinedOnce,
+    /// A function with `until_commit = tx` in a transaction of the application.
+    UntilCommit,
+    /// The same with `once`.
+    UntilCommitOnce,
+    /// `Lock::until_commit` in a transaction of the application.
+    Method,
+}
+
+/// The function of the same name in `questions` says what is expected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Question {
+    NewKeys,
+    HotKey,
+    Rollbacks,
+    Disconnects,
+    SmallPool,
+    FirstCall,
+    Together,
+    Statements,
+    Neighbour,
+    Twice,
+    OppositeOrders,
+    Savepoint,
+    Order(Holder),
+    ShortWait(Holder),
+    Try(Holder),
+    Shutdown(Holder),
+    Close(Holder),
+    Repeat(Holder),
+}
+
+/// The transaction behind which a call waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// The holder has the spelling of the cell.
+    Alike,
+    /// The holder is a transaction of the application whose joined call has returned. The store
+    /// considers the path free, and only the fence row is locked.
+    Application,
+}
+
+const DATABASES: [(Database, &str); 4] = [
+    (Database::Postgres, "postgres"),
+    (Database::MariaDb, "mariadb"),
+    (Database::MySql, "mysql"),
+    (Database::Sqlite, "sqlite"),
+];
+
+const STORES: [(Store, &str); 3] =
+    [(Store::Database, "database"), (Store::ZooKeeper, "zookeeper"), (Store::Redis, "redis")];
+
+pub(crate) const SPELLINGS: [(Spelling, &str); 11] = [
+    (Spelling::Transactional, "transactional"),
+    (Spelling::Once, "once"),
+    (Spelling::Closure, "closure"),
+    (Spelling::List, "list"),
+    (Spelling::Nested, "nested"),
+    (Spelling::Kept, "kept"),
+    (Spelling::Joined, "joined"),
+    (Spelling::JoinedOnce, "joined_once"),
+    (Spelling::UntilCommit, "until_commit"),
+    (Spelling::UntilCommitOnce, "until_commit_once"),
+    (Spelling::Method, "method"),
+];
+
+const QUESTIONS: [(Question, &str); 24] = [
+    (Question::NewKeys, "new_keys"),
+    (Question::HotKey, "hot_key"),
+    (Question::Rollbacks, "rollbacks"),
+    (Question::Disconnects, "disconnects"),
+    (Question::SmallPool, "small_pool"),
+    (Question::FirstCall, "first_call"),
+    (Question::Together, "together"),
+    (Question::Statements, "statements"),
+    (Question::Neighbour, "neighbour"),
+    (Question::Twice, "twice"),
+    (Question::OppositeOrders, "opposite_orders"),
+    (Question::Savepoint, "savepoint"),
+    (Question::Order(Holder::Alike), "order"),
+    (Question::Order(Holder::Application), "order_behind_application"),
+    (Question::ShortWait(Holder::Alike), "short_wait"),
+    (Question::ShortWait(Holder::Application), "short_wait_behind_application"),
+    (Question::Try(Holder::Alike), "try"),
+    (Question::Try(Holder::Application), "try_behind_application"),
+    (Question::Shutdown(Holder::Alike), "shutdown"),
+    (Question::Shutdown(Holder::Application), "shutdown_behind_application"),
+    (Question::Close(Holder::Alike), "close"),
+    (Question::Close(Holder::Application), "close_behind_application"),
+    (Question::Repeat(Holder::Alike), "repeat"),
+    (Question::Repeat(Holder::Application), "repeat_behind_application"),
+];
+
+/// Returns the cells that the environment selects. By default, those cover every pair of values.
+pub(crate) fn selected() -> Result<Vec<Cell>> {
+    if let Ok(words) = env::var("ZKLOCK_TEST_CELLS") {
+        return named(&words);
+    }
+    let wants_all = env::var_os("ZKLOCK_TEST_ALL_CELLS").is_some();
+    Ok(cells().filter(|&(_, is_default)| wants_all || is_default).map(|(cell, _)| cell).collect())
+}
+
+/// Returns the cells that have one of `words` on every axis that `words` mentions.
+fn named(words: &str) -> Result<Vec<Cell>> {
+    let all: Vec<_> = cells().map(|(cell, _)| cell).collect();
+    let mut wanted: [Vec<&str>; 4] = Default::default();
+    for word in words.split_whitespace() {
+        let axis = all.iter().find_map(|cell| cell.words().iter().position(|&value| value == word));
+        ensure!(axis.is_some(), "`{word}` in ZKLOCK_TEST_CELLS is no value of any axis in {}", file!());
+        wanted[axis.unwrap_or_default()].push(word);
+    }
+    let is_wanted = |cell: &Cell| {
+        cell.words().iter().zip(&wanted).all(|(word, wanted)| wanted.is_empty() || wanted.contains(word))
+    };
+    Ok(all.into_iter().filter(is_wanted).collect())
+}
+
+/// Returns every cell, and whether the default selection contains it.
+///
+/// The selection asks each question of each spelling on two of the four databases, with one store. The
+/// databases and the store rotate from one question or spelling to the next.
+fn cells() -> impl Iterator<Item = (Cell, bool)> {
+    let mut cells = Vec::new();
+    for (question_index, (question, _)) in QUESTIONS.into_iter().enumerate() {
+        let spellings = SPELLINGS.into_iter().map(|(spelling, _)| spelling);
+        let spellings =
+            spellings.filter(|spelling| spelling.has_key() || !matches!(question, Question::Repeat(_)));
+        for (spelling_index, spelling) in spellings.enumerate() {
+            for (database_index, (database, _)) in DATABASES.into_iter().enumerate() {
+                let turn = (question_index + spelling_index + database_index) % (2 * STORES.len());
+                for (store_index, (store, _)) in STORES.into_iter().enumerate() {
+                    cells.push((Cell { database, store, spelling, question }, turn == 2 * store_index));
+                }
+            }
+        }
+    }
+    cells.into_iter()
+}
+
+impl Cell {
+    /// Returns the spelling of the transaction behind which the cell's calls wait.
+    pub(crate) fn holder(self) -> Spelling {
+        use Question::{Close, Order, Repeat, ShortWait, Shutdown, Try};
+        match self.question {
+            Order(holder) | ShortWait(holder) | Try(holder) | Shutdown(holder) | Close(holder)
+            | Repeat(holder)
+                if holder == Holder::Application =>
+            {
+                Spelling::Joined
+            }
+            _ => self.spelling,
+        }
+    }
+
+    fn words(self) -> [&'static str; 4] {
+        [
+            word(&DATABASES, &self.database),
+            word(&STORES, &self.store),
+            word(&SPELLINGS, &self.spelling),
+            word(&QUESTIONS, &self.question),
+        ]
+    }
+}
+
+fn word<T: PartialEq>(axis: &[(T, &'static str)], value: &T) -> &'static str {
+    axis.iter().find(|(other, _)| other == value).expect("each axis lists all of its values").1
+}
+
+impl fmt::Display for Cell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.words().join(" "))
+    }
+}
+
+impl Spelling {
+    /// Returns whether the application begins and commits the transaction.
+    pub(crate) fn is_in_application(self) -> bool {
+        self.is_until_commit() || matches!(self, Self::Joined | Self::JoinedOnce)
+    }
+
+    pub(crate) fn is_until_commit(self) -> bool {
+        matches!(self, Self::UntilCommit | Self::UntilCommitOnce | Self::Method)
+    }
+
+    /// Returns whether an enclosing call, which locks another path, begins the transaction.
+    pub(crate) fn is_inner(self) -> bool {
+        matches!(self, Self::Nested | Self::Kept)
+    }
+
+    pub(crate) fn has_key(self) -> bool {
+        matches!(self, Self::Once | Self::JoinedOnce | Self::UntilCommitOnce)
+    }
+}
+
+#[test]
+fn the_default_selection_covers_every_pair_of_values() {
+    let pairs = |is_included: &dyn Fn(Cell, bool) -> bool| -> HashSet<_> {
+        let cells = cells().filter(|&(cell, is_default)| is_included(cell, is_default));
+        let words =
+            cells.filter(|(cell, _)| !cell.differs(Difference::Skipped)).map(|(cell, _)| cell.words());
+        let axes = [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)];
+        words.flat_map(|words| axes.map(|(one, other)| (words[one], words[other]))).collect()
+    };
+    // MySQL may not be installed, so the other databases must cover their pairs without it.
+    for has_mysql in [true, false] {
+        let runs = |cell: Cell| has_mysql || cell.database != Database::MySql;
+        let covered = pairs(&|cell, is_default| is_default && runs(cell));
+        let missing = &pairs(&|cell, _| runs(cell)) - &covered;
+        assert!(missing.is_empty(), "{missing:?}");
+    }
+}
