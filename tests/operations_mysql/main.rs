@@ -5,6 +5,7 @@ mod holders;
 mod location;
 #[path = "../calls/log.rs"]
 mod log;
+mod neighbours;
 mod new_paths;
 mod outage;
 mod restore;

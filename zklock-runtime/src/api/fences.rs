@@ -51,7 +51,9 @@ impl Locks {
         older_than: Duration,
     ) -> Result<u64, Error> {
         let ensemble = self.store().ensemble(Tick::now() + WAIT).await?;
-        transaction::clean_up(pool, ensemble, older_than).await.map_err(failed)
+        let deleted = transaction::clean_up(pool, ensemble, older_than).await;
+        self.databases().fence().forget_all();
+        deleted.map_err(failed)
     }
 
     /// Transfers fence rows that were written under other ensembles to this one, and returns the

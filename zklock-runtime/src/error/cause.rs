@@ -9,6 +9,7 @@ use super::code::{my, pg, sqlite};
 
 /// An error from a driver or a server that caused an [`Error`].
 #[derive(Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "each flag is an independent fact about the failure")]
 pub struct Cause {
     error: Arc<dyn StdError + Send + Sync>,
     /// `true` if the failed call has an idempotency key (`once`) that makes a repeat safe. This flag
@@ -16,6 +17,8 @@ pub struct Cause {
     pub(super) is_idempotent: bool,
     /// `true` if this failure kept zklock from checking whether its transaction was still open.
     pub(super) hides_state: bool,
+    /// `true` if this cause comes from `conflict`, and nothing else may have been committed.
+    pub(super) is_rolled_back: bool,
     /// `true` if this cause comes from `unencodable`.
     is_unencodable: bool,
     /// Set by the lock store's code if it knows that the server responded and declined the request.
@@ -47,6 +50,7 @@ impl Cause {
             error: Arc::from(error),
             is_idempotent: false,
             hides_state: false,
+            is_rolled_back: false,
             is_unencodable: false,
             reply: None,
         }
@@ -93,6 +97,13 @@ impl Cause {
     #[cfg(feature = "sqlx")]
     pub(crate) fn hiding_state(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { hides_state: true, ..Self::new(error) }
+    }
+
+    /// Wraps a conflict in one of zklock's own statements, for which the database has rolled back the whole
+    /// transaction. An `Error::TransactionEnded` with this source is retryable.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn conflict(error: sqlx::Error) -> Self {
+        Self { is_rolled_back: true, ..Self::new(error) }
     }
 
     /// Wraps an error of any database library which says that the encoding cannot represent a text.

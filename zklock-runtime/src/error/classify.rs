@@ -14,6 +14,8 @@ impl Error {
     ///
     /// [`NotCommitted`](Self::NotCommitted) is not retryable if a deferred constraint or trigger
     /// rejected the data, or if a privilege is missing.
+    /// [`TransactionEnded`](Self::TransactionEnded) is retryable only if a nested call's wait for its lock
+    /// ended in a deadlock. Begin the outer transaction again in that case.
     /// [`Overrun`](Self::Overrun) is not retryable, because the same call would probably exceed
     /// its `timeout` again, unless the call has `once` and its database was replaced or stopped responding.
     /// [`Database`](Self::Database) is not retryable if the pool has been
@@ -41,8 +43,8 @@ impl Error {
             Self::Database { source, .. } => !source.is_permanent(),
             Self::CommitUnknown { source, .. } => source.is_idempotent,
             Self::Overrun { path, .. } => Mark::Repeatable.is_on(path),
+            Self::TransactionEnded { source, .. } => source.is_rolled_back,
             Self::ForeignFence { .. }
-            | Self::TransactionEnded { .. }
             | Self::InvalidPath { .. }
             | Self::InvalidKey { .. }
             | Self::KeyReused { .. }
@@ -100,8 +102,10 @@ impl Error {
     /// one such case.
     #[cfg(feature = "sqlx")]
     pub(crate) fn with_possible_commits(mut self) -> Self {
-        if let Self::NotCommitted { rolled_back, .. } = &mut self {
-            *rolled_back = false;
+        match &mut self {
+            Self::NotCommitted { rolled_back, .. } => *rolled_back = false,
+            Self::TransactionEnded { source, .. } => source.is_rolled_back = false,
+            _ => {}
         }
         self.with_rolled_back(false)
     }
@@ -128,7 +132,8 @@ impl Error {
             Self::Overrun { rolled_back, .. }
             | Self::Lost { rolled_back, .. }
             | Self::NotCommitted { rolled_back, .. } => !rolled_back,
-            Self::CommitUnknown { .. } | Self::TransactionEnded { .. } | Self::FenceTable { .. } => true,
+            Self::TransactionEnded { source, .. } => !source.is_rolled_back,
+            Self::CommitUnknown { .. } | Self::FenceTable { .. } => true,
             Self::Busy { .. }
             | Self::Fenced { .. }
             | Self::ForeignFence { .. }

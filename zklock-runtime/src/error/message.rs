@@ -211,6 +211,13 @@ fn not_committed(
 }
 
 fn ended(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause, advice: &str) -> fmt::Result {
+    if source.is_rolled_back {
+        return write!(
+            f,
+            "the database rolled back the whole outer transaction because of a conflict at lock \"{path}\" \
+             ({source}). The body did not run; do not continue in that transaction, but run it again from its start"
+        );
+    }
     if source.hides_state {
         return write!(
             f,

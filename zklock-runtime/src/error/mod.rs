@@ -143,6 +143,9 @@ pub enum Error {
     /// rolled the transaction back and the body's later statements were committed one by one. A
     /// call also gets this error if its connection failed and zklock cannot rule these cases out.
     /// Check the data before you retry.
+    ///
+    /// On MariaDB and MySQL, a nested call also gets this error if the database rolls back the outer
+    /// transaction while the call waits for its lock, as after a deadlock. That error is retryable.
     TransactionEnded {
         /// The path that was locked.
         path: LockPath,

@@ -6,6 +6,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use sqlx::Pool;
+
 use super::{
     database::{Driver, SqlFuture},
     fence::Row,
@@ -48,11 +50,27 @@ impl TimeLeft {
     }
 }
 
+/// The result of [`RowLocks::create_ahead`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "the other databases lock no gaps"))]
+pub enum Creation {
+    /// All rows exist.
+    Done,
+    /// The pool leads to another database, or the transaction could not use rows that are newer than its
+    /// snapshot.
+    Impossible,
+    /// Some rows may still be missing, and a later call should try again.
+    Failed,
+}
+
 /// The statements that find out whether another transaction has locked a fence row.
 pub trait RowLocks: Driver {
     /// Whether [`are_free`](Self::are_free) keeps the rows, or the gaps of missing rows, locked until
     /// the open transaction ends.
     const CHECK_KEEPS_LOCKS: bool;
+
+    /// Whether a search for a missing row can lock the gap around that row, and so block other paths.
+    const LOCKS_GAPS: bool = false;
 
     /// How long the database waits for a locked row by default. A call without a `timeout` waits for at
     /// least this long.
@@ -62,6 +80,30 @@ pub trait RowLocks: Driver {
     /// Returns `false` if such a transaction is still open. This changes no data and no setting, and
     /// works inside and outside a transaction.
     fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
+
+    /// Creates the missing `rows` of a joined call outside the transaction on `connection`. The call's
+    /// lock times out after `remaining`, and `pool` probably leads to the same database.
+    fn create_ahead(
+        _connection: &mut Self::Connection,
+        _pool: &Pool<Self>,
+        _rows: Vec<Row>,
+        _remaining: Option<Duration>,
+    ) -> impl SqlFuture<Creation> {
+        async { Ok(Creation::Impossible) }
+    }
+
+    /// Does the same as [`are_free`](Self::are_free) in a joined transaction, but may insert missing rows
+    /// to avoid locking their gaps. The caller must hold the lock.
+    fn lock_or_create(
+        connection: &mut Self::Connection,
+        rows: &[&Row],
+        limit: Option<Duration>,
+    ) -> impl SqlFuture<bool> {
+        async move {
+            let Some(limit) = limit else { return Ok(true) };
+            Self::are_free(connection, rows, limit).await
+        }
+    }
 
     /// Advances `row` in a joined transaction if that needs no wait, which saves the call of `are_free`.
     /// Returns `false` if the row was not advanced, for any reason.

@@ -1,4 +1,4 @@
-//! Runs an optional query beside an open transaction, for facts that the transaction cannot read.
+//! Runs optional statements beside an open transaction, for what that transaction cannot read or write.
 
 use std::{
     any::Any,
@@ -8,11 +8,12 @@ use std::{
 
 use sqlx::{
     AssertSqlSafe, ConnectOptions, Connection, Executor, Pool,
-    pool::{CloseEvent, PoolOptions},
+    pool::{CloseEvent, PoolConnection, PoolOptions},
     raw_sql,
 };
 use tokio::sync::Semaphore;
 
+use super::BoxFuture;
 use crate::sync::Mutex;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,28 +35,69 @@ pub(super) async fn fetch<DB: sqlx::Database>(
 where
     for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
 {
-    let fetch = async {
+    let fetched = run(pool, remaining, move |connection| {
+        let query = raw_sql(AssertSqlSafe(query.clone()));
+        Box::pin(async move {
+            match connection.fetch_all(query).await {
+                Err(sqlx::Error::Database(_)) => Ok(None),
+                rows => rows.map(Some),
+            }
+        })
+    });
+    fetched.await?
+}
+
+/// Runs `work` on a second connection, with the same limits as [`fetch`]. If `work` fails or is
+/// cancelled, the connection is closed, because a transaction may still be open on it.
+pub(super) async fn run<DB: sqlx::Database, T>(
+    pool: &Pool<DB>,
+    remaining: Option<Duration>,
+    work: impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
+) -> Option<T> {
+    let run = async {
         let _permit = QUERIES.acquire().await.ok()?;
-        let query = || raw_sql(AssertSqlSafe(query.as_str()));
         // Never wait for the pool, whose connections may all be waiting for the caller's lock.
-        if let Some(mut pooled) = pool.try_acquire() {
-            match pooled.fetch_all(query()).await {
-                Ok(rows) => return Some(rows),
+        if let Some(pooled) = pool.try_acquire() {
+            match run_on(pooled, &work).await {
+                Ok(value) => return Some(value),
                 Err(sqlx::Error::Database(_)) => return None,
-                Err(_) => pooled.close_on_drop(),
+                Err(_) => {}
             }
         }
         if let Some(spare) = Spare::of(pool) {
-            let mut connection = spare.pool.acquire().await.ok()?;
-            return connection.fetch_all(query()).await.ok();
+            return run_on(spare.pool.acquire().await.ok()?, &work).await.ok();
         }
         let mut fresh = pool.connect_options().connect().await.ok()?;
-        let rows = fresh.fetch_all(query()).await;
+        let result = work(&mut fresh).await;
         let _ = fresh.close().await;
-        rows.ok()
+        result.ok()
     };
     let limit = remaining.map_or(TIMEOUT, |left| TIMEOUT.min(left / 4));
-    tokio::time::timeout(limit, fetch).await.ok()?
+    tokio::time::timeout(limit, run).await.ok()?
+}
+
+async fn run_on<DB: sqlx::Database, T>(
+    connection: PoolConnection<DB>,
+    work: &impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
+) -> sqlx::Result<T> {
+    let mut borrowed = Borrowed { connection, is_clean: false };
+    let result = work(&mut borrowed.connection).await;
+    borrowed.is_clean = result.is_ok();
+    result
+}
+
+/// A connection that returns to its pool only if it is clean.
+struct Borrowed<DB: sqlx::Database> {
+    connection: PoolConnection<DB>,
+    is_clean: bool,
+}
+
+impl<DB: sqlx::Database> Drop for Borrowed<DB> {
+    fn drop(&mut self) {
+        if !self.is_clean {
+            self.connection.close_on_drop();
+        }
+    }
 }
 
 /// A short-lived pool that stands in for a pool without an idle connection.

@@ -39,7 +39,7 @@ impl Fence {
 }
 
 /// Does the same as [`create`] for each of `rows`.
-pub(crate) async fn create_all<DB: Database>(
+async fn create_all<DB: Database>(
     connection: &mut DB::Connection,
     rows: &[&Row],
     within: CreateIn,
@@ -115,7 +115,10 @@ pub(crate) async fn advance_all_joined<DB: Database>(
 ) -> sqlx::Result<Vec<usize>> {
     let mut advanced = Vec::new();
     if rows.len() > SHORT_LIST {
-        create_in_bulk::<DB>(connection, rows).await?;
+        // If a search can lock gaps, the caller has created the rows without one.
+        if !DB::LOCKS_GAPS {
+            create_in_bulk::<DB>(connection, rows).await?;
+        }
         for message in rows.chunks(ROWS_PER_MESSAGE) {
             let mut results = DB::advance_current_rows(connection, message).await?;
             results.resize(message.len(), false);

@@ -28,14 +28,13 @@ use std::{
     collections::{HashMap, HashSet, hash_map::RandomState},
     hash::BuildHasher,
     sync::Arc,
+    time::Duration,
 };
 
 use sha2::{Digest, Sha256};
 use sqlx::{ColumnIndex, ConnectOptions, Connection, Decode, Pool, Type, pool::PoolConnection};
 use uuid::Uuid;
 
-#[cfg(feature = "mysql")]
-pub(crate) use self::list::create_all;
 pub(crate) use self::{
     adopt::adopt,
     list::{advance_all, advance_all_joined},
@@ -218,6 +217,11 @@ impl Fence {
         for key in [&row.key, &row.floor] {
             self.known.lock().remove(self.name(pool, key));
         }
+    }
+
+    /// Empties the cache, after rows have been deleted that may have been used recently.
+    pub(crate) fn forget_all(&self) {
+        *self.known.lock() = Known::default();
     }
 
     /// Returns the hash under which the cache records that a fence row exists. A wrong cache hit,
@@ -454,18 +458,24 @@ pub(super) fn floor(ensemble: Ensemble) -> String {
 }
 
 /// A bounded set of the fence rows that are known to exist. New entries go into `young`. When
-/// `young` is full, `old` is discarded and `young` takes its place. This evicts the oldest entries
-/// without scanning.
+/// `young` is full or has reached its age limit, `old` is discarded and `young` takes its place. This
+/// evicts the oldest entries without scanning.
 #[derive(Debug, Default)]
 struct Known {
     young: HashSet<u64>,
     old: HashSet<u64>,
+    /// The time from which the age of `young` is counted.
+    since: Option<Tick>,
 }
 
 impl Known {
     const GENERATION: usize = 16 * 1024;
+    /// An entry must expire before a sweep may delete its row, which it does after a day. On MySQL, a
+    /// joined call that searches for a deleted row locks a gap.
+    const AGE_LIMIT: Duration = Duration::from_hours(6);
 
-    fn contains(&self, name: u64) -> bool {
+    fn contains(&mut self, name: u64) -> bool {
+        self.expire(Tick::now());
         self.young.contains(&name) || self.old.contains(&name)
     }
 
@@ -473,11 +483,40 @@ impl Known {
         if self.young.len() >= Self::GENERATION {
             self.old = std::mem::take(&mut self.young);
         }
+        self.since.get_or_insert_with(Tick::now);
         self.young.insert(name);
+    }
+
+    fn expire(&mut self, now: Tick) {
+        let age = self.since.map_or(Duration::ZERO, |since| now.since(since));
+        if age >= 2 * Self::AGE_LIMIT {
+            *self = Self::default();
+        } else if age >= Self::AGE_LIMIT {
+            self.old = std::mem::take(&mut self.young);
+            self.since = Some(now);
+        }
     }
 
     fn remove(&mut self, name: u64) {
         self.young.remove(&name);
         self.old.remove(&name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_is_forgotten_before_a_sweep_may_delete_it() {
+        for step in 1..24 {
+            let (mut known, start) = (Known::default(), Tick::now());
+            known.insert(1);
+            assert!(known.contains(1));
+            for hours in (0..23).step_by(step).chain([23]) {
+                known.expire(start + Duration::from_hours(hours));
+            }
+            assert!(!known.contains(1), "a call every {step} hours kept the row");
+        }
     }
 }

@@ -26,7 +26,11 @@ use super::{
     stale_read::stale_read_error,
     test_transaction::Outer,
 };
-use crate::{error::Error, hold::Hold, observe::log};
+use crate::{
+    error::{Cause, Error},
+    hold::Hold,
+    observe::log,
+};
 
 /// A savepoint in the caller's transaction. The caller controls that transaction's time limits,
 /// isolation level and commit.
@@ -170,9 +174,6 @@ impl<'a, DB: Database> Joined<'a, DB> {
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
         let mut stale_since = self.advance_one(fence, first, table.clone()).await?.then_some(first);
-        // These rows get no `server_table` on purpose. The bulk statements would read that table,
-        // and at SERIALIZABLE, MySQL would keep its row locked until the outer transaction ends. No
-        // process could connect to the lock store during that time.
         let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
         let rows: Vec<_> = rows.iter().collect();
         let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;
@@ -262,8 +263,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
         if DB::ENDS_SILENTLY && DB::is_conflict(&error) {
             // After a deadlock or a similar conflict, MySQL rolls back the whole outer transaction.
             // The caller's later writes would be committed one by one, so report that its
-            // transaction has ended.
-            return ended(&self.hold, error);
+            // transaction has ended. The body has not run, so that transaction can be retried.
+            return Error::TransactionEnded {
+                path: self.hold.path().clone(),
+                source: Cause::conflict(error),
+            };
         }
         let error =
             if DB::is_missing_table(&error) { NotReady::NoTable(None) } else { NotReady::Failed(error) };

@@ -2,19 +2,12 @@
 
 use std::{any::TypeId, sync::Arc};
 
-use uuid::Uuid;
-
 use super::{Joined, OuterOwner};
 use crate::{
     error::Error,
     hold::{Certainty, Hold},
     transaction::{
-        Running, Tx, TxSpec,
-        begin::not_ready,
-        commit::{ended, not_committed},
-        database::Database,
-        fence::{self, CreateIn, Fence, NotReady, Row},
-        second_connection,
+        Running, Tx, TxSpec, commit::not_committed, database::Database, fence::Fence, second_connection,
         test_transaction::Outer,
     },
 };
@@ -78,16 +71,8 @@ pub(crate) async fn compare<DB: Database>(
     fence: &Fence,
 ) -> Result<bool, Error> {
     const FENCED: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
-    let Some(Row { table, .. }) = outer.row.as_ref().filter(|_| !hold.kind().is_shared()) else {
+    if outer.row.is_none() || hold.kind().is_shared() {
         return Ok(false);
-    };
-    // Create the rows first. Updating a missing row takes a gap lock, which would block calls on
-    // other new paths.
-    let rows: Vec<_> = hold.parts().iter().map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
-    let rows: Vec<_> = rows.iter().collect();
-    match fence::create_all::<DB>(connection, &rows, CreateIn::Outer).await {
-        Err(NotReady::Failed(error)) if DB::is_conflict(&error) => return Err(ended(hold, error)),
-        created => created.map_err(|error| not_ready::<DB>(hold, error))?,
     }
     let outer_owner = OuterOwner::Ours(outer.pool().clone());
     let mut joined =

@@ -12,7 +12,7 @@ use crate::{
         Database, Once, Outer, TxSpec, failed,
         fence::{Fence, Row, list::SHORT_LIST},
         rollback,
-        row_wait::{RowWait, TimeLeft},
+        row_wait::{Creation, RowWait, TimeLeft},
         session,
         tables::{Names, Needs},
     },
@@ -26,10 +26,14 @@ pub(crate) struct JoinStart<'a, DB: Database> {
     names: Names,
     /// Whether `are_rows_free` has already advanced the call's only fence row.
     is_advanced: bool,
+    /// How many of the call's fence rows `are_rows_free` has found free under the current grant.
+    checked: usize,
+    /// Whether all fence rows are expected to exist. This is known only on a database that locks gaps.
+    has_rows: bool,
 }
 
 impl<'a, DB: Database> JoinStart<'a, DB> {
-    /// Sets the savepoint, and finds zklock's tables.
+    /// Sets the savepoint, finds zklock's tables, and prepares the fence rows of new paths.
     pub(crate) async fn new(
         mut connection: Outer<'a, DB>,
         hold: &Arc<Hold>,
@@ -80,7 +84,36 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if let OuterOwner::Ours(pool) = &outer_owner {
             joined.server_table = fence.local.server_table(pool, hold.token().ensemble().to_bytes());
         }
-        Ok(Self { joined, spec, once, names, is_advanced: false })
+        let mut start = Self { joined, spec, once, names, is_advanced: false, checked: 0, has_rows: false };
+        if DB::LOCKS_GAPS && !spec.unfenced {
+            start.has_rows = tokio::select! {
+                biased;
+                has_rows = start.create_rows(fence) => has_rows?,
+                reason = session::over(hold) => return Err(hold.error(reason)),
+            };
+        }
+        Ok(start)
+    }
+
+    /// Creates the fence rows that this process has not seen yet, outside the caller's transaction.
+    /// Returns whether all rows are expected to exist now.
+    async fn create_rows(&mut self, fence: &Fence) -> Result<bool, Error> {
+        let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
+        let mut rows = self.all_rows();
+        rows.retain(|row| !fence.knows(&pool, row));
+        if rows.is_empty() {
+            return Ok(true);
+        }
+        let remaining = self.joined.hold.remaining();
+        let creation = DB::create_ahead(&mut self.joined.connection, &pool, rows.clone(), remaining).await;
+        let creation = creation.map_err(|error| self.joined.to_error(error))?;
+        // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
+        if creation != Creation::Failed {
+            for row in &rows {
+                fence.remember(&pool, row);
+            }
+        }
+        Ok(creation == Creation::Done)
     }
 
     /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
@@ -94,7 +127,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
                     Err(error) => return self.recover(error).await.map(|()| true),
                 }
             }
-            Ok(self.is_advanced || self.check(&rows, wait.limit).await?)
+            Ok(self.is_advanced || self.lock_rows(&rows, wait.limit).await?)
         };
         let are_free = tokio::select! {
             biased;
@@ -121,12 +154,33 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         }
     }
 
-    /// Returns the fence rows to check. On MySQL, that is only the first row of a long list, because the
-    /// locks on the gaps of many missing rows would cause deadlocks.
+    /// Returns the fence rows to check. On MySQL, that is only the first row of a long list whose rows may
+    /// be missing, because the locks on the gaps of many rows would cause deadlocks.
     fn rows(&self) -> Vec<Row> {
-        let parts = self.joined.hold.parts();
-        let count = if DB::CHECK_KEEPS_LOCKS && parts.len() > 1 + SHORT_LIST { 1 } else { parts.len() };
-        parts[..count].iter().map(|part| Row::new(part, Uuid::new_v4(), self.names.fence.clone())).collect()
+        let mut rows = self.all_rows();
+        if DB::CHECK_KEEPS_LOCKS && !self.has_rows && rows.len() > 1 + SHORT_LIST {
+            rows.truncate(1);
+        }
+        rows
+    }
+
+    fn all_rows(&self) -> Vec<Row> {
+        let row = |part: &Arc<Hold>| Row {
+            server_table: self.joined.server_table.clone(),
+            ..Row::new(part, Uuid::new_v4(), self.names.fence.clone())
+        };
+        self.joined.hold.parts().iter().map(row).collect()
+    }
+
+    /// Waits for `rows` under the call's grant, which allows it to create them.
+    async fn lock_rows(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
+        match DB::lock_or_create(&mut self.joined.connection, &Vec::from_iter(rows), Some(limit)).await {
+            Ok(are_free) => {
+                self.checked = if are_free { rows.len() } else { 0 };
+                Ok(are_free)
+            }
+            Err(error) => self.recover(error).await.map(|()| true),
+        }
     }
 
     async fn check(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
@@ -141,6 +195,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if DB::is_conflict(&error) || error.as_database_error().is_none() {
             return Err(self.joined.to_error(error));
         }
+        self.checked = 0;
         self.joined.return_to_savepoint().await
     }
 
@@ -148,6 +203,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     pub(crate) fn continue_with(&mut self, hold: &Arc<Hold>) {
         debug_assert!(!self.is_advanced);
         self.joined.hold = hold.clone();
+        self.checked = 0;
     }
 
     /// Removes the savepoint. A drop would leave it behind on PostgreSQL, where those of many tries add up.
@@ -156,10 +212,20 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     /// Advances the fence rows, and claims the `once` key.
-    pub(crate) async fn finish(self, fence: &Fence) -> Result<Joined<'a, DB>, Error> {
-        let Self { mut joined, spec, once, names: Names { fence: table, once: records }, mut is_advanced } =
-            self;
-        let hold = &joined.hold.clone();
+    pub(crate) async fn finish(mut self, fence: &Fence) -> Result<Joined<'a, DB>, Error> {
+        let hold = &self.joined.hold.clone();
+        if DB::LOCKS_GAPS && !self.spec.unfenced && self.checked < hold.parts().len() {
+            // Every row must exist before a statement searches for it.
+            let rows = self.all_rows();
+            let unchecked = Vec::from_iter(&rows[self.checked..]);
+            let locked = tokio::select! {
+                locked = DB::lock_or_create(&mut self.joined.connection, &unchecked, None) => locked,
+                reason = session::over(hold) => return Err(hold.error(reason)),
+            };
+            locked.map_err(|error| self.joined.to_error(error))?;
+        }
+        let Self { mut joined, spec, once, names, mut is_advanced, .. } = self;
+        let Names { fence: table, once: records } = names;
         let mut may_create = DB::TRANSACTIONAL_DDL && fence.migrates();
         loop {
             // A failed claim undoes the write to the fence row, so only the first iteration may skip it.

@@ -7,7 +7,7 @@ use std::{collections::HashSet, fmt::Write};
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
 
-use super::{Hex, Identity, Reply, replies, update};
+use super::{Hex, Identity, Reply, replies, snapshot, update};
 use crate::store::mysql::SETTINGS;
 use crate::transaction::{
     database::Driver,
@@ -94,8 +94,7 @@ impl FenceTable for MySql {
     async fn create_rows(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
         let Some(Row { floor, ensemble, server_table, .. }) = rows.first() else { return Ok(()) };
         // Find the existing rows first, because an INSERT of an existing row would wait for that
-        // row's lock. The `/* zklock */` marker tells the check for stale reads that this SELECT
-        // does not come from the user's function.
+        // row's lock.
         let keys: Vec<_> = rows.iter().map(|row| Hex(row.key.as_bytes()).to_string()).collect();
         let text = format!(
             "SELECT /* zklock */ path FROM zklock_fence FORCE INDEX (PRIMARY) WHERE path IN ({}) LIMIT {}",
@@ -348,10 +347,8 @@ fn read_twice(row: &Row) -> String {
 /// found the snapshot outdated.
 fn is_current(row: &Row, replies: &[Reply]) -> sqlx::Result<bool> {
     let [committed, shown] = replies else { return Ok(false) };
-    let (Some(committed), Some(shown)) = (committed.rows.first(), shown.rows.first()) else {
-        return Ok(false);
-    };
+    let Some(committed) = committed.rows.first() else { return Ok(false) };
     let stale_paths = committed.try_get::<Option<Vec<u8>>, _>(1)?.unwrap_or_default();
     let is_listed = String::from_utf8_lossy(&stale_paths).contains(&Hex(row.key.as_bytes()).to_string());
-    Ok(!is_listed && committed.try_get::<Vec<u8>, _>(0)? == shown.try_get::<Vec<u8>, _>(0)?)
+    Ok(!is_listed && committed.try_get::<Vec<u8>, _>(0)? == snapshot::writer(shown)?)
 }

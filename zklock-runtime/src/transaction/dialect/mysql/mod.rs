@@ -24,6 +24,7 @@ use crate::{background::clock::Tick, error::code::my, store::mysql::Hex, sync::M
 
 mod abort;
 mod fence;
+mod new_rows;
 mod once;
 mod own_lock;
 mod row_wait;

@@ -69,7 +69,7 @@ pub(super) async fn advance(
 }
 
 /// Returns the id of the transaction that last advanced the row, or an empty id if there is no row.
-fn writer(reply: &Reply) -> sqlx::Result<Vec<u8>> {
+pub(super) fn writer(reply: &Reply) -> sqlx::Result<Vec<u8>> {
     reply.rows.first().map_or(Ok(Vec::new()), |row| row.try_get(0))
 }
 

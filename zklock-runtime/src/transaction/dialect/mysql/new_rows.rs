@@ -1,0 +1,175 @@
+//! Creates the fence rows of a joined call without locking anything that other paths need.
+//!
+//! At REPEATABLE READ, a locking read of a missing row locks the gap around it until the transaction
+//! ends. That blocks every new path in the gap, and two transactions that then insert there deadlock.
+//! The rollback of an insert leaves such a lock to the transactions that waited for the row.
+//!
+//! A joined call therefore commits its new rows on a second connection, as a call with its own
+//! transaction does before BEGIN. If that is impossible, the call inserts a [`placeholder`] in its
+//! caller's transaction before it reads the row.
+
+use std::{collections::HashSet, fmt::Write, sync::Arc, time::Duration};
+
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
+
+use super::{
+    Hex,
+    fence::{insert_row, is_store_gone},
+    replies,
+};
+use crate::transaction::{
+    fence::{CLOSED, FenceTable, Row, list::ROWS_PER_MESSAGE},
+    row_wait::Creation,
+    second_connection,
+};
+
+/// An expression that identifies the connection's server and its current database.
+const LOCATION: &str = "CAST(CONCAT_WS(' ', @@hostname, @@port, @@server_id, HEX(DATABASE())) AS BINARY)";
+
+/// Commits the missing `rows` on a second connection from `pool`, if that pool leads to the database of
+/// `connection`. The statement on `connection` reads no table, so it takes no snapshot.
+pub(super) async fn create_ahead(
+    connection: &mut MySqlConnection,
+    pool: &MySqlPool,
+    rows: Vec<Row>,
+    remaining: Option<Duration>,
+) -> sqlx::Result<Creation> {
+    // With `innodb_snapshot_isolation`, MariaDB rolls back a transaction that locks a row which is newer
+    // than its snapshot. Older versions lack the variable, so `@@` would fail there.
+    let text = format!(
+        "SELECT /* zklock */ {LOCATION}, 0 /*M! + EXISTS (SELECT 1 FROM information_schema.SESSION_VARIABLES \
+         WHERE VARIABLE_NAME = 'INNODB_SNAPSHOT_ISOLATION' AND VARIABLE_VALUE = 'ON') */ LIMIT 1"
+    );
+    let settings = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
+    if settings.try_get_unchecked::<i64, _>(1)? != 0 {
+        return Ok(Creation::Impossible);
+    }
+    let job = Arc::new((settings.try_get_unchecked::<Vec<u8>, _>(0)?, rows));
+    let created = second_connection::run(pool, remaining, move |second| {
+        let job = job.clone();
+        Box::pin(async move { commit_missing(second, &job.0, &job.1).await })
+    });
+    Ok(created.await.unwrap_or(Creation::Failed))
+}
+
+async fn commit_missing(
+    connection: &mut MySqlConnection,
+    location: &[u8],
+    rows: &[Row],
+) -> sqlx::Result<Creation> {
+    for rows in rows.chunks(ROWS_PER_MESSAGE) {
+        let Row { table, floor, ensemble, server_table, .. } = &rows[0];
+        let keys = rows.iter().map(|row| &row.key).chain([floor]);
+        let Some(found) = existing_keys(connection, location, keys.collect()).await? else {
+            return Ok(Creation::Impossible);
+        };
+        let missing: Vec<_> = rows.iter().filter(|row| !found.contains(row.key.as_bytes())).collect();
+        if missing.is_empty() {
+            continue;
+        }
+        if is_store_gone(connection, server_table.as_deref(), ensemble).await? {
+            return Err(store_is_gone());
+        }
+        if !found.contains(floor.as_bytes()) {
+            MySql::create_floor(connection, table, floor, ensemble).await?;
+        }
+        // A holder whose token the floor rejects must leave no row behind. After the locks have moved
+        // to another store, that row would shut out the new store's holders.
+        let insert = |row: &&Row| insert_row(row, &format!("floor.token < {}", Hex(&row.token)));
+        let inserts: Vec<_> = missing.iter().map(insert).collect();
+        let text = format!("START TRANSACTION; {}; {COMMIT}", inserts.join("; "));
+        let inserted: u64 = replies(connection, text).await?.iter().map(|reply| reply.matched).sum();
+        if inserted != missing.len() as u64 {
+            return Ok(Creation::Failed);
+        }
+    }
+    Ok(Creation::Done)
+}
+
+/// Ends a transaction, whatever the session's `completion_type` is.
+const COMMIT: &str = "COMMIT AND NO CHAIN NO RELEASE";
+
+/// Returns those of `keys` that have a row, or `None` if the connection is not at `location`. The result
+/// includes uncommitted rows, because an INSERT would wait for their transactions.
+async fn existing_keys(
+    connection: &mut MySqlConnection,
+    location: &[u8],
+    keys: Vec<&String>,
+) -> sqlx::Result<Option<HashSet<Vec<u8>>>> {
+    let keys: Vec<_> = keys.iter().map(|key| Hex(key.as_bytes()).to_string()).collect();
+    // The first COMMIT ends the implicit transaction of a connection with `autocommit = 0`.
+    let text = format!(
+        "{COMMIT}; SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; START TRANSACTION; SELECT {LOCATION} LIMIT 1; \
+         SELECT path FROM zklock_fence FORCE INDEX (PRIMARY) WHERE path IN ({}) LIMIT {}; {COMMIT}",
+        keys.join(", "),
+        keys.len(),
+    );
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    let mut values = rows.iter().map(|row| row.try_get_unchecked::<Vec<u8>, _>(0));
+    if values.next().transpose()?.as_deref() != Some(location) {
+        return Ok(None);
+    }
+    values.collect::<sqlx::Result<_>>().map(Some)
+}
+
+/// Returns the statement that locks the fence row, or inserts a placeholder if the row is missing. It locks
+/// no gap, and leaves an existing row unchanged, so the snapshot still shows that row's old version.
+///
+/// A placeholder rejects every token until [`start_at_floor`] has replaced it. Copying the floor in this
+/// statement would lock the floor row in every call, and no sweep could raise it.
+pub(super) fn placeholder(row: &Row) -> String {
+    format!(
+        "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ({}, {}, {}, '', 'new') \
+         ON DUPLICATE KEY UPDATE updated_at = updated_at",
+        Hex(row.key.as_bytes()),
+        Hex(&row.ensemble),
+        Hex(&CLOSED),
+    )
+}
+
+/// The condition that a fence row is a [`placeholder`].
+pub(super) const IS_PLACEHOLDER: &str = "attempt = '' AND writer = 'new'";
+
+/// Gives the token of the floor row to the placeholders `rows`.
+pub(super) async fn start_at_floor(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
+    for rows in rows.chunk_by(|one, next| one.floor == next.floor) {
+        let token = lock_floor(connection, rows[0]).await?;
+        let mut text = String::from("DO 0");
+        for row in rows {
+            // Writing to a `String` cannot fail.
+            let _ = write!(
+                text,
+                "; UPDATE zklock_fence SET token = {}, writer = '' WHERE path = {}",
+                Hex(&token),
+                Hex(row.key.as_bytes())
+            );
+        }
+        raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
+    }
+    Ok(())
+}
+
+/// Returns the latest token of the floor row of `row`, and creates a missing floor row.
+async fn lock_floor(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<Vec<u8>> {
+    let Row { table, floor, ensemble, server_table, .. } = row;
+    let read = format!(
+        "SELECT /* zklock */ token FROM zklock_fence WHERE path = {} LIMIT 1 LOCK IN SHARE MODE",
+        Hex(floor.as_bytes())
+    );
+    let mut found = raw_sql(AssertSqlSafe(read.as_str())).fetch_all(&mut *connection).await?;
+    if found.is_empty() {
+        if is_store_gone(connection, server_table.as_deref(), ensemble).await? {
+            return Err(store_is_gone());
+        }
+        MySql::create_floor(connection, table, floor, ensemble).await?;
+        found = raw_sql(AssertSqlSafe(read)).fetch_all(connection).await?;
+    }
+    found.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
+}
+
+fn store_is_gone() -> sqlx::Error {
+    sqlx::Error::Io(std::io::Error::other(
+        "the lock tables were emptied or replaced after the lock was granted",
+    ))
+}
