@@ -1,13 +1,16 @@
-//! An operator's limit on the wait for a row does not limit the wait for a lock.
+//! An operator's limit on the wait for a row does not shorten `wait`, but limits any wait beyond it.
 
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use zklock::sqlx::{self, Postgres};
+use zklock::{
+    Error,
+    sqlx::{self, Postgres, postgres::PgConnectOptions},
+};
 
 use crate::{
     joined, outer, postgres_url,
-    support::{Outcome, patient},
+    support::{Outcome, patient, soon},
 };
 
 #[tokio::test]
@@ -23,4 +26,23 @@ async fn g13_waits_for_several_short_transactions_may_exceed_the_lock_timeout() 
         Ok(tx.commit().await?)
     });
     try_join_all(calls).await.map(drop)
+}
+
+#[tokio::test]
+async fn g13_a_lock_timeout_ends_the_wait_that_follows_the_calls_own_wait() -> Outcome {
+    let options: PgConnectOptions = postgres_url().await?.parse()?;
+    let pool = sqlx::PgPool::connect_with(options.options([("lock_timeout", "500ms")])).await?;
+    let locks = &patient("memory:").pool(pool.clone()).await?;
+    outer::<Postgres, _>(locks, async |tx| joined(locks, tx).await).await?;
+    let (mut holder, mut waiter) = (pool.begin().await?, pool.begin().await?);
+    joined(locks, &mut holder).await?;
+    let wait = Duration::from_secs(1);
+    let lock = || locks.mutex("/inner").wait(wait).timeout(Duration::from_hours(1));
+    let body = async |_: &mut sqlx::PgConnection| Ok::<_, Error>(());
+    let calls = async { tokio::join!(lock().transaction(body), lock().transaction_on(&mut waiter, body)) };
+    let results = soon("`Busy`", calls).await;
+    for result in <[_; 2]>::from(results) {
+        assert!(matches!(result, Err(Error::Busy { waited, .. }) if waited >= wait), "{result:?}");
+    }
+    Ok(())
 }

@@ -11,6 +11,7 @@ mod serializable;
 #[path = "../support/mod.rs"]
 mod support;
 mod turns;
+mod waiting_room;
 
 use tempfile::TempDir;
 use zklock::{

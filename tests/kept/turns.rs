@@ -58,6 +58,9 @@ async fn g10_the_wait_for_a_turn_is_limited_and_checked_for_deadlocks() -> Outco
                     matches!(refused, Err(Error::Busy { .. } | Error::Unavailable { .. })),
                     "{refused:?}"
                 );
+                if let Err(busy @ Error::Busy { .. }) = refused {
+                    assert!(busy.to_string().contains("`Guard::run`"), "{busy}");
+                }
             }
             drop(turn);
             let both_hold = &Barrier::new(2);

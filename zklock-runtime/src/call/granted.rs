@@ -3,17 +3,17 @@
 #[cfg(feature = "sqlx")]
 use std::sync::Arc;
 
+#[cfg(feature = "sqlx")]
+use crate::{
+    call::admission::Admission,
+    hold::Hold,
+    transaction::{Once, Record},
+};
 use crate::{
     call::chain::{Frame, OwnedFrame},
     error::Error,
     handle::guard::Guard,
     observe,
-};
-#[cfg(feature = "sqlx")]
-use crate::{
-    call::transactional::patience::Patience,
-    hold::Hold,
-    transaction::{Once, Record},
 };
 
 /// A call that has acquired its lock.
@@ -24,7 +24,7 @@ pub struct Call {
     pub(crate) frame: OwnedFrame,
     /// Lets a transactional call ask for its lock again, until its transaction has begun.
     #[cfg(feature = "sqlx")]
-    pub(super) patience: Option<Box<Patience>>,
+    pub(super) admission: Option<Box<Admission>>,
     /// The call's key and its record, if the call has given up its lock but is a repeat.
     #[cfg(feature = "sqlx")]
     pub(super) repeats: Option<Box<(Arc<Once>, Record)>>,
@@ -40,17 +40,19 @@ impl Call {
             guard,
             frame: OwnedFrame(frame),
             #[cfg(feature = "sqlx")]
-            patience: None,
+            admission: None,
             #[cfg(feature = "sqlx")]
             repeats: None,
         }
     }
 
-    /// Continues under a new grant of the same paths. The body must not have started.
+    /// Continues under `hold`, which may be a new grant of the same paths. The body must not have started.
     #[cfg(feature = "sqlx")]
-    pub(super) fn continue_with(&mut self, hold: Arc<Hold>) {
-        self.guard.continue_with(hold.clone());
-        self.frame = OwnedFrame(Frame::call(self.guard.locks().clone(), hold, false));
+    pub(super) fn continue_with(&mut self, hold: &Arc<Hold>) {
+        if !Arc::ptr_eq(hold, self.guard.hold()) {
+            self.guard.continue_with(hold.clone());
+            self.frame = OwnedFrame(Frame::call(self.guard.locks().clone(), hold.clone(), false));
+        }
     }
 }
 

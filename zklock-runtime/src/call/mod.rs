@@ -6,13 +6,15 @@
 //! 3. `run_body` polls the body only while the lock is held, and drops the body when the lock is
 //!    lost or its `timeout` elapses (G3, G6, G7).
 //!
-//! `transactional` adds the steps of a call that has a transaction. `granted` has the state that the
-//! steps pass on, and `sea_orm` wraps the transaction for a body that uses SeaORM.
+//! `transactional` and `until_commit` add the steps of a call that has a transaction. Both wait for their
+//! fence rows in `admission`. `granted` has the state that the steps pass on, and `sea_orm` wraps the transaction for a body that uses SeaORM.
 //!
 //! `chain` connects the steps. It records which locks and transactions the running future is nested
 //! in.
 
 pub(crate) mod acquire;
+#[cfg(feature = "sqlx")]
+mod admission;
 pub(crate) mod chain;
 pub(crate) mod granted;
 pub(crate) mod install;

@@ -205,8 +205,9 @@ pub(crate) struct Registration {
 impl Registration {
     /// Records that the call occupies a database connection while it waits for `path`.
     pub(crate) fn note_connection(&mut self, path: &LockPath) {
-        *self.wait_graph.graph.lock().connections.entry(path.clone()).or_default() += 1;
-        self.counted_at = Some(path.clone());
+        if self.counted_at.replace(path.clone()).is_none() {
+            *self.wait_graph.graph.lock().connections.entry(path.clone()).or_default() += 1;
+        }
     }
 
     /// Updates which locks a waiting call holds, after its future has moved, for example to another

@@ -173,14 +173,14 @@ impl Guard {
     }
 
     /// Releases the lock without ending the call's span. Calling this more than once is harmless.
-    pub(crate) fn give_up(&self) {
+    fn give_up(&self) {
         // Remove this holder from the deadlock detector before releasing the lock. As soon as the
         // lock is free, the next holder can register itself there under the same path.
         self.hold().parts().iter().for_each(|part| self.locks().wait_graph().remove_holder(part));
         self.hold().release();
     }
 
-    /// Makes this the guard of `hold`, after [`give_up`](Self::give_up) has released the earlier grant.
+    /// Makes this the guard of `hold`, after the earlier grant has been released.
     #[cfg(feature = "sqlx")]
     pub(crate) fn continue_with(&mut self, hold: Arc<Hold>) {
         self.hold = hold;

@@ -72,6 +72,8 @@ pub(crate) struct Inner {
     closing: Notify,
     #[cfg(feature = "sqlx")]
     databases: crate::transaction::Databases,
+    #[cfg(feature = "sqlx")]
+    waiting_rooms: crate::sync::Mutex<super::waiting_room::WaitingRooms>,
 }
 
 /// The `timeout` and `wait` for calls that do not specify their own.
@@ -129,6 +131,8 @@ impl Locks {
             closing: Notify::new(),
             #[cfg(feature = "sqlx")]
             databases: parts.databases,
+            #[cfg(feature = "sqlx")]
+            waiting_rooms: crate::sync::Mutex::new(super::waiting_room::WaitingRooms::new()),
         }));
         locks.start_reporting();
         locks
@@ -303,6 +307,11 @@ impl Locks {
     #[cfg(feature = "sqlx")]
     pub(crate) fn databases(&self) -> &crate::transaction::Databases {
         &self.0.databases
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn waiting_rooms(&self) -> std::sync::MutexGuard<'_, super::waiting_room::WaitingRooms> {
+        self.0.waiting_rooms.lock()
     }
 
     /// Waits until the store has released the lock `hold`, for at most twice the grace period. The

@@ -5,7 +5,8 @@
 //! held (G1, G7) and releases the lock when dropped (G5).
 //!
 //! Each `Locks` also has a wait graph (in `deadlock`), which detects deadlocks among the calls of
-//! this process (G10). `health` and `shutdown` add the methods for readiness probes and for a
+//! this process (G10), and its knowledge of each `waiting_room`, in which calls queue for a locked fence
+//! row (G9). `health` and `shutdown` add the methods for readiness probes and for a
 //! graceful shutdown, and `flush` waits for the releases that run in the background.
 
 pub(crate) mod deadlock;
@@ -14,3 +15,5 @@ pub(crate) mod guard;
 mod health;
 pub(crate) mod locks;
 mod shutdown;
+#[cfg(feature = "sqlx")]
+pub(crate) mod waiting_room;

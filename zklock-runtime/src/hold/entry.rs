@@ -150,6 +150,15 @@ impl Hold {
         }
     }
 
+    /// Returns whether this lock was acquired inside a transaction, and not from a queue.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn has_transaction(self: &Arc<Self>) -> bool {
+        match &mut self.parts()[0].slot.lock().entry {
+            Some(StoreEntry::Contender(contender)) => contender.transaction().is_some(),
+            _ => false,
+        }
+    }
+
     pub(crate) fn resume_id(&self) -> Option<Uuid> {
         match &self.slot.lock().entry {
             Some(StoreEntry::Contender(contender)) => contender.resume_id(),

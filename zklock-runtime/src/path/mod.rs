@@ -2,10 +2,11 @@
 //!
 //! This module defines `LockPath` and the rules for a valid path, which are the same for all stores
 //! (G15). `encoding` fills templates so that different values never produce the same path (G11).
-//! `list` sorts the paths of a call that locks several at once.
+//! `list` sorts the paths of a call that locks several at once. `room` names the waiting room of a lock.
 
 mod encoding;
 pub(crate) mod list;
+pub(crate) mod room;
 #[cfg(test)]
 mod tests;
 

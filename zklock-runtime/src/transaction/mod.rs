@@ -47,6 +47,7 @@ mod own_lock;
 mod param;
 pub(crate) mod pool;
 mod rollback;
+pub(crate) mod row_check;
 mod row_wait;
 mod run_to_completion;
 pub(crate) mod savepoint;

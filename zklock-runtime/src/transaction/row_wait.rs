@@ -25,7 +25,7 @@ pub(crate) struct RowWait {
 
 impl RowWait {
     /// The wait of a call that has already found a row locked.
-    pub(crate) const AGAIN: Self = Self { limit: Duration::from_millis(20), was_locked: true };
+    pub(crate) const AGAIN: Self = Self { limit: Duration::from_millis(5), was_locked: true };
 }
 
 /// The time that a lock had left before its call began to wait for fence rows.
@@ -109,6 +109,11 @@ pub trait RowLocks: Driver {
     /// Returns `false` if the row was not advanced, for any reason.
     fn advance_if_free(_connection: &mut Self::Connection, _row: &Row) -> impl SqlFuture<bool> {
         async { Ok(false) }
+    }
+
+    /// Returns the limit that an operator has set for each wait at a row, or `Duration::MAX` if there is none.
+    fn lock_timeout(_connection: &mut Self::Connection) -> impl SqlFuture<Duration> {
+        async { Ok(Duration::MAX) }
     }
 
     /// Returns whether `error` reports the end of a wait that `Limits::row_wait` has limited.

@@ -55,6 +55,11 @@ impl LockRequest {
         start_all(self.locks, self.paths, self.options, self.written, via)
     }
 
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn is_try(&self) -> bool {
+        self.options.wait == Some(Duration::ZERO)
+    }
+
     /// Acquires the locks once more within `wait`, for a call that already has its guard and its span.
     #[cfg(feature = "sqlx")]
     pub(crate) async fn repeat(&self, wait: Option<Duration>) -> Result<Arc<Hold>, Error> {
@@ -235,6 +240,11 @@ fn first_attempt(
         let grant = turns::granted_or_entered(ask(request), locks.clone(), path, options);
         return Ok(Attempt::Pending(Box::pin(grant), waiter));
     }
+    if !kept.is_empty() {
+        let grant = ask(request);
+        let grant = async move { grant.await.map_err(|error| turns::name_user(error, true)) };
+        return Ok(Attempt::Pending(Box::pin(grant), waiter));
+    }
     // The store's future does nothing until it is polled. Creating it here and passing it on keeps
     // the caller's future small, because each nested `async fn` would store its own copy of the
     // request.
@@ -274,7 +284,30 @@ pub(super) fn check_timeout(path: &LockPath, options: LockOptions) -> Result<(),
     Err(Error::Config { reason })
 }
 
-async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<Hold>, Error> {
+/// Awaits `future` while the call counts as a waiter for the first path of `request`, although it is not
+/// in that path's queue. `has_connection` says whether the call occupies a database connection.
+#[cfg(feature = "sqlx")]
+pub(super) async fn wait_elsewhere<T>(
+    request: &LockRequest,
+    since: Tick,
+    has_connection: bool,
+    future: impl Future<Output = T>,
+) -> Result<T, Error> {
+    let LockRequest { locks, paths, options, .. } = request;
+    let chain = Some(Chain::of(chain::current().as_ref()));
+    let mut waiter = Waiter::new(locks, chain, paths.first(), options.function, since)?;
+    if has_connection {
+        waiter.note_connection(paths.first());
+    }
+    unless_interrupted(locks, future, &mut waiter).await
+}
+
+/// Awaits `future`, unless the `Locks` is closed or the wait becomes part of a deadlock.
+async fn unless_interrupted<T>(
+    locks: &Locks,
+    future: impl Future<Output = T>,
+    waiter: &mut Waiter,
+) -> Result<T, Error> {
     let closing = locks.closing();
     tokio::pin!(closing);
     // Register for the notification before checking `is_closed`. Otherwise a `close` between the
@@ -283,12 +316,16 @@ async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<
     if locks.is_closed() {
         return Err(Error::Closed);
     }
-    let hold = tokio::select! {
+    tokio::select! {
         biased;
-        () = closing => return Err(Error::Closed),
-        hold = grant => hold?,
-        error = poll_fn(|_| waiter.follow()) => return Err(error),
-    };
+        () = closing => Err(Error::Closed),
+        output = future => Ok(output),
+        error = poll_fn(|_| waiter.follow()) => Err(error),
+    }
+}
+
+async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<Hold>, Error> {
+    let hold = unless_interrupted(locks, grant, &mut waiter).await??;
     // A call that got its turn has only re-entered a lock, whose holder is already recorded.
     for part in hold.parts().iter().filter(|part| !part.is_nested()) {
         locks.reaper().watch(part);

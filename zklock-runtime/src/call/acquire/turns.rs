@@ -49,8 +49,18 @@ pub(super) async fn granted_or_entered(
         let change = Change::Any { parts };
         tokio::select! {
             biased;
-            granted = &mut grant => return granted,
+            granted = &mut grant => return granted.map_err(|error| name_user(error, !kept.is_empty())),
             () = change => {}
         }
     }
+}
+
+/// If the call's own transaction keeps the lock, makes `Error::Busy` say what is using that lock.
+pub(super) fn name_user(mut error: Error, is_kept: bool) -> Error {
+    if is_kept && let Error::Busy { holder, .. } = &mut error {
+        let user =
+            "a call or a `Guard` in this transaction; a call under that guard must be inside `Guard::run`";
+        *holder = Some(holder.take().map_or(user.to_owned(), |holder| format!("{holder}, for {user}")));
+    }
+    error
 }

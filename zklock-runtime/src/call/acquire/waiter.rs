@@ -39,6 +39,11 @@ impl Waiter {
         Ok(Self { registration, chain })
     }
 
+    #[cfg(feature = "sqlx")]
+    pub(super) fn note_connection(&mut self, path: &LockPath) {
+        self.registration.note_connection(path);
+    }
+
     /// Repeats the deadlock check if the waiting future has moved, for example to another task, and
     /// so is now nested in different locks. Call this method each time the future is polled. It
     /// returns `Ready` with `Error::Deadlock` if it finds a deadlock, and `Pending` otherwise.

@@ -30,9 +30,8 @@ pub(crate) async fn begin<'a, DB: Database>(
     if let Some(database) = locks.store().takes() {
         locks.databases().fence().local.set_store(database);
     }
-    match Route::choose(locks, call.guard.hold().kind(), spec, origin)? {
-        // If the call has got a transaction lock, its grant carries the open transaction.
-        Route::TransactionLock(pool) | Route::Queue(pool) => {
+    match Route::choose(locks, origin)? {
+        Route::Own(pool) => {
             let begun = begin_own(call, spec, &pool, once.as_ref()).await;
             if matches!(begun, Err(Error::Busy { .. }))
                 && let Some(once) = once

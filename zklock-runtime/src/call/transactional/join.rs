@@ -5,14 +5,20 @@ use std::{sync::Arc, time::Duration};
 use super::{
     begin::before_the_body,
     nesting::{UNSEEN, check_joining},
-    patience::Patience,
+    take_admission,
 };
 use crate::{
     background::clock::Tick,
-    call::granted::Call,
+    call::{
+        admission::{Attempted, Attempts, FirstGrant, Reply},
+        granted::Call,
+    },
     error::Error,
+    handle::waiting_room::Caller,
+    hold::Hold,
     transaction::{
-        self, Database, JoinStart, Once, Outer, OuterOwner, Running, Tx, TxSpec, WeakTestTransaction,
+        self, BoxFuture, Database, JoinStart, Once, Outer, OuterOwner, RowWait, Running, Tx, TxSpec,
+        WeakTestTransaction,
     },
 };
 
@@ -38,8 +44,9 @@ pub(super) async fn join<'a, DB: Database>(
     let may_be_blocked = !spec.unfenced && (!DB::ONE_WRITER || matches!(owner, OuterOwner::Manual(_)));
     let start = JoinStart::new(Outer::Given(outer), call.guard.hold(), spec, &fence, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
-    if let Some(mut patience) = Patience::take::<DB>(call).filter(|_| may_be_blocked)
-        && let Err(error) = wait_for_rows(call, &mut patience, &mut start).await
+    let first = FirstGrant::Granted(call.guard.hold().clone());
+    if let Some(admission) = take_admission::<DB>(call).filter(|_| may_be_blocked)
+        && let Err(error) = admission.run(first, &mut JoinAttempts { call, start: &mut start }).await
     {
         if matches!(error, Error::Busy { .. }) {
             start.undo().await;
@@ -53,33 +60,53 @@ pub(super) async fn join<'a, DB: Database>(
     Ok(tx)
 }
 
-/// Returns once `call` has its lock while no other transaction has locked its fence rows.
-async fn wait_for_rows<DB: Database>(
-    call: &mut Call,
-    patience: &mut Patience,
-    start: &mut JoinStart<'_, DB>,
-) -> Result<(), Error> {
-    let since = Tick::now();
-    let mut next_long_wait = since;
-    while let Some(wait) = patience.row_wait::<DB>()
-        && !start.are_rows_free(wait).await?
-    {
-        // Two transactions may each have locked the row that the other one wants. PostgreSQL detects that
-        // only during a long wait, so the call makes one from time to time, without its lock.
-        if !DB::CHECK_KEEPS_LOCKS && !patience.is_try() && Tick::now() >= next_long_wait {
-            call.guard.give_up();
-            let limit = DEADLOCK_WAIT.max(since.elapsed()).min(patience.remaining().unwrap_or(Duration::MAX));
-            start.wait_without_lock(limit).await?;
-            next_long_wait = Tick::now() + DEADLOCK_WAIT;
-        }
-        patience.ask_again(call).await?;
-        start.continue_with(call.guard.hold());
-    }
-    Ok(())
+/// The attempts of a call that has set its savepoint.
+struct JoinAttempts<'s, 'a, DB: Database> {
+    call: &'s mut Call,
+    start: &'s mut JoinStart<'a, DB>,
 }
 
-/// A little more than PostgreSQL's default `deadlock_timeout`. Later waits grow, in case it is higher.
-const DEADLOCK_WAIT: Duration = Duration::from_millis(1500);
+impl<DB: Database> JoinAttempts<'_, '_, DB> {
+    fn note_deadlock(&self, error: &Error) {
+        if let Error::Database { source, .. } | Error::TransactionEnded { source, .. } = error
+            && self.caller() == Caller::OpenOnInnoDb
+            && source.inner().downcast_ref().is_some_and(DB::is_conflict)
+        {
+            self.call.guard.locks().waiting_rooms().on_deadlock(Tick::now());
+        }
+    }
+}
+
+impl<DB: Database> Attempts for JoinAttempts<'_, '_, DB> {
+    fn caller(&self) -> Caller {
+        match (DB::ONE_WRITER, DB::CHECK_KEEPS_LOCKS) {
+            (true, _) => Caller::Sqlite,
+            (false, true) => Caller::OpenOnInnoDb,
+            (false, false) => Caller::OpenOnPostgres,
+        }
+    }
+
+    fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted> {
+        Box::pin(async move {
+            self.call.continue_with(hold);
+            self.start.continue_with(hold);
+            let Some(wait) = wait else { return Ok(Attempted::Admitted) };
+            let are_free =
+                self.start.are_rows_free(wait).await.inspect_err(|error| self.note_deadlock(error))?;
+            Ok(if are_free { Attempted::Admitted } else { Attempted::Blocked })
+        })
+    }
+
+    fn watch(&mut self, limit: Duration) -> Reply<'_, bool> {
+        Box::pin(async move {
+            self.start.wait_without_lock(limit).await.inspect_err(|error| self.note_deadlock(error))
+        })
+    }
+
+    fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {
+        Box::pin(self.start.lock_timeout())
+    }
+}
 
 /// The transaction options for calls inside a `TestTransaction`. These calls do not write their
 /// fencing token to the fence table. The written row would stay locked until the test ends, and

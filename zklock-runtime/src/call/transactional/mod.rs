@@ -2,8 +2,8 @@
 //!
 //! 1. `route` chooses how the call gets its lock and its transaction.
 //! 2. [`acquire`] gets the lock.
-//! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. If
-//!    the call is blocked there, `patience` gives up its grant and asks again.
+//! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. Both
+//!    make their attempts in the loop of `call::admission`.
 //! 4. `once` returns the stored result of a repeated call. Otherwise the body runs, `verdict` decides
 //!    whether to commit, and `once` stores the result (G14).
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12).
@@ -20,15 +20,14 @@ mod join;
 mod nesting;
 pub(crate) mod once;
 mod own;
-pub(super) mod patience;
 pub(crate) mod route;
 pub(crate) mod storable;
 pub(crate) mod verdict;
 
-use self::patience::Patience;
 use crate::{
     call::{
         acquire::{Acquiring, LockRequest, Via, with_connection},
+        admission::{Admission, Deadline, room},
         granted::Call,
     },
     error::Error,
@@ -38,14 +37,23 @@ use crate::{
 /// Acquires the locks of a transactional call.
 pub(crate) async fn acquire(request: LockRequest, via: Via) -> Result<Call, Error> {
     let (asked, has_connection) = (request.locks.clock().now(), matches!(via, Via::Join));
+    let via = if !has_connection && room::has_waiters(&request) { Via::Queue } else { via };
     let granted = async {
         match request.clone().start(via) {
             Acquiring::Ready(guard) => guard,
-            Acquiring::Pending(guard) => guard.await,
+            Acquiring::Pending(guard) => room::first_grant(&request, guard).await,
         }
     };
     let guard = if has_connection { with_connection(granted).await? } else { granted.await? };
-    Ok(Call { patience: Some(Box::new(Patience::new(request, asked))), ..Call::new(guard, false) })
+    let deadline = Deadline::extended(&request, asked);
+    Ok(Call { admission: Some(Box::new(Admission::new(request, deadline))), ..Call::new(guard, false) })
+}
+
+/// Takes the admission out of `call`, which is about to begin a transaction on `DB`.
+fn take_admission<DB: Database>(call: &mut Call) -> Option<Box<Admission>> {
+    let mut admission = call.admission.take()?;
+    admission.deadline.extension = admission.deadline.extension.or(DB::USUAL_WAIT);
+    Some(admission)
 }
 
 /// Acquires the locks of a call that may join the transaction on `outer`. If that transaction has locked

@@ -2,18 +2,26 @@
 
 use std::{sync::Arc, time::Duration};
 
-use sqlx::Pool;
-use tokio::time::{sleep, timeout};
+use sqlx::{Pool, pool::PoolConnection};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{sleep, timeout},
+};
 
 use super::{
     begin::before_the_body,
     nesting::{check_nesting, explain_exhausted_pool, nesting_error},
-    patience::Patience,
+    take_admission,
 };
 use crate::{
-    call::{acquire::with_connection, granted::Call},
+    call::{
+        admission::{Attempted, Attempts, FirstGrant, Reply},
+        granted::Call,
+    },
     error::Error,
-    transaction::{self, Begin, Connected, Database, Once, Tx, TxSpec},
+    handle::waiting_room::Caller,
+    hold::Hold,
+    transaction::{self, Begin, BoxFuture, Connected, Database, Once, RowWait, Tx, TxSpec, row_check},
 };
 
 /// How often a holder that waits for a connection checks whether its own waiters are to blame.
@@ -27,28 +35,15 @@ pub(super) async fn begin_own<'a, DB: Database>(
     once: Option<&Arc<Once>>,
 ) -> Result<Tx<'a, DB>, Error> {
     check_nesting(call, spec, pool)?;
-    let (locks, mut patience) = (call.guard.locks().clone(), Patience::take::<DB>(call));
+    let (locks, first) = (call.guard.locks().clone(), FirstGrant::Granted(call.guard.hold().clone()));
     let fence = locks.databases().fence();
-    let mut tx = loop {
-        let connected = connect(call, patience.as_deref_mut(), pool).await.map_err(before_the_body)?;
-        let attempt = Begin {
-            pool: pool.clone(),
-            hold: call.guard.hold().clone(),
-            spec,
-            background: locks.background().clone(),
-            fence: fence.clone(),
-            grace: locks.grace(),
-            once: once.cloned(),
-            row_wait: patience
-                .as_ref()
-                .filter(|_| !spec.unfenced)
-                .and_then(|patience| patience.row_wait::<DB>()),
-        };
-        match (attempt.on(connected).await, &mut patience) {
-            (Err(Error::Busy { .. }), Some(patience)) => patience.ask_again(call).await?,
-            (begun, _) => break begun.map_err(before_the_body)?,
-        }
-    };
+    // Only a joined call can lack an admission, and an admitted attempt always has its transaction.
+    let admission = take_admission::<DB>(call).ok_or(Error::Closed)?;
+    let mut attempts =
+        OwnAttempts { call, spec, pool, once, is_try: admission.is_try(), kept: None, tx: None };
+    admission.run(first, &mut attempts).await?;
+    let mut tx = attempts.tx.take().ok_or(Error::Closed)?;
+    drop(attempts);
     if let Some(nested) = nesting_error(call, spec, &tx) {
         tx.rollback().await;
         return Err(nested);
@@ -62,41 +57,93 @@ pub(super) async fn begin_own<'a, DB: Database>(
     Ok(tx)
 }
 
-/// Waits for a connection. While its own waiters occupy the pool, the call waits without its lock.
-async fn connect<DB: Database>(
-    call: &mut Call,
-    patience: Option<&mut Patience>,
-    pool: &Pool<DB>,
-) -> Result<Connected<DB>, Error> {
-    let locks = call.guard.locks().clone();
-    let mut patience = patience.filter(|patience| !patience.is_try());
-    loop {
-        let patience = tokio::select! {
-            biased;
-            connected = Connected::to(pool, call.guard.hold(), locks.databases().fence()) => {
-                return connected.map_err(|error| explain_exhausted_pool(call, pool, error));
+/// The attempts of a call to begin its transaction.
+struct OwnAttempts<'s, 'a, DB: Database> {
+    call: &'s mut Call,
+    spec: TxSpec,
+    pool: &'s Pool<DB>,
+    once: Option<&'s Arc<Once>>,
+    is_try: bool,
+    /// A connection for the next attempt, which the call has got while it had no grant.
+    kept: Option<(PoolConnection<DB>, OwnedSemaphorePermit)>,
+    tx: Option<Tx<'a, DB>>,
+}
+
+impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
+    fn caller(&self) -> Caller {
+        if DB::ONE_WRITER { Caller::Sqlite } else { Caller::Own }
+    }
+
+    fn is_fenced(&self) -> bool {
+        !self.spec.unfenced
+    }
+
+    fn has_connection(&self) -> bool {
+        self.kept.is_some()
+    }
+
+    fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted> {
+        Box::pin(async move {
+            self.call.continue_with(hold);
+            let (call, pool, locks) = (&*self.call, self.pool, self.call.guard.locks());
+            let fence = locks.databases().fence();
+            let connected = match self.kept.take() {
+                Some((connection, _permit)) => Connected::Idle(connection),
+                None => tokio::select! {
+                    biased;
+                    connected = Connected::to(pool, hold, fence) => {
+                        connected.map_err(|error| before_the_body(explain_exhausted_pool(call, pool, error)))?
+                    }
+                    () = starved_by_waiters(call, pool), if !self.is_try => return Ok(Attempted::NoConnection),
+                },
+            };
+            let begin = Begin {
+                pool: pool.clone(),
+                hold: hold.clone(),
+                spec: self.spec,
+                background: locks.background().clone(),
+                fence: fence.clone(),
+                grace: locks.grace(),
+                once: self.once.cloned(),
+                row_wait: wait.filter(|_| !self.spec.unfenced),
+            };
+            match begin.on(connected).await {
+                Err(Error::Busy { .. }) => return Ok(Attempted::Blocked),
+                begun => self.tx = Some(begun.map_err(before_the_body)?),
             }
-            Some(patience) = async {
-                let patience = patience.as_deref_mut()?;
-                starved_by_waiters(call, pool).await;
-                Some(patience)
-            } => patience,
-        };
-        call.guard.give_up();
-        let wait = timeout(patience.remaining().unwrap_or(Duration::MAX), transaction::pool::acquire(pool));
-        let connection = Box::pin(wait).await.unwrap_or(Err(sqlx::Error::PoolTimedOut));
-        let connection = connection.map_err(|error| {
-            explain_exhausted_pool(call, pool, transaction::failed(call.guard.hold(), error))
-        })?;
-        // A call that keeps the connection cannot be starved again. Only half of the pool may be kept in
-        // this way, because those calls would otherwise starve the next holders in turn.
-        let waiters = locks.databases().waiters::<DB>().filter(|_| locks.databases().is_installed(pool));
-        if let Some(_permit) = waiters.and_then(|waiters| waiters.try_acquire_owned().ok()) {
-            with_connection(patience.ask_again(call)).await?;
-            return Ok(Connected::Idle(connection));
-        }
-        drop(connection);
-        patience.ask_again(call).await?;
+            Ok(Attempted::Admitted)
+        })
+    }
+
+    fn watch(&mut self, limit: Duration) -> Reply<'_, bool> {
+        let guard = &self.call.guard;
+        let check = row_check::are_free(self.pool, guard.locks().databases().fence(), guard.hold(), limit);
+        Box::pin(async move { Ok(check.await) })
+    }
+
+    fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {
+        Box::pin(row_check::lock_timeout(self.pool))
+    }
+
+    fn connect(&mut self, limit: Duration) -> Reply<'_, ()> {
+        Box::pin(async move {
+            let (call, pool) = (&*self.call, self.pool);
+            let connection = timeout(limit, transaction::pool::acquire(pool)).await;
+            let connection = connection.unwrap_or(Err(sqlx::Error::PoolTimedOut)).map_err(|error| {
+                before_the_body(explain_exhausted_pool(
+                    call,
+                    pool,
+                    transaction::failed(call.guard.hold(), error),
+                ))
+            })?;
+            // A call that keeps the connection cannot be starved again. Only half of the pool may be kept in
+            // this way, because those calls would otherwise starve the next holders in turn.
+            let databases = call.guard.locks().databases();
+            let waiters = databases.waiters::<DB>().filter(|_| databases.is_installed(pool));
+            let permit = waiters.and_then(|waiters| waiters.try_acquire_owned().ok());
+            self.kept = permit.map(|permit| (connection, permit));
+            Ok(())
+        })
     }
 }
 

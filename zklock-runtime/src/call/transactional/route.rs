@@ -12,13 +12,11 @@ use crate::{
     transaction::{BoxFuture, Database, Isolation, Once, Origin, Source, TxSpec, WeakTestTransaction},
 };
 
-/// The way in which a call gets its lock and its transaction.
+/// The way in which a call gets its transaction.
 pub(super) enum Route<'a, DB: Database> {
-    /// The call's own transaction takes the lock. If that attempt fails, the call continues as with
-    /// `Queue`.
-    TransactionLock(Pool<DB>),
-    /// The call gets its lock from the store's queue, and then begins its own transaction.
-    Queue(Pool<DB>),
+    /// The call begins its own transaction. If [`via`] has chosen a transaction lock and the call has got
+    /// one, its grant carries that transaction.
+    Own(Pool<DB>),
     /// The call gets its lock from the queue, and sets a savepoint in its caller's transaction. The
     /// future yields the connection of that transaction.
     Join(BoxFuture<'a, Result<&'a mut DB::Connection, Error>>),
@@ -29,12 +27,7 @@ pub(super) enum Route<'a, DB: Database> {
 
 impl<'a, DB: Database> Route<'a, DB> {
     /// Chooses the route of a call whose connection comes from `origin`.
-    pub(super) fn choose(
-        locks: &Locks,
-        kind: Kind,
-        spec: TxSpec,
-        origin: Origin<'a, DB>,
-    ) -> Result<Self, Error> {
+    pub(super) fn choose(locks: &Locks, origin: Origin<'a, DB>) -> Result<Self, Error> {
         let databases = locks.databases();
         let pool = match origin {
             Origin::Outer(connection) => return Ok(Self::Join(Box::pin(ready(Ok(connection))))),
@@ -46,26 +39,14 @@ impl<'a, DB: Database> Route<'a, DB> {
                        ..)`",
             })?,
         };
-        if let Some(test_transaction) = databases.test_transaction(&pool) {
-            return Ok(Self::Test(test_transaction));
-        }
-        let takes_lock = databases.offers_transaction_locks(locks.store(), &pool)
-            && matches!(kind, Kind::Fair | Kind::Unfair)
-            && !spec.unfenced
-            && !spec.requires_new
-            // At a higher level, PostgreSQL would take the snapshot before the lock.
-            && matches!(spec.isolation, None | Some(Isolation::ReadCommitted))
-            // A transaction lock needs a pooled connection, so a nested call could wait for the
-            // connection that an enclosing call is using.
-            && chain::current().is_none_or(|frame| frame.enclosing_holds().is_empty());
-        Ok(if takes_lock { Self::TransactionLock(pool) } else { Self::Queue(pool) })
+        Ok(databases.test_transaction(&pool).map_or(Self::Own(pool), Self::Test))
     }
 }
 
-/// Returns how the route of a call acquires its lock. This does not use `source` up.
+/// Chooses how a call acquires its lock. This does not use `source` up.
 #[cfg_attr(
     not(any(feature = "postgres", feature = "mysql")),
-    allow(unused_variables, clippy::match_single_binding, reason = "SQLite has no transaction locks")
+    allow(unused_variables, reason = "SQLite has no transaction locks")
 )]
 pub(crate) fn via<'a, DB: Database>(
     locks: &Locks,
@@ -74,10 +55,21 @@ pub(crate) fn via<'a, DB: Database>(
     source: &impl Source<'a, DB>,
     once: Option<&Arc<Once>>,
 ) -> Via {
-    let Some(pool) = source.own_pool(locks.databases().pool()) else { return Via::Join };
-    match Route::choose(locks, kind, spec, Origin::Pool(pool)) {
-        #[cfg(any(feature = "postgres", feature = "mysql"))]
-        Ok(Route::TransactionLock(_)) => Via::Transaction { once: once.cloned(), isolation: spec.isolation },
-        _ => Via::Queue,
+    let databases = locks.databases();
+    let Some(pool) = source.own_pool(databases.pool()) else { return Via::Join };
+    let takes_lock = databases.offers_transaction_locks(locks.store(), &pool)
+        && databases.test_transaction(&pool).is_none()
+        && matches!(kind, Kind::Fair | Kind::Unfair)
+        && !spec.unfenced
+        && !spec.requires_new
+        // At a higher level, PostgreSQL would take the snapshot before the lock.
+        && matches!(spec.isolation, None | Some(Isolation::ReadCommitted))
+        // A transaction lock needs a pooled connection, so a nested call could wait for the
+        // connection that an enclosing call is using.
+        && chain::current().is_none_or(|frame| frame.enclosing_holds().is_empty());
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    if takes_lock {
+        return Via::Transaction { once: once.cloned(), isolation: spec.isolation };
     }
+    Via::Queue
 }

@@ -30,6 +30,9 @@ pub(super) async fn lock<DB: Database>(
         return Err(no_transaction(request.paths.first()));
     }
     let mut call = acquire(request, Via::Join).await?;
+    if let Some(admission) = &mut call.admission {
+        admission.deadline.extension = Some(std::time::Duration::ZERO);
+    }
     if let Err(error) = advance_fence::<DB>(&mut call, connection).await {
         return Err(end(call, error).await);
     }

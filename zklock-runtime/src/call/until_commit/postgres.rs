@@ -14,20 +14,24 @@ use crate::{
     backoff::Backoff,
     call::{
         acquire::{
-            Acquired, LockRequest, Trace, Via, acquire_all, check_open, check_timeout, with_connection,
+            Acquired, LockRequest, Trace, Via, acquire_all, as_running_call, check_open, check_timeout,
+            with_connection,
         },
+        admission::{Admission, Attempted, Attempts, Deadline, FirstGrant, Reply, room},
         chain,
         granted::Call,
         nested_wait::{self, Wait},
     },
     error::Error,
+    handle::waiting_room::Caller,
     hold::{Contender, Done, Grant, Hold, Lease},
     kind::Kind,
+    observe::Health,
     options::LockOptions,
     path::{LockPath, list::Paths},
     store::Expected,
     transaction::{
-        DynTransaction, SqlError,
+        DynTransaction, RowWait, SqlError,
         until_commit::{
             Survey, check_transaction,
             function::{Arguments, Outcome, Target},
@@ -35,12 +39,12 @@ use crate::{
             holder,
             install::{Installed, install},
             outside,
+            watch::{Watched, watch},
         },
     },
 };
 
-/// How long a call tries to take its locks directly, and how long it keeps a grant while another
-/// transaction has the fence row. That transaction may need the grant in order to finish.
+/// How long a call tries to take its locks directly.
 const BRIEF_WAIT: Duration = Duration::from_millis(50);
 
 /// The shortest wait at a fence row. A limit of zero would mean no limit to PostgreSQL.
@@ -88,6 +92,7 @@ struct Locking<'a> {
 impl Locking<'_> {
     async fn run(mut self) -> Result<Arc<Hold>, Error> {
         let LockRequest { locks, paths, options, written } = self.request;
+        let _delays_shutdown = locks.delay_shutdown();
         check_open(locks)?;
         check_timeout(paths.first(), *options)?;
         check_transaction(self.tx, paths.first()).await?;
@@ -169,6 +174,9 @@ impl Locking<'_> {
         if !context.has_home() || count > MOST_HELD || options.kind == Kind::Write || is_reentry {
             return Ok(None);
         }
+        if room::has_waiters(self.request) {
+            return Ok(None);
+        }
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
         let (until, mut backoff) = (self.asked + BRIEF_WAIT.min(self.until.since(self.asked) / 2), HOLD_BACK);
         while let Some(session) = self.session(paths) {
@@ -205,29 +213,32 @@ impl Locking<'_> {
         Ok(None)
     }
 
-    /// Gets the locks from the store's queue. While another transaction has one of the fence rows, the
-    /// call gives up its grant and asks again.
+    /// Gets the locks from the store's queue, and lets the transaction take them over.
     async fn queue(&mut self, paths: &Paths, survey: &Survey) -> Result<Vec<Arc<Hold>>, Error> {
-        let LockRequest { locks, options, .. } = self.request;
+        let LockRequest { locks, options, written, .. } = self.request;
+        let (asked, deadline) = (self.asked, Deadline::strict(self.asked, self.until));
         let padded = LockOptions {
             timeout: options.timeout.map(|timeout| timeout.saturating_add(SETUP_TIME)),
-            wait: (self.until != Tick::NEVER).then(|| self.until.since(self.asked)),
+            wait: (self.until != Tick::NEVER).then(|| self.until.since(asked)),
             ..*options
         };
-        let (path, named) = loop {
-            let granted = acquire_all(locks, paths, padded, false, Via::Queue, self.asked);
-            let hold = match with_connection(granted).await {
-                Err(Error::Busy { path, holder, .. }) => break (path, holder),
-                hold => hold?,
-            };
-            let mut granted = Acquired { locks, holds: hold.parts().to_vec() };
-            let Some(blocked) = self.take_over(paths, &hold, survey).await? else {
+        let request =
+            LockRequest { locks: locks.clone(), paths: paths.clone(), options: padded, written: *written };
+        let admission = Admission::new(request.clone(), deadline);
+        let first = FirstGrant::Pending(Box::pin(async move {
+            let granting = acquire_all(&request.locks, &request.paths, padded, false, Via::Queue, asked);
+            room::first_grant(&request, as_running_call(with_connection(granting))).await
+        }));
+        let mut attempts = TakeOvers { locking: self, paths, survey, blocked: None };
+        let (path, named) = match admission.run(first, &mut attempts).await {
+            Ok(hold) => {
+                let mut granted = Acquired { locks, holds: hold.parts().to_vec() };
                 hold.restart(options.timeout).map_err(|reason| hold.error(reason).with_rolled_back(true))?;
                 return Ok(std::mem::take(&mut granted.holds));
-            };
-            if locks.clock().now() >= self.until {
-                break (blocked, None);
             }
+            Err(Error::Busy { path, holder: None, .. }) => (attempts.blocked.unwrap_or(path), None),
+            Err(Error::Busy { path, holder, .. }) => (path, holder),
+            Err(error) => return Err(error),
         };
         // Other stores do not know the transaction, and would name a call that waits at its fence row.
         if named.is_some() && locks.databases().until_commit().has_home() {
@@ -245,6 +256,7 @@ impl Locking<'_> {
         paths: &Paths,
         hold: &Arc<Hold>,
         survey: &Survey,
+        row_wait: Duration,
     ) -> Result<Option<LockPath>, Error> {
         let LockRequest { locks, options, .. } = self.request;
         let ids: Vec<_> = hold.parts().iter().map(|part| self.id(part.path())).collect();
@@ -283,7 +295,7 @@ impl Locking<'_> {
             session,
             held_words: if may_lock { survey.held.to_string() } else { list(false).to_string() },
             path_wait: TAKEOVER_WAIT,
-            row_wait: BRIEF_WAIT,
+            row_wait: row_wait.max(SHORTEST_WAIT),
             options: *options,
             timeout_is_default: self.request.written.timeout_is_default,
             grace: locks.grace(),
@@ -339,6 +351,46 @@ impl Locking<'_> {
 
     fn failed(&self, error: SqlError) -> Error {
         error.before_the_body(self.request.paths.first())
+    }
+}
+
+/// The attempts of a transaction to take over a grant.
+struct TakeOvers<'s, 'a> {
+    locking: &'s mut Locking<'a>,
+    paths: &'s Paths,
+    survey: &'s Survey,
+    /// The path that another transaction had at the latest attempt.
+    blocked: Option<LockPath>,
+}
+
+impl Attempts for TakeOvers<'_, '_> {
+    fn caller(&self) -> Caller {
+        Caller::OpenOnPostgres
+    }
+
+    fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted> {
+        Box::pin(async move {
+            let limit = wait.map_or(BRIEF_WAIT, |wait| wait.limit);
+            self.blocked = self.locking.take_over(self.paths, hold, self.survey, limit).await?;
+            Ok(if self.blocked.is_some() { Attempted::Blocked } else { Attempted::Admitted })
+        })
+    }
+
+    fn watch(&mut self, limit: Duration) -> Reply<'_, bool> {
+        Box::pin(async move {
+            let (locks, first) = (&self.locking.request.locks, self.paths.first());
+            let keys: Vec<_> = self.paths.iter().map(|path| locks.store().fence_key(path)).collect();
+            let watched =
+                watch(self.locking.tx, &keys, limit).await.map_err(|error| self.locking.failed(error))?;
+            if locks.store().health() == Health::Disconnected {
+                locks.databases().until_commit().warn_of_silent_store(first);
+            }
+            if watched == Watched::Deadlock {
+                let holder = "a transaction that waits for this one".to_owned();
+                return Err(self.locking.busy(first.clone(), Some(holder)));
+            }
+            Ok(watched == Watched::Free)
+        })
     }
 }
 

@@ -52,7 +52,12 @@ async fn first_of(session: &Arc<Session>, path: &LockPath) -> Holder {
     }
 }
 
-async fn read(session: &Arc<Session>, path: &LockPath, most: usize) -> Result<Vec<QueueEntry>, AttemptError> {
+/// Returns the first `most` entries of the queue of `path`. Each entry costs a request.
+pub(crate) async fn read(
+    session: &Arc<Session>,
+    path: &LockPath,
+    most: usize,
+) -> Result<Vec<QueueEntry>, AttemptError> {
     let node = path.as_str();
     let failed = |error| {
         let node = format!("{}{node}", session.config.address.chroot());

@@ -189,6 +189,11 @@ impl Store for Sessions {
         self.first.inspect(path)
     }
 
+    #[cfg(feature = "sqlx")]
+    fn inspect_front(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+        self.first.inspect_front(path)
+    }
+
     fn close(&self) -> BoxFuture<()> {
         let more = self.more.opened.lock().take().unwrap_or_default();
         let closing: Vec<_> = std::iter::once(&self.first).chain(&more).map(ZooKeeper::close).collect();

@@ -131,6 +131,11 @@ impl ZooKeeper {
         self.briefly(path, |session, path| async move { inspect::queue_of(&session, &path).await })
     }
 
+    #[cfg(feature = "sqlx")]
+    pub(super) fn inspect_front(&self, path: &LockPath) -> BoxFuture<Result<Vec<QueueEntry>, Error>> {
+        self.briefly(path, |session, path| async move { inspect::read(&session, &path, 1).await })
+    }
+
     pub(super) fn close(&self) -> BoxFuture<()> {
         /// How long `close` keeps the session open to delete our TTL nodes. The server does not
         /// delete these nodes when the session ends.

@@ -140,13 +140,14 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         Ok(are_free)
     }
 
-    /// Waits for up to `limit` for the fence rows, after the call has given up its grant.
-    pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<(), Error> {
+    /// Waits for up to `limit` for the fence rows, after the call has given up its grant. Returns whether
+    /// they are free.
+    pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<bool, Error> {
         let rows = self.rows();
         match tokio::time::timeout(limit.saturating_add(session::RESTORE_TIMEOUT), self.check(&rows, limit))
             .await
         {
-            Ok(checked) => checked.map(drop),
+            Ok(checked) => checked,
             Err(_) => Err(failed(
                 &self.joined.hold,
                 "the database did not respond while the call waited for its fence row",
@@ -197,6 +198,12 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         }
         self.checked = 0;
         self.joined.return_to_savepoint().await
+    }
+
+    /// Returns the connection's limit on each wait at a row, if the server replies in time.
+    pub(crate) async fn lock_timeout(&mut self) -> Option<Duration> {
+        let read = DB::lock_timeout(&mut self.joined.connection);
+        tokio::time::timeout(session::RESTORE_TIMEOUT, read).await.ok()?.ok()
     }
 
     /// Continues under a new grant of the same paths.

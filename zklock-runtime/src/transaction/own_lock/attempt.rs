@@ -41,7 +41,8 @@ const CONNECTION_TIMEOUTS: [Duration; 2] = [Duration::from_millis(10), Duration:
 pub(crate) trait OwnLock: Database {
     /// Begins a transaction and tries to acquire the locks in it. It creates missing fence rows,
     /// provided that the floor row exists. After every `Ok` outcome but `Taken`, the connection must be
-    /// rolled back and restored. After an error, it must be closed.
+    /// rolled back and restored. After an error, it must be closed, unless the function has only
+    /// found a fence row locked.
     fn take(
         connection: &mut Self::Connection,
         attempt: &Attempt<'_, Self>,
@@ -232,6 +233,7 @@ impl<DB: OwnLock> Contest<DB> {
     ) -> Missed {
         match &outcome {
             Ok(TakeOutcome::Taken { .. } | TakeOutcome::Busy | TakeOutcome::Refused) => {}
+            Err(error) if DB::HAS_FUNCTION && DB::is_wait_over(error) => {}
             Ok(TakeOutcome::NoFunction(called)) => self.fence.record_call(&self.pool, *called),
             Ok(TakeOutcome::Unsupported) => self.reservation.mark_unsupported(expected),
             Err(error) => {

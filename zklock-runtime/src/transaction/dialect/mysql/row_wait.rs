@@ -52,6 +52,13 @@ impl RowLocks for MySql {
         lock_all(connection, rows, limit, Missing::Insert).await
     }
 
+    async fn lock_timeout(connection: &mut MySqlConnection) -> sqlx::Result<Duration> {
+        let read = format!("{MARKER}SELECT CAST(@@innodb_lock_wait_timeout AS UNSIGNED)");
+        let reply = raw_sql(AssertSqlSafe(read)).fetch_one(connection).await?;
+        let limit = Duration::from_secs(sqlx::Row::try_get(&reply, 0)?);
+        Ok(if Some(limit) == Self::USUAL_WAIT { Duration::MAX } else { limit })
+    }
+
     fn is_wait_over(error: &sqlx::Error) -> bool {
         matches!(my::number(error), Some(my::STATEMENT_TIMEOUT | my::MAX_EXECUTION_TIME_EXCEEDED))
     }

@@ -49,6 +49,9 @@ const NAME: &str = "zklock_begin_v3";
 const SECOND_NAME: &str = "zklock_begin_v2";
 const FIRST_NAME: &str = "zklock_begin_v1";
 
+/// How long an attempt to take transaction locks waits for a fence row that an earlier holder has locked.
+const ROW_WAIT_MILLIS: u32 = 50;
+
 /// The start of the year 2000, from which the wire format of a timestamp counts, in microseconds of
 /// Unix time.
 const WIRE_EPOCH: i64 = 946_684_800_000_000;
@@ -262,7 +265,19 @@ fn message(
         };
     }
     text.push_str(") AS result");
-    format!("SELECT {text}; SAVEPOINT {GUARD}")
+    if lock.is_none() {
+        return format!("SELECT {text}; SAVEPOINT {GUARD}");
+    }
+    // With `lock_keys`, the function has no limit of its own for a locked fence row, and its advisory lock
+    // stops all grants while it waits there. It keeps a lower `lock_timeout`, so the last column sets the
+    // value that the function would have chosen.
+    format!(
+        "SELECT set_config('zklock.lock_timeout', current_setting('lock_timeout'), true), \
+         set_config('lock_timeout', '{ROW_WAIT_MILLIS}', true), {text}, set_config('lock_timeout', \
+         CASE WHEN nullif(current_setting('zklock.lock_timeout'), '0')::interval <= {statement}::interval \
+         THEN current_setting('zklock.lock_timeout') \
+         ELSE coalesce({statement}, current_setting('zklock.lock_timeout')) END, true); SAVEPOINT {GUARD}"
+    )
 }
 
 fn holder_label(lock: &Attempt<'_, Postgres>) -> String {

@@ -34,6 +34,13 @@ impl RowLocks for Postgres {
         join::advance_if_free(connection, row).await
     }
 
+    async fn lock_timeout(connection: &mut PgConnection) -> sqlx::Result<Duration> {
+        let read =
+            raw_sql("SELECT date_part('epoch', nullif(current_setting('lock_timeout'), '0')::interval)");
+        let seconds: Option<f64> = read.fetch_one(connection).await?.try_get(0)?;
+        Ok(seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).unwrap_or(Duration::MAX))
+    }
+
     fn is_wait_over(error: &sqlx::Error) -> bool {
         pg::is(error, &[pg::LOCK_NOT_AVAILABLE])
     }

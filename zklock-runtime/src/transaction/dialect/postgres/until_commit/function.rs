@@ -162,7 +162,7 @@ impl Arguments<'_> {
 }
 
 /// Returns the text form of a PostgreSQL array.
-fn array(items: impl Iterator<Item: Display>) -> String {
+pub(super) fn array(items: impl Iterator<Item: Display>) -> String {
     let escaped =
         items.map(|item| format!("\"{}\"", item.to_string().replace('\\', "\\\\").replace('"', "\\\"")));
     format!("{{{}}}", escaped.collect::<Vec<_>>().join(","))

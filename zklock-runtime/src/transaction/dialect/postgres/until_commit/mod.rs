@@ -3,12 +3,14 @@
 //! `function` takes the locks and advances the fence rows (G2). It lists the paths in a setting of the
 //! transaction (`held`). `install` creates the function and the tables, and `once` claims idempotency
 //! keys (G14). The work that should not be part of the caller's transaction uses `outside`.
+//! A waiter lets the server see its wait with `watch`.
 
 pub(crate) mod function;
 pub(crate) mod held;
 pub(crate) mod install;
 pub(crate) mod once;
 pub(crate) mod outside;
+pub(crate) mod watch;
 
 use std::sync::{
     OnceLock,
@@ -41,6 +43,7 @@ pub(crate) struct Context {
     is_used: AtomicBool,
     /// Whether the last call with `once` has found `zklock_once`.
     had_once_table: AtomicBool,
+    has_warned_of_silent_store: AtomicBool,
 }
 
 impl Context {
@@ -64,6 +67,15 @@ impl Context {
             log!(warn: path = %path, "the table `zklock_once` is missing, although an earlier call found it. \
                 Unless this call uses a new database or schema, repeats of earlier requests will run again; \
                 restore the table's rows from a backup");
+        }
+    }
+
+    /// Logs one warning that the lock connection gets no replies, although a waiter for `path` does.
+    pub(crate) fn warn_of_silent_store(&self, path: &LockPath) {
+        if self.has_home() && !self.has_warned_of_silent_store.swap(true, Ordering::Relaxed) {
+            log!(warn: path = %path, "the database answers a waiting transaction, but not zklock's lock \
+                connection. Behind a pooler such as PgBouncer, the waiting transactions may occupy all server \
+                connections; connect the locks directly, with `Locks::builder(direct_url).pool(pool)`");
         }
     }
 

@@ -1,0 +1,176 @@
+//! Admits a call to its body: gets it a grant under which its fence rows are free.
+//!
+//! A new holder may need something that one of its own waiters has. The transaction that has locked the
+//! fence row may want the path a second time, and nested calls may occupy the whole pool. The body has
+//! not started, so the holder can give up its grant and ask again. This time counts as waiting for the
+//! lock, and each grant has the full `timeout` (G9, G13).
+//!
+//! Every route goes through the loop in this file, which owns the `deadline`, shutdown, the grants and
+//! `Error::Busy`. A route supplies only [`Attempts`] with time limits. `handle::waiting_room` chooses
+//! each step, and `room` sends the requests that concern the waiting room.
+
+mod deadline;
+pub(crate) mod room;
+mod steps;
+
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+pub(crate) use self::deadline::Deadline;
+use self::steps::Steps;
+use crate::{
+    background::clock::Tick,
+    call::acquire::LockRequest,
+    error::Error,
+    handle::waiting_room::{Caller, Event, PROBE, Step},
+    hold::Hold,
+    store::Granting,
+    transaction::{BoxFuture, RowWait},
+};
+
+/// What a call needs in order to ask for its lock again.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    request: LockRequest,
+    pub(crate) deadline: Deadline,
+    /// A call that has given up its grant is neither a holder nor a waiter for a moment.
+    _delays_shutdown: Arc<()>,
+}
+
+/// The statements with which one route gets its fence rows.
+pub(crate) trait Attempts: Send {
+    fn caller(&self) -> Caller;
+
+    /// Returns `false` if the call writes no fence row.
+    fn is_fenced(&self) -> bool {
+        true
+    }
+
+    /// Returns whether the call occupies a connection between its attempts.
+    fn has_connection(&self) -> bool {
+        true
+    }
+
+    /// Tries to get the fence rows under `hold`. Without `wait`, only the lock's `timeout` limits that.
+    fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted>;
+
+    /// Waits for up to `limit` for the fence rows, without a grant. Returns whether they are free.
+    fn watch(&mut self, limit: Duration) -> Reply<'_, bool>;
+
+    /// Returns the connection's own limit on the wait for a row, which is `Duration::MAX` if the operator
+    /// has set none. Returns `None` if the limit could not be read.
+    fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {
+        Box::pin(async { None })
+    }
+
+    /// Waits for up to `limit` for a connection, after [`Attempted::NoConnection`].
+    fn connect(&mut self, _limit: Duration) -> Reply<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+pub(crate) type Reply<'f, T> = BoxFuture<'f, Result<T, Error>>;
+
+/// The result of one attempt.
+pub(crate) enum Attempted {
+    Admitted,
+    /// Another transaction still has one of the fence rows.
+    Blocked,
+    /// Calls that wait for this lock occupy the whole pool.
+    NoConnection,
+}
+
+/// The first grant of a call.
+pub(crate) enum FirstGrant {
+    Granted(Arc<Hold>),
+    /// The store has not granted the lock yet, so the call also watches its rows during that wait.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL has long watches"))]
+    Pending(Granting),
+}
+
+impl Admission {
+    pub(crate) fn new(request: LockRequest, deadline: Deadline) -> Self {
+        Self { _delays_shutdown: request.locks.delay_shutdown(), request, deadline }
+    }
+
+    pub(crate) fn is_try(&self) -> bool {
+        self.request.is_try()
+    }
+
+    /// Repeats the attempts of `route` until one is admitted, and returns the grant of that attempt.
+    pub(crate) async fn run(self, first: FirstGrant, route: &mut dyn Attempts) -> Result<Arc<Hold>, Error> {
+        let mut steps = Steps::new(self, first, route);
+        let (mut is_waiter, mut knows_lock_timeout) = (false, false);
+        loop {
+            let Step::Attempt(wait) = steps.current() else {
+                is_waiter = true;
+                Box::pin(wait_or_watch(&mut steps, route)).await?;
+                continue;
+            };
+            let attempted = match steps.grant() {
+                Some(hold) => match route.attempt(&hold, steps.row_wait(wait)).await {
+                    // A waiter happened to have a grant, but it must get the same error as the others.
+                    Err(Error::Lost { .. }) if is_waiter && steps.locks().is_closed() => {
+                        return Err(Error::Closed);
+                    }
+                    attempted => attempted?,
+                },
+                None => Attempted::Blocked,
+            };
+            match attempted {
+                Attempted::Admitted => return steps.admit(),
+                Attempted::Blocked => {
+                    is_waiter = true;
+                    steps.has_connection = route.has_connection();
+                    if !knows_lock_timeout
+                        && steps.is_extended()
+                        && let Some(limit) = route.lock_timeout().await
+                    {
+                        knows_lock_timeout = true;
+                        steps.limit_extension(limit);
+                    }
+                    steps.advance(Event::Blocked);
+                }
+                Attempted::NoConnection => {
+                    // The waiters that occupy the pool may be behind this call in the room.
+                    steps.step_aside();
+                    route.connect(steps.remaining()).await?;
+                    steps.has_connection = route.has_connection();
+                }
+            }
+        }
+    }
+}
+
+/// Performs one step that is not an attempt, unless a watch of the fence rows is due first.
+async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<(), Error> {
+    let locks = steps.locks().clone();
+    let next_watch = steps.next_watch(UNIX_EPOCH.elapsed().unwrap_or_default());
+    tokio::select! {
+        biased;
+        () = locks.background().sleep_until(next_watch), if next_watch != Tick::NEVER => {}
+        performed = steps.perform() => return performed,
+    }
+    let Some(limit) = steps.start_watch() else { return Ok(()) };
+    // The call keeps its position during the watch, so a head goes on asking for its path.
+    let mut watch = route.watch(limit.min(steps.remaining()).max(PROBE));
+    let is_free = loop {
+        tokio::select! {
+            biased;
+            is_free = &mut watch => break is_free?,
+            performed = steps.perform() => match performed {
+                Ok(()) => {}
+                Err(Error::Closed) => return Err(Error::Closed),
+                Err(error) => {
+                    // After `Busy`, the caller's transaction must be usable, so its statement has to end.
+                    steps.step_aside();
+                    return watch.await.and(Err(error));
+                }
+            },
+        }
+    };
+    steps.on_watched(is_free);
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! The requests that a call sends to the store about its waiting room.
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use crate::{
+    background::clock::{Clock, Tick},
+    call::acquire::LockRequest,
+    handle::waiting_room::EARLY_CHECK,
+    hold::Hold,
+    kind::Kind,
+    options::LockOptions,
+    path::room,
+    store::{Granting, Request},
+};
+
+/// How long a call waits for the store to name the head of a room.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Returns whether the call may use a room at all. Under a `TestClock`, its pauses might never end.
+pub(super) fn is_usable(request: &LockRequest) -> bool {
+    !request.is_try() && !request.options.kind.is_shared() && matches!(request.locks.clock(), Clock::System)
+}
+
+/// Returns the key under which the `Locks` remembers the room of `request`.
+pub(super) fn key(request: &LockRequest) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    request.paths.iter().for_each(|path| path.hash(&mut hasher));
+    hasher.finish()
+}
+
+/// Returns whether calls are known to wait in the room of `request`. A transaction lock would overtake them.
+pub(crate) fn has_waiters(request: &LockRequest) -> bool {
+    is_usable(request) && request.locks.waiting_rooms().has_waiters(key(request), Tick::now())
+}
+
+/// Awaits the first grant of `request`. If that takes a while, the call checks meanwhile whether other
+/// calls wait in its room.
+pub(crate) async fn first_grant<T>(request: &LockRequest, granting: impl Future<Output = T>) -> T {
+    let mut granting = pin!(granting);
+    let check = async {
+        let (locks, key) = (&request.locks, key(request));
+        locks.background().sleep_until(Tick::now() + EARLY_CHECK).await;
+        if locks.waiting_rooms().start_early_check(key, Tick::now()) {
+            let head = Box::pin(read_head(request, Tick::now() + READ_TIMEOUT)).await;
+            locks.waiting_rooms().on_head_read(key, head, Tick::now());
+        }
+    };
+    tokio::select! {
+        biased;
+        granted = &mut granting => return granted,
+        () = check, if is_usable(request) => {}
+    }
+    granting.await
+}
+
+/// Returns the name of the room's first queue entry. A room that cannot be read counts as empty.
+pub(super) async fn read_head(request: &LockRequest, until: Tick) -> Option<String> {
+    tokio::select! {
+        biased;
+        entries = request.locks.store().inspect_front(&room::of(&request.paths)) => {
+            entries.ok()?.into_iter().next().map(|entry| entry.name)
+        }
+        () = request.locks.background().sleep_until(until) => None,
+    }
+}
+
+/// A call's queue entry in its room. Dropping this value removes the entry.
+pub(super) enum RoomEntry {
+    Queued(Granting),
+    /// The call is the head. It has no hold if the store has failed, for example because an ACL forbids
+    /// the room's path.
+    Head(Option<Arc<Hold>>),
+}
+
+impl RoomEntry {
+    /// Joins the room's queue. The request is sent before this returns, so it precedes that of the call
+    /// which gets the path next.
+    pub(super) fn new(request: &LockRequest) -> Self {
+        let options = LockOptions { kind: Kind::Fair, timeout: None, wait: None, ..request.options };
+        let path = room::of(&request.paths);
+        let granting =
+            request.locks.store().acquire(Request { path, options, wait_until: Tick::NEVER, overseer: None });
+        let mut entry = Self::Queued(granting);
+        entry.is_head();
+        entry
+    }
+
+    pub(super) fn is_head(&mut self) -> bool {
+        self.poll_head(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    pub(super) fn poll_head(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Self::Queued(granting) = self {
+            *self = Self::Head(std::task::ready!(granting.as_mut().poll(context)).ok());
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Drop for RoomEntry {
+    fn drop(&mut self) {
+        if let Self::Head(Some(hold)) = self {
+            hold.release();
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! Performs the steps that the waiting room chooses for a call, and owns the call's queue entries meanwhile.
+
+use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
+
+use super::{
+    Admission, Attempts, FirstGrant,
+    room::{self, READ_TIMEOUT, RoomEntry},
+};
+use crate::{
+    background::clock::Tick,
+    call::acquire::{wait_elsewhere, with_connection},
+    error::Error,
+    handle::{
+        locks::Locks,
+        waiting_room::{Caller, Event, PROBE, Step, Visit, WaitingRooms},
+    },
+    hold::Hold,
+    store::Granting,
+    transaction::RowWait,
+};
+
+/// The state of one call in the admission loop. Dropping it removes the call's queue entries.
+pub(super) struct Steps {
+    admission: Admission,
+    caller: Caller,
+    visit: Visit,
+    step: Step,
+    claim: Claim,
+    /// Whether the current grant has spent part of its `timeout` on waiting.
+    has_waited_under_grant: bool,
+    is_first_attempt: bool,
+    room_entry: Option<RoomEntry>,
+    /// Whether the call occupies a connection while it waits.
+    pub(super) has_connection: bool,
+}
+
+/// The call's position in the queues of its paths.
+enum Claim {
+    None,
+    Requested(Granting),
+    Granted(Arc<Hold>),
+}
+
+impl Steps {
+    pub(super) fn new(admission: Admission, first: FirstGrant, route: &dyn Attempts) -> Self {
+        let (request, caller) = (&admission.request, route.caller());
+        let (now, mut rooms) = (request.locks.clock().now(), request.locks.waiting_rooms());
+        let wait = request.options.wait.unwrap_or(Duration::MAX);
+        let patience = wait.saturating_sub(now.since(admission.deadline.asked));
+        let mut visit = Visit::new(&mut rooms, room::key(request), caller, patience, now);
+        if !route.is_fenced() || !room::is_usable(request) {
+            visit.excuse(&mut rooms, now);
+        }
+        drop(rooms);
+        let mut steps = Self {
+            admission,
+            caller,
+            visit,
+            step: Step::Ask,
+            claim: Claim::None,
+            has_waited_under_grant: false,
+            is_first_attempt: true,
+            room_entry: None,
+            has_connection: route.has_connection(),
+        };
+        match first {
+            FirstGrant::Granted(hold) => steps.on_grant(hold),
+            FirstGrant::Pending(granting) => steps.claim = Claim::Requested(granting),
+        }
+        steps
+    }
+
+    pub(super) fn current(&self) -> Step {
+        self.step
+    }
+
+    /// Returns the grant for an attempt, with its full `timeout`. Returns `None` if the grant has ended
+    /// while the call was waiting.
+    pub(super) fn grant(&mut self) -> Option<Arc<Hold>> {
+        let Claim::Granted(hold) = &self.claim else { return None };
+        let timeout = self.admission.request.options.timeout;
+        (!self.has_waited_under_grant || hold.restart(timeout).is_ok()).then(|| hold.clone())
+    }
+
+    /// Shortens `wait` to what the call's limits allow.
+    pub(super) fn row_wait(&mut self, wait: RowWait) -> Option<RowWait> {
+        let request = &self.admission.request;
+        let mut limit = wait.limit.min(request.options.timeout.unwrap_or(Duration::MAX) / 4);
+        if request.is_try() {
+            // On SQLite, a try must not report `Busy` because of a writer on another path.
+            return (self.caller != Caller::Sqlite).then_some(RowWait { limit, ..wait });
+        }
+        // The first attempt of a call with a long `wait` needs no deadline, which is slow to compute.
+        let is_short = request.options.wait.is_some_and(|total| total < 2 * limit);
+        if !std::mem::take(&mut self.is_first_attempt) || is_short {
+            limit = limit.min(self.remaining().max(PROBE));
+        }
+        Some(RowWait { limit, ..wait })
+    }
+
+    /// Ends the visit of a call that has got its fence rows, and returns its grant.
+    pub(super) fn admit(mut self) -> Result<Arc<Hold>, Error> {
+        self.decide(Visit::on_admission);
+        match std::mem::replace(&mut self.claim, Claim::None) {
+            Claim::Granted(hold) => Ok(hold),
+            // Unreachable, because only an attempt under a grant is admitted.
+            Claim::None | Claim::Requested(_) => Err(Error::Closed),
+        }
+    }
+
+    /// Performs the current step, and moves on to the next one. This method is cancel safe.
+    ///
+    /// It is called for an attempt only while a watch occupies the connection. That watch shows that the
+    /// rows are locked, so the call just keeps its grant for as long as the attempt would take.
+    pub(super) async fn perform(&mut self) -> Result<(), Error> {
+        let (locks, end) = (self.locks().clone(), self.end());
+        let now = locks.clock().now();
+        let event = match self.step {
+            Step::Ask => return self.ask().await,
+            Step::Attempt(wait) => {
+                let limit = self.row_wait(wait).map_or(Duration::ZERO, |wait| wait.limit);
+                self.has_waited_under_grant = true;
+                locks.background().sleep_until(now + limit).await;
+                Event::Blocked
+            }
+            Step::ReadHead => {
+                let request = &self.admission.request;
+                let limit = READ_TIMEOUT.min(request.options.timeout.unwrap_or(Duration::MAX) / 4);
+                let read = room::read_head(request, end.min(now + limit));
+                let asked = self.admission.deadline.asked;
+                Event::HeadRead(match self.claim {
+                    Claim::None => wait_elsewhere(request, asked, self.has_connection, read).await?,
+                    Claim::Requested(_) | Claim::Granted(_) => read.await,
+                })
+            }
+            Step::Pause(_) if now >= end => return Err(self.busy()),
+            Step::Pause(until) => {
+                let mut entry = self.room_entry.as_mut();
+                let is_head =
+                    poll_fn(|context| entry.as_mut().map_or(Poll::Pending, |entry| entry.poll_head(context)));
+                let woken = async {
+                    tokio::select! {
+                        () = is_head => {}
+                        () = locks.background().sleep_until(until.min(end)) => {}
+                    }
+                };
+                let Admission { request, deadline, .. } = &self.admission;
+                wait_elsewhere(request, deadline.asked, self.has_connection, woken).await?;
+                Event::Woke
+            }
+        };
+        self.advance(event);
+        Ok(())
+    }
+
+    async fn ask(&mut self) -> Result<(), Error> {
+        let granting = loop {
+            if let Claim::Requested(granting) = &mut self.claim {
+                break granting;
+            }
+            let wait = (self.end() != Tick::NEVER).then(|| self.remaining());
+            if wait == Some(Duration::ZERO) {
+                return Err(self.busy());
+            }
+            self.claim = Claim::Requested(self.request_again(wait));
+        };
+        let granted = poll_fn(|context| {
+            let granted = granting.as_mut().poll(context);
+            // The head of a draining room leaves only now, so that its request precedes that of the next head.
+            self.room_entry.take_if(|_| !self.visit.is_in_room());
+            granted
+        });
+        let granted = granted.await;
+        self.claim = Claim::None;
+        self.on_grant(granted?);
+        Ok(())
+    }
+
+    fn request_again(&self, wait: Option<Duration>) -> Granting {
+        let (request, asked) = (self.admission.request.clone(), self.admission.deadline.asked);
+        let has_connection = self.has_connection;
+        Box::pin(async move {
+            let granting = request.repeat(wait);
+            let granted = if has_connection { with_connection(granting).await } else { granting.await };
+            let busy =
+                |path, holder| Error::Busy { path, waited: request.locks.clock().elapsed(asked), holder };
+            granted.map_err(|error| match error {
+                Error::Busy { path, holder, .. } => busy(path, holder),
+                // The store has just granted the lock, and had too little time for another reply.
+                Error::Unavailable { .. } if wait.is_some_and(|wait| wait < Duration::from_secs(1)) => {
+                    busy(request.paths.first().clone(), None)
+                }
+                error => error,
+            })
+        })
+    }
+
+    fn on_grant(&mut self, hold: Arc<Hold>) {
+        // The room's head may be waiting for a path that an enclosing call holds. A transaction lock
+        // already has its fence rows.
+        if hold.parts().iter().any(|part| part.is_nested()) || hold.has_transaction() {
+            self.decide(Visit::excuse);
+            self.room_entry = None;
+        }
+        self.claim = Claim::Granted(hold);
+        self.advance(Event::Granted);
+        self.has_waited_under_grant = false;
+    }
+
+    /// Moves on to the step that follows `event`.
+    pub(super) fn advance(&mut self, event: Event) {
+        if !self.visit.is_head()
+            && self.visit.is_in_room()
+            && self.room_entry.as_mut().is_some_and(RoomEntry::is_head)
+        {
+            self.decide(Visit::on_room_granted);
+        }
+        self.has_waited_under_grant = true;
+        let step = self.decide(|visit, rooms, now| visit.next(rooms, event, now));
+        self.set_step(step);
+    }
+
+    fn set_step(&mut self, step: Step) {
+        self.step = step;
+        if self.visit.is_in_room() && self.room_entry.is_none() {
+            self.room_entry = Some(RoomEntry::new(&self.admission.request));
+        }
+        if matches!(step, Step::Pause(_) | Step::Ask) {
+            self.give_up();
+        }
+    }
+
+    /// Leaves the room for good, and gives up the grant. The next step asks for the lock again.
+    pub(super) fn step_aside(&mut self) {
+        self.decide(Visit::excuse);
+        self.room_entry = None;
+        self.set_step(Step::Ask);
+    }
+
+    fn give_up(&mut self) {
+        if let Claim::Granted(hold) = std::mem::replace(&mut self.claim, Claim::None) {
+            hold.parts().iter().for_each(|part| self.locks().wait_graph().remove_holder(part));
+            hold.release();
+        }
+    }
+
+    /// Returns the time of the next watch. A call that has a grant makes its attempt first.
+    pub(super) fn next_watch(&mut self, time_of_day: Duration) -> Tick {
+        if self.admission.request.is_try()
+            || matches!(self.claim, Claim::Granted(_))
+            || self.remaining().is_zero()
+        {
+            return Tick::NEVER;
+        }
+        self.decide(|visit, rooms, now| visit.next_watch(rooms, now, time_of_day))
+    }
+
+    pub(super) fn start_watch(&mut self) -> Option<Duration> {
+        self.decide(Visit::start_watch)
+    }
+
+    pub(super) fn on_watched(&mut self, is_free: bool) {
+        let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, is_free, now));
+        if let Some(step) = step.filter(|_| matches!(self.claim, Claim::None)) {
+            self.set_step(step);
+        }
+    }
+
+    fn decide<T>(&mut self, decision: impl FnOnce(&mut Visit, &mut WaitingRooms, Tick) -> T) -> T {
+        let locks = &self.admission.request.locks;
+        decision(&mut self.visit, &mut locks.waiting_rooms(), locks.clock().now())
+    }
+
+    pub(super) fn is_extended(&mut self) -> bool {
+        self.admission.deadline.is_extended(&self.admission.request)
+    }
+
+    pub(super) fn limit_extension(&mut self, limit: Duration) {
+        self.admission.deadline.limit_extension(limit);
+    }
+
+    pub(super) fn remaining(&mut self) -> Duration {
+        self.end().since(self.locks().clock().now())
+    }
+
+    fn end(&mut self) -> Tick {
+        self.admission.deadline.end(&self.admission.request)
+    }
+
+    pub(super) fn locks(&self) -> &Locks {
+        &self.admission.request.locks
+    }
+
+    fn busy(&self) -> Error {
+        let waited = self.locks().clock().elapsed(self.admission.deadline.asked);
+        Error::Busy { path: self.admission.request.paths.first().clone(), waited, holder: None }
+    }
+}
+
+impl Drop for Steps {
+    fn drop(&mut self) {
+        if self.visit.is_head() {
+            self.decide(Visit::excuse);
+        }
+        self.room_entry = None;
+        self.give_up();
+    }
+}

@@ -1,0 +1,176 @@
+//! Keeps calls in order while they wait for a transaction that has outlasted its lock (G9).
+//!
+//! When a call in the application's transaction returns, the store considers the path free, but the
+//! path's fence row stays locked until the commit. The next holder cannot keep its grant while it waits
+//! at that row, because the transaction may ask for the path again. If all waiters simply asked again,
+//! the commit would admit a random one.
+//!
+//! Blocked calls therefore queue in a *waiting room*, which is a second fair lock in the store. Only the
+//! room's holder, its *head*, keeps asking for the path. A room protects nothing, so a mistake or a
+//! failure here can only change the order of the calls.
+//!
+//! This module makes the decisions, and does no I/O. [`WaitingRooms`] has what one `Locks` knows about
+//! its rooms, and a [`Visit`] chooses the next step of one call. `call::admission` performs the steps.
+
+#[cfg(test)]
+mod simulation;
+mod visit;
+
+use std::{collections::HashMap, time::Duration};
+
+pub(crate) use self::visit::{Caller, Event, PROBE, Step, Visit};
+use crate::background::clock::Tick;
+
+/// How long a room is remembered after it was last occupied, or after its row was last locked.
+const MEMORY: Duration = Duration::from_secs(3);
+
+/// The number of rooms at which all are forgotten, to bound the memory.
+const MAX_ROOMS: usize = 1024;
+
+/// How long a call waits for its first grant before it checks its room. One `Locks` makes at most one
+/// such check in this time, because the cause of the wait may be an overloaded store.
+pub(crate) const EARLY_CHECK: Duration = Duration::from_millis(50);
+
+/// How long after a deadlock on InnoDB the waiters of a `Locks` look for further ones sooner.
+const DEADLOCK_MEMORY: Duration = Duration::from_secs(30);
+
+const LONG_AGO: Tick = Tick::from_nanos(0);
+
+/// The rooms that one `Locks` has met recently, by a hash of their paths.
+#[derive(Debug)]
+pub(crate) struct WaitingRooms {
+    rooms: HashMap<u64, Room>,
+    last_visit: u64,
+    next_early_check: Tick,
+    /// Until this time, waiters on InnoDB watch their rows sooner and more often.
+    eager_until: Tick,
+}
+
+/// What a process knows about one room.
+#[derive(Debug)]
+struct Room {
+    /// The head at the latest check, or `None` if the room was empty.
+    head: Option<Head>,
+    /// The first and the latest time at which that head was seen.
+    head_since: Tick,
+    seen: Tick,
+    /// Whether a call has found the row locked since then.
+    is_head_blocked: bool,
+    /// The time at which a waiter last asked the store for the head. The other waiters share the reply.
+    asked: Tick,
+    /// The latest time at which a call was blocked for long, or else the time when the room was found.
+    slow: Tick,
+    /// Whether transactions are short again. Heads then pass the room on as soon as they have asked for
+    /// the path, and newcomers ignore it. A busy path would otherwise pay for two queues forever.
+    is_draining: bool,
+    /// Until this time, a newcomer is likely to be in the transaction that was admitted last.
+    expects_owner_until: Tick,
+    /// The time before which no waiter without a connection takes one to check the row.
+    next_row_check: Tick,
+    expires: Tick,
+}
+
+/// Identifies the holder of a room.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Head {
+    /// A [`Visit`] of this process, by its id.
+    Local(u64),
+    /// A queue entry, by its name in the store.
+    Remote(String),
+}
+
+impl WaitingRooms {
+    pub(crate) fn new() -> Self {
+        Self { rooms: HashMap::new(), last_visit: 0, next_early_check: LONG_AGO, eager_until: LONG_AGO }
+    }
+
+    /// Returns whether calls are known to wait in the room, so that a newcomer must not pass them.
+    pub(crate) fn has_waiters(&self, key: u64, now: Tick) -> bool {
+        self.get(key, now).is_some_and(|room| room.head.is_some() && !room.is_draining)
+    }
+
+    /// Returns whether a call that has waited for [`EARLY_CHECK`] should ask the store for the head.
+    pub(crate) fn start_early_check(&mut self, key: u64, now: Tick) -> bool {
+        let is_due = now >= self.next_early_check && !self.has_waiters(key, now);
+        if is_due {
+            self.next_early_check = now + EARLY_CHECK;
+        }
+        is_due
+    }
+
+    /// Records the name of the room's first queue entry, as the store has reported it.
+    pub(crate) fn on_head_read(&mut self, key: u64, name: Option<String>, now: Tick) {
+        let room = if name.is_some() { Some(self.touch(key, now)) } else { self.get_mut(key, now) };
+        // The store can be behind, because this process hands a lock to its next waiter in memory.
+        if let Some(room) = room.filter(|room| !room.has_local_head()) {
+            room.see(name.map(Head::Remote), now);
+        }
+    }
+
+    /// Records that InnoDB has ended a wait at a fence row because of a deadlock.
+    pub(crate) fn on_deadlock(&mut self, now: Tick) {
+        self.watch_eagerly(now, DEADLOCK_MEMORY);
+    }
+
+    fn watch_eagerly(&mut self, now: Tick, duration: Duration) {
+        self.eager_until = self.eager_until.max(now + duration);
+    }
+
+    fn get(&self, key: u64, now: Tick) -> Option<&Room> {
+        self.rooms.get(&key).filter(|room| now < room.expires)
+    }
+
+    fn get_mut(&mut self, key: u64, now: Tick) -> Option<&mut Room> {
+        self.rooms.get_mut(&key).filter(|room| now < room.expires)
+    }
+
+    /// Returns the room, which is created if necessary, and postpones its expiry.
+    fn touch(&mut self, key: u64, now: Tick) -> &mut Room {
+        if self.get(key, now).is_none() {
+            self.rooms.retain(|_, room| now < room.expires);
+            if self.rooms.len() >= MAX_ROOMS {
+                self.rooms.clear();
+            }
+        }
+        let room = self.rooms.entry(key).or_insert_with(|| Room::new(now));
+        room.expires = now + MEMORY;
+        room
+    }
+}
+
+impl Room {
+    fn new(now: Tick) -> Self {
+        Self {
+            head: None,
+            head_since: now,
+            seen: LONG_AGO,
+            is_head_blocked: false,
+            asked: LONG_AGO,
+            slow: now,
+            is_draining: false,
+            expects_owner_until: LONG_AGO,
+            next_row_check: LONG_AGO,
+            expires: now,
+        }
+    }
+
+    fn has_local_head(&self) -> bool {
+        matches!(self.head, Some(Head::Local(_)))
+    }
+
+    fn see(&mut self, head: Option<Head>, now: Tick) {
+        if self.head != head {
+            (self.head, self.head_since, self.is_head_blocked) = (head, now, false);
+        }
+        self.seen = now;
+    }
+
+    /// Returns for how long the head is known to have stayed the same.
+    fn standstill(&self) -> Duration {
+        self.seen.since(self.head_since)
+    }
+
+    fn on_long_block(&mut self, now: Tick) {
+        (self.slow, self.is_draining) = (now, false);
+    }
+}

@@ -1,0 +1,474 @@
+//! The state machine of one call, from its first grant until its body may start.
+//!
+//! 1. A call that stays blocked at the fence row gives up its grant, and queues in the room.
+//! 2. The head keeps asking for the path. It holds each grant for a short time, so that the transaction
+//!    that has the row, its *owner*, can get the path in between.
+//! 3. A newcomer that finds the room occupied queues there too. It may be the owner, so it *probes* the
+//!    row with a very short wait. It does that once the head is known to be blocked, because a probe of
+//!    a free row would overtake the room.
+//! 4. A waiter also *watches* the row without a grant. That lets the database detect a deadlock, and
+//!    gets the waiter past a head that is frozen or waits for the waiter's own transaction.
+//! 5. When transactions are short again, the room drains into the path's queue.
+
+use std::time::Duration;
+
+use super::{Head, Room, WaitingRooms};
+use crate::{background::clock::Tick, transaction::RowWait};
+
+/// The wait at the row of a call that must not hold up the head or the owner.
+pub(crate) const PROBE: Duration = Duration::from_millis(5);
+
+/// How long a call keeps its first grant at a locked row, if nobody waits in the room.
+const FIRST_WAIT: Duration = Duration::from_millis(100);
+
+/// The same on SQLite. The writer there may hold an unrelated path, and should rarely cost a call its
+/// position in the queue.
+const FIRST_WAIT_FOR_WRITER: Duration = Duration::from_secs(1);
+
+/// The part of [`FIRST_WAIT`] after which a call checks whether the room is empty.
+const QUICK_WAIT: Duration = Duration::from_millis(20);
+
+/// The head keeps each grant for a fifth of the time for which it has been blocked, within these limits. An
+/// owner that asks again at once then waits little, and a long transaction costs the store few requests.
+const RETRY_WAIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
+
+/// The most that the head adds to that time after it had to wait for its grant.
+const LONGEST_EXTRA: Duration = Duration::from_secs(2);
+
+/// The time that a new head gets to ask for the path. A head that is blocked for longer also shows that
+/// transactions are still slow.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+/// How often a waiter that has probed checks whether the head has changed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A head that stays for this long is stuck. A room without a long block for this long drains.
+const STANDSTILL: Duration = Duration::from_secs(1);
+
+/// Replaces both of the previous limits for waiters on InnoDB, after a deadlock or a frozen head.
+const EAGER_STANDSTILL: Duration = Duration::from_millis(100);
+
+/// The pause before each watch on PostgreSQL, and the shortest watch. The server looks for a deadlock
+/// once in each wait, by default after a second. With these values, one of two waiters always does so
+/// while the other one is waiting.
+const POSTGRES_WATCH: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
+
+/// The progress of one call.
+#[derive(Debug)]
+pub(crate) struct Visit {
+    key: u64,
+    id: u64,
+    caller: Caller,
+    position: Position,
+    stage: Stage,
+    /// The start of the wait, and the time of the latest request for the path.
+    since: Tick,
+    asked: Tick,
+    /// The first grant that the call got as the head, or the first block of a call that has no room.
+    retries_since: Option<Tick>,
+    keeps_grant_long: bool,
+    /// Whether the call has found the row locked, and so does not own it.
+    has_probed: bool,
+    /// The time from which the call probes although the head may not be blocked. Heads that give up
+    /// would otherwise look like progress to the owner.
+    probe_by: Tick,
+    /// The call probes if this head is still in place at the next grant. The head has then had a grant
+    /// in between, and could not use it.
+    suspect: Option<Head>,
+    /// The next pause of a call that has not probed.
+    pause: Duration,
+    /// Whether the call has passed on a draining room. It does that only once, so that it cannot lose
+    /// its position again and again.
+    has_passed_on: bool,
+    last_watch: Tick,
+}
+
+/// The transaction for which a call needs its fence rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// The call begins its own transaction, so it waits without a connection and owns no row.
+    Own,
+    /// The call is in an open transaction on PostgreSQL, which can wait for a row without taking it.
+    OpenOnPostgres,
+    /// The call is in an open transaction on MariaDB or MySQL, where a successful wait takes the row.
+    OpenOnInnoDb,
+    /// The call uses SQLite, where one write lock covers all rows, and so a room would order nothing.
+    Sqlite,
+}
+
+/// What the call must do next. Before `Pause` and `Ask`, it gives up its grant if it has one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step {
+    /// Try to get the fence rows under the current grant.
+    Attempt(RowWait),
+    /// Read the room's first queue entry.
+    ReadHead,
+    /// Wait until this time, or until the call is the head.
+    Pause(Tick),
+    /// Request the paths from the store.
+    Ask,
+}
+
+/// The result of a [`Step`].
+#[derive(Debug)]
+pub(crate) enum Event {
+    Blocked,
+    HeadRead(Option<String>),
+    Woke,
+    Granted,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Position {
+    /// The call never enters the room, and acts like a head.
+    Excused,
+    Outside,
+    Queued,
+    Head,
+}
+
+/// The purpose of the current step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The call has had no grant yet.
+    New,
+    /// The call waits at the row briefly, and then checks whether the room is empty.
+    Arriving,
+    /// The room is empty, so the call waits at the row for the rest of [`FIRST_WAIT`].
+    Staying,
+    /// The call has a grant, and checks whether it may probe.
+    Deciding,
+    Probing,
+    /// The call waits in the room without a grant.
+    Waiting,
+    /// The call is the head or is excused, and waits at the row.
+    Retrying,
+}
+
+impl Visit {
+    /// Starts the visit of a call that may wait for `patience`. `key` identifies its room.
+    pub(crate) fn new(
+        rooms: &mut WaitingRooms,
+        key: u64,
+        caller: Caller,
+        patience: Duration,
+        now: Tick,
+    ) -> Self {
+        rooms.last_visit += 1;
+        Self {
+            key,
+            id: rooms.last_visit,
+            caller,
+            position: if caller == Caller::Sqlite { Position::Excused } else { Position::Outside },
+            stage: Stage::New,
+            since: now,
+            asked: now,
+            retries_since: None,
+            keeps_grant_long: false,
+            has_probed: false,
+            probe_by: if caller == Caller::Own { Tick::NEVER } else { now + STANDSTILL.min(patience / 2) },
+            suspect: None,
+            pause: HEAD_START,
+            has_passed_on: false,
+            last_watch: now,
+        }
+    }
+
+    /// Returns whether the call needs a queue entry in the room.
+    pub(crate) fn is_in_room(&self) -> bool {
+        matches!(self.position, Position::Queued | Position::Head)
+    }
+
+    pub(crate) fn is_head(&self) -> bool {
+        self.position == Position::Head
+    }
+
+    /// Returns the step that follows `event`.
+    pub(crate) fn next(&mut self, rooms: &mut WaitingRooms, event: Event, now: Tick) -> Step {
+        match event {
+            Event::Granted => self.on_grant(rooms, now),
+            Event::Blocked => self.on_block(rooms.touch(self.key, now), now),
+            Event::HeadRead(name) => {
+                rooms.on_head_read(self.key, name, now);
+                self.on_known_head(rooms, now)
+            }
+            Event::Woke => self.wait(rooms, now, false),
+        }
+        .unwrap_or_else(|| self.read_head(rooms, now))
+    }
+
+    /// Records that the store has granted the room. If the store has failed instead, the call also acts
+    /// as the head.
+    pub(crate) fn on_room_granted(&mut self, rooms: &mut WaitingRooms, now: Tick) {
+        self.position = Position::Head;
+        rooms.touch(self.key, now).see(Some(Head::Local(self.id)), now);
+    }
+
+    /// Leaves the room for good.
+    pub(crate) fn excuse(&mut self, rooms: &mut WaitingRooms, now: Tick) {
+        if self.position == Position::Head {
+            self.resign(rooms.touch(self.key, now), now);
+        }
+        self.position = Position::Excused;
+    }
+
+    /// Records that the call has got its fence rows.
+    pub(crate) fn on_admission(&mut self, rooms: &mut WaitingRooms, now: Tick) {
+        if let Some(room) = rooms.get_mut(self.key, now) {
+            if self.caller != Caller::Own {
+                room.expects_owner_until = now + FIRST_WAIT;
+            }
+            if self.position == Position::Head {
+                self.note_duration(room, now);
+                room.is_draining = now.since(room.slow) >= STANDSTILL;
+            }
+        }
+        self.excuse(rooms, now);
+    }
+
+    /// Returns the next step, or `None` if the call must know the head first. So do the next two methods.
+    fn on_grant(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Option<Step> {
+        let is_first = self.stage == Stage::New;
+        if is_first && self.probe_by != Tick::NEVER {
+            self.probe_by = now + self.probe_by.since(self.since);
+        }
+        let was_locked = !is_first || rooms.get(self.key, now).is_some();
+        match self.position {
+            Position::Excused if is_first => {
+                let limit = if self.caller == Caller::Sqlite { FIRST_WAIT_FOR_WRITER } else { FIRST_WAIT };
+                self.stage = Stage::Retrying;
+                Some(Step::Attempt(RowWait { limit, was_locked: false }))
+            }
+            Position::Excused | Position::Head => Some(self.retry(now)),
+            Position::Outside if self.has_passed_on || !rooms.has_waiters(self.key, now) => {
+                self.stage = Stage::Arriving;
+                Some(Step::Attempt(RowWait { limit: QUICK_WAIT, was_locked }))
+            }
+            Position::Outside | Position::Queued => {
+                let expects_owner = now < rooms.touch(self.key, now).expects_owner_until;
+                if self.must_probe(now) || is_first && expects_owner && self.caller != Caller::Own {
+                    return Some(self.attempt(Stage::Probing, PROBE));
+                }
+                self.stage = Stage::Deciding;
+                None
+            }
+        }
+    }
+
+    fn on_block(&mut self, room: &mut Room, now: Tick) -> Option<Step> {
+        self.has_probed = true;
+        if matches!(self.position, Position::Excused | Position::Head) {
+            self.retries_since.get_or_insert(now);
+            if self.position == Position::Head {
+                room.see(Some(Head::Local(self.id)), now);
+                room.is_head_blocked = true;
+                self.note_duration(room, now);
+            }
+            return Some(self.ask(now));
+        }
+        match self.stage {
+            Stage::Arriving if room.is_draining => return Some(self.stay()),
+            Stage::Arriving => return None,
+            Stage::Staying => room.on_long_block(now),
+            _ => room.is_head_blocked = true,
+        }
+        self.suspect = None;
+        Some(self.enter(now))
+    }
+
+    fn read_head(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Step {
+        let room = rooms.touch(self.key, now);
+        if room.has_local_head() {
+            room.seen = now;
+            if let Some(step) = self.on_known_head(rooms, now) {
+                return step;
+            }
+        }
+        rooms.touch(self.key, now).asked = now;
+        Step::ReadHead
+    }
+
+    fn on_known_head(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Option<Step> {
+        if self.stage == Stage::Waiting {
+            return self.wait(rooms, now, true);
+        }
+        let room = rooms.touch(self.key, now);
+        Some(match (self.stage, &room.head) {
+            _ if self.position == Position::Head => self.retry(now),
+            (Stage::Arriving, None) => self.stay(),
+            (Stage::Arriving, Some(_)) => {
+                room.is_head_blocked = true;
+                self.enter(now)
+            }
+            (_, None) if self.position == Position::Outside => self.attempt(Stage::Arriving, QUICK_WAIT),
+            (_, head)
+                if head.is_none() || *head == self.suspect || room.is_head_blocked && !self.has_probed =>
+            {
+                self.attempt(Stage::Probing, PROBE)
+            }
+            (_, head) => {
+                self.suspect = head.clone().filter(|_| !self.has_probed);
+                self.enter(now)
+            }
+        })
+    }
+
+    /// Chooses the step of a call in the room that has no grant.
+    fn wait(&mut self, rooms: &mut WaitingRooms, now: Tick, has_read_head: bool) -> Option<Step> {
+        let interval = CHECK_INTERVAL.min(self.standstill_limit(rooms, now));
+        let room = rooms.touch(self.key, now);
+        if self.position == Position::Head {
+            if room.is_draining && !self.has_passed_on {
+                self.resign(room, now);
+                (self.position, self.has_passed_on) = (Position::Outside, true);
+            }
+            return Some(self.ask(now));
+        }
+        if self.must_probe(now) {
+            return Some(self.ask(now));
+        }
+        let is_in_doubt = !self.has_probed || self.suspect.is_some();
+        let max_age = if is_in_doubt { HEAD_START } else { interval };
+        if !has_read_head && now.since(room.seen) >= max_age {
+            let is_being_read = !room.has_local_head() && now.since(room.asked) < HEAD_START;
+            return is_being_read.then_some(Step::Pause(now + HEAD_START));
+        }
+        let is_suspect = self.suspect.is_some() && self.suspect == room.head;
+        if is_suspect || !self.has_probed && (room.is_head_blocked || room.standstill() >= HEAD_START) {
+            return Some(self.ask(now));
+        }
+        self.suspect = None;
+        Some(if self.has_probed { Step::Pause(now + interval) } else { self.pause(now) })
+    }
+
+    fn must_probe(&self, now: Tick) -> bool {
+        !self.has_probed && now + HEAD_START >= self.probe_by
+    }
+
+    fn attempt(&mut self, stage: Stage, limit: Duration) -> Step {
+        self.stage = stage;
+        Step::Attempt(RowWait { limit, was_locked: true })
+    }
+
+    fn stay(&mut self) -> Step {
+        self.attempt(Stage::Staying, FIRST_WAIT.saturating_sub(QUICK_WAIT))
+    }
+
+    fn retry(&mut self, now: Tick) -> Step {
+        let blocked = now.since(*self.retries_since.get_or_insert(now));
+        let mut limit = (blocked / 5).clamp(RETRY_WAIT[0], RETRY_WAIT[1]);
+        // Calls that ignore the room, such as those of release 0.1.3, keep their grants until they have the
+        // row. The head would always lose to them, so it keeps every second grant for longer than they did.
+        // If it did that with each grant, the heads of two rooms would outbid each other.
+        self.keeps_grant_long = !self.keeps_grant_long && self.position == Position::Head;
+        if self.keeps_grant_long {
+            limit += (now.since(self.asked) / 4 * 5).min(blocked).min(LONGEST_EXTRA);
+        }
+        self.attempt(Stage::Retrying, limit)
+    }
+
+    fn enter(&mut self, now: Tick) -> Step {
+        (self.position, self.stage) = (Position::Queued, Stage::Waiting);
+        if self.has_probed { Step::Pause(now + EAGER_STANDSTILL) } else { self.pause(now) }
+    }
+
+    fn pause(&mut self, now: Tick) -> Step {
+        let until = (now + self.pause).min(self.probe_by);
+        self.pause = STANDSTILL.min(self.pause * 2);
+        Step::Pause(until)
+    }
+
+    fn ask(&mut self, now: Tick) -> Step {
+        self.asked = now;
+        Step::Ask
+    }
+
+    fn note_duration(&self, room: &mut Room, now: Tick) {
+        if self.retries_since.is_some_and(|since| now.since(since) >= HEAD_START) {
+            room.on_long_block(now);
+        }
+    }
+
+    /// Replaces this call as the known head by an unknown one. Newcomers then ask the store.
+    fn resign(&self, room: &mut Room, now: Tick) {
+        if room.head == Some(Head::Local(self.id)) {
+            room.see(Some(Head::Remote(String::new())), now);
+            room.seen = super::LONG_AGO;
+        }
+    }
+
+    fn standstill_limit(&self, rooms: &WaitingRooms, now: Tick) -> Duration {
+        if self.caller == Caller::OpenOnInnoDb && now < rooms.eager_until {
+            EAGER_STANDSTILL
+        } else {
+            STANDSTILL
+        }
+    }
+
+    fn is_stuck(&self, rooms: &WaitingRooms, now: Tick) -> bool {
+        let limit = self.standstill_limit(rooms, now);
+        self.position == Position::Queued
+            && self.stage == Stage::Waiting
+            && rooms.get(self.key, now).is_some_and(|room| room.standstill() >= limit)
+    }
+
+    /// Returns the time of the call's next watch. `time_of_day` is the time since the Unix epoch.
+    pub(crate) fn next_watch(&self, rooms: &WaitingRooms, now: Tick, time_of_day: Duration) -> Tick {
+        match self.caller {
+            // A watch takes the transaction's snapshot, which must not precede its first attempt. A call
+            // that has had no grant is one with `until_commit`, which has already read its settings.
+            Caller::OpenOnPostgres if self.has_probed || self.stage == Stage::New => {
+                self.last_watch + POSTGRES_WATCH[0]
+            }
+            // These watches are short, because they can overtake the head. InnoDB sees a deadlock only
+            // while both transactions wait, so all processes watch at the same times of day.
+            Caller::OpenOnInnoDb if self.is_stuck(rooms, now) => {
+                let period = self.standstill_limit(rooms, now).as_nanos();
+                now + Duration::from_nanos(
+                    u64::try_from(period - time_of_day.as_nanos() % period).unwrap_or(0),
+                )
+            }
+            Caller::Own if self.is_stuck(rooms, now) => self.last_watch + STANDSTILL,
+            _ => Tick::NEVER,
+        }
+    }
+
+    /// Returns the time limit of a watch that is due, or `None` if the call should skip it.
+    pub(crate) fn start_watch(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Option<Duration> {
+        self.last_watch = now;
+        // The limits grow, in case `deadlock_timeout` is higher or the clocks of two machines differ.
+        let waited = now.since(self.since);
+        match self.caller {
+            Caller::OpenOnPostgres => Some(POSTGRES_WATCH[1].max(waited / 4)),
+            Caller::OpenOnInnoDb => Some((waited / 50).clamp(QUICK_WAIT, CHECK_INTERVAL)),
+            Caller::Own | Caller::Sqlite => {
+                let room = rooms.touch(self.key, now);
+                (now >= room.next_row_check).then(|| {
+                    room.next_row_check = now + FIRST_WAIT;
+                    PROBE
+                })
+            }
+        }
+    }
+
+    /// Records the result of a watch. Returns a step that replaces the current [`Step::Pause`].
+    pub(crate) fn on_watched(&mut self, rooms: &mut WaitingRooms, is_free: bool, now: Tick) -> Option<Step> {
+        self.last_watch = now;
+        if !is_free || self.position != Position::Queued {
+            return None;
+        }
+        if self.caller == Caller::OpenOnInnoDb {
+            (self.has_probed, self.probe_by) = (false, now);
+            // The watch has taken the row. If the head is frozen, the next waiter should not need a second too.
+            rooms.watch_eagerly(now, STANDSTILL * 2);
+            return Some(self.ask(now));
+        }
+        if !self.is_stuck(rooms, now) {
+            return None;
+        }
+        let room = rooms.touch(self.key, now);
+        (room.next_row_check, room.is_head_blocked) = (now, false);
+        self.suspect.clone_from(&room.head);
+        Some(Step::Pause(now + HEAD_START))
+    }
+}

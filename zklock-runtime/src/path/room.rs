@@ -1,0 +1,65 @@
+//! The path under which a store keeps the waiting room of a lock.
+//!
+//! A room is a sibling of the lock's first path, such as `/orders/42 (waiting)`. It therefore has the
+//! same parent and ACL on ZooKeeper, and is listed directly after the lock. Templates escape spaces and
+//! parentheses, so no value can produce such a path.
+
+#[cfg(feature = "sqlx")]
+use sha2::{Digest, Sha256};
+
+#[cfg(feature = "sqlx")]
+use super::list::Paths;
+use super::{LockPath, MAX_PATH};
+
+const SUFFIX: &str = " (waiting";
+
+/// The number of hexadecimal digits that tell the rooms of different lists apart.
+const HASH_LENGTH: usize = 16;
+
+/// Returns the room of the calls that lock only `path`, unless that path is too long for the suffix.
+pub(crate) fn of_path(path: &LockPath) -> Option<LockPath> {
+    let room = format!("{path}{SUFFIX})");
+    (room.len() <= MAX_PATH).then(|| LockPath(room.into()))
+}
+
+/// Returns the room of the calls that lock `paths`. Each list has its own room, because the head of a
+/// shared room could wait for a row that belongs to a call behind it.
+#[cfg(feature = "sqlx")]
+pub(crate) fn of(paths: &Paths) -> LockPath {
+    of_path(paths.first()).filter(|_| paths.iter().nth(1).is_none()).unwrap_or_else(|| {
+        let suffix = format!("{SUFFIX} {:.HASH_LENGTH$x})", Sha256::digest(paths.name()));
+        let first = paths.first().as_str();
+        LockPath(format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into())
+    })
+}
+
+/// If `path` is a room, returns the first path for which its calls wait.
+pub(crate) fn awaited_path(path: &str) -> Option<&str> {
+    let (awaited, rest) = path.strip_suffix(')')?.rsplit_once(SUFFIX)?;
+    let is_hash = |hash: &str| hash.len() == HASH_LENGTH && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    (rest.is_empty() || rest.strip_prefix(' ').is_some_and(is_hash)).then_some(awaited)
+}
+
+#[cfg(all(test, feature = "sqlx"))]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_room_is_a_valid_path_that_leads_back_to_its_lock(
+            names in prop::collection::btree_set("(/[a-zä ()]{1,59}){1,4}|/(ä{200,235})/[a-z]{1,8}", 1..3),
+        ) {
+            let paths = Paths::new(names.iter().map(|name| LockPath::new(name))).unwrap();
+            let (room, first) = (of(&paths), paths.first().as_str());
+            prop_assert!(LockPath::new(room.as_str()).is_ok());
+            prop_assert_eq!(awaited_path(first), None);
+            let awaited = awaited_path(room.as_str()).unwrap();
+            prop_assert!(first == awaited || first.len() > 450 && first.starts_with(awaited));
+            prop_assert_eq!(room == of(&paths.first().clone().into()), names.len() == 1);
+        }
+    }
+}

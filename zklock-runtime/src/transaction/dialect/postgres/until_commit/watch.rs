@@ -1,0 +1,42 @@
+//! Makes a waiting transaction wait at its fence rows too, so that the server can detect a deadlock (G10).
+//!
+//! The server cannot see a wait in the store's queue. Every holder with a transaction has written the
+//! path's fence row, so a wait for that row closes the cycle.
+
+use std::time::Duration;
+
+use super::{super::row_wait::millis, function::array};
+use crate::transaction::{DynTransaction, SqlError, fence};
+
+/// Passes the arguments of `watch.sql` as settings, because a DO block has no parameters. The statement
+/// yields no row if the role may not run such a block.
+const ARGUMENTS: &str = "SELECT left(concat(set_config('zklock.fence_keys', $1::text, true), \
+    set_config('zklock.row_wait', $2::text, true)), 0) AS value \
+    FROM pg_language WHERE lanname = 'plpgsql' AND has_language_privilege(oid, 'USAGE')";
+
+/// The result of [`watch`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Watched {
+    Free,
+    Locked,
+    /// The holder of a row waits for the caller's transaction, which is still usable.
+    Deadlock,
+}
+
+/// Waits for up to `limit` for the transactions that have written the fence rows `keys`.
+pub(crate) async fn watch(
+    tx: &mut dyn DynTransaction,
+    keys: &[String],
+    limit: Duration,
+) -> Result<Watched, SqlError> {
+    let (keys, limit) = (array(keys.iter().map(|key| fence::key(key))), millis(limit).to_string());
+    if tx.query(ARGUMENTS, &[&keys, &limit]).await?.is_none() {
+        return Ok(Watched::Free);
+    }
+    tx.query(include_str!("watch.sql"), &[]).await?;
+    Ok(match tx.query("SELECT current_setting($1::text) AS value", &["zklock.watched"]).await?.as_deref() {
+        Some("locked") => Watched::Locked,
+        Some("deadlock") => Watched::Deadlock,
+        _ => Watched::Free,
+    })
+}
