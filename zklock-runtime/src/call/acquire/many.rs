@@ -100,27 +100,34 @@ async fn acquire_in_order(
     asked: Tick,
     until: Tick,
 ) -> Result<Result<Arc<Hold>, LostEarly>, Error> {
-    let next_options = || LockOptions {
+    let last = paths.iter().last();
+    let options_for = |path| LockOptions {
         // The locks acquired first stay held while the call waits for the others. Give each lock a
         // timeout of the remaining wait plus the caller's `timeout`. Without a timeout, a future that
-        // is no longer polled would keep those locks forever.
-        timeout: options
-            .timeout
-            .filter(|_| until != Tick::NEVER)
-            .map(|timeout| until.since(locks.clock().now()).saturating_add(timeout)),
+        // is no longer polled would keep those locks forever. The last lock is followed by no wait.
+        timeout: match options.timeout {
+            timeout if Some(path) == last => timeout,
+            _ if until == Tick::NEVER => None,
+            timeout => timeout.map(|timeout| until.since(locks.clock().now()).saturating_add(timeout)),
+        },
         wait: (until != Tick::NEVER).then(|| until.since(asked)),
         ..options
     };
     let ask = |request| via.ask(locks, request, Some((paths, options)));
-    let first = acquire_one(locks, paths.first().clone(), next_options(), ask, asked).await?;
+    let first = acquire_one(locks, paths.first().clone(), options_for(paths.first()), ask, asked).await?;
     if first.parts().len() > 1 {
         // The call's transaction has locked all paths at once.
         return Ok(Ok(first));
     }
     let mut acquired = Acquired { locks, holds: vec![first] };
     for path in paths.iter().skip(1) {
-        let next =
-            acquire_one(locks, path.clone(), next_options(), |request| locks.store().acquire(request), asked);
+        let next = acquire_one(
+            locks,
+            path.clone(),
+            options_for(path),
+            |request| locks.store().acquire(request),
+            asked,
+        );
         let all = Hold::several(&acquired.holds);
         // Run the next request as if it were nested inside the locks acquired so far. Deadlock
         // detection then knows that this call holds those locks while it waits.

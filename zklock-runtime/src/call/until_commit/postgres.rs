@@ -54,6 +54,9 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(5);
 /// moment when they check the queue.
 const TAKEOVER_WAIT: Duration = Duration::from_millis(500);
 
+/// How much later a transaction that locks its paths in sorted order starts each watch of its fence rows.
+const IN_ORDER_DELAY: Duration = Duration::from_millis(100);
+
 /// The pauses between direct attempts, which let the store's queue drain.
 const HOLD_BACK: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
 
@@ -380,8 +383,18 @@ impl Attempts for TakeOvers<'_, '_> {
         Box::pin(async move {
             let (locks, first) = (&self.locking.request.locks, self.paths.first());
             let keys: Vec<_> = self.paths.iter().map(|path| locks.store().fence_key(path)).collect();
-            let watched =
-                watch(self.locking.tx, &keys, limit).await.map_err(|error| self.locking.failed(error))?;
+            // Of two transactions with opposite orders, the one that locks out of order must give up. The
+            // other one starts later, and ignores the first deadlock that the server reports to it.
+            let highest = &*self.survey.highest;
+            let is_in_order = !highest.is_empty() && highest <= first.as_str();
+            let delay = if is_in_order { IN_ORDER_DELAY.min(limit) } else { Duration::ZERO };
+            locks.background().sleep_until(locks.clock().now() + delay).await;
+            let mut watched = watch(self.locking.tx, &keys, limit.saturating_sub(delay)).await;
+            if is_in_order && matches!(watched, Ok(Watched::Deadlock)) {
+                let left = self.locking.until.since(locks.clock().now());
+                watched = watch(self.locking.tx, &keys, limit.min(left)).await;
+            }
+            let watched = watched.map_err(|error| self.locking.failed(error))?;
             if locks.store().health() == Health::Disconnected {
                 locks.databases().until_commit().warn_of_silent_store(first);
             }
