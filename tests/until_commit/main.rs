@@ -10,6 +10,7 @@ mod limits;
 mod own_type;
 mod process;
 mod reentry;
+mod results;
 mod setups;
 #[path = "../support/size.rs"]
 mod size;

@@ -5,7 +5,10 @@ use quote::quote;
 use syn::{spanned::Spanned, token::Brace};
 
 use super::{Expansion, bind, local, respan};
-use crate::plan::{Source, Transaction};
+use crate::{
+    plan::{Source, Transaction},
+    until_commit::UntilCommit,
+};
 
 impl Expansion<'_> {
     /// Generates the code that begins the transaction, runs `body`, commits or rolls back, and
@@ -133,7 +136,11 @@ impl Expansion<'_> {
         } else {
             quote!(#rt::Via::Queue)
         };
-        quote!(let #kind = #given_kind; let #via = #chosen;)
+        // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy.
+        let own_locks = local("own_locks");
+        let bind_own_locks = (plan.once.is_some() && transaction.source.joins())
+            .then(|| quote!(let #own_locks = #rt::own_locks(#locks);));
+        quote!(let #kind = #given_kind; let #via = #chosen; #bind_own_locks)
     }
 
     /// Generates the statements and the call that acquire the lock, if the transaction to join can be
@@ -155,15 +162,19 @@ impl Expansion<'_> {
     /// returns the stored result if an earlier call has finished. `locks` is the optional `Locks`.
     pub(super) fn replay_if_busy(&self, locks: &TokenStream) -> Option<TokenStream> {
         let Self { plan, rt, .. } = self;
-        let Transaction { connection, source, .. } = plan.transaction.as_ref()?;
-        if plan.once.is_none() || source.joins() {
-            return None;
-        }
-        let [error, once, answers, refusal] = ["error", "once", "answers", "refusal"].map(local);
-        let (source, pool) = self.source(source);
-        let replay =
-            quote!(#rt::without_lock::<#connection, _, _>(#locks, #source, #once, &#answers, #error).await);
-        let replay = respan(&replay, pool.unwrap_or_else(|| connection.span()));
+        plan.once.as_ref()?;
+        let [error, once, answers, refusal, own_locks] =
+            ["error", "once", "answers", "refusal", "own_locks"].map(local);
+        let replay = if let Some(UntilCommit::Given(given)) = &plan.until_commit {
+            let tx = self.borrow(given);
+            quote!(#rt::until_commit::without_lock(#locks, #tx, #once, &#answers, #error).await)
+        } else {
+            let Transaction { connection, source, .. } = plan.transaction.as_ref()?;
+            let locks = if source.joins() { quote!(#own_locks.as_ref()) } else { locks.clone() };
+            let (source, pool) = self.source(source);
+            let replay = quote!(#rt::without_lock::<#connection, _, _>(#locks, #source, #once, &#answers, #error).await);
+            respan(&replay, pool.unwrap_or_else(|| connection.span()))
+        };
         Some(
             quote!(#rt::core::result::Result::Err(#error) if #rt::is_busy(&#error) => #refusal.finish(#replay),),
         )

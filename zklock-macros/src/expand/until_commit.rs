@@ -66,7 +66,7 @@ impl Expansion<'_> {
     }
 
     /// Generates a `&mut` reference to a value that implements `SqlTransaction`.
-    fn borrow(&self, Given { tx, .. }: &Given) -> TokenStream {
+    pub(super) fn borrow(&self, Given { tx, .. }: &Given) -> TokenStream {
         let rt = &self.rt;
         let method = respan(&quote!(.as_zklock_transaction()), tx.span());
         quote!(&mut {

@@ -318,6 +318,11 @@ impl Frame {
         }
     }
 
+    /// Counts this call and the enclosing ones.
+    pub(super) fn depth(&self) -> usize {
+        self.bodies().count()
+    }
+
     /// Counts the calls of this chain that have a turn in `transaction`.
     pub(super) fn turns_in(&self, transaction: usize) -> usize {
         self.bodies()

@@ -110,7 +110,7 @@ pub fn is_busy(error: &Error) -> bool {
 
 /// Returns the stored result for a call that did not get its lock, if an earlier call with the same
 /// key has finished. Otherwise returns the error `busy`.
-pub fn without_lock<'f, 'a, T, S, R: 'f>(
+pub fn without_lock<'f, 'a: 'f, T, S, R: 'f>(
     locks: Option<&Locks>,
     source: S,
     once: Result<Arc<Once>, Error>,
@@ -122,4 +122,9 @@ where
     S: Connections<'a, T::Database>,
 {
     replay_without_lock::<T::Database, R>(locks, source.origin(), once, answers, busy)
+}
+
+/// Copies the argument for [`without_lock`], because it may borrow from the transaction to join.
+pub fn own_locks(locks: Option<&Locks>) -> Option<Locks> {
+    locks.cloned()
 }

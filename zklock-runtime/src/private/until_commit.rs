@@ -50,6 +50,22 @@ pub async fn finish<R>(
     once::finish(call, tx, key, answers, output, commits).await
 }
 
+/// Returns the stored result for a call that did not get its lock, if an earlier call with the same
+/// key has finished. Otherwise returns the error `busy`.
+pub fn without_lock<'f, R: 'f>(
+    locks: Option<&Locks>,
+    tx: &'f mut impl SqlTransaction,
+    once: Result<Arc<Once>, Error>,
+    answers: &'f Answers<R>,
+    busy: Error,
+) -> Boxed<'f, Result<R, Error>> {
+    let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
+    Box::pin(async move {
+        let (Some(locks), Ok(once)) = (locks, once) else { return Err(busy) };
+        once::replay_without_lock(&locks, tx, &once, answers).await.unwrap_or(Err(busy))
+    })
+}
+
 /// Borrows a transaction exclusively. The macro emits `tx.as_zklock_transaction()`, because a method
 /// call also finds the transaction behind references, boxes and pooled connections.
 pub trait Exclusive {

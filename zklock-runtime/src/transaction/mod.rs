@@ -51,7 +51,6 @@ pub(crate) mod row_check;
 mod row_wait;
 mod run_to_completion;
 pub(crate) mod savepoint;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
 mod second_connection;
 mod session;
 mod source;
@@ -63,10 +62,6 @@ mod test_transaction;
 mod tests;
 mod writer_queue;
 
-#[cfg(feature = "postgres")]
-pub(crate) use self::dialect::postgres::until_commit;
-#[cfg(feature = "mysql")]
-pub(crate) use self::join::snapshot;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own_lock::Wanted;
 pub(crate) use self::{
@@ -78,8 +73,8 @@ pub(crate) use self::{
     fence::{Fence, adopt, clean_up},
     join::{JoinStart, OuterOwner},
     once::{
-        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record, keep, replay,
-        serialize,
+        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record,
+        finished_record_beside, keep, replay, serialize,
     },
     row_wait::RowWait,
     source::Origin,
@@ -95,6 +90,10 @@ pub use self::{
     sql_transaction::{SqlError, SqlTransaction},
     test_transaction::TestTransaction,
 };
+#[cfg(feature = "mysql")]
+pub(crate) use self::{dialect::mysql::release_and_store, join::snapshot};
+#[cfg(feature = "postgres")]
+pub(crate) use self::{dialect::postgres::until_commit, once::not_written};
 
 use self::{join::Joined, session::OwnTransaction};
 

@@ -7,13 +7,12 @@ use std::{
 };
 
 use sqlx::{
-    AssertSqlSafe, ConnectOptions, Connection, Executor, Pool,
+    ConnectOptions, Connection, Pool,
     pool::{CloseEvent, PoolConnection, PoolOptions},
-    raw_sql,
 };
 use tokio::sync::Semaphore;
 
-use super::BoxFuture;
+use super::{BoxFuture, database::Driver};
 use crate::sync::Mutex;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,18 +26,19 @@ const SPARE_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Returns the rows of `query`. Returns `None` if the query fails, or would take more than a quarter
 /// of the `remaining` time of the caller's lock.
-pub(super) async fn fetch<DB: sqlx::Database>(
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(super) async fn fetch<DB: Driver>(
     pool: &Pool<DB>,
     query: String,
     remaining: Option<Duration>,
 ) -> Option<Vec<DB::Row>>
 where
-    for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
+    for<'c> &'c mut DB::Connection: sqlx::Executor<'c, Database = DB>,
 {
     let fetched = run(pool, remaining, move |connection| {
-        let query = raw_sql(AssertSqlSafe(query.clone()));
+        let query = sqlx::raw_sql(sqlx::AssertSqlSafe(query.clone()));
         Box::pin(async move {
-            match connection.fetch_all(query).await {
+            match sqlx::Executor::fetch_all(connection, query).await {
                 Err(sqlx::Error::Database(_)) => Ok(None),
                 rows => rows.map(Some),
             }
@@ -47,9 +47,10 @@ where
     fetched.await?
 }
 
-/// Runs `work` on a second connection, with the same limits as [`fetch`]. If `work` fails or is
-/// cancelled, the connection is closed, because a transaction may still be open on it.
-pub(super) async fn run<DB: sqlx::Database, T>(
+/// Runs `work` on a second connection, and returns `None` if that fails or would take more than a quarter
+/// of the `remaining` time. If `work` fails or is cancelled,
+/// the connection is closed, because a transaction may still be open on it.
+pub(super) async fn run<DB: Driver, T>(
     pool: &Pool<DB>,
     remaining: Option<Duration>,
     work: impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
@@ -76,7 +77,7 @@ pub(super) async fn run<DB: sqlx::Database, T>(
     tokio::time::timeout(limit, run).await.ok()?
 }
 
-async fn run_on<DB: sqlx::Database, T>(
+async fn run_on<DB: Driver, T>(
     connection: PoolConnection<DB>,
     work: &impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
 ) -> sqlx::Result<T> {
@@ -87,14 +88,16 @@ async fn run_on<DB: sqlx::Database, T>(
 }
 
 /// A connection that returns to its pool only if it is clean.
-struct Borrowed<DB: sqlx::Database> {
+struct Borrowed<DB: Driver> {
     connection: PoolConnection<DB>,
     is_clean: bool,
 }
 
-impl<DB: sqlx::Database> Drop for Borrowed<DB> {
+impl<DB: Driver> Drop for Borrowed<DB> {
     fn drop(&mut self) {
-        if !self.is_clean {
+        // Closing a connection of SQLite could destroy an in-memory database, and no work on SQLite
+        // opens a transaction.
+        if !self.is_clean && !DB::IN_PROCESS {
             self.connection.close_on_drop();
         }
     }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{
     begin::before_the_body,
     nesting::{UNSEEN, check_joining},
+    once::note_repeat,
     take_admission,
 };
 use crate::{
@@ -49,6 +50,7 @@ pub(super) async fn join<'a, DB: Database>(
         && let Err(error) = admission.run(first, &mut JoinAttempts { call, start: &mut start }).await
     {
         if matches!(error, Error::Busy { .. }) {
+            note_repeat(call, &mut start).await;
             start.undo().await;
         }
         return Err(before_the_body(error));

@@ -14,8 +14,8 @@ use crate::{
     error::{Cause, Error},
     handle::locks::Locks,
     transaction::{
-        BoxFuture, Database, NOTHING, NotStorable, Once, Origin, Record, State, Tx, UNFINISHED,
-        finished_record,
+        BoxFuture, Database, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record, Running,
+        State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside,
     },
 };
 
@@ -69,27 +69,28 @@ pub fn earlier<R, DB: Database>(
 
 /// Returns the stored result for a call that did not get its lock, if an earlier call with the same
 /// key has finished. Otherwise returns the error `busy`.
-pub(crate) fn replay_without_lock<'f, DB: Database, R: 'f>(
+pub(crate) fn replay_without_lock<'f, 'a: 'f, DB: Database, R: 'f>(
     locks: Option<&Locks>,
-    origin: Origin<'_, DB>,
+    origin: Origin<'a, DB>,
     once: Result<Arc<Once>, Error>,
     answers: &'f Answers<R>,
     busy: Error,
 ) -> BoxFuture<'f, Result<R, Error>> {
     let locks = locks.cloned().or_else(|| Locks::default_of_call().ok());
-    let pool = match origin {
-        Origin::Installed => locks.as_ref().and_then(|locks| locks.databases().pool()),
-        Origin::Pool(pool) => Some(pool),
-        // Skip the lookup if the call would have joined the caller's transaction. A failed query
-        // could abort that transaction. A successful query could fix the transaction's snapshot
-        // before the caller holds any lock.
-        Origin::Outer(_) | Origin::Pending(_) => None,
-    };
     Box::pin(async move {
-        let (Some(locks), Some(pool), Ok(once)) = (locks, pool, once) else { return Err(busy) };
-        let Some(record) = look_up(&locks, pool, once.clone()).await else {
-            return Err(busy);
+        let (Some(locks), Ok(once)) = (locks, once) else { return Err(busy) };
+        let record = async {
+            let outer = match origin {
+                Origin::Installed => {
+                    return look_up::<DB>(&locks, locks.databases().pool()?, once.clone()).await;
+                }
+                Origin::Pool(pool) => return look_up(&locks, pool, once.clone()).await,
+                Origin::Outer(outer) => outer,
+                Origin::Pending(outer) => outer.await.ok()?,
+            };
+            look_up_beside::<DB>(&locks, outer, false, once.clone()).await
         };
+        let Some(record) = record.await else { return Err(busy) };
         stored_result(&once, &record, answers, DB::COMMITS_BY_DDL).inspect(|_| set_replayed(true))
     })
 }
@@ -108,19 +109,48 @@ pub(crate) async fn abandon<R, DB: Database>(
     result
 }
 
+/// Looks up the record that [`abandon`] returns, for a joined call whose fence rows have stayed locked.
+pub(super) async fn note_repeat<DB: Database>(call: &mut Call, start: &mut JoinStart<'_, DB>) {
+    let Some((connection, once)) = start.key() else { return };
+    let record = look_up_beside::<DB>(call.guard.locks(), connection, true, once.clone()).await;
+    call.repeats = record.map(|record| Box::new((once, record)));
+}
+
 /// Returns the record of an earlier call with the key `once`, if that call has finished.
 pub(super) async fn look_up<DB: Database>(
     locks: &Locks,
     pool: sqlx::Pool<DB>,
     once: Arc<Once>,
 ) -> Option<Record> {
-    // If this call is nested inside other locks, limit the lookup to a quarter of their remaining
-    // time, so that the enclosing calls still have time to roll back.
+    finished_record(pool, locks.databases().fence().clone(), once, lookup_time()).await
+}
+
+/// Does the same as [`look_up`] for a call in the open transaction on `connection`. `has_snapshot` says
+/// that this transaction has already run a query.
+pub(crate) fn look_up_beside<'f, DB: Database>(
+    locks: &'f Locks,
+    connection: &'f mut DB::Connection,
+    has_snapshot: bool,
+    once: Arc<Once>,
+) -> BoxFuture<'f, Option<Record>> {
+    let own_pool = chain::current().and_then(|frame| {
+        frame.with_transaction_on(connection_id::<DB>(connection), |_, open| {
+            open.running.downcast_ref::<Running<DB>>().map(|running| running.pool().clone())
+        })?
+    });
+    let owner = own_pool.map_or_else(|| OuterOwner::Manual(locks.databases().pool()), OuterOwner::Ours);
+    let fence = locks.databases().fence();
+    Box::pin(finished_record_beside::<DB>(connection, owner, has_snapshot, fence, once, lookup_time()))
+}
+
+/// Returns the time limit for a lookup. Inside other locks, that is at most a quarter of their remaining
+/// time, so that the enclosing calls still have time to roll back.
+pub(crate) fn lookup_time() -> Duration {
     let mut time_limit = LOOKUP_TIMEOUT;
     if let Some(frame) = chain::current() {
         frame.each_hold(|hold| time_limit = time_limit.min(hold.remaining().unwrap_or(Duration::MAX) / 4));
     }
-    finished_record(pool, locks.databases().fence().clone(), once, time_limit).await
+    time_limit
 }
 
 /// The time limit for looking up the stored result of an idempotency key after the call has failed

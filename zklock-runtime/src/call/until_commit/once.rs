@@ -6,32 +6,42 @@
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use super::{joined, route};
+#[cfg(feature = "postgres")]
+use crate::transaction::until_commit::once as on_postgres;
 use crate::{
     call::{
+        chain,
         granted::{Call, end},
         run_body::Interrupted,
+        transaction_turn::TransactionTurn,
         transactional::{
             after_commit,
-            once::{Answers, serialized, set_replayed, stored_result},
+            once::{Answers, look_up_beside, lookup_time, serialized, set_replayed, stored_result},
         },
     },
     error::{Cause, Error},
+    handle::locks::Locks,
     observe,
-    transaction::{Backend, BoxFuture, DynTransaction, Once, Record, SqlError, UNFINISHED},
+    transaction::{Backend, BoxFuture, DynTransaction, Once, Record, SqlError},
 };
 
 /// How long a failed call waits for its rollback. A statement of its body may still be running.
 const ROLLBACK_TIME: Duration = Duration::from_secs(1);
 
 /// The error codes with which a retry would fail to store its result again: a missing privilege on PostgreSQL
-/// and MySQL, a read-only transaction on PostgreSQL and SQLite, and a character that the encoding lacks.
-const PERMANENT: [&str; 6] = ["42501", "42000", "25006", "8", "22021", "22P05"];
+/// and MySQL, and a read-only transaction on PostgreSQL and SQLite.
+const PERMANENT: [&str; 4] = ["42501", "42000", "25006", "8"];
 
 /// A key that a call has claimed, and whose result is still to be stored.
 #[derive(Debug)]
 pub struct ClaimedKey {
     once: Arc<Once>,
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "sqlite")),
+        allow(dead_code, reason = "MySQL has one name")
+    )]
     table: Arc<str>,
+    savepoint: Savepoint,
     is_mysql: bool,
 }
 
@@ -43,7 +53,8 @@ pub(crate) async fn claim<R>(
     answers: &Answers<R>,
 ) -> Result<ControlFlow<R, ClaimedKey>, Error> {
     let failed = |error: SqlError| error.before_the_body(&once.first_path);
-    savepoint(tx, "", &once).await.map_err(failed)?;
+    let savepoint = Savepoint::of(call);
+    savepoint.set(tx).await.map_err(failed)?;
     let (key, record) = match insert(call, tx, &once).await {
         Ok((key, None)) => {
             after_commit::refuse(call);
@@ -51,11 +62,11 @@ pub(crate) async fn claim<R>(
         }
         Ok((key, Some(record))) => (key, record),
         Err(error) => {
-            drop(roll_back(tx, &once).await);
+            drop(savepoint.roll_back(tx).await);
             return Err(error);
         }
     };
-    savepoint(tx, "RELEASE", &once).await.map_err(failed)?;
+    savepoint.release(tx).await.map_err(failed)?;
     let value = stored_result(&once, &record, answers, key.is_mysql)?;
     set_replayed(true);
     observe::outcome(call.guard.span(), "repeated");
@@ -82,8 +93,7 @@ fn insert<'a>(
             }
             #[cfg(feature = "postgres")]
             Backend::OtherLibrary => {
-                let claim =
-                    crate::transaction::until_commit::once::claim(tx, call.guard.locks().databases(), once);
+                let claim = on_postgres::claim(tx, call.guard.locks().databases(), once);
                 (claim.await.map_err(|error| error.before_the_body(&once.first_path))?, false)
             }
             // The call has its lock, so the database is supported.
@@ -91,8 +101,50 @@ fn insert<'a>(
             Backend::OtherLibrary => return Err(Error::Closed),
             Backend::Unsupported(_) => return Err(Error::Closed),
         };
-        Ok((ClaimedKey { once: once.clone(), table, is_mysql }, record))
+        Ok((ClaimedKey { once: once.clone(), table, savepoint: Savepoint::of(call), is_mysql }, record))
     })
+}
+
+/// Returns the stored result for a call that did not get its lock, or `None` unless an earlier call with
+/// the same key has finished.
+pub(crate) async fn replay_without_lock<R>(
+    locks: &Locks,
+    tx: &mut dyn DynTransaction,
+    once: &Arc<Once>,
+    answers: &Answers<R>,
+) -> Option<Result<R, Error>> {
+    // In a shared transaction, the lookup must not see or undo the work of a running call.
+    let _turn = match tx.shared_id() {
+        Some(transaction) => {
+            let depth = chain::current().map_or(0, |frame| frame.turns_in(transaction));
+            let background = locks.background();
+            Some(tokio::select! {
+                biased;
+                turn = TransactionTurn::take(transaction, depth) => turn,
+                () = background.sleep_until(background.clock().now() + lookup_time()) => return None,
+            })
+        }
+        None => None,
+    };
+    // The attempt to lock has already run a query on PostgreSQL.
+    let record = match tx.connection() {
+        #[cfg(feature = "postgres")]
+        Backend::Postgres(connection) => {
+            look_up_beside::<sqlx::Postgres>(locks, connection, true, once.clone()).await
+        }
+        #[cfg(feature = "mysql")]
+        Backend::MySql(connection) => {
+            look_up_beside::<sqlx::MySql>(locks, connection, false, once.clone()).await
+        }
+        #[cfg(feature = "sqlite")]
+        Backend::Sqlite(connection) => {
+            look_up_beside::<sqlx::Sqlite>(locks, connection, false, once.clone()).await
+        }
+        #[cfg(feature = "postgres")]
+        Backend::OtherLibrary => on_postgres::look_up(tx, "zklock_once", once).await,
+        _ => None,
+    };
+    Some(stored_result(once, &record?, answers, false).inspect(|_| set_replayed(true)))
 }
 
 /// Stores the body's result if it `commits`. Otherwise undoes the claim and the writes of the body.
@@ -108,7 +160,7 @@ pub(crate) async fn finish<R>(
     let output = output.map_err(|interrupted| interrupted.error(call.guard.hold()));
     let error = match output.and_then(|value| call.guard.check().map(|()| value)) {
         Ok(value) if !commits(&value) => {
-            let outcome = if roll_back(tx, &key.once).await.is_ok() { "rolled back" } else { "unknown" };
+            let outcome = if key.savepoint.roll_back(tx).await.is_ok() { "rolled back" } else { "unknown" };
             observe::outcome(call.guard.span(), outcome);
             return Ok(value);
         }
@@ -124,7 +176,7 @@ pub(crate) async fn finish<R>(
     };
     let background = call.guard.locks().background();
     let is_undone = tokio::select! {
-        undone = roll_back(tx, &key.once) => undone.is_ok(),
+        undone = key.savepoint.roll_back(tx) => undone.is_ok(),
         () = background.sleep_until(background.clock().now() + ROLLBACK_TIME) => false,
     };
     // On MySQL, a rollback spares the tables that have no transactions.
@@ -135,8 +187,12 @@ pub(crate) async fn finish<R>(
 
 impl ClaimedKey {
     /// Replaces the mark in the record with `answer`, and releases the savepoint.
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "sqlite")),
+        allow(unreachable_code, reason = "MySQL returns early")
+    )]
     async fn store(&self, tx: &mut dyn DynTransaction, answer: &str) -> Result<(), Error> {
-        let Self { once, table, is_mysql } = self;
+        let Self { once, savepoint, .. } = self;
         let path = || once.first_path.clone();
         let not_committed = |source| Error::NotCommitted { path: path(), rolled_back: true, source };
         let refused = |reason| not_committed(Cause::new(Error::Config { reason }));
@@ -146,32 +202,66 @@ impl ClaimedKey {
             }
             _ => not_committed(Cause::new(error)),
         };
-        let values = [answer, &once.template, &once.key];
-        if *is_mysql {
-            // A statement of the body can end the transaction without notice. The record must then stay
-            // unfinished, so the release comes first and proves that the transaction is still open.
-            savepoint(tx, "RELEASE", once).await.map_err(failed)?;
-            let update = format!("UPDATE {table} SET answer = ? WHERE template = ? AND once_key = ?");
-            return tx.query(&update, &values).await.map(drop).map_err(failed);
+        let on_sqlx = |error| match error {
+            sqlx::Error::Configuration(reason) => {
+                refused(format!("the result of `once` cannot be stored: {reason}"))
+            }
+            error => failed(SqlError::from_sqlx(error)),
+        };
+        match tx.connection() {
+            #[cfg(feature = "mysql")]
+            Backend::MySql(connection) => {
+                let stored = crate::transaction::release_and_store(connection, &savepoint.0, once, answer);
+                return stored.await.map_err(on_sqlx);
+            }
+            #[cfg(feature = "sqlite")]
+            Backend::Sqlite(connection) => {
+                store::<sqlx::Sqlite>(connection, &self.table, once, answer).await.map_err(on_sqlx)?;
+            }
+            #[cfg(feature = "postgres")]
+            Backend::Postgres(_) | Backend::OtherLibrary => {
+                if !on_postgres::store(tx, &self.table, once, answer).await.map_err(failed)? {
+                    return Err(on_sqlx(crate::transaction::not_written()));
+                }
+            }
+            // The call has its lock, so the database is supported.
+            _ => return Err(Error::Closed),
         }
-        let update = format!(
-            "UPDATE {table} SET answer = $1 WHERE template = $2 AND once_key = $3 AND answer = '{UNFINISHED}' \
-             RETURNING path AS value"
-        );
-        if tx.query(&update, &values).await.map_err(failed)?.is_none() {
-            return Err(refused("the body has removed or hidden its record in `zklock_once`".to_owned()));
-        }
-        savepoint(tx, "RELEASE", once).await.map_err(failed)
+        savepoint.release(tx).await.map_err(failed)
     }
 }
 
-async fn roll_back(tx: &mut dyn DynTransaction, once: &Once) -> Result<(), SqlError> {
-    savepoint(tx, "ROLLBACK TO", once).await?;
-    savepoint(tx, "RELEASE", once).await
+#[cfg(feature = "sqlite")]
+async fn store<DB: crate::transaction::Database>(
+    connection: &mut DB::Connection,
+    table: &str,
+    once: &Once,
+    answer: &str,
+) -> sqlx::Result<()> {
+    DB::store_result(connection, table, once, answer).await
 }
 
-/// Sets the call's savepoint, or applies `command` to it. The name is unique, because a dropped inner
-/// call leaves its own savepoint behind.
-async fn savepoint(tx: &mut dyn DynTransaction, command: &str, once: &Once) -> Result<(), SqlError> {
-    tx.query(&format!("{command} SAVEPOINT zklock_until_commit_{}", once.number), &[]).await.map(drop)
+/// The name of the savepoint that a call sets before it claims its key.
+#[derive(Debug)]
+struct Savepoint(String);
+
+impl Savepoint {
+    /// A dropped inner call leaves its savepoint behind, so each depth of nesting has its own name. A name
+    /// for each call would fill the server's statistics of statements.
+    fn of(call: &Call) -> Self {
+        Self(format!("zklock_until_commit_{}", call.frame.depth()))
+    }
+
+    async fn set(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
+        tx.query(&format!("SAVEPOINT {}", self.0), &[]).await.map(drop)
+    }
+
+    async fn release(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
+        tx.query(&format!("RELEASE SAVEPOINT {}", self.0), &[]).await.map(drop)
+    }
+
+    async fn roll_back(&self, tx: &mut dyn DynTransaction) -> Result<(), SqlError> {
+        tx.query(&format!("ROLLBACK TO SAVEPOINT {}", self.0), &[]).await?;
+        self.release(tx).await
+    }
 }

@@ -213,6 +213,11 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         self.checked = 0;
     }
 
+    /// Returns the caller's connection and the call's `once` key, if the call has one.
+    pub(crate) fn key(&mut self) -> Option<(&mut DB::Connection, Arc<Once>)> {
+        Some((self.joined.connection(), self.once.clone()?))
+    }
+
     /// Removes the savepoint. A drop would leave it behind on PostgreSQL, where those of many tries add up.
     pub(crate) async fn undo(mut self) {
         self.joined.undo().await;

@@ -14,13 +14,12 @@ static IN_FLIGHT: Mutex<Vec<(usize, Arc<Once>)>> = Mutex::new(Vec::new());
 /// A second call in the same transaction finds the key's record whether or not the first call has
 /// finished. This mark tells the second call that the first one is still running.
 #[derive(Debug)]
-pub(crate) struct InFlight(u64);
+pub(crate) struct InFlight(Arc<Once>);
 
 impl InFlight {
     pub(crate) fn new(connection: usize, once: Arc<Once>) -> Self {
-        let number = once.number;
-        IN_FLIGHT.lock().push((connection, once));
-        Self(number)
+        IN_FLIGHT.lock().push((connection, once.clone()));
+        Self(once)
     }
 
     /// Returns whether a call with the same key is running on `connection`, which means that the
@@ -36,7 +35,7 @@ impl InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         let mut in_flight = IN_FLIGHT.lock();
-        if let Some(index) = in_flight.iter().position(|(_, once)| once.number == self.0) {
+        if let Some(index) = in_flight.iter().position(|(_, once)| Arc::ptr_eq(once, &self.0)) {
             in_flight.swap_remove(index);
         }
     }

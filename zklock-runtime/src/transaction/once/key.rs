@@ -1,10 +1,6 @@
 //! Builds a call's idempotency key from its templates and arguments.
 
-use std::{
-    fmt::Display,
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::{fmt::Display, time::Duration};
 
 use sha2::{Digest, Sha256};
 
@@ -17,8 +13,6 @@ use crate::{
 /// commits.
 #[derive(Debug)]
 pub struct Once {
-    /// A number that distinguishes this call from all other `once` calls in this process.
-    pub(crate) number: u64,
     /// The path template without its values, such as `/accounts/{}`, or the path itself if there is
     /// no template.
     pub(crate) template: String,
@@ -134,12 +128,10 @@ impl Once {
         same: Option<&str>,
         keep: Option<Duration>,
     ) -> Self {
-        static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let is_list = paths.iter().nth(1).is_some();
         Self {
             #[cfg(feature = "postgres")]
             role: crate::sync::Mutex::default(),
-            number: NUMBERS.fetch_add(1, Ordering::Relaxed),
             template: stored(template),
             key: stored(key),
             function: stored(function),

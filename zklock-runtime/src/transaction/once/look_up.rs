@@ -10,8 +10,14 @@ use std::{sync::Arc, time::Duration};
 use sqlx::Pool;
 use tokio::{runtime::Handle, time::timeout};
 
-use super::{Once, Record};
-use crate::transaction::{database::Database, fence::Fence, tables::Needs};
+use super::{Once, Record, UNFINISHED, in_flight::InFlight};
+use crate::transaction::{
+    OuterOwner, connection_id,
+    database::Database,
+    fence::Fence,
+    second_connection,
+    tables::{Needs, ONCE_TABLE},
+};
 
 /// The time limit for getting a connection, and again for the query.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,9 +50,57 @@ pub(crate) async fn finished_record<DB: Database>(
         }
         None
     });
-    let record = timeout(time_limit, task).await.ok()?.ok()??;
+    timeout(time_limit, task).await.ok()?.ok()?.filter(is_finished::<DB>)
+}
+
+/// Does the same as [`finished_record`] for a call in the open transaction on `connection`, and leaves
+/// that transaction as it was. `has_snapshot` says that the transaction has already run a query.
+#[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has schemas"))]
+pub(crate) async fn finished_record_beside<DB: Database>(
+    connection: &mut DB::Connection,
+    owner: OuterOwner<DB>,
+    has_snapshot: bool,
+    fence: &Fence,
+    once: Arc<Once>,
+    time_limit: Duration,
+) -> Option<Record> {
+    // The transaction would show the record of an enclosing call, which has not finished.
+    if InFlight::is_around(connection_id::<DB>(connection), &once) {
+        return None;
+    }
+    let (pool, is_ours) = match owner {
+        OuterOwner::Ours(pool) => (Some(pool), true),
+        OuterOwner::Manual(pool) => (pool, false),
+        OuterOwner::Test => (None, false),
+    };
+    // PostgreSQL reads in the transaction itself, which has the right database, schema and role.
+    #[cfg(feature = "postgres")]
+    if let Some(connection) = (connection as &mut dyn std::any::Any).downcast_mut::<sqlx::PgConnection>() {
+        use crate::transaction::until_commit::once::{look_up, reads_latest_data};
+        // A first read would fix the snapshot before the caller holds any lock.
+        if !is_ours && !has_snapshot && !reads_latest_data(connection).await {
+            return None;
+        }
+        let table = pool.filter(|_| is_ours).map_or(ONCE_TABLE.into(), |pool| fence.tables.of(&pool).once);
+        return look_up(connection, &table, &once).await;
+    }
+    // On the other databases, a read in the transaction would fix its snapshot or lock a gap.
+    let (pool, location) = (pool?, DB::location(connection).await.ok()??);
+    let read = second_connection::run(&pool, Some(4 * time_limit), move |second| {
+        let (once, location) = (once.clone(), location.clone());
+        Box::pin(async move {
+            if DB::location(second).await? != Some(location) {
+                return Ok(None);
+            }
+            DB::read_committed(second, ONCE_TABLE, &once).await
+        })
+    });
+    read.await?.filter(is_finished::<DB>)
+}
+
+fn is_finished<DB: Database>(record: &Record) -> bool {
     // On MySQL, DDL in the user's function commits the record early. A record without a result may
     // then belong to a call that is still running.
-    let is_finished = record.answer.is_some() || !DB::COMMITS_BY_DDL;
-    (is_finished && !record.is_expired).then_some(record)
+    let has_result = record.answer.as_deref().map_or(!DB::COMMITS_BY_DDL, |answer| answer != UNFINISHED);
+    has_result && !record.is_expired
 }

@@ -23,7 +23,7 @@ pub use self::{
     result::Replay,
 };
 pub(crate) use self::{
-    look_up::finished_record,
+    look_up::{finished_record, finished_record_beside},
     record::{
         Claim, Claimed, PendingResult, Record, Records, State, claim, finish_claim, no_table, not_written,
     },

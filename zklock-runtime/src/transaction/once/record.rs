@@ -57,6 +57,12 @@ pub trait Records: Driver {
         once: &Once,
     ) -> impl SqlFuture<Option<Record>>;
 
+    /// Returns a value that is equal for two connections only if they find the same `zklock_once`, or
+    /// `None` if there is no such value. This takes no snapshot and no lock.
+    fn location(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Vec<u8>>> {
+        async { Ok(None) }
+    }
+
     /// Writes the serialized result `answer` to the record of the idempotency key.
     ///
     /// If the transaction has already ended or failed, this method must not overwrite another

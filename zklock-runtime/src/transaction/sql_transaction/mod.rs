@@ -122,6 +122,17 @@ impl SqlError {
         self.sqlstate.as_deref()
     }
 
+    /// Wraps an error of sqlx 0.9.
+    pub(crate) fn from_sqlx(error: sqlx::Error) -> Self {
+        Self::new(crate::error::code::code(&error).map(Into::into), error)
+    }
+
+    /// Reverses [`from_sqlx`](Self::from_sqlx).
+    #[cfg(feature = "postgres")]
+    pub(crate) fn into_sqlx(self) -> sqlx::Error {
+        self.source.downcast().map_or_else(sqlx::Error::AnyDriverError, |error| *error)
+    }
+
     /// Returns the error of a call on `path` whose body has not run.
     pub(crate) fn before_the_body(self, path: &LockPath) -> Error {
         match self.sqlstate() {

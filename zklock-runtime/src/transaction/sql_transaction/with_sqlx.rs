@@ -3,7 +3,6 @@
 use sqlx::{AssertSqlSafe, Connection as _, Transaction, query_scalar, raw_sql};
 
 use super::{Backend, Reply, SqlError, SqlTransaction};
-use crate::error::code::code;
 
 macro_rules! connection {
     ($feature:literal, $connection:ty, $backend:ident) => {
@@ -17,7 +16,7 @@ macro_rules! connection {
                     let query = parameters.iter().fold(query, |query, value| query.bind(*value));
                     query.fetch_optional(self).await
                 };
-                value.map_err(|error| SqlError::new(code(&error).map(Into::into), error))
+                value.map_err(SqlError::from_sqlx)
             }
 
             fn is_known_open(&mut self) -> bool {

@@ -15,6 +15,7 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
+pub(crate) use self::once::release_and_store;
 use self::settings::{RESTORE, set_limits};
 use crate::transaction::{
     database::{Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named},
@@ -238,6 +239,11 @@ impl Driver for MySql {
 
 const IDENTIFY: &str =
     "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), UUID_SHORT()";
+
+/// An expression that identifies the connection's server and its current database. The server's start
+/// time (see [`Origin::started`]) separates servers that have the same name.
+const LOCATION: &str =
+    "CAST(CONCAT_WS(' ', @@hostname, @@port, @@server_id, UUID_SHORT() >> 24, HEX(DATABASE())) AS BINARY)";
 
 /// Returns the UPDATE that advances the fence row. It matches no row if a newer holder has written
 /// the row.

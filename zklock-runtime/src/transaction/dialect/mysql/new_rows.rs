@@ -13,7 +13,7 @@ use std::{collections::HashSet, fmt::Write, sync::Arc, time::Duration};
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 
 use super::{
-    Hex,
+    Hex, LOCATION,
     fence::{insert_row, is_store_gone},
     replies,
 };
@@ -22,9 +22,6 @@ use crate::transaction::{
     row_wait::Creation,
     second_connection,
 };
-
-/// An expression that identifies the connection's server and its current database.
-const LOCATION: &str = "CAST(CONCAT_WS(' ', @@hostname, @@port, @@server_id, HEX(DATABASE())) AS BINARY)";
 
 /// Commits the missing `rows` on a second connection from `pool`, if that pool leads to the database of
 /// `connection`. The statement on `connection` reads no table, so it takes no snapshot.

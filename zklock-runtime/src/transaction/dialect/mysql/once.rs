@@ -2,9 +2,10 @@
 
 use std::{fmt::Write, future::poll_fn, time::Duration};
 
-use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, query, raw_sql};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlTransactionManager, query, raw_sql};
+use sqlx_core::transaction::TransactionManager;
 
-use super::{Hex, IDENTIFY, Identity, identify};
+use super::{Hex, IDENTIFY, Identity, LOCATION, identify};
 use crate::transaction::{
     database::Driver,
     fence::Row,
@@ -53,7 +54,7 @@ impl Records for MySql {
         // uses it to check that the transaction has not ended. A transaction that zklock began
         // already has a savepoint for this purpose.
         if identity.is_none() {
-            let _ = write!(text, "SAVEPOINT {}; ", savepoint(once));
+            let _ = write!(text, "SAVEPOINT {}; ", savepoint(connection));
         }
         text.push_str(&insert(once, row.is_some()));
         match identify(connection, identity, text).await {
@@ -104,19 +105,22 @@ impl Records for MySql {
         rows.first().map(record).transpose()
     }
 
+    async fn location(connection: &mut MySqlConnection) -> sqlx::Result<Option<Vec<u8>>> {
+        let text = format!("SELECT /* zklock */ {LOCATION} LIMIT 1");
+        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+        rows.first().map(|row| row.try_get_unchecked(0)).transpose()
+    }
+
     async fn store_result(
         connection: &mut MySqlConnection,
         _: &str,
         once: &Once,
         answer: &str,
     ) -> sqlx::Result<()> {
-        let savepoint = savepoint(once);
-        // Store the result only if the savepoint still exists. If DDL in the user's function has
-        // committed the transaction, the RELEASE fails and the server skips the write. The record
-        // then stays without a result, which marks its call as unfinished.
-        match store_after(connection, &[format!("RELEASE SAVEPOINT {savepoint}")], once, answer).await {
+        let savepoint = savepoint(connection);
+        match release_and_store(connection, &savepoint, once, answer).await {
             Err(error) if Self::is_no_savepoint(&error, &savepoint) => Ok(()),
-            stored => stored?,
+            stored => stored,
         }
     }
 
@@ -212,6 +216,19 @@ const MAX_LITERAL: usize = 256 * 1024;
 /// The number of bytes of a packet that are reserved for the other columns of a record.
 const PACKET_RESERVE: u64 = 4096;
 
+/// Releases `savepoint`, which was set before the body, and then stores `answer`.
+///
+/// If DDL in the user's function has committed the transaction, the release fails and the server skips
+/// the write. The record then keeps showing that its call is unfinished.
+pub(crate) async fn release_and_store(
+    connection: &mut MySqlConnection,
+    savepoint: &str,
+    once: &Once,
+    answer: &str,
+) -> sqlx::Result<()> {
+    store_after(connection, &[format!("RELEASE SAVEPOINT {savepoint}")], once, answer).await?
+}
+
 /// Runs the statements in `first`, and then writes `answer` to the record of the idempotency key.
 /// If one of those statements fails, this writes nothing and returns `Err`. Otherwise it returns
 /// `Ok` with the outcome of the write.
@@ -271,8 +288,9 @@ async fn store_large(connection: &mut MySqlConnection, once: &Once, answer: &str
     if stored.rows_affected() == 1 { Ok(()) } else { Err(not_written()) }
 }
 
-/// Returns the name of the savepoint that a joined call sets before inserting its record. The name
-/// is unique per call, because MySQL replaces an existing savepoint of the same name.
-fn savepoint(once: &Once) -> String {
-    format!("zklock_once_{}", once.number)
+/// Returns the name of the savepoint that a joined call sets before inserting its record. MySQL replaces a
+/// savepoint of the same name, so a nested call needs another one. A name for each call would fill the
+/// server's table of statement digests.
+fn savepoint(connection: &MySqlConnection) -> String {
+    format!("zklock_once_{}", MySqlTransactionManager::get_transaction_depth(connection))
 }

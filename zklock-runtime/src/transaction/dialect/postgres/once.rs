@@ -13,6 +13,7 @@ use super::{
 use crate::{
     error::code::pg,
     transaction::{
+        DynTransaction, SqlError, UNFINISHED,
         database::{Driver, GUARD},
         fence::Row,
         once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
@@ -109,9 +110,12 @@ impl Records for Postgres {
         match &rows[..] {
             [row] if row.try_column("body_role").is_ok() => {
                 if row.try_get(1)? {
-                    return update(connection, table, once, answer).await.map(drop);
+                    return update(connection, table, once, answer)
+                        .await
+                        .map(drop)
+                        .map_err(SqlError::into_sqlx);
                 }
-                store_as_claimed(connection, row.try_get(0)?, table, once, answer).await
+                written(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await)
             }
             _ => Err(out_of_sync()),
         }
@@ -137,7 +141,7 @@ impl Records for Postgres {
         };
         match &rows[..] {
             [row] if row.try_column("zklock_role").is_ok() => {
-                Ok(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await)
+                Ok(written(store_as_claimed(connection, row.try_get(0)?, table, once, answer).await))
             }
             _ => Err(out_of_sync()),
         }
@@ -176,49 +180,63 @@ impl Records for Postgres {
     }
 }
 
+/// Converts the result of [`store_as_claimed`] on a connection of sqlx.
+fn written(stored: Result<bool, SqlError>) -> sqlx::Result<()> {
+    if stored.map_err(SqlError::into_sqlx)? { Ok(()) } else { Err(not_written()) }
+}
+
 /// Stores `answer` under the role that claimed the key, because `body_role` may not see the record.
 /// The body's role is selected again afterwards, for deferred triggers and for an outer transaction.
-async fn store_as_claimed(
-    connection: &mut PgConnection,
+/// Returns `false` if no unfinished record was found.
+pub(super) async fn store_as_claimed(
+    tx: &mut dyn DynTransaction,
     body_role: &str,
     table: &str,
     once: &Once,
     answer: &str,
-) -> sqlx::Result<()> {
+) -> Result<bool, SqlError> {
+    const SELECT_ROLE: &str = "SELECT set_config('role', $1::text, true) AS value";
     let role = once.role.lock().clone();
-    let select = |role| query("SELECT set_config('role', $1, true)").bind(role);
     if role != body_role {
-        select(role.as_str()).execute(&mut *connection).await?;
+        tx.query(SELECT_ROLE, &[&role]).await?;
     }
-    if !update(connection, table, once, answer).await? {
-        return Err(not_written());
-    }
+    let is_written = update(tx, table, once, answer).await?;
     if role != body_role {
-        select(body_role).execute(connection).await?;
+        tx.query(SELECT_ROLE, &[body_role]).await?;
     }
-    Ok(())
+    Ok(is_written)
 }
 
-/// Writes `answer` to the key's record. Returns `false` if no record without a result was found.
-async fn update(connection: &mut PgConnection, table: &str, once: &Once, answer: &str) -> sqlx::Result<bool> {
+/// Writes `answer` to the key's record. Returns `false` if no unfinished record was found.
+async fn update(
+    tx: &mut dyn DynTransaction,
+    table: &str,
+    once: &Once,
+    answer: &str,
+) -> Result<bool, SqlError> {
     // The database's encoding may lack a character that is in the result. Send a non-ASCII
     // result both as UTF-8 and with JSON escapes, and let the server pick the form that it can
-    // store. Both are sent as bytes, so that the server does not try to convert the other form.
-    let value = if answer.is_ascii() {
-        "$3"
+    // store. The UTF-8 is sent in hexadecimal, so that the server does not convert it on arrival.
+    let forms = (!answer.is_ascii()).then(|| [hexadecimal(answer), escaped(answer)]);
+    let mut parameters = vec![&*once.template, &once.key];
+    let value = if let Some(forms) = &forms {
+        parameters.extend(forms.iter().map(String::as_str));
+        "convert_from(CASE WHEN getdatabaseencoding() IN ('UTF8', 'SQL_ASCII') THEN decode($3::text, 'hex') \
+         ELSE convert_to($4::text, 'UTF8') END, 'UTF8')"
     } else {
-        "convert_from(CASE WHEN getdatabaseencoding() IN ('UTF8', 'SQL_ASCII') THEN $3 ELSE $4 END, 'UTF8')"
+        parameters.push(answer);
+        "$3::text"
     };
     let text = format!(
-        "UPDATE {table} SET answer = {value} WHERE template = $1 AND once_key = $2 AND answer IS NULL"
+        "UPDATE {table} SET answer = {value} WHERE template = $1::text AND once_key = $2::text \
+         AND (answer IS NULL OR answer = '{UNFINISHED}') RETURNING ''::text AS value"
     );
-    let update = query(AssertSqlSafe(text)).bind(&once.template).bind(&once.key);
-    let update = if answer.is_ascii() {
-        update.bind(answer)
-    } else {
-        update.bind(answer.as_bytes()).bind(escaped(answer).into_bytes())
-    };
-    Ok(update.execute(connection).await?.rows_affected() == 1)
+    Ok(tx.query(&text, &parameters).await?.is_some())
+}
+
+fn hexadecimal(text: &str) -> String {
+    let digits = text.bytes().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 /// Returns equivalent JSON that has only ASCII characters. Other characters can occur only inside

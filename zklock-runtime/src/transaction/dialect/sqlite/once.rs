@@ -1,11 +1,11 @@
 //! The SQLite statements for `once` records.
 
-use sqlx::{Sqlite, SqliteConnection, query, query_scalar, raw_sql};
+use sqlx::{Row as _, Sqlite, SqliteConnection, query, query_scalar, raw_sql};
 
 use super::{Identity, bind_advance};
 use crate::transaction::{
     fence::Row,
-    once::{BATCH, Claimed, Once, Record, Records, not_written},
+    once::{BATCH, Claimed, Once, Record, Records, UNFINISHED, not_written},
 };
 
 /// The current time in milliseconds since 1970, the format of all timestamps in these tables.
@@ -103,15 +103,30 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         Self::read_record(connection, table, once).await
     }
 
+    async fn location(connection: &mut SqliteConnection) -> sqlx::Result<Option<Vec<u8>>> {
+        let mut files = Vec::new();
+        for database in raw_sql("PRAGMA database_list").fetch_all(connection).await? {
+            match (database.try_get("name")?, database.try_get::<&str, _>("file")?) {
+                ("temp", _) => {}
+                // Databases in memory cannot be told apart.
+                (_, "") => return Ok(None),
+                (_, file) => files.extend(file.bytes().chain([0])),
+            }
+        }
+        Ok(Some(files))
+    }
+
     async fn store_result(
         connection: &mut SqliteConnection,
         _: &str,
         once: &Once,
         answer: &str,
     ) -> sqlx::Result<()> {
-        let text =
-            "UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 AND answer IS NULL";
-        if keyed(text, once).bind(answer).execute(&mut *connection).await?.rows_affected() == 1 {
+        let text = "UPDATE zklock_once SET answer = $3 WHERE template = $1 AND once_key = $2 \
+                    AND (answer IS NULL OR answer = $4)";
+        if keyed(text, once).bind(answer).bind(UNFINISHED).execute(&mut *connection).await?.rows_affected()
+            == 1
+        {
             return Ok(());
         }
         // BEGIN succeeds only if the transaction has ended, which the check before COMMIT reports.

@@ -1,8 +1,10 @@
-//! Claims an idempotency key in the caller's transaction.
+//! Claims an idempotency key, and stores or looks up its result, in a transaction of any library.
 
 use std::sync::Arc;
 
-use super::{from_json, outside};
+use sqlx::{PgConnection, Row as _, raw_sql};
+
+use super::{from_json, outside, unexpected_reply};
 use crate::{
     error::code::pg,
     transaction::{
@@ -10,12 +12,13 @@ use crate::{
     },
 };
 
-/// Returns the table's qualified name, because the body may change the search path.
+/// Returns the table's qualified name and the current role, because the body may change both.
 /// The parameters of `same` arrive as a JSON value, because they may be absent.
 const INSERT: &str = "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, answer, expires_at) \
     VALUES ($1::text, $2::text, $3::text, $4::text::json #>> '{}', $5::text, $6::text, \
     now() + nullif($7::text, '')::int8 * interval '1 microsecond') ON CONFLICT DO NOTHING \
-    RETURNING (pg_identify_object('pg_class'::regclass, tableoid, 0)).identity AS value";
+    RETURNING json_build_array((pg_identify_object('pg_class'::regclass, tableoid, 0)).identity, \
+    current_setting('role'))::text AS value";
 
 /// Returns the record unless it has expired, and deletes it if it has.
 const READ: &str = "WITH expired AS (DELETE FROM zklock_once WHERE template = $1::text AND once_key = $2::text \
@@ -40,17 +43,58 @@ pub(crate) async fn claim(
     let parameters = serde_json::json!(once.parameters).to_string();
     let keep = once.keep.map(|keep| keep.as_micros().to_string()).unwrap_or_default();
     for _ in 0..TRIES {
-        if let Some(qualified) =
+        if let Some(claimed) =
             tx.query(INSERT, &[template, key, function, &parameters, path, UNFINISHED, &keep]).await?
         {
+            let (qualified, role): (String, String) = from_json(&claimed)?;
+            *once.role.lock() = role;
             return Ok((qualified.into(), None));
         }
         if let Some(record) = tx.query(READ, &[template, key]).await? {
-            let (function, parameters, path, answer) = from_json(&record)?;
-            return Ok((table, Some(Record { function, parameters, path, answer, is_expired: false })));
+            return Ok((table, Some(decode(&record)?)));
         }
     }
     let reason = "the record of the `once` key exists in `zklock_once`, but cannot be read; check the table's \
                   row security";
     Err(SqlError::new(Some(pg::INSUFFICIENT_PRIVILEGE.to_owned()), reason))
+}
+
+fn decode(record: &str) -> Result<Record, SqlError> {
+    let (function, parameters, path, answer) = from_json(record)?;
+    Ok(Record { function, parameters, path, answer, is_expired: false })
+}
+
+/// Writes `answer` to the record of `once`. Returns `false` if no unfinished record was found.
+pub(crate) async fn store(
+    tx: &mut dyn DynTransaction,
+    table: &str,
+    once: &Once,
+    answer: &str,
+) -> Result<bool, SqlError> {
+    let body_role = tx.query("SELECT current_setting($1::text) AS value", &["role"]).await?;
+    super::super::once::store_as_claimed(tx, &body_role.ok_or_else(unexpected_reply)?, table, once, answer)
+        .await
+}
+
+/// Returns the record of a finished call with the key `once`, without waiting for a running one. A
+/// savepoint keeps a failure from aborting the transaction.
+pub(crate) async fn look_up(tx: &mut dyn DynTransaction, table: &str, once: &Once) -> Option<Record> {
+    let text = format!(
+        "SELECT json_build_array(function_name, parameters, path, answer)::text AS value FROM {table} \
+         WHERE template = $1::text AND once_key = $2::text AND (expires_at <= now()) IS NOT TRUE \
+         AND answer IS DISTINCT FROM '{UNFINISHED}'"
+    );
+    tx.query("SAVEPOINT zklock_look_up", &[]).await.ok()?;
+    let found = tx.query(&text, &[&once.template, &once.key]).await;
+    if found.is_err() {
+        tx.query("ROLLBACK TO SAVEPOINT zklock_look_up", &[]).await.ok()?;
+    }
+    tx.query("RELEASE SAVEPOINT zklock_look_up", &[]).await.ok()?;
+    decode(&found.ok()??).ok()
+}
+
+/// Returns whether a read cannot change what the transaction's later statements see. `SHOW` takes no snapshot.
+pub(crate) async fn reads_latest_data(connection: &mut PgConnection) -> bool {
+    let rows = raw_sql("SHOW transaction_isolation").fetch_all(connection).await.unwrap_or_default();
+    rows.first().is_some_and(|row| row.try_get(0).is_ok_and(|level: &str| level.starts_with("read ")))
 }
