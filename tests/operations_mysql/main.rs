@@ -1,6 +1,7 @@
 //! Tests that locks in MariaDB, MySQL and SQLite stay correct through what operators do to a
 //! database: changing its defaults, restoring it, and restricting its users.
 
+mod deadlocks;
 mod holders;
 mod location;
 #[path = "../calls/log.rs"]

@@ -66,6 +66,8 @@ struct End {
     is_severed: bool,
     /// zklock has seen a sign that the body committed writes, which an idempotency key may not cover.
     may_be_partial: bool,
+    /// The body's last statement ended in a deadlock, and the transaction is known not to have committed.
+    is_deadlock_victim: bool,
     /// An abort has found that the server was replaced or does not respond.
     is_server_gone: bool,
 }
@@ -149,6 +151,16 @@ impl<DB: Database> Running<DB> {
     /// key must not be repeated.
     pub(super) fn mark_partial(&self) {
         self.end.lock().may_be_partial = true;
+    }
+
+    pub(super) fn mark_deadlock_victim(&self) {
+        self.end.lock().is_deadlock_victim = true;
+    }
+
+    /// Returns whether the database has rolled this transaction back, and the body has stopped at a deadlock.
+    /// That does not prove that nothing was committed, because the body may have ignored an earlier deadlock.
+    pub(crate) fn is_deadlock_victim(&self) -> bool {
+        self.end.lock().is_deadlock_victim
     }
 
     /// Returns whether a call with an idempotency key may be repeated after it has failed with `error`.

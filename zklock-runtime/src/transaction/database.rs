@@ -222,6 +222,12 @@ pub trait Driver: sqlx::Database {
         async { Ok(true) }
     }
 
+    /// Returns whether the body's last statement ended in a deadlock, whose rollback spared no table.
+    /// Call this only after `return_to` has found the `GUARD` savepoint gone.
+    fn has_ended_in_deadlock(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
     /// Sends a bare ROLLBACK, regardless of sqlx's transaction depth.
     fn plain_rollback(connection: &mut Self::Connection) -> impl SqlFuture<()>;
 

@@ -11,7 +11,8 @@
 use std::time::Duration;
 
 use super::{
-    database::{Database, GUARD, unwind},
+    abort::Running,
+    database::{Database, GUARD, Verdict, unwind},
     lost_commit,
     savepoint::{SavepointState, probe_savepoint_with_retries},
     session::{OwnTransaction, Phase},
@@ -118,7 +119,7 @@ impl<DB: Database> OwnTransaction<DB> {
     /// `Certain` if the original transaction was still open and all its writes were undone.
     async fn undo(&mut self, time_limit: Duration, verify: bool) -> Undone {
         let Some(connection) = self.connection.as_deref_mut() else { return Undone::Failed };
-        let phase = &mut self.phase;
+        let (phase, running) = (&mut self.phase, &self.running);
         // On MySQL, a rollback does not undo writes to non-transactional tables. The server reports
         // such writes only in a warning. Read the warnings after the rollback, even if the
         // transaction has passed the check before COMMIT (`Phase::Certain`).
@@ -127,11 +128,16 @@ impl<DB: Database> OwnTransaction<DB> {
             DB::clear_interrupt(connection).await?;
             if verify && *phase == Phase::Open {
                 DB::settle(connection).await?;
-                if unwind::<DB>(connection, 1)
-                    && probe_savepoint_with_retries::<DB>(connection, GUARD).await == SavepointState::Intact
-                    && DB::has_undone_all(connection).await?
-                {
-                    *phase = Phase::Certain;
+                if unwind::<DB>(connection, 1) {
+                    match probe_savepoint_with_retries::<DB>(connection, GUARD).await {
+                        SavepointState::Intact if DB::has_undone_all(connection).await? => {
+                            *phase = Phase::Certain
+                        }
+                        SavepointState::Gone if is_deadlock_victim(connection, running).await => {
+                            running.mark_deadlock_victim();
+                        }
+                        _ => {}
+                    }
                 }
             }
             if needs_warning_check {
@@ -149,6 +155,16 @@ impl<DB: Database> OwnTransaction<DB> {
             Err(_) => Undone::Late,
         }
     }
+}
+
+/// Returns whether the body has stopped at a deadlock, and had not committed its transaction before.
+async fn is_deadlock_victim<DB: Database>(connection: &mut DB::Connection, running: &Running<DB>) -> bool {
+    let Some(row) = running.rows().next() else { return false };
+    if !DB::has_ended_in_deadlock(connection).await.unwrap_or(false) {
+        return false;
+    }
+    let stored = DB::read_row(connection, &row.table, &row.key).await;
+    matches!(stored, Ok(Some(stored)) if row.verdict(&stored) == Verdict::NotCommitted)
 }
 
 /// The result of a rollback on the transaction's own connection.

@@ -82,7 +82,12 @@ async fn roll_back<R, DB: Database>(
     }
     let error = match (value, status) {
         (Ok(value), Ok(())) => {
-            observe_rollback(&call, end, is_undone);
+            observe_rollback(
+                &call,
+                end,
+                is_undone,
+                running.is_some_and(|running| running.is_deadlock_victim()),
+            );
             return Ok(value);
         }
         // Report the lost lock instead of the body's error, which may only be a symptom of the loss.
@@ -110,12 +115,19 @@ async fn break_error<DB: Database>(
 }
 
 /// Reports a rollback after which the call returns its body's own error or a stored result.
-fn observe_rollback(call: &Call, end: End, is_undone: bool) {
+fn observe_rollback(call: &Call, end: End, is_undone: bool, is_deadlock_victim: bool) {
     let outcome = match end {
         End::Repeat => "repeated",
         _ if is_undone => "rolled back",
-        // The caller still gets the body's error, because that often explains why, for example a
-        // deadlock on MySQL.
+        _ if is_deadlock_victim => {
+            tracing::warn!(
+                target: "zklock", path = %call.guard.path(), function = call.guard.hold().function(),
+                "the body failed with a deadlock, and the database has rolled back its transaction; a retry \
+                 is safe, unless the body continued after an earlier database error"
+            );
+            "deadlock"
+        }
+        // The caller still gets the body's error, because that often explains why.
         _ => {
             tracing::warn!(
                 target: "zklock", path = %call.guard.path(), function = call.guard.hold().function(),

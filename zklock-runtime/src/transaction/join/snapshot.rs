@@ -47,7 +47,8 @@ pub(crate) fn is_mysql<DB: Database>() -> bool {
 
 const HIDDEN_READ: &str = "the body may have read from a snapshot that is older than its lock. One of its \
     arguments can contain the connection of the outer transaction, which took its snapshot before another \
-    holder of the lock committed. Run the outer transaction again. To avoid this, give the outer call \
+    holder of the lock committed. zklock's own check in an earlier nested call can have taken that snapshot. \
+    Run the outer transaction again. To avoid this, give the outer call \
     `transactional(isolation = \"read committed\")`";
 
 const WRONG_GUESS: &str =

@@ -153,7 +153,14 @@ impl Driver for MySql {
     }
 
     async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
-        let text = format!("ROLLBACK TO SAVEPOINT {savepoint}");
+        // If the savepoint is gone, that error replaces the one that `has_ended_in_deadlock` needs.
+        let save_last_error = if savepoint == GUARD {
+            "GET DIAGNOSTICS @zklock_conditions = NUMBER; GET DIAGNOSTICS CONDITION 1 @zklock_first = MYSQL_ERRNO; \
+             GET DIAGNOSTICS CONDITION @zklock_conditions @zklock_last = MYSQL_ERRNO; "
+        } else {
+            ""
+        };
+        let text = format!("{save_last_error}ROLLBACK TO SAVEPOINT {savepoint}");
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
@@ -185,6 +192,17 @@ impl Driver for MySql {
             }
         }
         Ok(true)
+    }
+
+    async fn has_ended_in_deadlock(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
+        // MariaDB can list the deadlock twice. Any other condition could be the warning that writes to a
+        // non-transactional table have survived.
+        let text = format!(
+            "SELECT @zklock_conditions IN (1, 2) AND @zklock_first <=> {0} AND @zklock_last <=> {0} LIMIT 1",
+            my::DEADLOCK
+        );
+        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+        rows.first().map_or(Ok(false), |row| row.try_get_unchecked(0))
     }
 
     async fn plain_rollback(connection: &mut MySqlConnection) -> sqlx::Result<()> {

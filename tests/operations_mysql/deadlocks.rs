@@ -1,0 +1,85 @@
+//! A body that passes on a deadlock has a known outcome, unless it may have committed something.
+
+use anyhow::Result;
+use zklock_testkit::MySql;
+
+#[tokio::test]
+#[ignore = "needs MySQL; run scripts/test --mysql"]
+async fn the_mariadb_tests_pass_on_mysql() -> Result<()> {
+    Ok(MySql::repeat("deadlocks::mariadb::", &[]).await?)
+}
+
+mod mariadb {
+    use std::sync::{Arc, Mutex};
+
+    use anyhow::Result;
+    use tokio::sync::Barrier;
+    use zklock::{
+        Event, Locks, Observer,
+        sqlx::{MySqlConnection, MySqlPool, query, raw_sql},
+    };
+
+    use crate::{SOON, database, sql};
+
+    #[derive(Clone, Default)]
+    struct Outcomes(Arc<Mutex<Vec<String>>>);
+
+    impl Observer for Outcomes {
+        fn on_event(&self, event: &Event<'_>) {
+            if let (Event::Finished { outcome, .. }, Ok(mut outcomes)) = (event, self.0.lock()) {
+                outcomes.push(outcome.to_string());
+            }
+        }
+    }
+
+    /// Lets two calls deadlock, and returns the victim's outcome. Each body runs `before` first. The victim
+    /// runs `after` before it returns the deadlock.
+    async fn outcome_of_victim(before: &'static str, after: Option<&'static str>) -> Result<String> {
+        let url = database().await?;
+        let tables = "CREATE TABLE items (id int PRIMARY KEY, sold int); INSERT INTO items VALUES (1, 0), (2, 0); \
+                      CREATE TABLE log (n int); CREATE TABLE plain_log (n int) ENGINE = MyISAM";
+        sql(&url, tables).await?;
+        let (outcomes, halfway) = (Outcomes::default(), Barrier::new(2));
+        let pool = MySqlPool::connect(&url).await?;
+        let locks = Locks::database(pool).default_timeout(SOON).observer(outcomes.clone()).await?;
+        let order = async |first: i32, second: i32| {
+            let body = async |tx: &mut MySqlConnection| {
+                let sell = |item| query("UPDATE items SET sold = sold + 1 WHERE id = ?").bind(item);
+                raw_sql(before).execute(&mut *tx).await?;
+                sell(first).execute(&mut *tx).await?;
+                halfway.wait().await;
+                let sold = sell(second).execute(&mut *tx).await;
+                if let (Err(_), Some(after)) = (&sold, after) {
+                    raw_sql(after).execute(&mut *tx).await?;
+                }
+                anyhow::Ok(sold.map(drop)?)
+            };
+            locks.mutex(format!("/orders/{first}")).transaction(body).await
+        };
+        let (one, other) = tokio::join!(Box::pin(order(1, 2)), Box::pin(order(2, 1)));
+        assert!(one.is_err() || other.is_err());
+        let outcomes = outcomes.0.lock().map_err(|_| anyhow::anyhow!("an observer has panicked"))?;
+        let mut failures =
+            outcomes.iter().filter(|outcome| ["deadlock", "unknown"].contains(&outcome.as_str()));
+        Ok(failures.next().cloned().unwrap_or_default())
+    }
+
+    #[tokio::test]
+    async fn g12_a_deadlock_that_the_body_passes_on_raises_no_alarm() -> Result<()> {
+        // On a slow machine, the rollback can exceed its time limit.
+        crate::eventually(async || Ok((outcome_of_victim("DO 0", None).await? == "deadlock").then_some(())))
+            .await
+    }
+
+    #[tokio::test]
+    async fn g12_a_deadlock_hides_no_write_that_has_survived() -> Result<()> {
+        for (before, after) in [
+            ("INSERT INTO log VALUES (1); COMMIT; BEGIN", None),
+            ("INSERT INTO plain_log VALUES (1)", None),
+            ("DO 0", Some("INSERT INTO log VALUES (1)")),
+        ] {
+            assert_eq!(outcome_of_victim(before, after).await?, "unknown", "{before}; {after:?}");
+        }
+        Ok(())
+    }
+}
