@@ -17,6 +17,7 @@ use super::{
     fence::{insert_row, is_store_gone},
     replies,
 };
+use crate::error::code::my;
 use crate::transaction::{
     fence::{CLOSED, FenceTable, Row, list::ROWS_PER_MESSAGE},
     row_wait::Creation,
@@ -32,12 +33,18 @@ pub(super) async fn create_ahead(
     remaining: Option<Duration>,
 ) -> sqlx::Result<Creation> {
     // With `innodb_snapshot_isolation`, MariaDB rolls back a transaction that locks a row which is newer
-    // than its snapshot. Older versions lack the variable, so `@@` would fail there.
-    let text = format!(
-        "SELECT /* zklock */ {LOCATION}, 0 /*M! + EXISTS (SELECT 1 FROM information_schema.SESSION_VARIABLES \
-         WHERE VARIABLE_NAME = 'INNODB_SNAPSHOT_ISOLATION' AND VARIABLE_VALUE = 'ON') */ LIMIT 1"
-    );
-    let settings = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    // than its snapshot. Older versions lack the variable.
+    let read = |setting: &str| {
+        raw_sql(AssertSqlSafe(format!(
+            "SET @zklock_isolates = 0 {setting}; SELECT /* zklock */ {LOCATION}, CAST(@zklock_isolates AS SIGNED) LIMIT 1"
+        )))
+    };
+    let settings = match read("/*M! + @@innodb_snapshot_isolation */").fetch_all(&mut *connection).await {
+        Err(error) if my::number(&error) == Some(my::UNKNOWN_VARIABLE) => {
+            read("").fetch_all(connection).await?
+        }
+        settings => settings?,
+    };
     let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
     if settings.try_get_unchecked::<i64, _>(1)? != 0 {
         return Ok(Creation::Impossible);
