@@ -12,11 +12,11 @@ use crate::{
     child::{hear, say},
     counting::run_children,
     support::{Outcome, mariadb, postgres},
-    versions::{Refused, Service, new, v16cb9a2, v16f22fa, v5800c38},
+    versions::{Refused, Service, new, v16cb9a2, v16f22fa, v5800c38, v8911db0},
 };
 
 /// The version of each child process.
-const VERSIONS: [&str; 5] = ["5800c38", "new", "16cb9a2", "16f22fa", "new"];
+const VERSIONS: [&str; 6] = ["5800c38", "new", "16cb9a2", "16f22fa", "8911db0", "new"];
 
 /// How many times each task of a child repeats its call.
 const ROUNDS: i64 = 15;
@@ -167,5 +167,7 @@ bank!(v16cb9a2, zklock_16cb9a2, OnPostgres, PgConnection);
 bank!(v16cb9a2, zklock_16cb9a2, OnMariaDb, MySqlConnection);
 bank!(v16f22fa, zklock_16f22fa, OnPostgres, PgConnection);
 bank!(v16f22fa, zklock_16f22fa, OnMariaDb, MySqlConnection);
+bank!(v8911db0, zklock_8911db0, OnPostgres, PgConnection);
+bank!(v8911db0, zklock_8911db0, OnMariaDb, MySqlConnection);
 bank!(new, zklock, OnPostgres, PgConnection);
 bank!(new, zklock, OnMariaDb, MySqlConnection);

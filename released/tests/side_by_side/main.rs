@@ -18,6 +18,7 @@ mod exclusion;
 mod function;
 mod kinds;
 mod roles;
+mod slow_commits;
 mod stored;
 mod support;
 mod ttl;

@@ -7,7 +7,9 @@ use zklock_testkit::{Folder, ZooKeeper};
 use crate::{
     counting::counter,
     support::{Outcome, mariadb, postgres, soon},
-    versions::{CountUnder::FairLockAndFence, Service, new, v6e8f078, v16cb9a2, v16f22fa, v5800c38},
+    versions::{
+        CountUnder::FairLockAndFence, Service, new, v6e8f078, v16cb9a2, v16f22fa, v5800c38, v8911db0,
+    },
 };
 
 const ENSEMBLE: &str = "/_c_zklock_ensemble";
@@ -36,6 +38,11 @@ async fn what_16cb9a2_has_stored_is_taken_over() -> Outcome {
 #[tokio::test]
 async fn what_16f22fa_has_stored_is_taken_over() -> Outcome {
     all_is_taken_over::<v16f22fa::OnPostgres, v16f22fa::OnMariaDb, v16f22fa::OnSqlite>("foreign fence").await
+}
+
+#[tokio::test]
+async fn what_8911db0_has_stored_is_taken_over() -> Outcome {
+    all_is_taken_over::<v8911db0::OnPostgres, v8911db0::OnMariaDb, v8911db0::OnSqlite>("foreign fence").await
 }
 
 /// `refusal` is the kind of error with which the release reports a floor that an adoption has closed.
