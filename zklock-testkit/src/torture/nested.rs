@@ -1,5 +1,7 @@
 //! Increments that take their lock inside a transaction that is already open.
 
+use std::time::Duration;
+
 use zklock::sqlx::{Connection as _, PgConnection, PgTransaction};
 use zklock::{Error, Guard, zk_lock};
 
@@ -9,7 +11,7 @@ use super::random::Random;
 use super::work::{Failure, HOLD, Runner, WAIT, Work, counter, path, write_counter};
 
 /// The path on which every operation has a fenced transaction. If the locks are in another store,
-/// `Lock::until_commit` excludes only such operations.
+/// a transaction that an operation has begun itself excludes only such operations.
 pub(super) const FENCED: (&str, bool) = ("/fenced", true);
 
 /// How an operation takes its lock inside a transaction.
@@ -22,6 +24,8 @@ pub(super) enum Nesting {
     Reentered,
     /// `Lock::until_commit` locks the path in a transaction that the operation has begun itself.
     UntilCommit,
+    /// A call joins a transaction that the operation has begun itself.
+    InApplication,
 }
 
 impl Nesting {
@@ -30,7 +34,8 @@ impl Nesting {
         match random.between(0, 8) {
             0 => Some(Self::Joined),
             1 => Some(Self::Reentered),
-            2..6 if path == FENCED.0 => Some(Self::UntilCommit),
+            2..5 if path == FENCED.0 => Some(Self::UntilCommit),
+            5..7 if path == FENCED.0 => Some(Self::InApplication),
             _ => None,
         }
     }
@@ -40,21 +45,33 @@ impl Nesting {
         match self {
             Self::Joined | Self::Reentered => "n",
             Self::UntilCommit => "u",
+            Self::InApplication => "j",
         }
+    }
+
+    /// Draws how long an operation keeps its own transaction open after the increment. Only the fence row
+    /// then makes other calls wait. The longest delay stays below the limit for an idle transaction.
+    pub(super) fn draw_commit_delay(random: &mut Random) -> Duration {
+        Duration::from_millis(if random.percent(50) { random.between(150, 600) } else { 0 })
     }
 }
 
 pub(super) async fn run(runner: &Runner, work: &Work) -> Result<(), Failure> {
-    if work.nesting != Some(Nesting::UntilCommit) {
+    if matches!(work.nesting, Some(Nesting::Joined | Nesting::Reentered)) {
         let task = work.op.rsplit_once('-').map_or("", |(task, _)| task);
         return Box::pin(outer(runner, work, task)).await;
     }
     // A fault can swallow any reply. sqlx would wait for it forever, even after this operation ends.
-    let limited = tokio::time::timeout(WAIT + 2 * HOLD, async {
+    let limited = tokio::time::timeout(WAIT + 2 * HOLD + work.commit_delay, async {
         let mut connection = runner.pool.acquire().await?;
         connection.close_on_drop();
         let mut tx = connection.begin().await?;
-        increment_until_commit(runner, work, &mut tx).await?;
+        if work.nesting == Some(Nesting::UntilCommit) {
+            increment_until_commit(runner, work, &mut tx).await?;
+        } else {
+            Box::pin(in_application(runner, work, &mut tx)).await?;
+        }
+        tokio::time::sleep(work.commit_delay).await;
         tx.commit().await.map_err(|error| Failure::Unknown(error.to_string()))
     });
     limited.await.unwrap_or_else(|elapsed| Err(Failure::Unknown(elapsed.to_string())))
@@ -78,6 +95,17 @@ async fn keep(runner: &Runner, work: &Work) -> Result<(), Error> {
 
 #[zk_lock(path = path(work), timeout = HOLD, locks = runner.locks, transactional(pool = outer))]
 async fn joined(
+    runner: &Runner,
+    work: &Work,
+    outer: &mut PgConnection,
+    #[guard] guard: &Guard,
+    #[tx] tx: &mut PgConnection,
+) -> Result<(), Failure> {
+    runner.increment(work, guard, tx).await
+}
+
+#[zk_lock(path = path(work), timeout = HOLD, wait = WAIT, locks = runner.locks, transactional(pool = outer))]
+async fn in_application(
     runner: &Runner,
     work: &Work,
     outer: &mut PgConnection,

@@ -363,7 +363,11 @@ fn summary(events: &[Event], increments: usize, record: &Record) -> String {
     let _ = write!(text, ", grants on {} {} ({within} handed over within a process)", CROWDED.0, crowd.len());
     let transfers = granted.iter().filter(|op| op.ends_with('b')).count();
     let _ = write!(text, ", grants of two accounts {transfers}");
-    for (label, nesting) in [("nested calls", Nesting::Joined), ("until_commit", Nesting::UntilCommit)] {
+    for (label, nesting) in [
+        ("nested calls", Nesting::Joined),
+        ("until_commit", Nesting::UntilCommit),
+        ("joined calls of the application", Nesting::InApplication),
+    ] {
         let count = granted.iter().filter(|op| op.ends_with(nesting.suffix())).count();
         let _ = write!(text, ", grants to {label} {count}");
     }

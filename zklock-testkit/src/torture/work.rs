@@ -65,6 +65,8 @@ pub(super) struct Work {
     kind: LockKind,
     pub(super) increments: bool,
     pub(super) nesting: Option<Nesting>,
+    /// The pause before COMMIT, if the operation begins its transaction itself.
+    pub(super) commit_delay: Duration,
     /// The body sleeps `steps` times for `step`, and checks its guard between the sleeps.
     pub(super) steps: u64,
     pub(super) step: Duration,
@@ -150,6 +152,7 @@ impl Work {
             kind,
             increments,
             nesting,
+            commit_delay: Nesting::draw_commit_delay(random),
             steps,
             step,
             ending,
@@ -177,6 +180,7 @@ impl Work {
             kind,
             increments: true,
             nesting: None,
+            commit_delay: Duration::ZERO,
             steps,
             step,
             ending,
