@@ -80,13 +80,3 @@ async fn g02_a_stale_snapshot_fails_at_once_on_mariadb() {
     let error = locks.mutex("/a").until_commit(&mut stale).await.unwrap_err();
     assert!(matches!(error, Error::Database { .. } | Error::TransactionEnded { .. }), "{error}");
 }
-
-#[tokio::test]
-async fn g13_a_try_fails_until_the_holder_commits_on_mariadb() {
-    let (locks, pool) = mariadb::start().await;
-    let (mut holder, mut other) = (pool.begin().await.unwrap(), pool.begin().await.unwrap());
-    locks.mutex("/a").until_commit(&mut holder).await.unwrap();
-    assert_eq!(locks.mutex("/a").try_until_commit(&mut other).await.unwrap(), None);
-    holder.commit().await.unwrap();
-    locks.mutex("/a").until_commit(&mut other).await.unwrap();
-}

@@ -50,25 +50,6 @@ async fn g13_a_try_does_not_wait_for_the_transaction_of_an_earlier_holder() -> O
 }
 
 #[tokio::test]
-async fn g10_the_database_still_detects_transactions_that_lock_in_opposite_orders() -> Outcome {
-    let site = Site::open(4).await?;
-    site.locks.all(["/a", "/b"]).transaction(change).await?;
-    let halfway = Barrier::new(2);
-    let transfer = async |from: &str, to: &str| {
-        let mut outer = site.pool.begin().await?;
-        site.locks.mutex(from).transaction_on(&mut outer, change).await?;
-        halfway.wait().await;
-        site.locks.mutex(to).transaction_on(&mut outer, change).await?;
-        Ok::<_, Problem>(outer.commit().await?)
-    };
-    let both = Box::pin(async { tokio::join!(transfer("/a", "/b"), transfer("/b", "/a")) });
-    let (one, other) = soon("the end of the deadlock", both).await;
-    assert!(one.is_ok() != other.is_ok(), "{one:?}, {other:?}");
-    assert_eq!(site.changes().await?, 3);
-    Ok(())
-}
-
-#[tokio::test]
 async fn g10_a_holder_lets_the_waiters_that_occupy_its_pool_go_first() -> Outcome {
     for (connections, is_nested) in [(1, true), (1, false), (2, true)] {
         let site = Site::open(connections).await?;

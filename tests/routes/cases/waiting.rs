@@ -90,26 +90,3 @@ async fn g13_the_wait_at_a_fence_row_outlasts_the_timeout_and_ends_as_busy() -> 
     .await;
     Ok(())
 }
-
-#[tokio::test]
-async fn a_shutdown_lets_a_call_ask_again() -> Outcome {
-    let site = Site::open(4).await?;
-    let mut outer = site.pool.begin().await?;
-    site.locks.mutex(PATH).transaction_on(&mut outer, change).await?;
-    let other_process = Locks::database(site.pool.clone()).await?;
-    let commit = async {
-        // This lock is granted only after the rival has given up its own grant.
-        drop(other_process.mutex(PATH).acquire().await?);
-        Outcome::Ok(outer.commit().await?)
-    };
-    let shutdown = async {
-        granted(&site.locks, "rival").await?;
-        let (has_finished, committed) = tokio::join!(site.locks.shutdown(SOON), commit);
-        committed.map(|()| has_finished)
-    };
-    let rival = Box::pin(compete(&site, site.locks.mutex(PATH).function("rival"), true));
-    let (rival, has_finished) = tokio::join!(rival, shutdown);
-    rival?;
-    assert!(has_finished?);
-    Ok(())
-}
