@@ -1,16 +1,16 @@
 //! The load on the lock store must grow no faster than the number of waiters.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::task::LocalSet;
 use zklock_testkit::{Proxy, Rule};
 
 use crate::{
     request::Request,
     servers::Addresses,
-    site::{Running, Site},
+    site::{Running, Site, soon},
     table::{Database, Spelling, Store},
 };
 
@@ -36,10 +36,11 @@ async fn compare(database: Database) -> Result<()> {
         let site = Site::open(&addresses, 45).await?;
         for spelling in [Spelling::Joined, Spelling::UntilCommit] {
             let few = requests_for(8, &site, spelling, &requests).await?;
+            let start = Instant::now();
             let many = requests_for(80, &site, spelling, &requests).await?;
             let line =
                 format!("{database:?} {store:?} {spelling:?}: {few} requests for 8 calls, {many} for 80");
-            println!("{line}");
+            println!("{line} in {:.1?}", start.elapsed());
             if few == 0 || many > 2 * 10 * few {
                 failures.push(line);
             }
@@ -64,7 +65,12 @@ async fn requests_for(waiters: usize, site: &Site, spelling: Spelling, requests:
     // The holder is slow too, so that the waiters find the fence row locked.
     tokio::time::sleep(Duration::from_millis(500)).await;
     holder.result().await?;
-    try_join_all(running.into_iter().map(Running::result)).await?;
+    // The last waiter's time depends on the machine, so the deadline applies to each handover.
+    let mut results: FuturesUnordered<_> =
+        running.into_iter().map(Running::result_without_deadline).collect();
+    while let Some(result) = soon("the next waiter's commit", results.next()).await? {
+        result?;
+    }
     site.expect_entries(order, i64::try_from(waiters)? + 2).await?;
     Ok(requests.seen() - before)
 }

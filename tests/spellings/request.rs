@@ -9,7 +9,7 @@ use std::{
 use tokio::sync::SetOnce;
 
 /// A `wait` or `timeout` that outlasts every deadline of the tests.
-pub(crate) const LONG: Duration = Duration::from_secs(300);
+pub(crate) const LONG: Duration = Duration::from_mins(5);
 
 /// One transaction, which locks each of `orders` in turn and adds an entry to it.
 #[derive(Clone, Debug)]

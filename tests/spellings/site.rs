@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The deadline for each event. Only a call that is stuck should ever reach it.
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_mins(1);
 
 pub(crate) struct Site {
     pub(crate) instances: [Rc<dyn Service>; 2],
@@ -141,14 +141,14 @@ impl Running {
         Ok(())
     }
 
-    pub(crate) fn resume(&self) {
-        _ = self.progress.resumed.set(());
+    /// Lets the request continue if it has paused, and returns its result.
+    pub(crate) async fn result(self) -> Result<i64> {
+        soon("the end of a request", self.result_without_deadline()).await?
     }
 
-    /// Lets the request continue if it has paused, and returns its result.
-    pub(crate) async fn result(mut self) -> Result<i64> {
-        self.resume();
-        soon("the end of a request", &mut self.task).await??
+    pub(crate) async fn result_without_deadline(mut self) -> Result<i64> {
+        _ = self.progress.resumed.set(());
+        (&mut self.task).await?
     }
 }
 

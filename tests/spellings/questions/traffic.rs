@@ -61,7 +61,7 @@ pub(super) async fn disconnects(cell: Cell, site: &Site) -> Result<()> {
 pub(super) async fn small_pool(cell: Cell, site: &Site) -> Result<()> {
     let order = site.known_order().await?;
     let next = |caller: usize, round| {
-        (cell.spelling, Request::new([if (caller / 2 + round) % 2 == 0 { order } else { fresh() }]))
+        (cell.spelling, Request::new([if (caller / 2 + round).is_multiple_of(2) { order } else { fresh() }]))
     };
     crowd(site, 12, 2, &next).await?;
     site.expect_entries(order, 1 + 12).await

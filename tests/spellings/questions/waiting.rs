@@ -108,7 +108,7 @@ pub(super) async fn close(cell: Cell, site: &Site) -> Result<()> {
     match error.downcast_ref() {
         Some(Error::Closed) => closed?,
         Some(Error::Lost { reason: LostReason::Closed, .. }) if cell.differs(Difference::OuterCallIsLost) => {
-            closed?
+            closed?;
         }
         _ => bail!("the waiter got another error than `Closed`: {error}"),
     }
