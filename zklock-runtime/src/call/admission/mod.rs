@@ -153,7 +153,7 @@ async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<()
         () = locks.background().sleep_until(next_watch), if next_watch != Tick::NEVER => {}
         performed = steps.perform() => return performed,
     }
-    let Some(limit) = steps.start_watch() else { return Ok(()) };
+    let Some(limit) = steps.start_watch().await else { return Ok(()) };
     // The call keeps its position during the watch, so a head goes on asking for its path.
     let mut watch = route.watch(limit.min(steps.remaining()).max(PROBE));
     let is_free = loop {

@@ -47,8 +47,7 @@ pub(crate) async fn first_grant<T>(request: &LockRequest, granting: impl Future<
         let (locks, key) = (&request.locks, key(request));
         locks.background().sleep_until(Tick::now() + EARLY_CHECK).await;
         if locks.waiting_rooms().start_early_check(key, Tick::now()) {
-            let head = Box::pin(read_head(request, Tick::now() + READ_TIMEOUT)).await;
-            locks.waiting_rooms().on_head_read(key, head, Tick::now());
+            Box::pin(refresh(request, Tick::now() + READ_TIMEOUT)).await;
         }
     };
     tokio::select! {
@@ -57,6 +56,12 @@ pub(crate) async fn first_grant<T>(request: &LockRequest, granting: impl Future<
         () = check, if is_usable(request) => {}
     }
     granting.await
+}
+
+/// Updates what the `Locks` knows about the head of the room.
+pub(super) async fn refresh(request: &LockRequest, until: Tick) {
+    let head = read_head(request, until).await;
+    request.locks.waiting_rooms().on_head_read(key(request), head, Tick::now());
 }
 
 /// Returns the name of the room's first queue entry. A room that cannot be read counts as empty.

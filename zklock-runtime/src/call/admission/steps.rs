@@ -47,7 +47,8 @@ impl Steps {
         let (now, mut rooms) = (request.locks.clock().now(), request.locks.waiting_rooms());
         let wait = request.options.wait.unwrap_or(Duration::MAX);
         let patience = wait.saturating_sub(now.since(admission.deadline.asked));
-        let mut visit = Visit::new(&mut rooms, room::key(request), caller, patience, now);
+        let mut visit =
+            Visit::new(&mut rooms, room::key(request), caller, patience, admission.deadline.asked);
         if !route.is_fenced() || !room::is_usable(request) {
             visit.excuse(&mut rooms, now);
         }
@@ -255,7 +256,11 @@ impl Steps {
         self.decide(|visit, rooms, now| visit.next_watch(rooms, now, time_of_day))
     }
 
-    pub(super) fn start_watch(&mut self) -> Option<Duration> {
+    pub(super) async fn start_watch(&mut self) -> Option<Duration> {
+        if self.decide(|visit, rooms, now| visit.needs_head_for_watch(rooms, now)) {
+            let until = self.end().min(Tick::now() + READ_TIMEOUT);
+            room::refresh(&self.admission.request, until).await;
+        }
         self.decide(Visit::start_watch)
     }
 

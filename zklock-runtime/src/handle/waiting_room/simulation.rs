@@ -208,7 +208,7 @@ impl Model {
         let patience = Duration::from_secs(30);
         let visit = worker
             .visit
-            .get_or_insert_with(|| Visit::new(rooms, KEY, worker.job.caller, patience, tick(now)));
+            .get_or_insert_with(|| Visit::new(rooms, KEY, worker.job.caller, patience, tick(worker.asked)));
         if is_head && !visit.is_head() {
             visit.on_room_granted(rooms, tick(now));
         }
@@ -221,9 +221,14 @@ impl Model {
         let worker = &mut self.workers[id];
         let (rooms, visit) = (&mut self.processes[worker.process], worker.visit.as_mut().unwrap());
         let (before, now) = (self.now - 1, tick(self.now));
-        if visit.next_watch(rooms, tick(before), Duration::from_millis(before)) > now
-            || visit.start_watch(rooms, now).is_none()
-        {
+        if visit.next_watch(rooms, tick(before), Duration::from_millis(before)) > now {
+            return;
+        }
+        if visit.needs_head_for_watch(rooms, now) {
+            self.requests += 1;
+            rooms.on_head_read(KEY, self.room.entries.front().map(|entry| format!("{entry:?}")), now);
+        }
+        if visit.start_watch(rooms, now).is_none() {
             return;
         }
         if is_row_free && worker.job.caller == Caller::OpenOnInnoDb {
@@ -309,9 +314,11 @@ fn slow(tail: u64) -> Job {
 #[test]
 fn g09_blocked_calls_are_served_in_the_order_of_their_arrival() {
     for_all(|seed, caller| {
-        let waiters = (1..6).map(|nth| Job::new(caller(nth), 70, 170 * nth).once());
-        let mut model = Model::new(seed, [slow(1200 + 37 * seed)].into_iter().chain(waiters));
-        assert_eq!(model.run_until(60_000).served, [0, 1, 2, 3, 4, 5], "seed {seed}");
+        for (first_tail, tail) in [(1200 + 37 * seed, 70), (2900 + 7 * seed, 0)] {
+            let waiters = (1..6).map(|nth| Job::new(caller(nth), tail, 170 * nth).once());
+            let mut model = Model::new(seed, [slow(first_tail)].into_iter().chain(waiters));
+            assert_eq!(model.run_until(60_000).served, [0, 1, 2, 3, 4, 5], "seed {seed}");
+        }
     });
 }
 

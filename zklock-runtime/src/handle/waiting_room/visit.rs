@@ -146,13 +146,14 @@ enum Stage {
 }
 
 impl Visit {
-    /// Starts the visit of a call that may wait for `patience`. `key` identifies its room.
+    /// Starts the visit of a call that has waited since `asked`, and may wait for another `patience`. `key`
+    /// identifies its room.
     pub(crate) fn new(
         rooms: &mut WaitingRooms,
         key: u64,
         caller: Caller,
         patience: Duration,
-        now: Tick,
+        asked: Tick,
     ) -> Self {
         rooms.last_visit += 1;
         Self {
@@ -161,16 +162,16 @@ impl Visit {
             caller,
             position: if caller == Caller::Sqlite { Position::Excused } else { Position::Outside },
             stage: Stage::New,
-            since: now,
-            asked: now,
+            since: asked,
+            asked,
             retries_since: None,
             keeps_grant_long: false,
             has_probed: false,
-            probe_by: if caller == Caller::Own { Tick::NEVER } else { now + STANDSTILL.min(patience / 2) },
+            probe_by: if caller == Caller::Own { Tick::NEVER } else { asked + STANDSTILL.min(patience / 2) },
             suspect: None,
             pause: HEAD_START,
             has_passed_on: false,
-            last_watch: now,
+            last_watch: asked,
         }
     }
 
@@ -245,7 +246,7 @@ impl Visit {
                 Some(Step::Attempt(RowWait { limit: QUICK_WAIT, was_locked }))
             }
             Position::Outside | Position::Queued => {
-                let expects_owner = now < rooms.touch(self.key, now).expects_owner_until;
+                let expects_owner = self.asked < rooms.touch(self.key, now).expects_owner_until;
                 if self.must_probe(now) || is_first && expects_owner && self.caller != Caller::Own {
                     return Some(self.attempt(Stage::Probing, PROBE));
                 }
@@ -433,6 +434,13 @@ impl Visit {
         }
     }
 
+    /// Returns whether the call must read the head before a watch that is due. If the room has begun to
+    /// move since the last read, a watch on InnoDB would take the row from the new head.
+    pub(crate) fn needs_head_for_watch(&self, rooms: &WaitingRooms, now: Tick) -> bool {
+        self.caller == Caller::OpenOnInnoDb
+            && rooms.get(self.key, now).is_none_or(|room| !room.has_local_head())
+    }
+
     /// Returns the time limit of a watch that is due, or `None` if the call should skip it.
     pub(crate) fn start_watch(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Option<Duration> {
         self.last_watch = now;
@@ -440,7 +448,9 @@ impl Visit {
         let waited = now.since(self.since);
         match self.caller {
             Caller::OpenOnPostgres => Some(POSTGRES_WATCH[1].max(waited / 4)),
-            Caller::OpenOnInnoDb => Some((waited / 50).clamp(QUICK_WAIT, CHECK_INTERVAL)),
+            Caller::OpenOnInnoDb => {
+                self.is_stuck(rooms, now).then(|| (waited / 50).clamp(QUICK_WAIT, CHECK_INTERVAL))
+            }
             Caller::Own | Caller::Sqlite => {
                 let room = rooms.touch(self.key, now);
                 (now >= room.next_row_check).then(|| {
