@@ -103,7 +103,8 @@ impl Admin {
         Ok(page)
     }
 
-    /// Returns the holders and waiters of `path`. Both lists are empty if the lock is free.
+    /// Returns the holders and waiters of `path`. Both lists are empty if the lock is free. A call with several
+    /// paths that waits for an open transaction is counted only by [`list`](Self::list).
     ///
     /// # Cancel safety
     ///

@@ -7,7 +7,8 @@
 //!    lost or its `timeout` elapses (G3, G6, G7).
 //!
 //! `transactional` and `until_commit` add the steps of a call that has a transaction. Both wait for their
-//! fence rows in `admission`. `granted` has the state that the steps pass on, and `sea_orm` wraps the transaction for a body that uses SeaORM.
+//! fence rows in `admission`. `granted` has the state that the steps pass on, and `sea_orm` wraps the
+//! transaction for a body that uses SeaORM.
 //!
 //! `chain` connects the steps. It records which locks and transactions the running future is nested
 //! in.

@@ -59,6 +59,11 @@ pub(crate) trait Attempts: Send {
     /// Waits for up to `limit` for the fence rows, without a grant. Returns whether they are free.
     fn watch(&mut self, limit: Duration) -> Reply<'_, bool>;
 
+    /// Returns how much later than usual each watch starts.
+    fn watch_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns the connection's own limit on the wait for a row, which is `Duration::MAX` if the operator
     /// has set none. Returns `None` if the limit could not be read.
     fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {
@@ -147,7 +152,7 @@ impl Admission {
 /// Performs one step that is not an attempt, unless a watch of the fence rows is due first.
 async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<(), Error> {
     let locks = steps.locks().clone();
-    let next_watch = steps.next_watch(UNIX_EPOCH.elapsed().unwrap_or_default());
+    let next_watch = steps.next_watch(UNIX_EPOCH.elapsed().unwrap_or_default()) + route.watch_delay();
     tokio::select! {
         biased;
         () = locks.background().sleep_until(next_watch), if next_watch != Tick::NEVER => {}

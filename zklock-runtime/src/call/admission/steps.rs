@@ -45,8 +45,7 @@ impl Steps {
     pub(super) fn new(admission: Admission, first: FirstGrant, route: &dyn Attempts) -> Self {
         let (request, caller) = (&admission.request, route.caller());
         let (now, mut rooms) = (request.locks.clock().now(), request.locks.waiting_rooms());
-        let wait = request.options.wait.unwrap_or(Duration::MAX);
-        let patience = wait.saturating_sub(now.since(admission.deadline.asked));
+        let patience = request.options.wait.unwrap_or(Duration::MAX);
         let mut visit =
             Visit::new(&mut rooms, room::key(request), caller, patience, admission.deadline.asked);
         if !route.is_fenced() || !room::is_usable(request) {
@@ -247,10 +246,9 @@ impl Steps {
 
     /// Returns the time of the next watch. A call that has a grant makes its attempt first.
     pub(super) fn next_watch(&mut self, time_of_day: Duration) -> Tick {
-        if self.admission.request.is_try()
-            || matches!(self.claim, Claim::Granted(_))
-            || self.remaining().is_zero()
-        {
+        // A watch on InnoDB can take the row, and the call then needs time to get its grant.
+        let margin = if self.caller == Caller::OpenOnInnoDb { 2 * READ_TIMEOUT } else { Duration::ZERO };
+        if matches!(self.claim, Claim::Granted(_)) || self.remaining() <= margin {
             return Tick::NEVER;
         }
         self.decide(|visit, rooms, now| visit.next_watch(rooms, now, time_of_day))
@@ -265,7 +263,8 @@ impl Steps {
     }
 
     pub(super) fn on_watched(&mut self, is_free: bool) {
-        let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, is_free, now));
+        let is_list = self.admission.request.paths.iter().nth(1).is_some();
+        let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, is_free, is_list, now));
         if let Some(step) = step.filter(|_| matches!(self.claim, Claim::None)) {
             self.set_step(step);
         }

@@ -366,7 +366,20 @@ struct TakeOvers<'s, 'a> {
     blocked: Option<LockPath>,
 }
 
+impl TakeOvers<'_, '_> {
+    /// Returns whether the transaction has other paths, which all sort before these. Of two transactions
+    /// with opposite orders, the other one must give up. This one therefore watches later, and ignores the
+    /// first deadlock that the server reports to it.
+    fn is_in_order(&self) -> bool {
+        !self.survey.highest.is_empty() && *self.survey.highest <= *self.paths.first().as_str()
+    }
+}
+
 impl Attempts for TakeOvers<'_, '_> {
+    fn watch_delay(&self) -> Duration {
+        if self.is_in_order() { IN_ORDER_DELAY } else { Duration::ZERO }
+    }
+
     fn caller(&self) -> Caller {
         Caller::OpenOnPostgres
     }
@@ -383,14 +396,8 @@ impl Attempts for TakeOvers<'_, '_> {
         Box::pin(async move {
             let (locks, first) = (&self.locking.request.locks, self.paths.first());
             let keys: Vec<_> = self.paths.iter().map(|path| locks.store().fence_key(path)).collect();
-            // Of two transactions with opposite orders, the one that locks out of order must give up. The
-            // other one starts later, and ignores the first deadlock that the server reports to it.
-            let highest = &*self.survey.highest;
-            let is_in_order = !highest.is_empty() && highest <= first.as_str();
-            let delay = if is_in_order { IN_ORDER_DELAY.min(limit) } else { Duration::ZERO };
-            locks.background().sleep_until(locks.clock().now() + delay).await;
-            let mut watched = watch(self.locking.tx, &keys, limit.saturating_sub(delay)).await;
-            if is_in_order && matches!(watched, Ok(Watched::Deadlock)) {
+            let mut watched = watch(self.locking.tx, &keys, limit).await;
+            if self.is_in_order() && matches!(watched, Ok(Watched::Deadlock)) {
                 let left = self.locking.until.since(locks.clock().now());
                 watched = watch(self.locking.tx, &keys, limit.min(left)).await;
             }

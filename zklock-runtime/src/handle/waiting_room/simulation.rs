@@ -234,7 +234,7 @@ impl Model {
         if is_row_free && worker.job.caller == Caller::OpenOnInnoDb {
             self.row_owner = Some(id);
         }
-        if let Some(step) = visit.on_watched(rooms, is_row_free, now) {
+        if let Some(step) = visit.on_watched(rooms, is_row_free, false, now) {
             self.perform(id, step);
         }
     }

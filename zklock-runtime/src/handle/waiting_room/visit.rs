@@ -32,8 +32,10 @@ const QUICK_WAIT: Duration = Duration::from_millis(20);
 /// owner that asks again at once then waits little, and a long transaction costs the store few requests.
 const RETRY_WAIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
-/// The most that the head adds to that time after it had to wait for its grant.
-const LONGEST_EXTRA: Duration = Duration::from_secs(2);
+/// The most that the head adds to that time after it had to wait for its grant. The addition also delays an
+/// owner, so the higher limit applies only after the head has been blocked for [`STARVING`].
+const LONGEST_EXTRA: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
+const STARVING: Duration = Duration::from_secs(3);
 
 /// The time that a new head gets to ask for the path. A head that is blocked for longer also shows that
 /// transactions are still slow.
@@ -52,6 +54,9 @@ const EAGER_STANDSTILL: Duration = Duration::from_millis(100);
 /// once in each wait, by default after a second. With these values, one of two waiters always does so
 /// while the other one is waiting.
 const POSTGRES_WATCH: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
+
+/// A call that is dropped during a watch keeps its connection busy until the watch has ended.
+const LONGEST_WATCH: Duration = Duration::from_secs(3);
 
 /// The progress of one call.
 #[derive(Debug)]
@@ -72,6 +77,9 @@ pub(crate) struct Visit {
     /// The time from which the call probes although the head may not be blocked. Heads that give up
     /// would otherwise look like progress to the owner.
     probe_by: Tick,
+    /// The time of a last probe before the call's `wait` ends. A failed probe can be wrong, because a loaded
+    /// server may exceed its limit, and because the call may own some rows of a list.
+    last_probe: Tick,
     /// The call probes if this head is still in place at the next grant. The head has then had a grant
     /// in between, and could not use it.
     suspect: Option<Head>,
@@ -146,8 +154,7 @@ enum Stage {
 }
 
 impl Visit {
-    /// Starts the visit of a call that has waited since `asked`, and may wait for another `patience`. `key`
-    /// identifies its room.
+    /// Starts the visit of a call that may wait for `patience` from the time `asked`. `key` identifies its room.
     pub(crate) fn new(
         rooms: &mut WaitingRooms,
         key: u64,
@@ -167,7 +174,12 @@ impl Visit {
             retries_since: None,
             keeps_grant_long: false,
             has_probed: false,
-            probe_by: if caller == Caller::Own { Tick::NEVER } else { asked + STANDSTILL.min(patience / 2) },
+            probe_by: Tick::NEVER,
+            last_probe: if caller == Caller::Own {
+                Tick::NEVER
+            } else {
+                asked + patience.saturating_sub(CHECK_INTERVAL.min(patience / 2))
+            },
             suspect: None,
             pause: HEAD_START,
             has_passed_on: false,
@@ -221,6 +233,9 @@ impl Visit {
             }
             if self.position == Position::Head {
                 self.note_duration(room, now);
+            }
+            // A call that gets past a stuck head also shows that the row is free, so that head may be frozen.
+            if self.position == Position::Head || room.standstill() >= STANDSTILL {
                 room.is_draining = now.since(room.slow) >= STANDSTILL;
             }
         }
@@ -230,8 +245,8 @@ impl Visit {
     /// Returns the next step, or `None` if the call must know the head first. So do the next two methods.
     fn on_grant(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Option<Step> {
         let is_first = self.stage == Stage::New;
-        if is_first && self.probe_by != Tick::NEVER {
-            self.probe_by = now + self.probe_by.since(self.since);
+        if is_first && self.caller != Caller::Own {
+            self.probe_by = now + STANDSTILL;
         }
         let was_locked = !is_first || rooms.get(self.key, now).is_some();
         match self.position {
@@ -258,6 +273,9 @@ impl Visit {
 
     fn on_block(&mut self, room: &mut Room, now: Tick) -> Option<Step> {
         self.has_probed = true;
+        if now + HEAD_START >= self.last_probe {
+            self.last_probe = Tick::NEVER;
+        }
         if matches!(self.position, Position::Excused | Position::Head) {
             self.retries_since.get_or_insert(now);
             if self.position == Position::Head {
@@ -339,11 +357,15 @@ impl Visit {
             return Some(self.ask(now));
         }
         self.suspect = None;
-        Some(if self.has_probed { Step::Pause(now + interval) } else { self.pause(now) })
+        Some(if self.has_probed { Step::Pause(self.last_probe.min(now + interval)) } else { self.pause(now) })
     }
 
     fn must_probe(&self, now: Tick) -> bool {
-        !self.has_probed && now + HEAD_START >= self.probe_by
+        now + HEAD_START >= self.next_probe()
+    }
+
+    fn next_probe(&self) -> Tick {
+        if self.has_probed { self.last_probe } else { self.last_probe.min(self.probe_by) }
     }
 
     fn attempt(&mut self, stage: Stage, limit: Duration) -> Step {
@@ -363,7 +385,9 @@ impl Visit {
         // If it did that with each grant, the heads of two rooms would outbid each other.
         self.keeps_grant_long = !self.keeps_grant_long && self.position == Position::Head;
         if self.keeps_grant_long {
-            limit += (now.since(self.asked) / 4 * 5).min(blocked).min(LONGEST_EXTRA);
+            limit += (now.since(self.asked) / 4 * 5)
+                .min(blocked)
+                .min(LONGEST_EXTRA[usize::from(blocked >= STARVING)]);
         }
         self.attempt(Stage::Retrying, limit)
     }
@@ -374,7 +398,7 @@ impl Visit {
     }
 
     fn pause(&mut self, now: Tick) -> Step {
-        let until = (now + self.pause).min(self.probe_by);
+        let until = (now + self.pause).min(self.next_probe());
         self.pause = STANDSTILL.min(self.pause * 2);
         Step::Pause(until)
     }
@@ -447,7 +471,7 @@ impl Visit {
         // The limits grow, in case `deadlock_timeout` is higher or the clocks of two machines differ.
         let waited = now.since(self.since);
         match self.caller {
-            Caller::OpenOnPostgres => Some(POSTGRES_WATCH[1].max(waited / 4)),
+            Caller::OpenOnPostgres => Some((waited / 4).clamp(POSTGRES_WATCH[1], LONGEST_WATCH)),
             Caller::OpenOnInnoDb => {
                 self.is_stuck(rooms, now).then(|| (waited / 50).clamp(QUICK_WAIT, CHECK_INTERVAL))
             }
@@ -461,8 +485,15 @@ impl Visit {
         }
     }
 
-    /// Records the result of a watch. Returns a step that replaces the current [`Step::Pause`].
-    pub(crate) fn on_watched(&mut self, rooms: &mut WaitingRooms, is_free: bool, now: Tick) -> Option<Step> {
+    /// Records the result of a watch. Returns a step that replaces the current [`Step::Pause`]. `is_list`
+    /// says that the call has several paths, so that the head may be waiting for one that the call owns.
+    pub(crate) fn on_watched(
+        &mut self,
+        rooms: &mut WaitingRooms,
+        is_free: bool,
+        is_list: bool,
+        now: Tick,
+    ) -> Option<Step> {
         self.last_watch = now;
         if !is_free || self.position != Position::Queued {
             return None;
@@ -473,7 +504,7 @@ impl Visit {
             rooms.watch_eagerly(now, STANDSTILL * 2);
             return Some(self.ask(now));
         }
-        if !self.is_stuck(rooms, now) {
+        if !is_list && !self.is_stuck(rooms, now) {
             return None;
         }
         let room = rooms.touch(self.key, now);
