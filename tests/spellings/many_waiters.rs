@@ -32,7 +32,12 @@ async fn compare(database: Database) -> Result<()> {
         let url = addresses.locks.as_ref().unwrap_or(&addresses.data);
         let proxy = Proxy::start(url).await?;
         addresses.locks = Some(proxy.url(url));
-        let requests = proxy.count(zklock_testkit::Request::Any);
+        // Waiters poll MariaDB, so the number of those requests would depend on the speed of the machine.
+        let requests = if database == Database::MariaDb && store == Store::Database {
+            proxy.count("INTO zklock_line")
+        } else {
+            proxy.count(zklock_testkit::Request::Any)
+        };
         let site = Site::open(&addresses, 45).await?;
         for spelling in [Spelling::Joined, Spelling::UntilCommit] {
             let few = requests_for(8, &site, spelling, &requests).await?;

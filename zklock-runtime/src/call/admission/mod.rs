@@ -107,7 +107,8 @@ impl Admission {
     /// Repeats the attempts of `route` until one is admitted, and returns the grant of that attempt.
     pub(crate) async fn run(self, first: FirstGrant, route: &mut dyn Attempts) -> Result<Arc<Hold>, Error> {
         let mut steps = Steps::new(self, first, route);
-        let (mut is_waiter, mut knows_lock_timeout) = (false, false);
+        // On SQLite, the first attempt is already a long wait for any other writer.
+        let (mut is_waiter, mut knows_lock_timeout) = (route.caller() == Caller::Sqlite, false);
         loop {
             let Step::Attempt(wait) = steps.current() else {
                 is_waiter = true;

@@ -37,9 +37,12 @@ const RETRY_WAIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_mil
 const LONGEST_EXTRA: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 const STARVING: Duration = Duration::from_secs(3);
 
-/// The time that a new head gets to ask for the path. A head that is blocked for longer also shows that
-/// transactions are still slow.
+/// The time that a new head gets to ask for the path.
 const HEAD_START: Duration = Duration::from_millis(50);
+
+/// A head that has waited at the row for this long in all shows that transactions are still slow. The time
+/// between its attempts does not count, because a loaded machine would otherwise keep every room alive.
+const LONG_BLOCK: Duration = Duration::from_millis(50);
 
 /// How often a waiter that has probed checks whether the head has changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,6 +74,8 @@ pub(crate) struct Visit {
     asked: Tick,
     /// The first grant that the call got as the head, or the first block of a call that has no room.
     retries_since: Option<Tick>,
+    /// The sum of the limits of the attempts since then.
+    row_time: Duration,
     keeps_grant_long: bool,
     /// Whether the call has found the row locked, and so does not own it.
     has_probed: bool,
@@ -172,6 +177,7 @@ impl Visit {
             since: asked,
             asked,
             retries_since: None,
+            row_time: Duration::ZERO,
             keeps_grant_long: false,
             has_probed: false,
             probe_by: Tick::NEVER,
@@ -231,9 +237,6 @@ impl Visit {
             if self.caller != Caller::Own {
                 room.expects_owner_until = now + FIRST_WAIT;
             }
-            if self.position == Position::Head {
-                self.note_duration(room, now);
-            }
             // A call that gets past a stuck head also shows that the row is free, so that head may be frozen.
             if self.position == Position::Head || room.standstill() >= STANDSTILL {
                 room.is_draining = now.since(room.slow) >= STANDSTILL;
@@ -281,7 +284,9 @@ impl Visit {
             if self.position == Position::Head {
                 room.see(Some(Head::Local(self.id)), now);
                 room.is_head_blocked = true;
-                self.note_duration(room, now);
+                if self.row_time >= LONG_BLOCK {
+                    room.on_long_block(now);
+                }
             }
             return Some(self.ask(now));
         }
@@ -389,6 +394,7 @@ impl Visit {
                 .min(blocked)
                 .min(LONGEST_EXTRA[usize::from(blocked >= STARVING)]);
         }
+        self.row_time += limit;
         self.attempt(Stage::Retrying, limit)
     }
 
@@ -406,12 +412,6 @@ impl Visit {
     fn ask(&mut self, now: Tick) -> Step {
         self.asked = now;
         Step::Ask
-    }
-
-    fn note_duration(&self, room: &mut Room, now: Tick) {
-        if self.retries_since.is_some_and(|since| now.since(since) >= HEAD_START) {
-            room.on_long_block(now);
-        }
     }
 
     /// Replaces this call as the known head by an unknown one. Newcomers then ask the store.
