@@ -60,7 +60,8 @@ mod mariadb {
     /// A function that receives the connection of an enclosing call, without joining its transaction.
     #[allow(deprecated, reason = "only a transaction of zklock is passed")]
     #[zk_lock(path = "/orders/{id}", locks = locks)]
-    async fn nested(locks: &Locks, id: u32, _tx: &mut MySqlConnection) -> Result<()> {
+    async fn nested(locks: &Locks, id: u32, tx: &mut MySqlConnection) -> Result<()> {
+        raw_sql("DO 0").execute(tx).await?;
         Ok(())
     }
 

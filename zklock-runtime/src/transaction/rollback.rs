@@ -131,7 +131,7 @@ impl<DB: Database> OwnTransaction<DB> {
                 if unwind::<DB>(connection, 1) {
                     match probe_savepoint_with_retries::<DB>(connection, GUARD).await {
                         SavepointState::Intact if DB::has_undone_all(connection).await? => {
-                            *phase = Phase::Certain
+                            *phase = Phase::Certain;
                         }
                         SavepointState::Gone if is_deadlock_victim(connection, running).await => {
                             running.mark_deadlock_victim();

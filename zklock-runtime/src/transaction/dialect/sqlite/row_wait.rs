@@ -22,7 +22,8 @@ impl RowLocks for Sqlite {
         let (lowered, since) = (LoweredTimeout { connection, usual }, Instant::now());
         let text = format!(
             "PRAGMA busy_timeout = {}; UPDATE zklock_fence SET token = token WHERE 0",
-            limit.as_millis()
+            // Round up, because a shorter wait would look like the immediate failure below.
+            limit.as_micros().div_ceil(1000)
         );
         match raw_sql(AssertSqlSafe(text)).execute(&mut *lowered.connection).await {
             // SQLite fails at once if the transaction has already read, because waiting cannot help then.
