@@ -102,7 +102,8 @@ async fn redeem_until_commit(locks: &Locks, body: &'static str, tx: &mut PgConne
 #[tokio::test]
 async fn g14_a_result_that_until_commit_cannot_store_fails_for_good() -> Result<()> {
     let (pool, locks) = shop().await?;
-    for body in [SWITCH, "DELETE FROM zklock_once", "SET TRANSACTION READ ONLY"] {
+    redeem_until_commit(&locks, SWITCH, &mut *pool.begin().await?).await?;
+    for body in ["DELETE FROM zklock_once", "SET TRANSACTION READ ONLY"] {
         let error = error_of(redeem_until_commit(&locks, body, &mut *pool.begin().await?).await);
         assert!(matches!(error, Error::NotCommitted { .. }) && !error.is_retryable(), "{error}");
     }

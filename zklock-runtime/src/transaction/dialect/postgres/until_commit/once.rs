@@ -85,10 +85,12 @@ pub(crate) async fn look_up(tx: &mut dyn DynTransaction, table: &str, once: &Onc
          AND answer IS DISTINCT FROM '{UNFINISHED}'"
     );
     tx.query("SAVEPOINT zklock_look_up", &[]).await.ok()?;
-    let found = tx.query(&text, &[&once.template, &once.key]).await;
-    if found.is_err() {
-        tx.query("ROLLBACK TO SAVEPOINT zklock_look_up", &[]).await.ok()?;
-    }
+    // A migration may have locked the table. The rollback also restores the caller's `lock_timeout`.
+    let found = match tx.query("SET LOCAL lock_timeout = '250ms'", &[]).await {
+        Ok(_) => tx.query(&text, &[&once.template, &once.key]).await,
+        failed => failed,
+    };
+    tx.query("ROLLBACK TO SAVEPOINT zklock_look_up", &[]).await.ok()?;
     tx.query("RELEASE SAVEPOINT zklock_look_up", &[]).await.ok()?;
     decode(&found.ok()??).ok()
 }
