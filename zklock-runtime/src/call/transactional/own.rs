@@ -87,15 +87,16 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
             self.call.continue_with(hold);
             let (call, pool, locks) = (&*self.call, self.pool, self.call.guard.locks());
             let fence = locks.databases().fence();
-            let connected = match self.kept.take() {
-                Some((connection, _permit)) => Connected::Idle(connection),
-                None => tokio::select! {
+            let connected = if let Some((connection, _permit)) = self.kept.take() {
+                Connected::Idle(connection)
+            } else {
+                tokio::select! {
                     biased;
                     connected = Connected::to(pool, hold, fence) => {
                         connected.map_err(|error| before_the_body(explain_exhausted_pool(call, pool, error)))?
                     }
                     () = starved_by_waiters(call, pool), if !self.is_try => return Ok(Attempted::NoConnection),
-                },
+                }
             };
             let begin = Begin {
                 pool: pool.clone(),
@@ -107,7 +108,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                 once: self.once.cloned(),
                 row_wait: wait.filter(|_| !self.spec.unfenced),
             };
-            match begin.on(connected).await {
+            match Box::pin(begin.on(connected)).await {
                 Err(Error::Busy { .. }) => return Ok(Attempted::Blocked),
                 begun => self.tx = Some(begun.map_err(before_the_body)?),
             }
