@@ -25,7 +25,11 @@ impl Locks {
     pub fn install(&self) {
         let mut installed = INSTALLED.write().unwrap_or_else(PoisonError::into_inner);
         let other = installed.as_ref().is_some_and(|other| other.id() != self.id() && !other.is_closed());
-        assert!(!other, "another `Locks` is already installed; close it first, or use `Locks::scope`");
+        assert!(
+            !other,
+            "another `Locks` is already installed; close it first. To use several at a time, as parallel tests \
+             do, write `locks = ..` in the attribute, or run the calls inside `Locks::scope`"
+        );
         *installed = Some(self.clone());
     }
 

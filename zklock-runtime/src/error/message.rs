@@ -60,8 +60,9 @@ impl Error {
                 f,
                 "lock \"{path}\" belongs to another lock store (the table `zklock_fence` records store \
                  {theirs}, but this process uses {ours}). Two stores do not exclude each other, so the \
-                 transaction did not run; connect to the same store as the other processes, or call \
-                 `Locks::adopt_fence` if all users of the locks have moved permanently"
+                 transaction did not run; connect to the same store as the other processes. If no process \
+                 uses the other store any more, as after tests with `memory:`, run `zklock adopt` or call \
+                 `Locks::adopt_fence`"
             ),
             Self::NotCommitted { path, rolled_back, source } => {
                 not_committed(f, path, *rolled_back, source, self.advice())
