@@ -13,9 +13,13 @@ use zklock::{
 };
 
 async fn extract(headers: &[&[u8]]) -> Result<IdempotencyKey, Error> {
+    extract_as(headers).await
+}
+
+async fn extract_as<T: FromRequestParts<(), Rejection = Error>>(headers: &[&[u8]]) -> Result<T, Error> {
     let request =
         headers.iter().fold(Request::builder(), |request, &key| request.header("idempotency-key", key));
-    IdempotencyKey::from_request_parts(&mut request.body(()).expect("a request").into_parts().0, &()).await
+    T::from_request_parts(&mut request.body(()).expect("a request").into_parts().0, &()).await
 }
 
 #[tokio::test]
@@ -32,6 +36,15 @@ async fn a_request_needs_exactly_one_valid_key() -> Result<()> {
         let key = extract(&[&header]).await.ok().map(|key| key.to_string().into_bytes());
         assert_eq!(key, (b' '..=b'~').contains(&byte).then(|| header.to_vec()));
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_optional_key_may_be_missing_but_not_invalid() -> Result<()> {
+    let extract = extract_as::<Option<IdempotencyKey>>;
+    assert_eq!(extract(&[]).await?, None);
+    assert_eq!(extract(&[b"k"]).await?, Some("k".parse()?));
+    assert!(extract(&[b" "]).await.is_err() && extract(&[b"a", b"b"]).await.is_err());
     Ok(())
 }
 

@@ -2,7 +2,10 @@
 
 use std::{fmt, str::FromStr};
 
-use axum::{extract::FromRequestParts, http::request::Parts};
+use axum::{
+    extract::{FromRequestParts, OptionalFromRequestParts},
+    http::request::Parts,
+};
 
 use crate::error::{Error, KEY_HEADER};
 
@@ -12,6 +15,8 @@ use crate::error::{Error, KEY_HEADER};
 /// The request must have exactly one such header, with 1 to 255 printable ASCII characters that are
 /// not all spaces. Any other request is rejected with [`Error::InvalidKey`] and the status 400.
 /// The key is the header's exact text, including any quotes.
+///
+/// An `Option<IdempotencyKey>` is `None` if the header is missing. It still rejects an invalid header.
 ///
 /// A test that calls a handler directly can parse a key:
 ///
@@ -37,14 +42,26 @@ impl<S: Sync> FromRequestParts<S> for IdempotencyKey {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
-        let mut headers = parts.headers.get_all(KEY_HEADER).iter();
-        let header = headers.next().ok_or_else(|| invalid("", "the header is missing"))?;
-        let key = String::from_utf8_lossy(header.as_bytes());
-        if headers.next().is_some() {
-            return Err(invalid(&key, "the header appears more than once"));
-        }
-        key.parse()
+        from_header(parts)?.ok_or_else(|| invalid("", "the header is missing"))
     }
+}
+
+impl<S: Sync> OptionalFromRequestParts<S> for IdempotencyKey {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Option<Self>, Error> {
+        from_header(parts)
+    }
+}
+
+fn from_header(parts: &Parts) -> Result<Option<IdempotencyKey>, Error> {
+    let mut headers = parts.headers.get_all(KEY_HEADER).iter();
+    let Some(header) = headers.next() else { return Ok(None) };
+    let key = String::from_utf8_lossy(header.as_bytes());
+    if headers.next().is_some() {
+        return Err(invalid(&key, "the header appears more than once"));
+    }
+    key.parse().map(Some)
 }
 
 impl FromStr for IdempotencyKey {
