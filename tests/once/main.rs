@@ -13,6 +13,7 @@ mod support;
 mod child;
 
 mod idempotency_key;
+mod keep;
 mod mariadb;
 mod mysql;
 mod postgres;

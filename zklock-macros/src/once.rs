@@ -32,7 +32,7 @@ pub(crate) struct Once {
     pub(crate) same: Vec<Part>,
     /// The span that type errors about the placeholder values point at.
     pub(crate) span: Span,
-    pub(crate) keep: Option<Duration>,
+    pub(crate) keep: Limit,
     /// The name that is stored in place of the function's own name.
     pub(crate) name: Option<String>,
 }
@@ -62,13 +62,6 @@ impl OnceArgs {
                          calls would run again; write a longer duration, or omit `keep` to \
                          remember keys forever";
                     return Err(syn::Error::new(key.span(), message));
-                }
-                if let Limit::Expression(expr) = &keep {
-                    return Err(syn::Error::new_spanned(
-                        expr,
-                        "`keep` does not accept an expression; write a duration such as \
-                         `\"30d\"`, or `\"none\"` to remember keys forever",
-                    ));
                 }
                 self.keep = Some((key.span(), keep));
             }
@@ -132,10 +125,7 @@ impl OnceArgs {
             same: same.unwrap_or_default(),
             span: at,
             name: self.name.as_ref().map(LitStr::value),
-            keep: match self.keep {
-                Some((_, Limit::Some(keep))) => Some(keep),
-                _ => None,
-            },
+            keep: self.keep.map_or(Limit::Default, |(_, keep)| keep),
         })
     }
 }

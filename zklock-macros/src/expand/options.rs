@@ -52,7 +52,6 @@ impl Expansion<'_> {
             )
         };
         let template = option(template.as_ref().map(|template| quote!(#template)));
-        let keep = option(keep.map(|keep| self.duration(keep)));
         let (key_values, same_values) = (values(key, *span), self.compared(same, *span));
         let (key, same) = (self.parts(key), self.parts(same));
         let binding = local("once");
@@ -61,6 +60,11 @@ impl Expansion<'_> {
             Path::Template(_) | Path::Expression(_) => (quote!(#rt::once), quote!(#path)),
         };
         let rename = name.as_ref().map(|name| quote!(let #binding = #rt::with_name(#binding, #name);));
+        let set_keep = matches!(keep, Limit::Expression(_)).then(|| {
+            let keep = self.limit(keep);
+            quote!(let #binding = #rt::with_keep(#binding, #keep);)
+        });
+        let keep = option(if let Limit::Some(keep) = keep { Some(self.duration(*keep)) } else { None });
         let (answers, codec) = (local("answers"), self.codec());
         let or_equal = self.or_equal(&answers);
         quote! {
@@ -82,6 +86,7 @@ impl Expansion<'_> {
                 #same_values,
             );
             #rename
+            #set_keep
             let #answers = #codec;
             #or_equal
         }

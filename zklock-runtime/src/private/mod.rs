@@ -38,7 +38,8 @@ pub use self::{
     },
     once::{
         Answers, Once, OnceSpec, Replay, Returns, Same, abandon_once, answers, begin_once, earlier, equal,
-        is_busy, note, once, once_all, own_locks, path_of, paths_of, returns, same, with_name, without_lock,
+        is_busy, note, once, once_all, own_locks, path_of, paths_of, returns, same, with_keep, with_name,
+        without_lock,
     },
     transaction::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,

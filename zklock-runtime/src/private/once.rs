@@ -7,7 +7,7 @@ pub mod same;
 
 use std::{fmt::Display, marker::PhantomData, sync::Arc};
 
-use super::{Boxed, Call, transaction::Connections};
+use super::{Boxed, Call, Limit, transaction::Connections};
 pub use crate::{
     call::transactional::once::{Answers, answers, earlier, note},
     transaction::{Once, OnceSpec, Replay},
@@ -62,6 +62,14 @@ pub fn with_name(mut once: Result<Arc<Once>, Error>, name: &str) -> Result<Arc<O
         once.rename(name);
     }
     once
+}
+
+/// Applies a `keep` that is an expression to a key that [`once`] or [`once_all`] has just built.
+pub fn with_keep(once: Result<Arc<Once>, Error>, keep: Limit) -> Result<Arc<Once>, Error> {
+    let mut once = once?;
+    // The `Arc` has not been cloned yet, so `get_mut` succeeds.
+    Arc::get_mut(&mut once).ok_or(Error::Closed)?.set_keep(keep.or(None))?;
+    Ok(once)
 }
 
 /// Returns the path to lock, or the error of an invalid key, so that the call fails before it

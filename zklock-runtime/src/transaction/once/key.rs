@@ -94,12 +94,20 @@ impl Once {
                 return Err(blank(value.to_owned(), argument));
             }
         }
+        let mut once = Self::assemble(paths, name, key, name, same, None);
+        once.set_keep(keep)?;
+        Ok(once)
+    }
+
+    /// Sets a `keep` that is known only at run time, so that the macro could not check it.
+    pub(crate) fn set_keep(&mut self, keep: Option<Duration>) -> Result<(), Error> {
         if keep == Some(Duration::ZERO) {
             let reason = "`keep` must not be zero, because the call could then run again immediately; use \
-                 `keep(None)` to keep the key forever";
+                 `None` to keep the key forever";
             return Err(Error::config(reason));
         }
-        Ok(Self::assemble(paths, name, key, name, same, keep))
+        self.keep = keep.filter(|&keep| keep <= LONGEST_KEEP);
+        Ok(())
     }
 
     /// Replaces the function name that is stored in the record, and nothing else.
