@@ -68,7 +68,7 @@
 //! | `sqlx-tls` | TLS for PostgreSQL and MySQL, with rustls | |
 //! | `redis` | locks in Redis and Valkey | |
 //! | `sea-orm` | SeaORM 2 in transactions, together with a database feature | `SeaOrmTx`, `sea_orm_pool`, `Error::from_db_err` |
-//! | `sqlx-0_8`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` | [`until_commit`](manual::guides::other_libraries) in the PostgreSQL transactions of that library | |
+//! | `sqlx-0_8`, `diesel-async-0_9`, `diesel-async-0_10`, `tokio-postgres-0_7`, `deadpool-postgres-0_15` | [`until_commit`](manual::guides::other_libraries) in the PostgreSQL transactions of that library | |
 //! | `metrics` | recording to the `metrics` crate | `MetricsObserver` |
 //! | `axum` | axum's types in annotated handlers | `IdempotencyKey`, `IntoResponse` for [`Error`] |
 //!

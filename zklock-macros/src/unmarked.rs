@@ -124,7 +124,9 @@ fn advice_for_other_library(ty: &Type, option: &str, sig: &Signature) -> Option<
     let is_transaction = is_named(referent, "Transaction") && mentions(referent.to_token_stream(), "'");
     let advice = if is_named(referent, "AsyncPgConnection") || has_bound(referent, sig, &["AsyncConnection"])
     {
-        format!("take a `&mut AsyncPgConnection`, enable zklock's feature `diesel-async-0_10`, and {option}")
+        format!(
+            "take a `&mut AsyncPgConnection`, enable zklock's feature `diesel-async-0_9` or `diesel-async-0_10`, and {option}"
+        )
     } else if is_named(referent, "AsyncMysqlConnection") {
         "`until_commit` supports diesel-async only on PostgreSQL, so lock the function that commits"
             .to_owned()

@@ -11,6 +11,8 @@ mod cause;
 mod classify;
 #[cfg(feature = "sqlx")]
 pub(crate) mod code;
+#[cfg(feature = "diesel-async-0_9")]
+pub(crate) mod diesel;
 mod http;
 mod marks;
 pub(crate) mod message;

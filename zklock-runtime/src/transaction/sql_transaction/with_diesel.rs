@@ -3,7 +3,6 @@
 use diesel::{
     deserialize::{self, QueryableByName},
     pg::Pg,
-    result::Error,
     row::NamedRow,
     sql_types::Text,
 };
@@ -13,6 +12,7 @@ use diesel_async::{
 };
 
 use super::{Reply, SqlError, SqlTransaction};
+use crate::error::diesel::sqlstate;
 
 impl SqlTransaction for AsyncPgConnection {
     async fn query_text(&mut self, sql: &str, parameters: &[&str]) -> Reply {
@@ -24,10 +24,7 @@ impl SqlTransaction for AsyncPgConnection {
                 parameters.iter().fold(query, |query, &value| query.bind::<Text, _>(value.to_owned()));
             query.load(self).await.map(|mut rows| rows.pop().map(|Value(value)| value))
         };
-        value.map_err(|error| {
-            let sqlstate = if let Error::DatabaseError(_, reply) = &error { reply.sqlstate() } else { None };
-            SqlError::new(sqlstate.map(|code| code.to_string()), error)
-        })
+        value.map_err(|error| SqlError::new(sqlstate(&error), error))
     }
 
     fn is_known_open(&mut self) -> bool {

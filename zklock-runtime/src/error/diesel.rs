@@ -1,0 +1,35 @@
+//! Finds the SQLSTATE of an error of diesel-async.
+
+use diesel::result::{DatabaseErrorKind, Error};
+
+use super::code::pg;
+
+/// The beginnings of PostgreSQL's English messages, for the codes that zklock acts on.
+const MESSAGES: [(&str, &str); 7] = [
+    ("deadlock detected", pg::DEADLOCK),
+    ("could not obtain lock on", pg::LOCK_NOT_AVAILABLE),
+    ("canceling statement due to lock timeout", pg::LOCK_NOT_AVAILABLE),
+    ("LOCK TABLE can only be used in transaction blocks", pg::NO_ACTIVE_TRANSACTION),
+    ("permission denied for", pg::INSUFFICIENT_PRIVILEGE),
+    ("invalid byte sequence for encoding", pg::UNENCODABLE[0]),
+    ("character with byte sequence", pg::UNENCODABLE[1]),
+];
+
+/// Returns the server's error code, if it is known.
+pub(crate) fn sqlstate(error: &Error) -> Option<String> {
+    let Error::DatabaseError(kind, reply) = error else { return None };
+    #[cfg(feature = "diesel-async-0_10")]
+    if let Some(code) = reply.sqlstate() {
+        return Some(code.to_string());
+    }
+    infer(*kind, reply.message()).map(str::to_owned)
+}
+
+/// diesel-async 0.9 drops the code of an error, and keeps only its kind and its message.
+fn infer(kind: DatabaseErrorKind, message: &str) -> Option<&'static str> {
+    match kind {
+        DatabaseErrorKind::SerializationFailure => Some(pg::SERIALIZATION_FAILURE),
+        DatabaseErrorKind::ReadOnlyTransaction => Some(pg::READ_ONLY_TRANSACTION),
+        _ => MESSAGES.iter().find(|(start, _)| message.starts_with(start)).map(|(_, code)| *code),
+    }
+}
