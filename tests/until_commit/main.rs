@@ -11,6 +11,7 @@ mod own_type;
 mod process;
 mod reentry;
 mod results;
+mod retrying;
 mod setups;
 #[path = "../support/size.rs"]
 mod size;

@@ -8,7 +8,7 @@ use super::Error;
 /// later attempt may succeed. Unlike [`Error::is_retryable`], this also covers the body's errors.
 ///
 /// The function searches `error` and its sources. If it finds a zklock [`Error`], that error
-/// decides. An error of sqlx or SeaORM is retryable if it reports a conflict with another
+/// decides. An error of a database library whose cargo feature is on is retryable if it reports a conflict with another
 /// transaction: a serialization failure, a deadlock, or a row or file that stayed locked. No other
 /// error is retryable, not even a broken connection, whose last statement may have taken effect.
 ///
@@ -35,7 +35,26 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
     if let Some(reply) = error.downcast_ref::<Box<dyn sqlx::error::DatabaseError>>() {
         return is_conflict(&**reply);
     }
+    #[cfg(feature = "sqlx-0_8")]
+    if let Some(reply) = error.downcast_ref::<Box<dyn sqlx_0_8::error::DatabaseError>>() {
+        let reply = reply.try_downcast_ref::<sqlx_0_8::postgres::PgDatabaseError>();
+        return reply.is_some_and(|reply| is_postgres_conflict(reply.code()));
+    }
+    #[cfg(feature = "tokio-postgres-0_7")]
+    if let Some(reply) = error.downcast_ref::<tokio_postgres::error::DbError>() {
+        return is_postgres_conflict(reply.code().code());
+    }
+    #[cfg(feature = "diesel-async-0_9")]
+    if let Some(code) = error.downcast_ref().and_then(super::diesel::sqlstate) {
+        return is_postgres_conflict(&code);
+    }
     source.is_some_and(is_retryable)
+}
+
+#[cfg(feature = "postgres")]
+fn is_postgres_conflict(sqlstate: &str) -> bool {
+    use super::code::pg;
+    matches!(sqlstate, pg::SERIALIZATION_FAILURE | pg::DEADLOCK | pg::LOCK_NOT_AVAILABLE)
 }
 
 /// Returns whether a statement failed because of another transaction. The type of `reply` is
@@ -44,8 +63,7 @@ pub fn is_retryable(error: &(dyn StdError + 'static)) -> bool {
 fn is_conflict(reply: &dyn sqlx::error::DatabaseError) -> bool {
     #[cfg(feature = "postgres")]
     if let Some(reply) = reply.try_downcast_ref::<sqlx::postgres::PgDatabaseError>() {
-        use super::code::pg;
-        return matches!(reply.code(), pg::SERIALIZATION_FAILURE | pg::DEADLOCK | pg::LOCK_NOT_AVAILABLE);
+        return is_postgres_conflict(reply.code());
     }
     #[cfg(feature = "mysql")]
     if let Some(reply) = reply.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
