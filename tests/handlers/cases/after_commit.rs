@@ -305,3 +305,29 @@ async fn the_work_can_take_locks_during_a_shutdown() -> Result<()> {
     assert!(locked.await.is_ok(), "the work did not get its lock");
     Ok(())
 }
+
+#[zk_lock(path = "/inner", locks = locks, transactional(pool = outer))]
+async fn report_held_locks(
+    locks: &Locks,
+    held: oneshot::Sender<usize>,
+    outer: &mut Connection,
+    #[tx] tx: &mut Connection,
+) -> Result<()> {
+    let locks = locks.clone();
+    Ok(after_commit(tx, async move { held.send(locks.snapshot().held.len()) }).await?)
+}
+
+#[tokio::test]
+async fn the_work_starts_after_the_locks_are_released() -> Result<()> {
+    let (url, _database) = database().await?;
+    let Shop { locks, pool, .. } = &Shop::open(&url, true).await?;
+    let (sender, held) = oneshot::channel();
+    let body = async |tx: &mut Connection| report_held_locks(locks, sender, tx).await;
+    let mut call = pin!(locks.mutex("/outer").transaction_on(pool, body));
+    // The caller is slow to handle each wake-up, so a task that the commit has spawned gets to run first.
+    while poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await?.is_pending() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert_eq!(held.await?, 0);
+    Ok(())
+}

@@ -22,10 +22,11 @@ use crate::{
 /// registered it, is rolled back. **A crash or an unknown outcome of the COMMIT skips it too,** so
 /// write work that must not be lost to an outbox table instead.
 ///
-/// The futures of one transaction run in the background, in the order of their registration, and
-/// without the lock. Each returns `()` or a `Result`, and zklock logs an `Err` or a panic. The call
-/// does not wait for them, but [`Locks::shutdown`](crate::Locks::shutdown) does, and they can still
-/// take locks meanwhile.
+/// The futures of one transaction run in the background, in the order of their registration, once the
+/// call has released its lock. The work of a later call on the same path can therefore overtake them.
+/// Each returns `()` or a `Result`, and zklock logs an `Err` or a panic. The call does not wait for
+/// them, but [`Locks::shutdown`](crate::Locks::shutdown) does, and they can still take locks meanwhile.
+/// [`Locks::close`](crate::Locks::close) does not wait, and logs a warning if any are unfinished.
 ///
 /// ```
 /// # use zklock_runtime as zklock;

@@ -230,6 +230,8 @@ impl Locks {
         let store = inner.store.clone();
         inner.background.stop_after(async move { store.close().await });
         inner.background.ended().await;
+        #[cfg(feature = "sqlx")]
+        inner.databases.warn_of_unfinished_work();
     }
 
     /// Returns `true` if [`close`](Self::close) has been called.

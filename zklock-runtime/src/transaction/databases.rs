@@ -10,7 +10,7 @@ use sqlx::Pool;
 use tokio::sync::Semaphore;
 
 use super::{Database, Fence, WeakTestTransaction, tables::pool_id};
-use crate::store::Store;
+use crate::{observe::log, store::Store};
 
 /// The database state of a `Locks`: the installed pools, which `transactional` uses by default, any
 /// test transactions, and the fence cache.
@@ -27,6 +27,8 @@ pub(crate) struct Databases {
     /// The registered test transactions. Each is a [`WeakTestTransaction`].
     test_transaction: Vec<Arc<dyn Any + Send + Sync>>,
     fence: Arc<Fence>,
+    /// Each transaction whose `after_commit` work is unfinished has a clone of this `Arc`.
+    commit_work: Arc<()>,
     #[cfg(feature = "postgres")]
     until_commit: Arc<super::until_commit::Context>,
 }
@@ -40,6 +42,7 @@ impl Default for Databases {
             allows_transaction_locks: true,
             test_transaction: Vec::new(),
             fence: Arc::default(),
+            commit_work: Arc::default(),
             #[cfg(feature = "postgres")]
             until_commit: Arc::default(),
         }
@@ -121,6 +124,20 @@ impl Databases {
     #[cfg(feature = "postgres")]
     pub(crate) fn until_commit(&self) -> &super::until_commit::Context {
         &self.until_commit
+    }
+
+    /// Counts the `after_commit` work of one transaction as unfinished, until the result is dropped.
+    pub(crate) fn track_commit_work(&self) -> Arc<()> {
+        self.commit_work.clone()
+    }
+
+    /// Logs a warning if the process would lose `after_commit` work by exiting now.
+    pub(crate) fn warn_of_unfinished_work(&self) {
+        let transactions = Arc::strong_count(&self.commit_work) - 1;
+        if transactions > 0 {
+            log!(warn: transactions, "the `Locks` was closed before all `after_commit` work had finished, and \
+                that work is lost if the process exits now; call `shutdown` with enough time to wait for it");
+        }
     }
 
     pub(crate) fn fence(&self) -> &Arc<Fence> {

@@ -1,4 +1,5 @@
-//! Collects the work that bodies register with `after_commit`, and starts it after the COMMIT.
+//! Collects the work that bodies register with `after_commit`, and starts it after the COMMIT and the
+//! release of the lock.
 //!
 //! Each call whose outcome zklock will learn has a [`WorkList`] in its frame. A joined call moves its
 //! work to its caller's list when its savepoint is released, and the outermost call starts the work.
@@ -10,8 +11,12 @@ use sqlx_core::transaction::TransactionManager;
 
 use super::begin::begin;
 use crate::{
-    call::{chain, granted::Call},
+    call::{
+        chain::{self, OpenTransaction},
+        granted::Call,
+    },
     error::Error,
+    handle::guard::Guard,
     observe::log,
     sync::Mutex,
     transaction::{
@@ -105,8 +110,13 @@ pub(crate) async fn register<DB: Database>(connection: &mut DB::Connection, work
     Ok(())
 }
 
-/// Commits `tx`. If that succeeds, the call's work is started or passed to the outer call.
-pub(super) fn commit<'a, DB: Database>(call: &Call, tx: Tx<'a, DB>) -> BoxFuture<'a, Result<(), Error>> {
+/// Commits `tx`. If that succeeds, the call's work is started or passed to the outer call. The work
+/// waits for the release of the call's lock, and of the locks that the transaction `open` has kept.
+pub(super) fn commit<'a, DB: Database>(
+    call: &Call,
+    open: Option<&OpenTransaction>,
+    tx: Tx<'a, DB>,
+) -> BoxFuture<'a, Result<(), Error>> {
     let Some(list) = call.frame.work_list() else { return tx.commit() };
     let State { work, is_uncertain, .. } = mem::take(&mut *list.state.lock());
     if is_uncertain {
@@ -123,8 +133,22 @@ pub(super) fn commit<'a, DB: Database>(call: &Call, tx: Tx<'a, DB>) -> BoxFuture
     if let Some(outer) = list.outer.clone() {
         return Box::pin(release(tx, work, outer));
     }
-    let (path, unfinished) = (call.guard.path().clone(), call.guard.locks().delay_shutdown());
+    let (path, locks) = (call.guard.path().clone(), call.guard.locks());
+    let unfinished = (locks.delay_shutdown(), locks.databases().track_commit_work());
+    let kept = open.into_iter().flat_map(|open| &open.joined);
+    let holds: Vec<_> = kept.chain([&call.guard]).map(Guard::hold).cloned().collect();
+    let (background, limit) = (locks.background().clone(), locks.grace().saturating_mul(2));
     Box::pin(tx.commit_and_spawn(async move {
+        let released = async {
+            for hold in holds {
+                hold.released().await;
+            }
+        };
+        // The limit keeps an unreachable store from delaying the work.
+        tokio::select! {
+            () = released => {}
+            () = background.sleep_until(background.clock().now() + limit) => {}
+        }
         for work in work {
             // Each future gets its own task, so that a panic does not affect the others.
             if let Some(error) = tokio::spawn(work).await.unwrap_or_else(|error| Some(error.to_string())) {

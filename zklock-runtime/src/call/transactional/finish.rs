@@ -185,7 +185,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     });
     let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
     let committed = match lost {
-        None => after_commit::commit(&call, tx).await,
+        None => after_commit::commit(&call, open.as_ref(), tx).await,
         Some(error) => Err(transaction::after_rollback(hold, error, tx.rollback().await)),
     };
     let Err(mut error) = committed else {
@@ -225,7 +225,7 @@ async fn check_snapshot<DB: Database>(
 /// savepoint still existed and was released. The outer transaction decides whether they commit.
 async fn commit_joined<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Error> {
     let connection = tx.connection_id();
-    let commit = after_commit::commit(&call, tx);
+    let commit = after_commit::commit(&call, None, tx);
     let mut joining = Joining { call: Some(call), connection, outcome: "unknown" };
     let Err(error) = commit.await else {
         joining.outcome = "joined";
