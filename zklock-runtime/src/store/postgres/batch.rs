@@ -32,14 +32,25 @@ const OWN_ROWS: &str = "l.ctid = ANY (ARRAY(SELECT (SELECT ctid FROM zklock_line
      FOR UPDATE SKIP LOCKED) FROM unnest($2::int8[]) v(place)))";
 
 pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) -> Vec<Statement> {
-    let Batch { heartbeat, leaves, joins, checks, reconcile, acknowledged, watch } = batch;
+    let Batch { heartbeat, skips_write, leaves, joins, checks, reconcile, acknowledged, watch } = batch;
     let session = format!("'{session}'");
     let with = |label, text, value| Statement { label, text, values: vec![session.clone(), value] };
     let mut all = Vec::new();
     if let Some(heartbeat) = heartbeat {
-        let text = format!(
-            "UPDATE zklock_session SET beat = $2 WHERE id = $1 AND beat < $2 AND beat >= $3 RETURNING {ALIVE}"
+        // Either statement locks the session's row until COMMIT, if the session is alive. The setting
+        // tells `join` the result, because another search for the row would pass all its versions again.
+        let (is_alive, result) = (
+            "id = $1 AND beat < $2 AND beat >= $3",
+            format!("{ALIVE}, set_config('zklock.is_alive', 'yes', true)"),
         );
+        let text = if *skips_write {
+            format!(
+                "WITH alive AS (SELECT FROM zklock_session WHERE {is_alive} FOR NO KEY UPDATE) \
+                 SELECT {result} FROM alive"
+            )
+        } else {
+            format!("UPDATE zklock_session SET beat = $2 WHERE {is_alive} RETURNING {result}")
+        };
         let values = vec![session.clone(), heartbeat.to_string(), acknowledged.to_string()];
         all.push(Statement { label: "beat", text, values });
     }
@@ -52,10 +63,8 @@ pub(super) fn statements(session: Uuid, batch: &Batch, connection: &Connection) 
             array(leaves.iter().copied()),
         ));
     }
-    if let Some(heartbeat) = heartbeat
-        && !joins.is_empty()
-    {
-        all.extend([serialize_joins(joins), join(&session, *heartbeat, joins)]);
+    if !joins.is_empty() {
+        all.extend([serialize_joins(joins), join(&session, joins)]);
     }
     let checked = joins.iter().map(|join| (join.entry, &join.path));
     let checked: Vec<_> = checked.chain(checks.iter().map(|check| (check.entry, &check.path))).collect();
@@ -110,14 +119,13 @@ fn serialize_joins(joins: &[Join]) -> Statement {
 /// Returns the statement that adds new lock requests to their queues. Each request gets a ticket,
 /// the number that orders the queue, from a sequence. The ticket is raised above the path's
 /// existing tickets if the sequence was reset, for example by a move with logical replication.
-fn join(session: &str, heartbeat: i64, joins: &[Join]) -> Statement {
+fn join(session: &str, joins: &[Join]) -> Statement {
     let text = include_str!("join.sql").trim_ascii_end();
     let texts = |of: fn(&Join) -> &str| {
         format!("ARRAY[{}]", list(joins, |text, join| write!(text, "{}", Quoted(of(join)))))
     };
     let values = vec![
         session.to_owned(),
-        heartbeat.to_string(),
         texts(|join| join.path.as_str()),
         array(joins.iter().map(|join| join.entry)),
         array(joins.iter().map(|join| join.kind.code())),

@@ -6,6 +6,6 @@ SELECT
         nth + coalesce((SELECT ticket FROM zklock_line l WHERE l.path = v.path ORDER BY ticket DESC LIMIT 1), 0)
     ),
     $1::uuid, place, kind, function
-FROM unnest($3::text[], $4::int8[], $5::int8[], $6::text[]) WITH ORDINALITY v(path, place, kind, function, nth)
-WHERE EXISTS (SELECT FROM zklock_session WHERE id = $1 AND beat = $2)
+FROM unnest($2::text[], $3::int8[], $4::int8[], $5::text[]) WITH ORDINALITY v(path, place, kind, function, nth)
+WHERE current_setting('zklock.is_alive', true) = 'yes'
 ORDER BY nth

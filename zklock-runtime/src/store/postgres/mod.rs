@@ -101,6 +101,7 @@ impl Server for Postgres {
     type Error = sqlx::Error;
 
     const SENDS_WAKEUPS: bool = true;
+    const CAN_SKIP_WRITE: bool = true;
 
     fn takes() -> Option<TypeId> {
         Some(TypeId::of::<Db>())

@@ -174,7 +174,7 @@ pub(super) fn survey() -> String {
 }
 
 /// Marks a session as ended, and deletes up to `MAX_REMOVED` of its lock requests. No new request
-/// can slip in. A process adds requests only together with a heartbeat, which must update the
+/// can slip in. A process adds requests only together with a heartbeat, which must lock the
 /// session row that is locked here.
 pub(super) fn end_session(session: Uuid, heartbeat: Option<i64>, may_notify: bool) -> String {
     let id = format!("'{session}'");

@@ -47,6 +47,10 @@ const GATHER_DELAY: Duration = Duration::from_millis(10);
 /// The shortest and longest pause before a batch is retried after a transient error.
 pub(super) const RETRY_DELAY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(160));
 
+/// How many heartbeats a process sends per session timeout while it has queue entries, and otherwise.
+const BUSY_HEARTBEATS: u32 = 12;
+const IDLE_HEARTBEATS: u32 = 4;
+
 /// How long the driver waits for the server to remove the session at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -185,7 +189,8 @@ impl<S: Server> Driver<S> {
             }
             let mut was_woken = false;
             let is_idle = self.shared.lock().queues.is_empty();
-            let next_heartbeat = self.last_heartbeat + self.session_timeout / if is_idle { 4 } else { 12 };
+            let next_heartbeat = self.last_heartbeat
+                + self.session_timeout / if is_idle { IDLE_HEARTBEATS } else { BUSY_HEARTBEATS };
             let is_reconciling = self.shared.lock().queues.is_reconciling();
             let next_page = if is_reconciling { self.last_page + PAGE_INTERVAL } else { Tick::NEVER };
             let next_check = self.next_check();
@@ -306,6 +311,11 @@ impl<S: Server> Driver<S> {
         // heartbeat confirms that the session still exists.
         if heartbeat_due || !batch.joins.is_empty() {
             session.counter.stamp(&mut batch, sent);
+            // Each connection starts with a heartbeat that is due, so its number is stored and shuts
+            // out the delayed batches of the previous connection.
+            batch.skips_write = S::CAN_SKIP_WRITE
+                && !heartbeat_due
+                && session.counter.is_fresh(self.session_timeout / BUSY_HEARTBEATS, sent);
         }
         let reply = self.server.send_batch(connection, session.id, &batch);
         let reply = match timeout(limit, reply).await {
@@ -328,8 +338,8 @@ impl<S: Server> Driver<S> {
             self.retry_delay = RETRY_DELAY;
         }
         self.shared.lock().limits.on_reply(&batch, replied.since(sent) < limit / 2);
-        if batch.heartbeat.is_some() {
-            session.counter.acknowledge(&batch);
+        if let Some(number) = batch.heartbeat.filter(|_| !batch.skips_write) {
+            session.counter.acknowledge(number, sent);
             let confirmed = sent.min(S::confirmed_at(connection));
             session.lease.confirm(confirmed + valid_for(self.session_timeout));
             session.lease.connected(true);

@@ -42,6 +42,10 @@ pub(crate) trait Server: Send + Sync + 'static {
     /// Whether the server implements [`wakeup`](Self::wakeup).
     const SENDS_WAKEUPS: bool = false;
 
+    /// Whether the server implements [`Batch::skips_write`]. This pays off if every write to the
+    /// session's row leaves a version that later reads must pass, as on PostgreSQL during a dump.
+    const CAN_SKIP_WRITE: bool = false;
+
     /// Returns the `TypeId` of the sqlx database, such as `Postgres`, if a transaction on that
     /// database can take these locks itself, without going through the queue.
     #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -289,6 +293,9 @@ pub(crate) struct Batch {
     /// has already reached this value. In the second case, the batch was delayed on a broken
     /// connection and a later batch has overtaken it.
     pub(crate) heartbeat: Option<i64>,
+    /// Whether the server checks `heartbeat` as usual and locks the session's row, but does not store
+    /// the number. Other processes cannot see such a heartbeat, so it must not extend the lease.
+    pub(crate) skips_write: bool,
     /// The number of the last heartbeat that the server acknowledged. If the stored counter is
     /// lower, the server has lost data, for example in a restore, and must report the session as
     /// expired.

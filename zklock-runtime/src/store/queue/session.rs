@@ -82,11 +82,13 @@ pub(super) struct Counter {
     origin: (i64, Tick),
     last: i64,
     acknowledged: i64,
+    /// The time when the acknowledged heartbeat was sent.
+    written: Option<Tick>,
 }
 
 impl Counter {
     pub(super) fn new(server_time: i64, now: Tick) -> Self {
-        Self { origin: (server_time, now), last: 0, acknowledged: 0 }
+        Self { origin: (server_time, now), last: 0, acknowledged: 0, written: None }
     }
 
     /// Adds the next heartbeat to the batch.
@@ -98,14 +100,19 @@ impl Counter {
         batch.acknowledged = self.acknowledged;
     }
 
-    /// Records that the server has stored the batch's heartbeat, if it had one.
-    pub(super) fn acknowledge(&mut self, batch: &Batch) {
-        self.acknowledged = batch.heartbeat.unwrap_or(self.acknowledged);
+    /// Records that the server has stored the heartbeat `number`, which was `sent` at that time.
+    pub(super) fn acknowledge(&mut self, number: i64, sent: Tick) {
+        (self.acknowledged, self.written) = (number, Some(sent));
+    }
+
+    /// Returns whether the server has stored a heartbeat that was sent less than `age` before `now`.
+    pub(super) fn is_fresh(&self, age: Duration, now: Tick) -> bool {
+        self.written.is_some_and(|written| now.since(written) < age)
     }
 
     /// Forgets the acknowledged heartbeat, because the counter of a new session starts at zero.
     pub(super) fn start_new_session(&mut self) {
-        self.acknowledged = 0;
+        (self.acknowledged, self.written) = (0, None);
     }
 }
 

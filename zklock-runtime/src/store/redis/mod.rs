@@ -118,7 +118,7 @@ impl Server for Redis {
         session: Uuid,
         batch: &Batch,
     ) -> RedisResult<Reply> {
-        let Batch { heartbeat, acknowledged, leaves, joins, checks, reconcile, watch } = batch;
+        let Batch { heartbeat, acknowledged, leaves, joins, checks, reconcile, watch, .. } = batch;
         let reply = connection.send_batch(session, |command| {
             let expected = reconcile.as_ref().map(|page| &page.expected);
             command.arg((heartbeat.unwrap_or(0), acknowledged, watch));

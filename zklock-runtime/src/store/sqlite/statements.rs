@@ -80,7 +80,7 @@ const WATCH: &str = "SELECT 4, id, beat, lease, process FROM (\
 const COMMIT: &str = "COMMIT";
 
 pub(super) fn batch(session: Uuid, ensemble: Uuid, batch: &Batch) -> Text {
-    let Batch { heartbeat, leaves, joins, checks, reconcile, acknowledged, watch } = batch;
+    let Batch { heartbeat, leaves, joins, checks, reconcile, acknowledged, watch, .. } = batch;
     let checked: Vec<i64> =
         joins.iter().map(|join| join.entry).chain(checks.iter().map(|check| check.entry)).collect();
     let (tries, permits, rule) = (kinds::tries(joins), kinds::permits(joins), Rule::of(batch));

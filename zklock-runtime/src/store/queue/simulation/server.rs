@@ -73,6 +73,7 @@ impl World {
                     && stored >= batch.acknowledged
             };
             match self.rows.sessions.iter_mut().find(|(id, stored)| *id == session && accepts(*stored)) {
+                Some(_) if batch.skips_write => {}
                 Some((_, stored)) => *stored = heartbeat.max(*stored),
                 None => return Reply { is_expired: true, ..Reply::default() },
             }
@@ -248,6 +249,8 @@ impl Link {
 impl Server for Link {
     type Connection = u32;
     type Error = Fault;
+
+    const CAN_SKIP_WRITE: bool = true;
 
     fn address(&self) -> String {
         "the simulation".to_owned()
