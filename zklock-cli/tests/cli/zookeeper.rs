@@ -67,6 +67,20 @@ async fn missing_permissions_are_reported() {
     assert_eq!(server.children(chroot.path()).await.unwrap(), before);
 }
 
+#[tokio::test]
+async fn doctor_fails_if_no_acl_permits_a_lock() {
+    let (server, mut site) = (ZooKeeper::shared().await.unwrap(), Site::new(Store::Sqlite).await);
+    let chroot = server.chroot("acl").await.unwrap();
+    site.url = chroot.url();
+    let orders = format!("{}/orders", chroot.path());
+    server.create_node(&orders, b"").await.unwrap();
+    server.set_permissions(chroot.path(), "ra").await.unwrap();
+    finish(site.zklock("doctor")).await.expect_code(0);
+    server.set_permissions(&orders, "ra").await.unwrap();
+    let report = finish(site.zklock("doctor")).await.expect_code(1).stdout;
+    assert!(report.contains("no lock can be taken") && report.contains("CREATE"), "{report}");
+}
+
 #[zk_lock(path = "/orders/1", locks = locks, transactional)]
 async fn pay(locks: &Locks, #[tx] _tx: &mut SqliteConnection) -> Result<(), zklock::Error> {
     Ok(())

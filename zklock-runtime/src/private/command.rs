@@ -12,8 +12,9 @@ pub async fn zookeeper_ids(builder: &crate::LocksBuilder) -> Result<Vec<crate::E
     crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).ids().await
 }
 
-/// Checks that a lock could be taken on ZooKeeper, without changing any node.
+/// Checks that a lock could be taken on ZooKeeper, without changing any node. Returns `Ok` with the
+/// refusal if that works only further down than directly below the chroot.
 #[cfg(feature = "zookeeper")]
-pub async fn zookeeper_dry_run(builder: &crate::LocksBuilder) -> Result<(), crate::Error> {
+pub async fn zookeeper_dry_run(builder: &crate::LocksBuilder) -> Result<Option<crate::Error>, crate::Error> {
     crate::store::zookeeper::ZooKeeperAdmin(builder.zookeeper_config()?).dry_run().await
 }

@@ -56,12 +56,18 @@ pub(super) async fn check(report: &mut Report, url: &str, store: &Store) {
     }
     let Ok(builder) = store.builder() else { return };
     match zookeeper_dry_run(&builder).await {
-        Ok(()) => report.add(Level::Ok, "lock", "a lock can be taken", ""),
-        Err(error @ zklock::Error::Refused { .. }) => report.add(
+        Ok(None) => report.add(Level::Ok, "lock", "a lock can be taken", ""),
+        Ok(Some(refusal)) => report.add(
             Level::Note,
             "lock",
-            format_args!("a trial lock failed: {error}"),
+            format_args!("a trial lock failed: {refusal}"),
             "Ignore this if your services use another login, or have the permission on their own paths.",
+        ),
+        Err(error @ zklock::Error::Refused { .. }) => report.add(
+            Level::Error,
+            "lock",
+            format_args!("no lock can be taken: {error}"),
+            "Change the ACL, or run this command with the credentials of your services.",
         ),
         Err(error) => report.add(Level::Warning, "lock", format_args!("a trial lock failed: {error}"), ""),
     }

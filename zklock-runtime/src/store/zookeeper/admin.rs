@@ -90,7 +90,7 @@ impl ZooKeeperAdmin {
 
     /// Checks that a service could take a lock, without changing any node.
     #[cfg(feature = "sqlx")]
-    pub(crate) async fn dry_run(&self) -> Result<(), Error> {
+    pub(crate) async fn dry_run(&self) -> Result<Option<Error>, Error> {
         self.with_tree(|tree| async move { dry_run::lock(&tree.into_root(), &self.0).await }).await
     }
 

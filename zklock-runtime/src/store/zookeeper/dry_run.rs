@@ -1,5 +1,7 @@
 //! Finds out whether a service could take a lock, without changing any node.
 
+use std::collections::VecDeque;
+
 use uuid::Uuid;
 use zookeeper_client as zk;
 
@@ -10,14 +12,50 @@ use super::{
 };
 use crate::error::Error;
 
-/// Returns the error that a service would get from connecting, or from locking a path directly below
-/// the chroot. `root` must have no chroot.
-pub(super) async fn lock(root: &zk::Client, config: &Config) -> Result<(), Error> {
+/// The number of nodes below which a lock is tried.
+const MAX_TRIED: usize = 1000;
+
+/// Returns the error that a service would get from connecting, or from locking any path. Returns
+/// `Ok` with the refusal if locks are refused directly below the chroot, but may work further down.
+/// `root` must have no chroot.
+pub(super) async fn lock(root: &zk::Client, config: &Config) -> Result<Option<Error>, Error> {
     let chroot = config.address.chroot();
     // A missing id is no obstacle, because a service that may create a lock below the chroot may also
     // create the id there.
     ensemble::find(root, config).await?;
-    let node = format!("{chroot}/_c_dry_run_{}", Uuid::new_v4());
+    match lock_below(root, config, chroot).await {
+        Err(refusal @ Error::Refused { .. }) if may_work_further_down(root, config).await? => {
+            Ok(Some(refusal))
+        }
+        result => result.map(|()| None),
+    }
+}
+
+/// Searches the nodes below the chroot for one whose ACL permits locks, because ZooKeeper's nodes do
+/// not inherit their ACLs. A tree that is too large to search counts as permitting them.
+async fn may_work_further_down(root: &zk::Client, config: &Config) -> Result<bool, Error> {
+    let (mut parents, mut tried) = (VecDeque::from([config.address.chroot().to_owned()]), 0);
+    while let Some(parent) = parents.pop_front() {
+        let children = match root.list_children(if parent.is_empty() { "/" } else { &parent }).await {
+            Err(zk::Error::NoAuth | zk::Error::NoNode) => continue,
+            children => children.map_err(|error| config.unavailable(Some(error)))?,
+        };
+        // No lock can have one of these names.
+        let nodes = children.iter().filter(|child| !child.starts_with("_c_"));
+        for node in nodes.map(|child| format!("{parent}/{child}")).filter(|node| node != "/zookeeper") {
+            tried += 1;
+            if tried > MAX_TRIED || lock_below(root, config, &node).await.is_ok() {
+                return Ok(true);
+            }
+            parents.push_back(node);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the error that a service would get from locking a path directly below `directory`.
+async fn lock_below(root: &zk::Client, config: &Config, directory: &str) -> Result<(), Error> {
+    let node = format!("{directory}/_c_dry_run_{}", Uuid::new_v4());
     let mut multi = root.new_multi_writer();
     // The last operation always fails, so the server applies none of them.
     multi
