@@ -5,10 +5,13 @@ use std::{
     sync::atomic::Ordering,
 };
 
-use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, postgres::PgRow, query, raw_sql};
+use sqlx::{
+    AssertSqlSafe, Connection as _, PgConnection, Postgres, Row as _, postgres::PgRow, query, raw_sql,
+};
 
 use super::{
     Identity,
+    floor::Floor,
     schemas::{IS_SPLIT, keys_of},
 };
 use crate::{
@@ -49,20 +52,7 @@ impl FenceTable for Postgres {
         row: &Row,
         server_table: Option<&str>,
     ) -> sqlx::Result<bool> {
-        // A new row copies its token from a special floor row. Lock that row during the copy, so
-        // that a cleanup of old rows cannot raise its token between the read and the insert.
-        let guard =
-            server_table.map_or_else(String::new, |table| format!("WHERE {}", stores(table, &row.ensemble)));
-        let text = format!(
-            "WITH floor AS (SELECT token FROM {table} WHERE path = {} FOR SHARE) \
-             INSERT INTO {table} (path, ensemble, token, attempt, writer) \
-             SELECT {}, {}, token, '', '' FROM floor {guard} ON CONFLICT (path) DO NOTHING",
-            Text(&row.floor),
-            Text(&row.key),
-            Bytes(&row.ensemble),
-            table = row.table,
-        );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
+        insert(connection, &[row], server_table).await
     }
 
     async fn check_row_security(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
@@ -126,24 +116,8 @@ impl FenceTable for Postgres {
     }
 
     async fn create_rows(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<()> {
-        let Some(Row { table, floor, ensemble, server_table, .. }) = rows.first() else { return Ok(()) };
-        let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
-        let guard = server_table.as_ref().map(|table| format!("WHERE {}", stores(table, ensemble)));
-        // New rows copy their token from a special floor row. Lock that row during the copy, so
-        // that a cleanup of old rows cannot raise its token between the read and the insert. If no
-        // row is missing, the floor row is not locked.
-        let text = format!(
-            "WITH missing AS (SELECT wanted FROM unnest(ARRAY[{}]) wanted \
-             WHERE NOT EXISTS (SELECT FROM {table} WHERE path = wanted)), \
-             floor AS (SELECT token FROM {table} WHERE path = {} AND EXISTS (SELECT FROM missing) FOR SHARE) \
-             INSERT INTO {table} (path, ensemble, token, attempt, writer) \
-             SELECT wanted, {}, token, '', '' FROM missing, floor {} ORDER BY wanted ON CONFLICT (path) DO NOTHING",
-            keys.join(", "),
-            Text(floor),
-            Bytes(ensemble),
-            guard.unwrap_or_default(),
-        );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        let server_table = rows.first().and_then(|row| row.server_table.as_deref());
+        insert(connection, rows, server_table).await.map(drop)
     }
 
     async fn advance_rows(
@@ -280,6 +254,50 @@ impl FenceTable for Postgres {
     }
 }
 
+/// Creates the missing ones of `rows` with the token of their floor row, and returns whether it has
+/// created any.
+async fn insert(
+    connection: &mut PgConnection,
+    rows: &[&Row],
+    server_table: Option<&str>,
+) -> sqlx::Result<bool> {
+    let Some(first) = rows.first() else { return Ok(false) };
+    // Outside a transaction, lock the floor row during the copy, so that a sweep cannot raise its token
+    // between the read and the insert. Inside one, `floor` explains why the token is checked afterwards.
+    let is_in_transaction = connection.is_in_transaction();
+    let text = insert_text(first, rows, server_table, if is_in_transaction { "" } else { "FOR SHARE" });
+    let inserted = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;
+    let Some(one) = inserted.first() else { return Ok(false) };
+    if is_in_transaction {
+        let floor = Floor::read(connection, first, None).await?.ok_or(sqlx::Error::RowNotFound)?;
+        if floor.token != from_hex(one.try_get(1)?) {
+            let keys = inserted.iter().map(|row| row.try_get(0)).collect::<sqlx::Result<Vec<_>>>()?;
+            floor.apply(connection, &first.table, &keys).await?;
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the INSERT for the missing ones of `rows`, which yields their keys and tokens. It reads the
+/// floor row of `first` with the clause `locking`, unless no row is missing.
+fn insert_text(first: &Row, rows: &[&Row], server_table: Option<&str>, locking: &str) -> String {
+    let Row { table, floor, ensemble, .. } = first;
+    let keys: Vec<_> = rows.iter().map(|row| Text(&row.key).to_string()).collect();
+    let guard = server_table.map(|table| format!("WHERE {}", stores(table, ensemble)));
+    format!(
+        "WITH missing AS (SELECT wanted FROM unnest(ARRAY[{}]) wanted \
+         WHERE NOT EXISTS (SELECT FROM {table} WHERE path = wanted)), \
+         floor AS (SELECT token FROM {table} WHERE path = {} AND EXISTS (SELECT FROM missing) {locking}) \
+         INSERT INTO {table} (path, ensemble, token, attempt, writer) \
+         SELECT wanted, {}, token, '', '' FROM missing, floor {} ORDER BY wanted ON CONFLICT (path) DO NOTHING \
+         RETURNING path, encode(token, 'hex')",
+        keys.join(", "),
+        Text(floor),
+        Bytes(ensemble),
+        guard.unwrap_or_default(),
+    )
+}
+
 /// Returns an SQL condition that is true if the table `server_table` contains the lock store id
 /// `ensemble`.
 fn stores(server_table: &str, ensemble: &[u8]) -> String {
@@ -313,7 +331,7 @@ impl fmt::Display for Text<'_> {
 }
 
 /// Decodes the output of PostgreSQL's `encode(.., 'hex')`.
-fn from_hex(text: &str) -> Vec<u8> {
+pub(super) fn from_hex(text: &str) -> Vec<u8> {
     let byte = |at: usize| text.get(at..at + 2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
     (0..text.len()).step_by(2).map_while(byte).collect()
 }

@@ -7,11 +7,12 @@
 
 use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Row as _, query, query_as, raw_sql};
+use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Row as _, query, query_scalar};
 
 use super::{
     advance::Query,
-    fence::{Bytes, Text},
+    fence::Text,
+    floor::Floor,
     schemas::{IS_SPLIT, lock_key},
 };
 use crate::{
@@ -42,9 +43,8 @@ pub(super) async fn advance(
     if bound(update, row).fetch_optional(&mut *connection).await?.is_some() {
         return Ok(true);
     }
-    let settings = format!("SELECT {IS_SERIALIZABLE}, current_setting('enable_seqscan')::bool");
-    let (is_serializable, allows_scans): (bool, bool) =
-        query_as(AssertSqlSafe(settings)).fetch_one(&mut *connection).await?;
+    let is_serializable: bool =
+        query_scalar(AssertSqlSafe(format!("SELECT {IS_SERIALIZABLE}"))).fetch_one(&mut *connection).await?;
     if !is_serializable {
         return Ok(false);
     }
@@ -60,13 +60,13 @@ pub(super) async fn advance(
     }
     let last_seen = FLOOR_ADDRESS.lock().clone();
     if let Some(address) = last_seen
-        && is_above_floor(connection, row, &address, allows_scans).await?
+        && is_above_floor(connection, row, &address).await?
     {
         return Ok(true);
     }
     if let Some(pool) = pool
         && let Some(address) = locate_floor(pool, row, remaining).await
-        && is_above_floor(connection, row, &address, allows_scans).await?
+        && is_above_floor(connection, row, &address).await?
     {
         return Ok(true);
     }
@@ -101,25 +101,12 @@ fn bound(text: String, row: &Row) -> Query {
         .bind(&writer[..])
 }
 
-/// Returns `true` if the floor row is at `address`, and admits the token of `row`. The floor row then
-/// stays locked. If a sweep has raised it since the snapshot, the server fails the transaction.
-async fn is_above_floor(
-    connection: &mut PgConnection,
-    row: &Row,
-    address: &str,
-    allows_scans: bool,
-) -> sqlx::Result<bool> {
-    // The concatenation keeps the planner from using the index.
-    let text = format!(
-        "SET LOCAL enable_seqscan = off; \
-         SELECT 1 FROM {} WHERE ctid = {}::tid AND path || '' = {} AND token < {} FOR SHARE; \
-         SET LOCAL enable_seqscan = {allows_scans}",
-        row.table,
-        Text(address),
-        Text(&row.floor),
-        Bytes(&row.token),
-    );
-    Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())
+/// Returns `true` if the floor row is at `address`, and admits the token of `row`. If a sweep has raised
+/// the floor since the snapshot, the server fails the transaction.
+async fn is_above_floor(connection: &mut PgConnection, row: &Row, address: &str) -> sqlx::Result<bool> {
+    Ok(Floor::read(connection, row, Some(address))
+        .await?
+        .is_some_and(|floor| floor.token[..] < row.token[..]))
 }
 
 /// The address at which this process has last seen a floor row. It is only a hint, so several
@@ -145,13 +132,10 @@ async fn search_for_floor(connection: &mut PgConnection, row: &Row) -> sqlx::Res
         let why = "the lock tables were emptied or replaced after the lock was granted";
         return Err(sqlx::Error::Io(std::io::Error::other(why)));
     }
-    let text = format!("SELECT ctid::text, token FROM {table} WHERE path = $1 FOR SHARE");
-    let (address, lowest): (String, Vec<u8>) =
-        query_as(AssertSqlSafe(text)).bind(floor).fetch_one(&mut *connection).await?;
-    *FLOOR_ADDRESS.lock() = Some(address);
-    if lowest[..] < row.token[..] {
+    let floor = Floor::read(connection, row, None).await?.ok_or(sqlx::Error::RowNotFound)?;
+    *FLOOR_ADDRESS.lock() = Some(floor.address.clone());
+    if floor.token[..] < row.token[..] {
         return Ok(true);
     }
-    let text = format!("UPDATE {table} SET token = $2, attempt = '', writer = '' WHERE path = $1");
-    query(AssertSqlSafe(text)).bind(key).bind(lowest).execute(connection).await.map(|_| false)
+    floor.apply(connection, table, &[key]).await.map(|()| false)
 }

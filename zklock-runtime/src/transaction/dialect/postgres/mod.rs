@@ -10,6 +10,7 @@
 mod abort;
 mod advance;
 mod fence;
+mod floor;
 mod function;
 mod join;
 mod limits;
