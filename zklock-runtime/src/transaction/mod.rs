@@ -41,6 +41,7 @@ mod fence;
 mod function;
 mod join;
 mod lost_commit;
+mod maintenance;
 mod once;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 mod own_lock;

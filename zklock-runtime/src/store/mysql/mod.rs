@@ -45,7 +45,7 @@ use self::{
 };
 pub(crate) use self::{
     label::Label,
-    statements::{Hex, SERVER, SETTINGS, deciding},
+    statements::{Hex, SERVER, SETTING_NAMES, SETTINGS, deciding},
 };
 use crate::{
     error::{Error, code::my},

@@ -38,8 +38,8 @@ pub(super) const UNFINISHED: i64 = 21;
 pub(crate) const SERVER: &str = "CONCAT_WS(' ', @@hostname, @@port, @@server_id)";
 
 /// A SET statement that overrides the session variables on which zklock's SQL depends, because an
-/// operator may have changed their defaults. The old values are not restored, so never use it on a
-/// connection that later runs a user's function.
+/// operator may have changed their defaults. Restore the [`SETTING_NAMES`] before the
+/// connection runs a user's function.
 ///
 /// Most importantly, `sql_select_limit` would truncate results, and a missing row would make a held
 /// path look free.
@@ -47,6 +47,20 @@ pub(crate) const SETTINGS: &str = "SET SESSION autocommit = 1, completion_type =
      sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0, \
      sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', foreign_key_checks = 1, unique_checks = 1, \
      character_set_results = utf8mb4";
+
+/// The variables that [`SETTINGS`] changes, and the limit that a sweep adds.
+pub(crate) const SETTING_NAMES: [&str; 10] = [
+    "autocommit",
+    "completion_type",
+    "sql_select_limit",
+    "sql_big_selects",
+    "sql_safe_updates",
+    "sql_mode",
+    "foreign_key_checks",
+    "unique_checks",
+    "character_set_results",
+    "innodb_lock_wait_timeout",
+];
 
 /// Starts a transaction without a statement timeout, which would cut short the wait in
 /// [`begin_run`].

@@ -3,10 +3,10 @@
 
 use sqlx::Pool;
 
-use super::{Borrowed, CLOSED};
+use super::CLOSED;
 use crate::{
     token::Ensemble,
-    transaction::{database::Database, tables::TABLE},
+    transaction::{database::Database, maintenance::Borrowed, tables::TABLE},
 };
 
 /// Assigns fence rows that were written under other lock stores to the store `ensemble`. With a
@@ -47,8 +47,7 @@ pub(crate) async fn adopt<DB: Database>(
         adopted += DB::adopt(connection, &floor, &ensemble, None).await?;
     }
     DB::check_adopted(connection, &ensemble, key.as_deref()).await?;
-    borrowed.is_done = true;
-    Ok(adopted)
+    borrowed.give_back(Ok(adopted)).await
 }
 
 /// Shuts out all other lock stores by giving their floor rows the `CLOSED` token, which new rows

@@ -32,13 +32,13 @@ use std::{
 };
 
 use sha2::{Digest, Sha256};
-use sqlx::{ColumnIndex, ConnectOptions, Connection, Decode, Pool, Type, pool::PoolConnection};
+use sqlx::{ColumnIndex, ConnectOptions, Connection, Decode, Pool, Type};
 use uuid::Uuid;
 
 pub(crate) use self::{
     adopt::adopt,
     list::{advance_all, advance_all_joined},
-    sweep::clean_up,
+    sweep::{clean_up, next_page},
     table::{FenceTable, Old},
 };
 use super::{
@@ -326,35 +326,6 @@ async fn attempt<DB: Database>(
 /// The number of old fence rows that are deleted at a time. While a batch is being deleted, a call
 /// that has to create a new fence row waits.
 pub(super) const BATCH: usize = 500;
-
-/// A pool connection for maintenance work, which may leave an open transaction or changed settings
-/// behind. It is closed on drop, except on SQLite once `is_done` is set.
-pub(super) struct Borrowed<DB: Database> {
-    pub(super) connection: PoolConnection<DB>,
-    pub(super) is_done: bool,
-}
-
-impl<DB: Database> Borrowed<DB> {
-    pub(super) async fn of(pool: &Pool<DB>) -> sqlx::Result<Self> {
-        Ok(Self { connection: pool.acquire().await?, is_done: false })
-    }
-
-    /// Borrows a connection for work that never leaves a transaction open on SQLite, even if it
-    /// fails.
-    pub(super) async fn for_a_batch(pool: &Pool<DB>) -> sqlx::Result<Self> {
-        Ok(Self { connection: pool.acquire().await?, is_done: true })
-    }
-}
-
-impl<DB: Database> Drop for Borrowed<DB> {
-    fn drop(&mut self) {
-        // Keep a clean SQLite connection open, because closing the last one destroys an in-memory
-        // database.
-        if !(self.is_done && DB::IN_PROCESS) {
-            self.connection.close_on_drop();
-        }
-    }
-}
 
 impl Row {
     pub(crate) fn new(hold: &Hold, writer: Uuid, table: Arc<str>) -> Self {

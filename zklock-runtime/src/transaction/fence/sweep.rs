@@ -7,17 +7,18 @@
 //! The raised floor would also reject a current holder that has an older token and no row yet. The
 //! sweep therefore first asks the lock store which paths and tokens are in use.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{collections::HashSet, fmt::Display, future::ready, sync::Arc, time::Duration};
 
 use sqlx::Pool;
 
-use super::{BATCH, Borrowed, CLOSED, CreateIn, Fence, NotReady, Old, Row, create, floor};
+use super::{BATCH, CLOSED, Fence, Old, Row, floor};
 use crate::{
     background::clock::Tick,
     store::{InUse, Store},
     token::Ensemble,
     transaction::{
         database::Database,
+        maintenance::{Borrowed, within_time_limit},
         tables::{TABLE, pool_id},
     },
 };
@@ -25,11 +26,16 @@ use crate::{
 /// How long an unused fence row is kept.
 const AGE: Duration = Duration::from_hours(24);
 /// The delay between a pool's first transaction and its first sweep, which keeps the sweep away
-/// from service startup.
-const FIRST: Duration = Duration::from_mins(5);
+/// from service startup. It is short, because the processes of some services live only for minutes.
+const FIRST: Duration = Duration::from_mins(1);
 const EVERY: Duration = Duration::from_hours(1);
 /// The pause between two batches of a sweep.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The number of rows that one statement searches for old ones.
+const PAGE: usize = 5000;
+/// How often a batch is tried while other transactions have its rows locked, and the pause between tries.
+const TRIES: u32 = 50;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The upper limit for the `older_than` argument of `clean_up`. No row is this old, and a much
 /// larger duration could overflow when the database subtracts it from the current time.
 const OLDEST: Duration = Duration::from_hours(50 * 365 * 24);
@@ -46,9 +52,13 @@ impl Fence {
             return None;
         }
         let (pool, table, in_use) = (pool.clone(), self.tables.of(pool).fence, locks.in_use());
+        let ensemble = locks.ensemble(Tick::now() + FIRST);
         let sweep = async move {
-            let Some(in_use) = in_use.await else { return };
-            match sweep(&pool, &table, &in_use).await {
+            // Locks in memory cannot see the holders in other processes.
+            let Some(ensemble) = ensemble.await.ok().filter(|ensemble| *ensemble != Ensemble::MEMORY) else {
+                return;
+            };
+            match sweep(&pool, &table, ensemble, in_use).await {
                 Ok(rows) => tracing::debug!(target: "zklock", rows, "unused rows were deleted from \
                     `zklock_fence`"),
                 // Log only at debug level. A common cause is a user without the DELETE privilege,
@@ -80,15 +90,18 @@ impl Fence {
     }
 }
 
-async fn sweep<DB: Database>(pool: &Pool<DB>, table: &Arc<str>, in_use: &InUse) -> sqlx::Result<u64> {
-    let deleted = delete_old(pool, table, in_use, AGE, PAUSE).await?;
+async fn sweep<DB: Database>(
+    pool: &Pool<DB>,
+    table: &Arc<str>,
+    ensemble: Ensemble,
+    in_use: impl Future<Output = Option<InUse>>,
+) -> sqlx::Result<u64> {
+    let deleted = delete_old(pool, table, ensemble, in_use, AGE, PAUSE).await?;
     let mut after = String::new();
     loop {
         let mut borrowed = Borrowed::for_a_batch(pool).await?;
-        let Some(last) = DB::delete_paths(&mut borrowed.connection, &after).await? else {
-            return Ok(deleted);
-        };
-        drop(borrowed);
+        let last = within_time_limit(DB::delete_paths(&mut borrowed.connection, &after)).await;
+        let Some(last) = borrowed.give_back(last).await? else { return Ok(deleted) };
         after = last;
         tokio::time::sleep(PAUSE).await;
     }
@@ -106,18 +119,27 @@ pub(crate) async fn clean_up<DB: Database>(
     older_than: Duration,
 ) -> sqlx::Result<u64> {
     let nothing = InUse { ensemble, paths: Vec::new(), tokens_from: None };
-    delete_old(pool, &TABLE.into(), &nothing, older_than.min(OLDEST), Duration::ZERO).await
+    let age = older_than.min(OLDEST);
+    delete_old(pool, &TABLE.into(), ensemble, ready(Some(nothing)), age, Duration::ZERO).await
 }
 
+/// Deletes the old rows that `in_use` does not need. That future asks the lock store on a new connection,
+/// so it is awaited only if there are old rows.
 async fn delete_old<DB: Database>(
     pool: &Pool<DB>,
     table: &Arc<str>,
-    in_use: &InUse,
+    ensemble: Ensemble,
+    in_use: impl Future<Output = Option<InUse>>,
     age: Duration,
     pause: Duration,
 ) -> sqlx::Result<u64> {
-    let InUse { ensemble, ref paths, tokens_from } = *in_use;
     let old = Old { table, floor: floor(ensemble), ensemble: ensemble.to_bytes(), age };
+    let mut after = String::new();
+    let Some(mut rows) = next_old_rows(pool, &old, &mut after, pause).await? else { return Ok(0) };
+    let Some(InUse { paths, tokens_from, .. }) = in_use.await.filter(|in_use| in_use.ensemble == ensemble)
+    else {
+        return Ok(0);
+    };
     let mut needed: Vec<_> = paths.iter().map(|path| Row::named(path, ensemble, table.clone())).collect();
     let kept: HashSet<_> = needed.iter().map(|row| row.key.clone()).collect();
     let may_go = |(key, token): &(String, Vec<u8>)| {
@@ -128,32 +150,105 @@ async fn delete_old<DB: Database>(
             && *token != CLOSED
             && tokens_from.is_none_or(|lowest| token[..] < lowest.to_bytes()[..])
     };
-    let (mut deleted, mut after) = (0, String::new());
+    let mut deleted = 0;
     loop {
-        let mut borrowed = Borrowed::for_a_batch(pool).await?;
-        let connection = &mut *borrowed.connection;
-        let rows = DB::old_rows(connection, &old, &after).await?;
-        let last = rows.get(BATCH - 1).map(|(key, _)| key.clone());
         let (keys, tokens): (Vec<_>, Vec<_>) = rows.into_iter().filter(may_go).unzip();
         if let Some(highest) = tokens.iter().max() {
-            DB::create_floor(connection, old.table, &old.floor, &old.ensemble).await?;
-            // The deletion below raises the minimum token with which new rows start. Create the
-            // rows of all currently locked paths first. Otherwise a holder that has not begun a
-            // transaction yet could get a row with a higher token than its own, and be rejected.
-            for row in std::mem::take(&mut needed) {
-                match create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: false }).await {
-                    Ok(()) => {}
-                    Err(NotReady::Failed(error)) => return Err(error),
-                    Err(NotReady::NoTable(_)) => return Ok(deleted),
-                }
-            }
-            deleted += DB::delete_rows(connection, &old, &keys, highest).await?;
+            deleted += delete_with_retries(pool, &old, &mut needed, &keys, highest).await?;
         }
-        drop(borrowed);
-        let Some(last) = last else { return Ok(deleted) };
-        after = last;
+        tokio::time::sleep(pause).await;
+        let Some(next) = next_old_rows(pool, &old, &mut after, pause).await? else { return Ok(deleted) };
+        rows = next;
+    }
+}
+
+/// Returns the keys and tokens of the next old rows behind the key `after`, and moves `after` past them.
+async fn next_old_rows<DB: Database>(
+    pool: &Pool<DB>,
+    old: &Old<'_>,
+    after: &mut String,
+    pause: Duration,
+) -> sqlx::Result<Option<Vec<(String, Vec<u8>)>>> {
+    loop {
+        let mut borrowed = Borrowed::for_a_batch(pool).await?;
+        let page = within_time_limit(DB::old_rows(&mut borrowed.connection, old, after)).await;
+        let page = borrowed.give_back(page).await?;
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        after.clone_from(last);
+        let rows: Vec<_> = page.into_iter().filter_map(|(key, token)| Some((key, token?))).collect();
+        if !rows.is_empty() {
+            return Ok(Some(rows));
+        }
         tokio::time::sleep(pause).await;
     }
+}
+
+/// Returns a query that searches the next [`PAGE`] rows of `table` behind the path `after`, which it calls
+/// `page`. It yields the `path` and the `value` of up to [`BATCH`] rows that meet `condition`. It also yields
+/// the last row of a full page, without a value unless it meets `condition`. The search is therefore over
+/// when there are no rows, and otherwise continues behind the last one.
+pub(crate) fn next_page(table: &str, after: impl Display, condition: &str, value: &str) -> String {
+    format!(
+        "SELECT path, CASE WHEN is_wanted THEN {value} END \
+         FROM (SELECT page.*, ({condition}) AS is_wanted, row_number() OVER (ORDER BY path) AS nth \
+         FROM (SELECT * FROM {table} WHERE path > {after} ORDER BY path LIMIT {PAGE}) page) numbered \
+         WHERE is_wanted OR nth = {PAGE} ORDER BY path LIMIT {BATCH}"
+    )
+}
+
+/// Repeats [`delete`] while it meets locked rows. Between the tries, the sweep holds neither a snapshot
+/// nor a connection.
+async fn delete_with_retries<DB: Database>(
+    pool: &Pool<DB>,
+    old: &Old<'_>,
+    needed: &mut Vec<Row>,
+    keys: &[String],
+    highest: &[u8],
+) -> sqlx::Result<u64> {
+    let mut tries = 0;
+    loop {
+        let (mut borrowed, before) = (Borrowed::for_a_batch(pool).await?, needed.len());
+        let deleted =
+            within_time_limit(delete::<DB>(&mut borrowed.connection, old, needed, keys, highest)).await;
+        tries = if needed.len() < before { 1 } else { tries + 1 };
+        match borrowed.give_back(deleted).await {
+            Err(error) if tries < TRIES && has_met_a_lock::<DB>(&error) => {}
+            deleted => return deleted,
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn has_met_a_lock<DB: Database>(error: &sqlx::Error) -> bool {
+    #[cfg(feature = "mysql")]
+    if crate::error::code::my::is_locked(error) {
+        return true;
+    }
+    DB::is_wait_over(error) || DB::is_conflict(error)
+}
+
+/// Creates the `needed` rows and removes them from that list. Then deletes the rows `keys`.
+async fn delete<DB: Database>(
+    connection: &mut DB::Connection,
+    old: &Old<'_>,
+    needed: &mut Vec<Row>,
+    keys: &[String],
+    highest: &[u8],
+) -> sqlx::Result<u64> {
+    // Each insert follows a read, because inserting an existing row would wait for that row's lock.
+    if DB::read_row(connection, old.table, &old.floor).await?.is_none() {
+        DB::create_floor(connection, old.table, &old.floor, &old.ensemble).await?;
+    }
+    // The deletion raises the minimum token with which new rows start. Create the rows of all currently
+    // locked paths first. Otherwise a holder that has not begun a transaction yet could get a row with a
+    // higher token than its own, and be rejected.
+    while let Some(row) = needed.last() {
+        if DB::read_row(connection, old.table, &row.key).await?.is_none() {
+            DB::create_kept_row(connection, row).await?;
+        }
+        needed.pop();
+    }
+    DB::delete_rows(connection, old, keys, highest).await
 }
 
 #[cfg(test)]
@@ -163,9 +258,9 @@ mod tests {
     #[test]
     fn each_pool_is_swept_soon_after_its_first_use_and_then_hourly() {
         let (fence, start) = (Fence::default(), Tick::now());
-        let minutes = [0, 4, 5, 6, 64, 65, 5000];
+        let seconds = [0, 59, 60, 61, 3659, 3660, 300_000];
         for pool in [1, 2] {
-            let due = minutes.map(|minute| fence.claim_sweep(pool, start + Duration::from_mins(minute)));
+            let due = seconds.map(|second| fence.claim_sweep(pool, start + Duration::from_secs(second)));
             assert_eq!(due, [false, false, true, false, false, true, true]);
         }
     }

@@ -91,19 +91,36 @@ pub trait FenceTable: Driver {
         Self::advance_rows(connection, None, rows)
     }
 
-    /// Returns the keys and tokens of the next batch of old rows, in key order, starting after the
-    /// key `after`.
+    /// Saves the session's settings that the statements of a sweep or of an adoption change. With
+    /// `is_sweep`, this also limits the wait for a locked row.
+    fn save_settings(_connection: &mut Self::Connection, _is_sweep: bool) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
+    /// Ends the transaction of a failed sweep, if any, and restores the saved settings.
+    fn restore_settings(_connection: &mut Self::Connection) -> impl SqlFuture<()> {
+        async { Ok(()) }
+    }
+
+    /// Does the same as [`create_row`](Self::create_row) for a sweep, which must not wait for long if an
+    /// open transaction has inserted the row.
+    fn create_kept_row(connection: &mut Self::Connection, row: &Row) -> impl SqlFuture<bool> {
+        Self::create_row(connection, row, None)
+    }
+
+    /// Returns the result of [`next_page`](super::next_page), with the tokens of the old rows.
     fn old_rows(
         connection: &mut Self::Connection,
         old: &Old<'_>,
         after: &str,
-    ) -> impl SqlFuture<Vec<(String, Vec<u8>)>>;
+    ) -> impl SqlFuture<Vec<(String, Option<Vec<u8>>)>>;
 
     /// Raises the floor (the initial token of new rows) to `highest`. Then deletes the rows in
     /// `keys` that are still old, are not locked, and have a token of at most `highest`. Returns
     /// the number of deleted rows.
     ///
-    /// All statements are sent in one message, so a paused client cannot keep rows locked.
+    /// All statements are sent in one message, so a paused client cannot keep rows locked. They wait
+    /// at most briefly for the floor row, because calls on new paths would queue behind them.
     fn delete_rows(
         connection: &mut Self::Connection,
         old: &Old<'_>,

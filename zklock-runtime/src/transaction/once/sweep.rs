@@ -11,7 +11,10 @@ use sqlx::Pool;
 use crate::{
     background::clock::Tick,
     sync::Mutex,
-    transaction::{database::Database, fence::Borrowed},
+    transaction::{
+        database::Database,
+        maintenance::{Borrowed, within_time_limit},
+    },
 };
 
 /// How often a process deletes expired `once` records, per pool.
@@ -57,9 +60,8 @@ fn claim_sweep(pool: &Known) -> bool {
 async fn clean_up<DB: Database>(pool: &Pool<DB>, table: &str) -> sqlx::Result<()> {
     loop {
         let mut borrowed = Borrowed::<DB>::for_a_batch(pool).await?;
-        let deleted = DB::clean_up_records(&mut borrowed.connection, table).await?;
-        drop(borrowed);
-        if deleted < super::BATCH {
+        let deleted = within_time_limit(DB::clean_up_records(&mut borrowed.connection, table)).await;
+        if borrowed.give_back(deleted).await? < super::BATCH {
             return Ok(());
         }
         tokio::time::sleep(PAUSE).await;

@@ -8,10 +8,10 @@ use std::{collections::HashSet, fmt::Write};
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
 
 use super::{Hex, Identity, Reply, replies, snapshot, update};
-use crate::store::mysql::SETTINGS;
+use crate::store::mysql::{SETTING_NAMES, SETTINGS};
 use crate::transaction::{
     database::Driver,
-    fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored},
+    fence::{FLOOR, FenceTable, Old, Row, Stored, next_page},
 };
 
 impl FenceTable for MySql {
@@ -161,16 +161,28 @@ impl FenceTable for MySql {
         Ok(is_advanced)
     }
 
+    async fn save_settings(connection: &mut MySqlConnection, is_sweep: bool) -> sqlx::Result<()> {
+        let saved = SETTING_NAMES.map(|name| format!("@zklock_saved_{name} = @@SESSION.{name}")).join(", ");
+        let limit = if is_sweep { ", innodb_lock_wait_timeout = 1" } else { "" };
+        let text = format!("SET {saved}; {SETTINGS}{limit}");
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
+    async fn restore_settings(connection: &mut MySqlConnection) -> sqlx::Result<()> {
+        let saved = SETTING_NAMES.map(|name| format!("{name} = @zklock_saved_{name}")).join(", ");
+        raw_sql(AssertSqlSafe(format!("SET SESSION completion_type = 0; ROLLBACK; SET SESSION {saved}")))
+            .execute(connection)
+            .await
+            .map(drop)
+    }
+
     async fn old_rows(
         connection: &mut MySqlConnection,
         old: &Old<'_>,
         after: &str,
-    ) -> sqlx::Result<Vec<(String, Vec<u8>)>> {
-        let text = format!(
-            "{SETTINGS}; {BEGIN}; SELECT path, token FROM zklock_fence WHERE path > {} AND {} ORDER BY path LIMIT {BATCH}; COMMIT",
-            Hex(after.as_bytes()),
-            is_old(old),
-        );
+    ) -> sqlx::Result<Vec<(String, Option<Vec<u8>>)>> {
+        let page = next_page("zklock_fence", Hex(after.as_bytes()), &is_old(old), "token");
+        let text = format!("{BEGIN}; {page}; COMMIT");
         let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
         rows.iter().map(|row| Ok((key(row)?, row.try_get(1)?))).collect()
     }
@@ -183,7 +195,8 @@ impl FenceTable for MySql {
     ) -> sqlx::Result<u64> {
         let (floor, highest) = (Hex(old.floor.as_bytes()), Hex(highest));
         let text = format!(
-            "{SETTINGS}; {BEGIN}; UPDATE zklock_fence SET token = {highest} WHERE path = {floor} AND token < {highest}; {}; \
+            "{BEGIN}; SELECT COUNT(*) INTO @zklock_free FROM zklock_fence WHERE path = {floor} FOR UPDATE NOWAIT; \
+             UPDATE zklock_fence SET token = {highest} WHERE path = {floor} AND token < {highest}; {}; \
              COMMIT; SELECT CAST(@zklock_deleted AS UNSIGNED)",
             delete_unlocked("zklock_fence", keys, &format!("token <= {highest} AND {}", is_old(old))),
         );
@@ -191,19 +204,20 @@ impl FenceTable for MySql {
     }
 
     async fn delete_paths(connection: &mut MySqlConnection, after: &str) -> sqlx::Result<Option<String>> {
-        let text = format!(
-            "{SETTINGS}; {BEGIN}; SELECT p.path FROM zklock_path p LEFT JOIN zklock_fence f ON f.path = p.path \
-             WHERE p.path > {} AND f.path IS NULL ORDER BY p.path LIMIT {BATCH}; COMMIT",
-            Hex(after.as_bytes()),
-        );
-        let mut paths = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
+        let is_unused = "(SELECT 1 FROM zklock_fence f WHERE f.path = page.path) IS NULL";
+        let text =
+            format!("{BEGIN}; {}; COMMIT", next_page("zklock_path", Hex(after.as_bytes()), is_unused, "1"));
+        let rows = match raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await {
             // `zklock_path` does not exist if the locks are stored outside this database.
             Err(error) if Self::is_missing_table(&error) => return Ok(None),
-            rows => rows?.iter().map(key).collect::<sqlx::Result<Vec<_>>>()?,
+            rows => rows?,
         };
-        let text = format!("{SETTINGS}; {BEGIN}; {}; COMMIT", delete_unlocked("zklock_path", &paths, "TRUE"));
+        let unused =
+            rows.iter().filter(|row| matches!(row.try_get_unchecked::<Option<i64>, _>(1), Ok(Some(_))));
+        let paths = unused.map(key).collect::<sqlx::Result<Vec<_>>>()?;
+        let text = format!("{BEGIN}; {}; COMMIT", delete_unlocked("zklock_path", &paths, "TRUE"));
         raw_sql(AssertSqlSafe(text)).execute(connection).await?;
-        Ok(if paths.len() < BATCH { None } else { paths.pop() })
+        rows.last().map(key).transpose()
     }
 
     async fn update_fence(
@@ -299,9 +313,8 @@ pub(super) async fn is_store_gone(
 }
 
 /// Begins a READ COMMITTED transaction, in which plain reads take no locks and writes take no gap
-/// locks. The COMMIT ends the implicit transaction of a connection with `autocommit = 0`.
-const BEGIN: &str = "SET SESSION innodb_lock_wait_timeout = 2; COMMIT; \
-                     SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION";
+/// locks. `save_settings` has prepared the connection.
+const BEGIN: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION";
 
 fn is_old(old: &Old<'_>) -> String {
     let (ensemble, floor, age) = (Hex(&old.ensemble), Hex(old.floor.as_bytes()), old.age.as_micros());

@@ -18,10 +18,17 @@ use crate::{
     store::postgres::statements::check_none_left,
     transaction::{
         database::Driver,
-        fence::{BATCH, CLOSED, FLOOR, FenceTable, Old, Row, Stored},
+        fence::{CLOSED, FLOOR, FenceTable, Old, Row, Stored, next_page},
         tables::TABLE,
     },
 };
+
+/// Starts each message of a sweep. The statements of a message form one transaction, which ends even after
+/// an error. Its time limits keep its snapshot from holding up VACUUM, and the other settings make it
+/// use indexes without a compilation.
+pub(super) const SWEEP_SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
+    SET LOCAL lock_timeout = 50; SET LOCAL statement_timeout = 5000; SET LOCAL enable_seqscan = off; \
+    SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off";
 
 impl FenceTable for Postgres {
     async fn create_table(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
@@ -151,19 +158,19 @@ impl FenceTable for Postgres {
         Ok((0..).take(rows.len()).map(|index| advanced.contains(&index)).collect())
     }
 
+    async fn create_kept_row(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
+        let text = format!("{SWEEP_SETTINGS}; {}", insert_text(row, &[row], None, "FOR SHARE"));
+        Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())
+    }
+
     async fn old_rows(
         connection: &mut PgConnection,
         old: &Old<'_>,
         after: &str,
-    ) -> sqlx::Result<Vec<(String, Vec<u8>)>> {
-        let text = format!(
-            "SELECT path, encode(token, 'hex') FROM {} WHERE path > {} AND {} ORDER BY path LIMIT {BATCH}",
-            old.table,
-            Text(after),
-            is_old(old),
-        );
-        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-        rows.iter().map(|row| Ok((row.try_get(0)?, from_hex(row.try_get(1)?)))).collect()
+    ) -> sqlx::Result<Vec<(String, Option<Vec<u8>>)>> {
+        let page = next_page(old.table, Text(after), &is_old(old), "encode(token, 'hex')");
+        let rows = raw_sql(AssertSqlSafe(format!("{SWEEP_SETTINGS}; {page}"))).fetch_all(connection).await?;
+        rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get::<Option<_>, _>(1)?.map(from_hex)))).collect()
     }
 
     async fn delete_rows(
@@ -177,11 +184,11 @@ impl FenceTable for Postgres {
         // a stale holder could then create its fence row again.
         let floor = Text(&old.floor);
         let text = format!(
-            "BEGIN ISOLATION LEVEL READ COMMITTED; \
-             UPDATE {table} SET token = greatest(token, {highest}), updated_at = now() WHERE path = {floor}; \
+            "{SWEEP_SETTINGS}; \
+             UPDATE {table} SET token = {highest}, updated_at = now() WHERE path = {floor} AND token < {highest}; \
              DELETE FROM {table} WHERE EXISTS (SELECT FROM {table} WHERE path = {floor} AND token >= {highest}) \
              AND path = ANY (ARRAY(SELECT path FROM {table} WHERE path IN ({}) \
-             AND token <= {highest} AND {} FOR UPDATE SKIP LOCKED)) RETURNING 1; COMMIT",
+             AND token <= {highest} AND {} FOR UPDATE SKIP LOCKED)) RETURNING 1",
             keys.join(", "),
             is_old(old),
             table = old.table,

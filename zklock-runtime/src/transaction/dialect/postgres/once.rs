@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Postgres, Row as _, query, raw_sql};
 use super::{
     Identity,
     advance::{self, Query},
-    fence::Text,
+    fence::{SWEEP_SETTINGS, Text},
     sync::out_of_sync,
 };
 use crate::{
@@ -162,7 +162,8 @@ impl Records for Postgres {
         // Use no bound parameters, because this runs outside a transaction. A pooler could
         // otherwise send the prepare and the execute to different backends.
         let text = format!(
-            "DELETE FROM {table} o USING (SELECT template, once_key FROM {table} WHERE expires_at <= now() \
+            "{SWEEP_SETTINGS}; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; \
+             DELETE FROM {table} o USING (SELECT template, once_key FROM {table} WHERE expires_at <= now() \
              ORDER BY expires_at LIMIT {BATCH} FOR UPDATE SKIP LOCKED) old \
              WHERE o.template = old.template AND o.once_key = old.once_key",
         );

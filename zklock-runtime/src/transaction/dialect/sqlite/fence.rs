@@ -5,7 +5,7 @@ use sqlx::{AssertSqlSafe, Sqlite, SqliteConnection, query, query_as, raw_sql};
 use super::Identity;
 use crate::transaction::{
     database::Driver,
-    fence::{BATCH, FLOOR, FenceTable, Old, Row, Stored},
+    fence::{FLOOR, FenceTable, Old, Row, Stored, next_page},
 };
 
 impl FenceTable for Sqlite {
@@ -88,12 +88,8 @@ impl FenceTable for Sqlite {
         connection: &mut SqliteConnection,
         old: &Old<'_>,
         after: &str,
-    ) -> sqlx::Result<Vec<(String, Vec<u8>)>> {
-        let text = format!(
-            "SELECT path, token FROM zklock_fence WHERE {} AND path > $3 ORDER BY path LIMIT {BATCH}",
-            is_old(old)
-        );
-        query_as(AssertSqlSafe(text))
+    ) -> sqlx::Result<Vec<(String, Option<Vec<u8>>)>> {
+        query_as(AssertSqlSafe(next_page("zklock_fence", "$3", &is_old(old), "token")))
             .bind(&old.floor)
             .bind(&old.ensemble[..])
             .bind(after)
