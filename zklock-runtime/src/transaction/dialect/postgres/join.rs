@@ -13,6 +13,7 @@ use super::{
     advance::Query,
     fence::Text,
     floor::Floor,
+    plans::FRESH_PLAN,
     schemas::{IS_SPLIT, lock_key},
 };
 use crate::{
@@ -38,7 +39,8 @@ pub(super) async fn advance(
     );
     // The server evaluates the condition on the isolation level before it searches the table.
     let update = format!(
-        "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND path = $1 AND {MAY_FOLLOW} AND {schemas} RETURNING 1"
+        "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND path = $1 AND {MAY_FOLLOW} AND {schemas} \
+         AND {FRESH_PLAN} RETURNING 1"
     );
     if bound(update, row).fetch_optional(&mut *connection).await?.is_some() {
         return Ok(true);
@@ -78,7 +80,7 @@ pub(super) async fn advance(
 pub(super) async fn advance_if_free(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
     let table = &row.table;
     let update = format!(
-        "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND NOT {IS_SPLIT} AND {MAY_FOLLOW} \
+        "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND NOT {IS_SPLIT} AND {MAY_FOLLOW} AND {FRESH_PLAN} \
          AND path = (SELECT path FROM {table} WHERE path = $1 FOR NO KEY UPDATE SKIP LOCKED) RETURNING 1"
     );
     Ok(bound(update, row).fetch_optional(connection).await?.is_some())

@@ -16,6 +16,7 @@ mod join;
 mod limits;
 mod once;
 mod own_lock;
+mod plans;
 mod row_wait;
 mod schemas;
 mod start_time;

@@ -8,6 +8,7 @@ use super::{
     Identity,
     advance::{self, Query},
     fence::{SWEEP_SETTINGS, Text},
+    plans::FRESH_PLAN,
     sync::out_of_sync,
 };
 use crate::{
@@ -70,7 +71,7 @@ impl Records for Postgres {
     ) -> sqlx::Result<Option<Record>> {
         let row = query(AssertSqlSafe(format!(
             "SELECT function_name, parameters, path, answer, coalesce(expires_at <= now(), false) FROM {table} \
-             WHERE template = $1 AND once_key = $2",
+             WHERE template = $1 AND once_key = $2 AND {FRESH_PLAN}",
         )))
         .bind(&once.template)
         .bind(&once.key)
@@ -152,8 +153,8 @@ impl Records for Postgres {
         // the record was found (see `PLANNER`). The user's function may now run, and its queries
         // need the normal setting.
         let text = format!(
-            "WITH gone AS (DELETE FROM {table} WHERE template = $1 AND once_key = $2 AND expires_at <= now()) \
-             SELECT set_config('enable_seqscan', NULL, true)"
+            "WITH gone AS (DELETE FROM {table} WHERE template = $1 AND once_key = $2 AND expires_at <= now() \
+             AND {FRESH_PLAN}) SELECT set_config('enable_seqscan', NULL, true)"
         );
         query(AssertSqlSafe(text)).bind(&once.template).bind(&once.key).execute(connection).await.map(drop)
     }
@@ -230,7 +231,7 @@ async fn update(
     };
     let text = format!(
         "UPDATE {table} SET answer = {value} WHERE template = $1::text AND once_key = $2::text \
-         AND (answer IS NULL OR answer = '{UNFINISHED}') RETURNING ''::text AS value"
+         AND (answer IS NULL OR answer = '{UNFINISHED}') AND {FRESH_PLAN} RETURNING ''::text AS value"
     );
     Ok(tx.query(&text, &parameters).await?.is_some())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sqlx::{PgConnection, Row as _, raw_sql};
 
-use super::{from_json, outside, unexpected_reply};
+use super::{super::plans::FRESH_PLAN, from_json, outside, unexpected_reply};
 use crate::{
     error::code::pg,
     transaction::{
@@ -20,10 +20,15 @@ const INSERT: &str = "INSERT INTO zklock_once (template, once_key, function_name
     RETURNING json_build_array((pg_identify_object('pg_class'::regclass, tableoid, 0)).identity, \
     current_setting('role'))::text AS value";
 
-/// Returns the record unless it has expired, and deletes it if it has.
-const READ: &str = "WITH expired AS (DELETE FROM zklock_once WHERE template = $1::text AND once_key = $2::text \
-    AND expires_at <= now()) SELECT json_build_array(function_name, parameters, path, answer)::text AS value \
-    FROM zklock_once WHERE template = $1::text AND once_key = $2::text AND (expires_at <= now()) IS NOT TRUE";
+/// Returns a statement that reads the record unless it has expired, and deletes it if it has.
+fn read() -> String {
+    let is_key = format!("template = $1::text AND once_key = $2::text AND {FRESH_PLAN}");
+    format!(
+        "WITH expired AS (DELETE FROM zklock_once WHERE {is_key} AND expires_at <= now()) \
+         SELECT json_build_array(function_name, parameters, path, answer)::text AS value \
+         FROM zklock_once WHERE {is_key} AND (expires_at <= now()) IS NOT TRUE"
+    )
+}
 
 /// A further try is needed if a record prevents the insert, and is then deleted.
 const TRIES: usize = 8;
@@ -50,7 +55,7 @@ pub(crate) async fn claim(
             *once.role.lock() = role;
             return Ok((qualified.into(), None));
         }
-        if let Some(record) = tx.query(READ, &[template, key]).await? {
+        if let Some(record) = tx.query(&read(), &[template, key]).await? {
             return Ok((table, Some(decode(&record)?)));
         }
     }
@@ -82,7 +87,7 @@ pub(crate) async fn look_up(tx: &mut dyn DynTransaction, table: &str, once: &Onc
     let text = format!(
         "SELECT json_build_array(function_name, parameters, path, answer)::text AS value FROM {table} \
          WHERE template = $1::text AND once_key = $2::text AND (expires_at <= now()) IS NOT TRUE \
-         AND answer IS DISTINCT FROM '{UNFINISHED}'"
+         AND answer IS DISTINCT FROM '{UNFINISHED}' AND {FRESH_PLAN}"
     );
     tx.query("SAVEPOINT zklock_look_up", &[]).await.ok()?;
     // A migration may have locked the table. The rollback also restores the caller's `lock_timeout`.
