@@ -3,6 +3,7 @@
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
 mod axum_types;
+mod inner_commits;
 mod jobs;
 mod mariadb;
 mod postgres;

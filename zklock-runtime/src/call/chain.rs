@@ -31,6 +31,7 @@ use super::transaction_turn::TransactionTurn;
 #[cfg(feature = "sqlx")]
 use super::transactional::after_commit::WorkList;
 use crate::{
+    error::Error,
     handle::{deadlock::Held, guard::Guard, locks::Locks},
     hold::Hold,
     path::LockPath,
@@ -73,8 +74,9 @@ struct Body {
     just_granted: AtomicBool,
     /// Set if a nested call ran a separate transaction that may have been committed. A rollback of
     /// the enclosing call then cannot undo everything that the user's function wrote.
-    #[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
     may_have_committed: AtomicBool,
+    /// Set if the call writes in a transaction, whichever code has begun it.
+    is_transactional: AtomicBool,
     /// Set if the call has `until_commit = false`, so that no outer transaction keeps its lock.
     #[cfg(feature = "sqlx")]
     releases_on_return: AtomicBool,
@@ -280,6 +282,7 @@ impl Body {
             hold,
             just_granted: AtomicBool::new(just_granted),
             may_have_committed: AtomicBool::new(false),
+            is_transactional: AtomicBool::new(false),
             #[cfg(feature = "sqlx")]
             releases_on_return: AtomicBool::new(false),
             #[cfg(feature = "sqlx")]
@@ -309,6 +312,12 @@ impl Frame {
             inside,
         };
         *body.transaction.lock() = Some(Box::new(open));
+    }
+
+    pub(super) fn mark_as_transactional(&self) {
+        if let Some(body) = self.as_body() {
+            body.is_transactional.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Gives this call its turn in a shared transaction, or ends that turn.
@@ -491,6 +500,19 @@ fn is_current(frame: Option<&Arc<Frame>>) -> bool {
         current.borrow().as_ref().map(Arc::as_ptr) == frame.map(Arc::as_ptr)
     };
     CURRENT.try_with(is_it).unwrap_or(frame.is_none())
+}
+
+/// Marks the `error` of a nested call if a retry of an enclosing transaction would repeat a commit.
+/// Enclosing calls without a transaction do not count, because they commit step by step on purpose.
+pub(crate) fn note_inner_commits(error: Error) -> Error {
+    let is_partly_committed = |body: &Body| {
+        body.is_transactional.load(Ordering::Relaxed) && body.may_have_committed.load(Ordering::Acquire)
+    };
+    if current().is_some_and(|frame| frame.bodies().any(is_partly_committed)) {
+        error.after_inner_commit()
+    } else {
+        error
+    }
 }
 
 /// Returns the `Locks` of the innermost `Locks::scope` around the future that is being polled.

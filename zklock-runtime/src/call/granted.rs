@@ -10,7 +10,7 @@ use crate::{
     transaction::{Once, Record},
 };
 use crate::{
-    call::chain::{Frame, OwnedFrame},
+    call::chain::{Frame, OwnedFrame, note_inner_commits},
     error::Error,
     handle::guard::Guard,
     observe,
@@ -64,5 +64,5 @@ pub(crate) async fn end(call: Call, error: Error) -> Error {
     observe::outcome(call.guard.span(), error.kind());
     drop(call);
     locks.wait_for_release(&hold).await;
-    error
+    note_inner_commits(error)
 }

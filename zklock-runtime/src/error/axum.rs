@@ -17,7 +17,7 @@ pub(crate) const KEY_HEADER: &str = "Idempotency-Key";
 /// {"type":"about:blank","title":"Locked","status":423,"detail":"..","kind":"busy","retryable":true}
 /// ```
 ///
-/// The response has the header `Retry-After: 1` if the error is [retryable](Error::is_retryable),
+/// The response has the header `Retry-After: 1` if the error is [retryable](crate::is_retryable),
 /// and for [`Closed`](Error::Closed), because the client's next attempt reaches another instance.
 /// It describes only the failed call, so a handler that has already committed other work should
 /// build its own response. Let the HTTP server drain before you call
@@ -74,13 +74,15 @@ impl Error {
     }
 
     fn may_client_retry(&self) -> bool {
-        self.is_retryable() || matches!(self, Self::Closed)
+        self.is_retryable() && !self.follows_commit() || matches!(self, Self::Closed)
     }
 
     /// Returns the explanation for the client.
     fn detail(&self) -> &'static str {
         match self {
-            Self::Busy { .. } => "Another request is using the resource. Try again later.",
+            Self::Busy { .. } if !self.follows_commit() => {
+                "Another request is using the resource. Try again later."
+            }
             Self::InvalidKey { argument: Some(argument), .. } if argument == KEY_HEADER => {
                 "The request needs one Idempotency-Key header with 1 to 255 printable ASCII characters."
             }
@@ -88,7 +90,7 @@ impl Error {
             Self::KeyReused { .. } => "The idempotency key was already used for a different request.",
             _ if self.is_invalid_list() => "A list in the request is empty or too long.",
             _ if self.is_invalid_identifier() => "An identifier in the request is not valid.",
-            _ => match (self.may_client_retry(), self.may_have_committed()) {
+            _ => match (self.may_client_retry(), self.may_have_committed() || self.follows_commit()) {
                 (true, false) => "The request could not be completed. It is safe to send it again.",
                 (true, true) => {
                     "The request may have taken effect. It is safe to send it again with the same idempotency key."

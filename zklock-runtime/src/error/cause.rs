@@ -21,6 +21,8 @@ pub struct Cause {
     pub(super) is_rolled_back: bool,
     /// `true` if this cause comes from `unencodable`.
     is_unencodable: bool,
+    /// Stands in for `Mark::AfterCommit` in an error that has no path.
+    pub(super) follows_commit: bool,
     /// Set by the lock store's code if it knows that the server responded and declined the request.
     reply: Option<Reply>,
 }
@@ -52,6 +54,7 @@ impl Cause {
             hides_state: false,
             is_rolled_back: false,
             is_unencodable: false,
+            follows_commit: false,
             reply: None,
         }
     }

@@ -26,7 +26,8 @@ impl Error {
     ///
     /// The result describes only the database. The body may have run before [`Lost`](Self::Lost) or
     /// [`NotCommitted`](Self::NotCommitted), and emails or requests that it sent are not undone. If
-    /// a body passes on the error of a nested call, the result describes only the nested call.
+    /// a body passes on the error of a nested call, the result describes only the nested call. Use
+    /// the function [`is_retryable`](crate::is_retryable) to decide about the outer call.
     ///
     /// Retry only a few times, with a pause between attempts, because zklock cannot recognize every
     /// permanent cause. After

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Weak};
 
-use super::Error;
+use super::{Cause, Error};
 use crate::{path::LockPath, sync::Mutex};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub(super) enum Mark {
     Repeatable,
     /// A lock that zklock kept on a guess has caused the error.
     Guessed,
+    /// An enclosing call has committed a separate transaction, which its retry would repeat.
+    AfterCommit,
 }
 
 /// The marked paths. A weak reference keeps its address from being reused.
@@ -22,8 +24,8 @@ static MARKED: Mutex<Vec<(Weak<str>, Mark)>> = Mutex::new(Vec::new());
 impl Mark {
     /// Replaces `path` with a copy that has this mark, in addition to its earlier ones.
     pub(super) fn put_on(self, path: &mut LockPath) {
-        let marks =
-            [Self::Repeatable, Self::Guessed].map(|mark| (mark == self || mark.is_on(path)).then_some(mark));
+        let marks = [Self::Repeatable, Self::Guessed, Self::AfterCommit]
+            .map(|mark| (mark == self || mark.is_on(path)).then_some(mark));
         *path = path.unshared();
         let mut marked = MARKED.lock();
         marked.retain(|(text, _)| text.strong_count() > 0);
@@ -37,6 +39,36 @@ impl Mark {
 }
 
 impl Error {
+    /// Records that an enclosing call cannot be repeated, because a part of its work may be committed.
+    pub(crate) fn after_inner_commit(mut self) -> Self {
+        match &mut self {
+            Self::Busy { path, .. }
+            | Self::Overrun { path, .. }
+            | Self::Lost { path, .. }
+            | Self::Fenced { path }
+            | Self::NotCommitted { path, .. }
+            | Self::CommitUnknown { path, .. }
+            | Self::TransactionEnded { path, .. }
+            | Self::Deadlock { path, .. }
+            | Self::Database { path, .. } => Mark::AfterCommit.put_on(path),
+            Self::Unavailable { source, .. } => {
+                let explanation = || Cause::new("an earlier nested call has committed its own transaction");
+                source.get_or_insert_with(explanation).follows_commit = true;
+            }
+            // The other errors are never retryable.
+            _ => {}
+        }
+        self
+    }
+
+    /// Returns whether [`after_inner_commit`](Self::after_inner_commit) has marked this error.
+    pub(super) fn follows_commit(&self) -> bool {
+        match self {
+            Self::Unavailable { source, .. } => source.as_ref().is_some_and(|source| source.follows_commit),
+            _ => self.path().is_some_and(|path| Mark::AfterCommit.is_on(path)),
+        }
+    }
+
     /// Makes the message name `until_commit = false`, if the lock at fault is kept on a guess.
     pub(crate) fn with_guess(mut self, is_guessed: bool) -> Self {
         if is_guessed

@@ -12,9 +12,10 @@ use super::Error;
 /// transaction: a serialization failure, a deadlock, or a row or file that stayed locked. No other
 /// error is retryable, not even a broken connection, whose last statement may have taken effect.
 ///
-/// Retry the outermost transaction. The answer assumes that the body's error rolled back all of
-/// the body's writes, which is not true for writes on other connections or to non-transactional
-/// tables, or if `commit_if` commits the error.
+/// Retry the outermost transaction. Once a nested call has committed a transaction of its own, as with
+/// `requires_new`, zklock's errors from the rest of the outer call are therefore not retryable. For the
+/// body's own errors, the answer assumes that all of its writes were rolled back. That is not true for
+/// such nested calls, for other connections or non-transactional tables, or if `commit_if` commits the error.
 ///
 /// ```
 /// # use zklock_runtime as zklock;
@@ -91,5 +92,5 @@ thread_local! {
 /// those wrappers only forward `source`. The search would then find the deadlock that caused a
 /// `TransactionEnded`, and would allow the retry of a call that was partly committed.
 pub(super) fn visit(error: &Error) {
-    LAST_VISITED.set(Some(error.is_retryable()));
+    LAST_VISITED.set(Some(error.is_retryable() && !error.follows_commit()));
 }

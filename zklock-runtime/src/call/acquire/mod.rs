@@ -384,7 +384,7 @@ impl Trace {
                 span.refused(locks.clock(), asked, &error);
                 #[cfg(feature = "sqlx")]
                 crate::observe::Refusal::keep(span);
-                Err(error)
+                Err(chain::note_inner_commits(error))
             }
         }
     }

@@ -17,7 +17,7 @@ use std::{
 use pin_project_lite::pin_project;
 
 use crate::{
-    call::chain::{Frame, InFrame},
+    call::chain::{Frame, InFrame, note_inner_commits},
     error::{Error, LostReason},
     handle::guard::Guard,
     hold::{Change, Hold, State},
@@ -42,7 +42,7 @@ impl Guard {
         let run = self.supervise(future);
         let hold = self.hold().clone();
         async move {
-            let output = run.await.map_err(|interrupted| interrupted.error(&hold))?;
+            let output = run.await.map_err(|interrupted| note_inner_commits(interrupted.error(&hold)))?;
             hold.check().map_err(|reason| hold.error(reason))?;
             Ok(output)
         }

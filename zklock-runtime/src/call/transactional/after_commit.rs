@@ -59,6 +59,7 @@ pub(crate) async fn begin_with_list<'a, DB: Database>(
     is_nested: bool,
 ) -> Result<Tx<'a, DB>, Error> {
     let mut tx = begin(call, spec, origin, once).await?;
+    call.frame.mark_as_transactional();
     let is_own = !tx.is_joined();
     let (connection, depth) = position::<DB>(tx.connection()?);
     let outer = WorkList::find(connection).filter(|outer| !is_own && outer.accepts(depth.saturating_sub(1)));

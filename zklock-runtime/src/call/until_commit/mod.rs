@@ -72,6 +72,7 @@ pub(crate) fn lock(
             Backend::Unsupported(database) => Err(unsupported_database(path, database)),
         }?;
         call.frame.set_turn(turn);
+        call.frame.mark_as_transactional();
         Ok(call)
     })
 }
