@@ -12,6 +12,8 @@ type Connection = sqlx::MySqlConnection;
 /// A statement that fails at once if another transaction has updated `orders`.
 const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
 
+const BEGIN_READ_ONLY: &str = "START TRANSACTION READ ONLY";
+
 /// Returns the URL of a new database, which exists as long as the second value.
 pub(crate) async fn database() -> anyhow::Result<(String, impl Sized)> {
     let server = MariaDb::shared().await?;

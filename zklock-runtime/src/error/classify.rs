@@ -19,7 +19,8 @@ impl Error {
     /// [`Overrun`](Self::Overrun) is not retryable, because the same call would probably exceed
     /// its `timeout` again, unless the call has `once` and its database was replaced or stopped responding.
     /// [`Database`](Self::Database) is not retryable if the pool has been
-    /// closed, or if the database rejected the credentials or a privilege is missing. If the TLS
+    /// closed, if the database rejected the credentials, if a privilege is missing, or if the
+    /// transaction that the call was given is read-only. If the TLS
     /// settings are wrong, neither `Database` nor an [`Unavailable`](Self::Unavailable) from
     /// `connect` is retryable. While zklock reconnects in the background, the `Unavailable` of a
     /// call is retryable regardless of its cause.
@@ -41,7 +42,7 @@ impl Error {
                 (*rolled_back || source.is_idempotent) && !source.is_permanent() && !source.is_violation()
             }
             Self::Unavailable { source, .. } => !source.as_ref().is_some_and(Cause::is_mistake),
-            Self::Database { source, .. } => !source.is_permanent(),
+            Self::Database { path, source } => !source.is_permanent() && !Mark::ReadOnly.is_on(path),
             Self::CommitUnknown { source, .. } => source.is_idempotent,
             Self::Overrun { path, .. } => Mark::Repeatable.is_on(path),
             Self::TransactionEnded { source, .. } => source.is_rolled_back,

@@ -12,6 +12,13 @@ pub(crate) fn is_outage(error: &sqlx::Error) -> bool {
     pg::is_outage(error) || my::is_outage(error)
 }
 
+/// Returns whether a write was refused because its transaction or its connection is read-only. MySQL
+/// uses the same SQLSTATE as PostgreSQL.
+pub(crate) fn is_read_only_transaction(error: &sqlx::Error) -> bool {
+    pg::is(error, &[pg::READ_ONLY_TRANSACTION])
+        || code(error).is_some_and(|code| code.parse() == Ok(sqlite::READONLY))
+}
+
 /// Returns whether the server or the account has reached its limit of connections.
 pub(crate) fn is_connection_limit(error: &sqlx::Error) -> bool {
     pg::is(error, &["53300"]) || matches!(my::number(error), Some(1040 | 1203 | 1226))

@@ -16,6 +16,8 @@ pub(super) enum Mark {
     Guessed,
     /// An enclosing call has committed a separate transaction, which its retry would repeat.
     AfterCommit,
+    /// The transaction of the caller is read-only.
+    ReadOnly,
 }
 
 /// The marked paths. A weak reference keeps its address from being reused.
@@ -24,7 +26,7 @@ static MARKED: Mutex<Vec<(Weak<str>, Mark)>> = Mutex::new(Vec::new());
 impl Mark {
     /// Replaces `path` with a copy that has this mark, in addition to its earlier ones.
     pub(super) fn put_on(self, path: &mut LockPath) {
-        let marks = [Self::Repeatable, Self::Guessed, Self::AfterCommit]
+        let marks = [Self::Repeatable, Self::Guessed, Self::AfterCommit, Self::ReadOnly]
             .map(|mark| (mark == self || mark.is_on(path)).then_some(mark));
         *path = path.unshared();
         let mut marked = MARKED.lock();
@@ -67,6 +69,25 @@ impl Error {
             Self::Unavailable { source, .. } => source.as_ref().is_some_and(|source| source.follows_commit),
             _ => self.path().is_some_and(|path| Mark::AfterCommit.is_on(path)),
         }
+    }
+
+    /// Makes the error permanent if it says that the caller's transaction is read-only. A retry helps only
+    /// with zklock's own transactions, because zklock replaces a connection that leads to a standby.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn in_callers_transaction(mut self) -> Self {
+        if let Self::Database { path, source } = &mut self
+            && source.inner().downcast_ref().is_some_and(super::code::is_read_only_transaction)
+        {
+            Mark::ReadOnly.put_on(path);
+        }
+        self
+    }
+
+    /// Returns the error for a statement of any library that `source` says was in a read-only transaction.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn read_only_transaction(mut path: LockPath, source: Cause) -> Self {
+        Mark::ReadOnly.put_on(&mut path);
+        Self::Database { path, source }
     }
 
     /// Makes the message name `until_commit = false`, if the lock at fault is kept on a guess.

@@ -41,7 +41,9 @@ pub(crate) async fn begin<'a, DB: Database>(
             }
             begun
         }
-        Route::Join(outer) => Box::pin(join(call, spec, outer.await?, once)).await,
+        Route::Join(outer) => {
+            Box::pin(join(call, spec, outer.await?, once)).await.map_err(Error::in_callers_transaction)
+        }
         Route::Test(test_transaction) => Box::pin(begin_in_test(call, spec, test_transaction, once)).await,
     }
 }
