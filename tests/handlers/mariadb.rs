@@ -3,6 +3,8 @@ use zklock_testkit::MariaDb;
 
 #[path = "cases/after_commit.rs"]
 mod after_commit;
+#[path = "cases/idle_limit.rs"]
+mod idle_limit;
 #[path = "cases/retrying.rs"]
 mod retrying;
 
@@ -12,6 +14,7 @@ type Connection = sqlx::MySqlConnection;
 /// A statement that fails at once if another transaction has updated `orders`.
 const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
 
+const IDLE_FOR_TWO_MINUTES: &str = "SET idle_transaction_timeout = 120";
 const BEGIN_READ_ONLY: &str = "START TRANSACTION READ ONLY";
 
 /// Returns the URL of a new database, which exists as long as the second value.

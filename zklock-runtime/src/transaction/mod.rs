@@ -39,6 +39,8 @@ mod databases;
 mod dialect;
 mod fence;
 mod function;
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(crate) mod idle_limit;
 mod join;
 mod lost_commit;
 mod maintenance;

@@ -66,6 +66,8 @@ pub(crate) struct Fence {
     pub(super) writers: WriterQueues,
     pub(super) shortages: Shortages,
     pub(super) once_tables: UsedTables,
+    #[cfg(any(feature = "postgres", feature = "mysql"))]
+    pub(super) idle_limit: super::idle_limit::KnownLimit,
     hasher: RandomState,
 }
 
@@ -133,6 +135,8 @@ impl Fence {
             writers: WriterQueues::default(),
             shortages: Shortages::default(),
             once_tables: UsedTables::default(),
+            #[cfg(any(feature = "postgres", feature = "mysql"))]
+            idle_limit: super::idle_limit::KnownLimit::default(),
             hasher: RandomState::new(),
         }
     }

@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::{
     Contest,
     grant::{MAX_GRANT_AGE, Open},
+    needed_idle_time,
 };
 use crate::{
     background::clock::Tick,
@@ -26,6 +27,7 @@ use crate::{
         database::{Database, Limits},
         fence::Row,
         function::{Called, Version},
+        idle_limit::IdleLimit,
         once::Once,
         pool,
         tables::Needs,
@@ -38,7 +40,7 @@ use crate::{
 const CONNECTION_TIMEOUTS: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
 /// A database in which a transaction can acquire locks itself.
-pub(crate) trait OwnLock: Database {
+pub(crate) trait OwnLock: Database + IdleLimit {
     /// Begins a transaction and tries to acquire the locks in it. It creates missing fence rows,
     /// provided that the floor row exists. After every `Ok` outcome but `Taken`, the connection must be
     /// rolled back and restored. After an error, it must be closed, unless the function has only
@@ -173,7 +175,7 @@ impl<DB: OwnLock> Contest<DB> {
     }
 
     /// Does the work that must precede BEGIN. Returns the version of the database function to call,
-    /// or `None` if the database has no function that can lock `targets`.
+    /// or `None` if the database has no function that can lock `targets`, or would end the transaction early.
     async fn prepare(
         &self,
         connection: &mut DB::Connection,
@@ -181,6 +183,10 @@ impl<DB: OwnLock> Contest<DB> {
         expected: &Expected,
     ) -> Result<Option<Version>, Missed> {
         let (Self { pool, fence, .. }, row) = (self, &targets[0].row);
+        let may_idle = fence.idle_limit.check::<DB>(connection, needed_idle_time(self.options)).await;
+        if !may_idle.map_err(|_| Missed::Failed)? {
+            return Ok(None);
+        }
         // Before creating a fence row, confirm that this database still contains the lock store
         // that this process knows. Emptying the tables gives the store a new id (ensemble), and a
         // fence row with the old id would reject every later holder of the path.

@@ -97,6 +97,9 @@ impl Wanted {
         if databases.fence().lacks_function(&pool) || paths.iter().count() > MAX_PATHS {
             return None;
         }
+        if databases.fence().idle_limit.allows(needed_idle_time(options)) == Some(false) {
+            return None;
+        }
         let (reservation, queued) = store.reserve(paths, request)?;
         let (now, waiters) = (Tick::now(), databases.waiters::<DB>());
         let (wait, [least, most]) = (request.wait_until.since(now), ATTEMPT_TIME);
@@ -118,6 +121,12 @@ impl Wanted {
             }
         }))
     }
+}
+
+/// Returns how long the server must let the transaction of a call idle. The server's timer can start
+/// earlier than the call's `timeout`.
+fn needed_idle_time(options: LockOptions) -> Option<Duration> {
+    options.timeout.map(|timeout| timeout.saturating_add(grant::MAX_GRANT_AGE))
 }
 
 /// One call's attempts to get its transaction locks.
