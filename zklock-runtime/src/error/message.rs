@@ -19,12 +19,23 @@ pub(crate) const UPGRADE_ADVICE: &str = "a read lock cannot be upgraded, because
 /// The advice for a nested call that requests a different kind of lock than the outer call holds.
 pub(crate) const REENTRY_ADVICE: &str = "request the same kind of lock in the outer and the inner call";
 
+/// The advice for a connection that requires TLS, if sqlx was built without it.
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(crate) const TLS_ADVICE: &str = "enable zklock's feature `sqlx-tls`";
+
 const GUESS_ADVICE: &str = ". zklock kept the lock of an inner function until the outer commit, because an \
     argument could contain the connection; if that function never uses it, write `until_commit = false`";
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.describe(f)?;
+        #[cfg(any(feature = "postgres", feature = "mysql"))]
+        if let Self::Database { source, .. } = self
+            && matches!(source.inner().downcast_ref(), Some(sqlx::Error::Tls(_)))
+            && !sqlx_core::net::tls::available()
+        {
+            write!(f, "; {TLS_ADVICE}")?;
+        }
         if self.path().is_some_and(|path| Mark::Guessed.is_on(path)) {
             f.write_str(GUESS_ADVICE)?;
         }

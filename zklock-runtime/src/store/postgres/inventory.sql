@@ -25,6 +25,7 @@ SELECT
         WHERE relname = 'zklock_server' AND oid <> to_regclass('zklock_server') LIMIT 10
     ) other) AS other_schemas,
     (SELECT min(extname::text) FROM pg_extension WHERE extname IN ('bdr', 'pgactive', 'spock')) AS cluster_extension,
+    current_setting('ssl', true) IS NOT DISTINCT FROM 'on' AS offers_tls,
     pg_is_in_recovery() AS is_standby,
     current_setting('default_transaction_read_only') = 'on' AS is_read_only_by_default,
     current_setting('transaction_timeout', true) IS NOT NULL AS has_transaction_timeout

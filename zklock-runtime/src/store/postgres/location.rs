@@ -20,7 +20,10 @@ use crate::{
     observe::log,
     store::{
         queue::server::{Connecting, Purpose, Server},
-        sql::warn_about_writers,
+        sql::{
+            tls::{UNENCRYPTED, lacks_tls},
+            warn_about_writers,
+        },
     },
 };
 
@@ -88,6 +91,7 @@ pub(super) struct Inventory {
     /// An installed extension that lets several servers accept writes.
     cluster_extension: Option<String>,
     pub(super) is_standby: bool,
+    offers_tls: bool,
     pub(super) is_read_only_by_default: bool,
     pub(super) has_transaction_timeout: bool,
 }
@@ -116,6 +120,7 @@ impl Connection {
             other_schemas: row.try_get("other_schemas")?,
             cluster_extension: row.try_get("cluster_extension")?,
             is_standby: row.try_get("is_standby")?,
+            offers_tls: row.try_get("offers_tls")?,
             is_read_only_by_default: row.try_get("is_read_only_by_default")?,
             has_transaction_timeout: row.try_get("has_transaction_timeout")?,
         };
@@ -262,6 +267,9 @@ impl Postgres {
         }
         if let Some(extension) = &connection.inventory.cluster_extension {
             warn_about_writers(&self.address(), extension);
+        }
+        if connection.inventory.offers_tls && lacks_tls(&self.options.now()) {
+            log!(warn: server = self.address(), "{UNENCRYPTED}");
         }
         if !may_expire {
             log!(warn: schema, "this role cannot free the locks of dead processes, so those locks may stay \

@@ -14,7 +14,7 @@ pub(super) mod options;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(super) mod text;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-mod tls;
+pub(crate) mod tls;
 
 pub(crate) use self::address::at_address;
 pub(crate) use self::home::Home;

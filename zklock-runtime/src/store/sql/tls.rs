@@ -8,7 +8,7 @@ use std::{any::Any, io, time::Duration};
 use sqlx::ConnectOptions;
 
 use super::options::Options;
-use crate::error::{Cause, Error, is_tls_mistake};
+use crate::error::{Cause, Error, is_tls_mistake, message::TLS_ADVICE};
 
 /// Installs a default provider for rustls if sqlx needs one to connect with `options`. sqlx brings
 /// its own provider, except in the mode that verifies the authority but not the host name.
@@ -31,12 +31,30 @@ pub(crate) fn prepare_tls(options: &dyn Any) {
     }
 }
 
+/// Returns whether a connection with `options` would use TLS if only sqlx had been built with it, while the
+/// application connects through another library. That library's TLS feature does not reach zklock's sqlx.
+#[cfg(feature = "postgres")]
+pub(crate) fn lacks_tls(options: &sqlx::postgres::PgConnectOptions) -> bool {
+    cfg!(any(feature = "sqlx-0_8", feature = "diesel-async-0_9", feature = "tokio-postgres-0_7"))
+        && !sqlx_core::net::tls::available()
+        && matches!(options.get_ssl_mode(), sqlx::postgres::PgSslMode::Prefer)
+        && options.get_socket().is_none()
+        && !options.get_host().starts_with('/')
+}
+
+/// The warning for a connection that [`lacks_tls`], if its server offers TLS.
+#[cfg(feature = "postgres")]
+pub(crate) const UNENCRYPTED: &str = "the database offers TLS, but zklock's own connections are not encrypted, \
+    because the TLS feature of another database library does not apply to them; enable zklock's feature \
+    `sqlx-tls`, or add `sslmode=disable` to the address";
+
 impl<DB: sqlx::Database> Options<DB> {
     /// Returns an error that is not retryable if connecting to `server` failed with `error` because
     /// of these options.
     pub(in crate::store) fn mistake(&self, server: &str, error: &sqlx::Error) -> Option<Error> {
         let cause = match error {
             sqlx::Error::Configuration(_) => Cause::message_of(error),
+            sqlx::Error::Tls(_) if !sqlx_core::net::tls::available() => format!("{error}; {TLS_ADVICE}"),
             _ if is_tls_mistake(error) => {
                 let error = Cause::message_of(error);
                 format!("{error}; check the TLS mode, the CA file, the host name and the client certificate")
