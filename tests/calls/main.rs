@@ -4,6 +4,7 @@
 #![allow(clippy::duplicate_mod, reason = "the same cases run on each database")]
 
 mod attribute;
+mod caveats;
 mod log;
 mod mariadb;
 mod postgres;

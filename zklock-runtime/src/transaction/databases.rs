@@ -9,7 +9,7 @@ use std::{
 use sqlx::Pool;
 use tokio::sync::Semaphore;
 
-use super::{Database, Fence, WeakTestTransaction, tables::pool_id};
+use super::{Database, Fence, WeakTestTransaction, caveats::Caveats, tables::pool_id};
 use crate::{observe::log, store::Store};
 
 /// The database state of a `Locks`: the installed pools, which `transactional` uses by default, any
@@ -29,6 +29,7 @@ pub(crate) struct Databases {
     fence: Arc<Fence>,
     /// Each transaction whose `after_commit` work is unfinished has a clone of this `Arc`.
     commit_work: Arc<()>,
+    caveats: Arc<Caveats>,
     #[cfg(feature = "postgres")]
     until_commit: Arc<super::until_commit::Context>,
 }
@@ -43,6 +44,7 @@ impl Default for Databases {
             test_transaction: Vec::new(),
             fence: Arc::default(),
             commit_work: Arc::default(),
+            caveats: Arc::default(),
             #[cfg(feature = "postgres")]
             until_commit: Arc::default(),
         }
@@ -118,12 +120,21 @@ impl Databases {
     /// Records the identity of this process and the URL of its lock store, for `until_commit`.
     #[cfg(feature = "postgres")]
     pub(crate) fn set_process(&mut self, identity: &str, url: &str) {
-        self.until_commit = Arc::new(super::until_commit::Context::new(identity, url));
+        self.until_commit = Arc::new(super::until_commit::Context::new(
+            identity,
+            url,
+            self.pool().as_ref(),
+            self.caveats.clone(),
+        ));
     }
 
     #[cfg(feature = "postgres")]
     pub(crate) fn until_commit(&self) -> &super::until_commit::Context {
         &self.until_commit
+    }
+
+    pub(crate) fn caveats(&self) -> &Caveats {
+        &self.caveats
     }
 
     /// Counts the `after_commit` work of one transaction as unfinished, until the result is dropped.

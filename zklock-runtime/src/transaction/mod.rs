@@ -33,6 +33,7 @@ use crate::{error::Error, hold::Hold};
 mod abort;
 mod begin;
 mod broken;
+pub(crate) mod caveats;
 pub(crate) mod commit;
 mod database;
 mod databases;

@@ -138,6 +138,8 @@ impl LocksBuilder {
     /// The default is 5 seconds.
     pub fn default_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.defaults.timeout = timeout.into();
+        #[cfg(feature = "sqlx")]
+        self.databases.caveats().settle(crate::transaction::caveats::Caveat::DefaultTimeout);
         self
     }
 

@@ -5,6 +5,8 @@
 //! rows, which makes later fenced calls wait for the transaction (G2, G4). `once` then claims an
 //! idempotency key and stores the body's result (G14).
 
+#[cfg(any(feature = "mysql", feature = "sqlite"))]
+mod caveats;
 mod joined;
 pub(crate) mod once;
 #[cfg(feature = "postgres")]
@@ -58,6 +60,8 @@ pub(crate) fn lock(
             Some(transaction) => Some(take_turn(&request, transaction).await?),
             None => None,
         };
+        #[cfg(any(feature = "mysql", feature = "sqlite"))]
+        let has_timeout = !request.written.timeout_is_default && request.options.timeout.is_some();
         let call = match route(tx) {
             #[cfg(feature = "postgres")]
             Backend::OtherLibrary => postgres::lock(request, tx, purpose).await,
@@ -73,6 +77,8 @@ pub(crate) fn lock(
         }?;
         call.frame.set_turn(turn);
         call.frame.mark_as_transactional();
+        #[cfg(any(feature = "mysql", feature = "sqlite"))]
+        caveats::warn(&call, tx, has_timeout).await;
         Ok(call)
     })
 }

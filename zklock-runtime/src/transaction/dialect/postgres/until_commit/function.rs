@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use super::{
     Context,
+    facts::Facts,
     held::{MOST_HELD, parse_token},
     unexpected_reply,
 };
@@ -27,10 +28,10 @@ pub(crate) const DEFINITION: &str = include_str!("function.sql").trim_ascii_end(
 pub(super) const NAME: &str = "zklock_until_commit_v1";
 
 /// Each parameter is cast to `text` first, for the libraries that let the server infer its type.
-const CALL: &str = "SELECT zklock_until_commit_v1($1::text::text[], $2::text::text[], $3::text::bytea[], \
+const CALL: &str = "zklock_until_commit_v1($1::text::text[], $2::text::text[], $3::text::bytea[], \
     $4::text::bytea[], $5::text::bytea, nullif($6::text, '')::bytea, $7::text::int8[], nullif($8::text, '')::uuid, \
     $9::text::int8[], $10::text::oid, $11::text, $12::text::int, $13::text, $14::text::int, $15::text::int, \
-    $16::text::int, $17::text::int, nullif($18::text, '')::bytea, $19::text::bool) AS value";
+    $16::text::int, $17::text::int, nullif($18::text, '')::bytea, $19::text::bool)";
 
 /// How long after the grace period the server ends an idle transaction, as for `transactional`.
 const IDLE_MARGIN: Duration = Duration::from_millis(500);
@@ -83,15 +84,32 @@ impl Arguments<'_> {
         context: &Context,
     ) -> Result<Outcome, SqlError> {
         let parameters = self.parameters(context);
-        let parameters = parameters.each_ref().map(String::as_str);
-        let reply = tx.query(CALL, &parameters).await.inspect_err(|error| {
+        let mut parameters: Vec<_> = parameters.iter().map(String::as_str).collect();
+        let needs_facts = Facts::are_needed(self, context);
+        let text = if needs_facts {
+            parameters.push(&context.store_database);
+            Facts::statement(CALL)
+        } else {
+            format!("SELECT {CALL} AS value")
+        };
+        let reply = tx.query(&text, &parameters).await.inspect_err(|error| {
             if matches!(error.sqlstate(), None | Some(pg::UNKNOWN_FUNCTION))
                 && error.to_string().contains(NAME)
             {
                 context.has_missed_function.store(true, Ordering::Relaxed);
             }
         })?;
-        reply.and_then(|reply| self.outcome(&reply, context)).ok_or_else(unexpected_reply)
+        let reply = reply.unwrap_or_default();
+        let (facts, reply) = if needs_facts {
+            Facts::split(&reply).ok_or_else(unexpected_reply)?
+        } else {
+            (Facts::default(), &*reply)
+        };
+        let outcome = self.outcome(reply, context).ok_or_else(unexpected_reply)?;
+        if let Outcome::Ready { is_local, .. } = outcome {
+            facts.warn(self, is_local, context);
+        }
+        Ok(outcome)
     }
 
     fn parameters(&self, context: &Context) -> [String; 19] {

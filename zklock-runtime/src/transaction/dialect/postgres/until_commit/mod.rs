@@ -3,8 +3,9 @@
 //! `function` takes the locks and advances the fence rows (G2). It lists the paths in a setting of the
 //! transaction (`held`). `install` creates the function and the tables, and `once` claims idempotency
 //! keys (G14). The work that should not be part of the caller's transaction uses `outside`.
-//! A waiter lets the server see its wait with `watch`.
+//! A waiter lets the server see its wait with `watch`, and `facts` decides which warnings to log.
 
+mod facts;
 pub(crate) mod function;
 pub(crate) mod held;
 pub(crate) mod install;
@@ -13,7 +14,7 @@ pub(crate) mod outside;
 pub(crate) mod watch;
 
 use std::sync::{
-    OnceLock,
+    Arc, OnceLock,
     atomic::{AtomicBool, AtomicU32, Ordering},
 };
 
@@ -24,7 +25,11 @@ use crate::{
     error::{Error, code::pg},
     observe::log,
     path::LockPath,
-    transaction::{DynTransaction, SqlError},
+    store::sql::tls::lacks_tls,
+    transaction::{
+        DynTransaction, SqlError,
+        caveats::{Caveat, Caveats},
+    },
 };
 
 /// What a `Locks` keeps for its `until_commit` calls.
@@ -34,6 +39,9 @@ pub(crate) struct Context {
     identity: String,
     /// The address of the lock store, if it was given as a PostgreSQL URL.
     store: Option<PgConnectOptions>,
+    /// The name of the database that stores the locks, if they are in PostgreSQL.
+    store_database: String,
+    caveats: Arc<Caveats>,
     own_pool: OnceLock<PgPool>,
     /// The oid of the fence table beside the lock tables, or zero until a call has found it.
     home_fence: AtomicU32,
@@ -47,9 +55,19 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(identity: &str, url: &str) -> Self {
-        let store = url.starts_with("postgres").then(|| url.parse().ok()).flatten();
-        Self { identity: identity.to_owned(), store, ..Self::default() }
+    /// An empty `url` says that the locks are in the database of the `installed` pool.
+    pub(crate) fn new(identity: &str, url: &str, installed: Option<&PgPool>, caveats: Arc<Caveats>) -> Self {
+        let store: Option<PgConnectOptions> = url.starts_with("postgres").then(|| url.parse().ok()).flatten();
+        let installed = installed.map(PgPool::connect_options);
+        let address = store.as_ref().or(installed.as_deref().filter(|_| url.is_empty()));
+        let store_database =
+            address.map(|address| address.get_database().unwrap_or(address.get_username()).to_owned());
+        // A store in PostgreSQL checks for TLS when it connects.
+        if address.is_some() || !installed.as_deref().is_some_and(lacks_tls) {
+            caveats.settle(Caveat::Unencrypted);
+        }
+        let store_database = store_database.unwrap_or_default();
+        Self { identity: identity.to_owned(), store, store_database, caveats, ..Self::default() }
     }
 
     pub(crate) fn mark_as_used(&self) {

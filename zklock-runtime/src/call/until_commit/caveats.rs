@@ -1,0 +1,43 @@
+//! Warns about the promises that `until_commit` cannot keep on MySQL and SQLite.
+
+use crate::{
+    call::granted::Call,
+    kind::Kind,
+    transaction::{Backend, DynTransaction, caveats::Caveat, connection_id},
+};
+
+/// Logs the warnings for a `call` that has given its locks to `tx`. `has_timeout` says that the user has
+/// written a `timeout` other than "none".
+#[cfg_attr(not(feature = "mysql"), expect(clippy::unused_async, reason = "only MySQL has a limit to read"))]
+pub(super) async fn warn(call: &Call, tx: &mut dyn DynTransaction, has_timeout: bool) {
+    let (caveats, path) = (call.guard.locks().databases().caveats(), call.guard.path());
+    let connection = match tx.connection() {
+        #[cfg(feature = "mysql")]
+        Backend::MySql(connection) => connection_id::<sqlx::MySql>(connection),
+        #[cfg(feature = "sqlite")]
+        Backend::Sqlite(connection) => connection_id::<sqlx::Sqlite>(connection),
+        _ => return,
+    };
+    // An enclosing call that has begun the transaction keeps the lock, and enforces its own `timeout`.
+    if call.frame.with_transaction_on(connection, |_, _| ()).is_some() {
+        return;
+    }
+    if call.guard.hold().kind() == Kind::Write {
+        caveats.warn(Caveat::ReadersAdmitted, path);
+    }
+    if !has_timeout || !caveats.is_open(Caveat::TimeoutCannotFree) {
+        return;
+    }
+    #[cfg(feature = "mysql")]
+    if let Backend::MySql(connection) = tx.connection() {
+        use crate::transaction::idle_limit::{IdleLimit as _, UNLIMITED};
+        let limit = call.guard.remaining().unwrap_or_default();
+        // If the connection has failed, the caller's next statement reports that.
+        match tokio::time::timeout(limit, sqlx::MySql::idle_limit(connection)).await {
+            Ok(Ok(limit)) if limit < UNLIMITED => _ = caveats.settle(Caveat::TimeoutCannotFree),
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+    caveats.warn(Caveat::TimeoutCannotFree, path);
+}

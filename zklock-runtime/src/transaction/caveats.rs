@@ -1,0 +1,82 @@
+//! The warnings for set-ups in which `until_commit` does less, or more, than its user may expect.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use crate::{observe::log, path::LockPath};
+
+/// A reason for a warning, which each `Locks` logs only once.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(
+    not(all(feature = "postgres", any(feature = "mysql", feature = "sqlite"))),
+    expect(dead_code, reason = "most caveats apply to only one database")
+)]
+pub(crate) enum Caveat {
+    DefaultTimeout,
+    TimeoutCannotFree,
+    TooManyPaths,
+    HiddenLockTables,
+    ReadersAdmitted,
+    #[cfg(feature = "postgres")]
+    Unencrypted,
+}
+
+impl Caveat {
+    fn bit(self) -> u8 {
+        1 << self as u8
+    }
+
+    fn message(self) -> &'static str {
+        match self {
+            Self::DefaultTimeout => {
+                "`until_commit` has limited the application's transaction to the default `timeout`, so the \
+                 server ends the transaction if a statement or a pause takes much longer than 5 s; give the \
+                 lock a `timeout`, or set the builder's `default_timeout`"
+            }
+            Self::TimeoutCannotFree => {
+                "on this database, the `timeout` of `until_commit` cannot end the application's transaction, so \
+                 a hung transaction keeps the path locked; use `transactional`, or limit idle transactions with \
+                 `idle_transaction_timeout` on MariaDB or `wait_timeout` on MySQL"
+            }
+            Self::TooManyPaths => {
+                "the transaction has locked more than 16 paths with `until_commit`, so the further ones do not \
+                 exclude plain guards until the commit; lock fewer paths, or use `until_commit` or \
+                 `transactional` wherever these paths are locked"
+            }
+            Self::HiddenLockTables => {
+                "the transaction's `search_path` or role hides the lock tables of its database, so \
+                 `until_commit` does not exclude plain guards until the commit; put the schema of the lock \
+                 tables on the `search_path`, and grant the role access to them"
+            }
+            Self::ReadersAdmitted => {
+                "this write lock admits readers before the commit, because `until_commit` excludes them only \
+                 with a transaction lock; use `transactional`, or store the locks in the transaction's \
+                 PostgreSQL database"
+            }
+            #[cfg(feature = "postgres")]
+            Self::Unencrypted => crate::store::sql::tls::UNENCRYPTED,
+        }
+    }
+}
+
+/// The caveats that a `Locks` has logged or ruled out, with one bit for each.
+#[derive(Debug, Default)]
+pub(crate) struct Caveats(AtomicU8);
+
+impl Caveats {
+    /// Logs the warning for the lock `path`, unless `caveat` is settled.
+    pub(crate) fn warn(&self, caveat: Caveat, path: &LockPath) {
+        if self.settle(caveat) {
+            log!(warn: %path, "{}", caveat.message());
+        }
+    }
+
+    /// Returns whether a warning for `caveat` would still be logged.
+    pub(crate) fn is_open(&self, caveat: Caveat) -> bool {
+        self.0.load(Ordering::Relaxed) & caveat.bit() == 0
+    }
+
+    /// Suppresses all later warnings for `caveat`. Returns `false` if that had already happened.
+    pub(crate) fn settle(&self, caveat: Caveat) -> bool {
+        self.is_open(caveat) && self.0.fetch_or(caveat.bit(), Ordering::Relaxed) & caveat.bit() == 0
+    }
+}
