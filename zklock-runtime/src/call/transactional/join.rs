@@ -56,6 +56,9 @@ pub(super) async fn join<'a, DB: Database>(
         return Err(before_the_body(error));
     }
     let mut tx = Tx::joined(start.finish(&fence).await.map_err(before_the_body)?);
+    if let Some(pool) = pool.as_ref().filter(|_| !spec.unfenced) {
+        drop(fence.sweep_if_due(pool, call.guard.locks().store()));
+    }
     if let (Some(pool), Some(claim)) = (pool, tx.claim().filter(|claim| claim.once.keep.is_some())) {
         transaction::clean_up_soon(&pool, &claim.table);
     }

@@ -27,6 +27,7 @@ on_each_database!(
     g02_a_sweep_refuses_stale_holders_and_no_live_one,
     a_transaction_starts_a_sweep_of_many_batches,
     rows_of_locks_in_memory_are_not_swept,
+    a_joined_call_starts_a_sweep,
 );
 
 async fn open<DB: TestDatabase + LockDatabase>(lab: &Lab<DB>) -> Locks {
@@ -109,6 +110,20 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDat
     super::lab::until(|| async { !has_row(&lab, "/z").await }).await;
     let left = locks.clean_fence(&lab.pool, std::time::Duration::from_hours(1)).await;
     assert_eq!(left.unwrap(), 0);
+}
+
+/// On MySQL and SQLite, `until_commit` takes the same steps as this call.
+async fn a_joined_call_starts_a_sweep<DB: TestDatabase + LockDatabase>() {
+    let lab = Lab::<DB>::new().await;
+    let locks = open(&lab).await;
+    pass(&lab, &locks, "/old").await;
+    age_all_rows(&lab).await;
+    locks.databases().fence().sweeps.lock().insert(pool_id(&lab.beside), Tick::now());
+    let (mut call, mut outer) =
+        (Call::new(lock(&locks, "/new").await, false), lab.beside.begin().await.unwrap());
+    begin::<DB>(&mut call, FENCED, Origin::Outer(&mut *outer), None).await.unwrap().commit().await.unwrap();
+    outer.commit().await.unwrap();
+    super::lab::until(|| async { !has_row(&lab, "/old").await }).await;
 }
 
 /// In-memory locks cannot see the holders in other processes, so a sweep could fence out a live
