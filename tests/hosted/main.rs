@@ -9,6 +9,7 @@ mod overload;
 mod policies;
 mod records;
 mod signals;
+mod tenant;
 
 use std::time::Duration;
 
