@@ -13,6 +13,7 @@ use sqlx::{
 use super::{
     Identity, Origin,
     limits::PendingLimits,
+    plans::FRESH_PLAN,
     schemas::{IS_SPLIT, lock_key},
 };
 use crate::transaction::fence::Row;
@@ -34,7 +35,7 @@ const IDENTITY: &str = "pg_postmaster_start_time(), current_database()";
 pub(super) fn text(identity: Option<&Identity>, row: &Row) -> String {
     let mut text = format!(
         "UPDATE {} SET token = $3, attempt = $4, writer = $5, updated_at = now() \
-         WHERE path = $1 AND ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4)) \
+         WHERE path = $1 AND ensemble = $2 AND (token < $3 OR (token = $3 AND attempt = $4)) AND {FRESH_PLAN} \
          AND CASE WHEN pg_try_advisory_xact_lock($6) IS FALSE THEN false \
          WHEN {IS_SPLIT} THEN pg_advisory_xact_lock({}) IS NOT NULL ELSE true END \
          RETURNING {IDENTITY}, txid_current(), tableoid, current_setting('transaction_isolation'), current_setting('role'), \
