@@ -20,21 +20,22 @@ impl Lock {
     /// # #[cfg(feature = "postgres")]
     /// # async fn pay(locks: zklock::Locks, pool: sqlx::PgPool) -> Result<(), Box<dyn std::error::Error>> {
     /// let mut tx = pool.begin().await?;
-    /// locks.mutex("/accounts/7").until_commit(&mut tx).await?;
+    /// locks.mutex("/accounts/7").timeout(std::time::Duration::from_secs(30)).until_commit(&mut tx).await?;
     /// sqlx::query("UPDATE accounts SET balance = 0 WHERE id = 7").execute(&mut *tx).await?;
     /// tx.commit().await?;
     /// # Ok(()) }
     /// ```
     ///
     /// If you have a shared reference, as is usual with SeaORM and tokio-postgres, pass `&mut &*tx`. A
-    /// transaction can lock a path again. A rollback to an earlier savepoint gives the lock up.
+    /// transaction can lock a path again. On PostgreSQL, a rollback to an earlier savepoint gives the lock up.
     ///
     /// The lock always excludes other `until_commit` calls and fenced `transactional` calls. It also
     /// excludes plain guards if the locks are stored in the PostgreSQL database of `tx`, for up to 16
     /// paths per transaction.
     ///
     /// On PostgreSQL, [`timeout`](Self::timeout) (5 seconds by default) sets the server's time limits
-    /// for the rest of the transaction. The wait for a further lock ends before those limits do. Inside a
+    /// for the rest of the transaction, so zklock logs a warning if you have not chosen it.
+    /// The wait for a further lock ends before those limits do. Inside a
     /// `transactional` call, the limits of that call apply instead.
     ///
     /// # Errors
