@@ -2,18 +2,20 @@
 //! timeline.
 //!
 //! Run `cargo run -p two_ports` and open <http://localhost:8080>, or run `cargo run -p two_ports --
-//! --drive` for a scripted run in the terminal.
+//! --drive` for a scripted run in the terminal. `scripts/demo` runs two processes on ZooKeeper instead.
 //!
 //! Start reading at `orders.rs`, which contains the locked handlers. `database` connects them to a
 //! database, and `failure` maps their errors to HTTP responses. `timeline` turns zklock's tracing
 //! spans into events, which `server` streams to the page and `drive` checks. `monitoring` serves
-//! `/metrics` and `/ready`.
+//! `/metrics`, `/ready` and the queue of a lock. `launch` starts the processes of `scripts/demo`.
 // `orders.rs` is compiled once for each type of database.
 #![allow(clippy::duplicate_mod)]
 
 mod database;
 mod drive;
 mod failure;
+#[cfg(feature = "launch")]
+mod launch;
 mod monitoring;
 mod server;
 mod timeline;
@@ -25,7 +27,7 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use crate::{
     database::without_password,
-    drive::{drive, say},
+    drive::{Drive, say},
     server::{About, Server},
     timeline::Timeline,
 };
@@ -60,6 +62,10 @@ struct Args {
     /// Runs the scripted scenarios, prints and checks the results, and exits
     #[arg(long)]
     drive: bool,
+    /// Starts a temporary ZooKeeper and MariaDB, and a separate process for each of the two ports
+    #[cfg(feature = "launch")]
+    #[arg(long, conflicts_with_all = ["url", "database", "peers"])]
+    launch: bool,
 }
 
 /// How long running calls may continue after a shutdown signal. This is slightly more than the
@@ -97,6 +103,16 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     if args.drive && both.is_err() {
         return Err("--drive needs two ports; omit --port or pass exactly two".to_owned());
     }
+    #[cfg(feature = "launch")]
+    if args.launch {
+        let ports = both.map_err(|_| "--launch needs two ports; omit --port or pass exactly two")?;
+        let shutdown_signal =
+            shutdown_signal().map_err(|error| format!("cannot wait for signals: {error}"))?;
+        return tokio::select! {
+            ended = launch::launch(&args, ports, servers) => ended,
+            () = shutdown_signal => Ok(if args.drive { ExitCode::FAILURE } else { ExitCode::SUCCESS }),
+        };
+    }
 
     // The temporary directory is deleted when the process exits, unless the process is killed.
     let folder = match &args.database {
@@ -131,7 +147,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     }
 
     let ended = match both {
-        Ok(ports) if args.drive => drive(&args.host, ports, &timeline).await,
+        Ok(ports) if args.drive => drive(&args.host, ports).await,
         _ => {
             let shutdown_signal =
                 shutdown_signal().map_err(|error| format!("cannot wait for signals: {error}"))?;
@@ -149,6 +165,12 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     locks.close().await;
     let _ = timeout(Duration::from_secs(1), serving.join_all()).await;
     ended
+}
+
+async fn drive(host: &str, ports: [u16; 2]) -> Result<ExitCode, String> {
+    let mut drive = Drive::connect(host, ports).await?;
+    drive.run_scenarios().await?;
+    Ok(drive.finish())
 }
 
 /// Returns the URL of the SQLite file next to the executable, which all demo processes on this

@@ -12,7 +12,7 @@ use std::{
     time::SystemTime,
 };
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 use tracing::{
     Level, Metadata, Span, Subscriber,
@@ -38,7 +38,7 @@ struct Shared {
 }
 
 /// An event that reports that a call has reached a new step.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Event {
     /// The time of the event, in milliseconds since the Unix epoch.
     pub(crate) at: f64,
@@ -52,17 +52,21 @@ pub(crate) struct Event {
     pub(crate) detail: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Step {
     /// The call is waiting for the lock.
     Waits,
     /// The call holds the lock, and its body is running.
     Holds,
+    /// The call has released the lock before its body began, and has waited for it again. zklock does
+    /// that if another transaction keeps the call from beginning its own, as SQLite's one writer
+    /// does. The span shows only the next grant, so this event has the time of that grant.
+    Requeued,
     /// The call has exceeded its `timeout`, and zklock is cancelling its body.
     Stopping,
-    /// The body did not yield in time, so zklock has ended its transaction and released its lock by
-    /// force.
+    /// The body did not yield in time, so the reaper has ended its transaction and released its lock
+    /// by force.
     Forced,
     /// The call has committed, has rolled back, or never got the lock.
     Ended,
@@ -115,6 +119,11 @@ impl Timeline {
 
     fn publish(&self, event: Event) {
         let mut past = self.past();
+        // After its error, the reaper logs one more warning for the same token, which is no new step.
+        let was_forced = |earlier: &Event| (earlier.call, earlier.step) == (event.call, Step::Forced);
+        if event.step == Step::Stopping && past.iter().any(was_forced) {
+            return;
+        }
         if past.len() == HISTORY_LEN {
             past.pop_front();
         }
@@ -176,6 +185,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Timeline {
         for (field, step) in [("token", Step::Holds), ("outcome", Step::Ended)] {
             let value = fields.get(field);
             if !value.is_empty() && call.step != Step::Ended {
+                if (call.step, step) == (Step::Holds, Step::Holds) {
+                    self.emit(call, Step::Requeued, "");
+                }
                 call.step = step;
                 self.emit(call, step, value);
             }

@@ -19,6 +19,9 @@ async fn the_scripted_demo_passes() {
     let (code, stdout, stderr) = run_to_exit(demo(["--port", "0,0", "--drive"])).await;
     assert_eq!((code, &*stderr), (Some(0), ""), "{stdout}");
     assert!(stdout.ends_with("All checks passed.\n"), "{stdout}");
+    assert_eq!(stdout.matches("timed out after").count(), 2, "{stdout}");
+    let releases = stdout.matches("releases the lock").count() + stdout.matches("released the lock").count();
+    assert_eq!(stdout.matches("holds the lock").count(), releases, "{stdout}");
 }
 
 #[tokio::test]
@@ -28,6 +31,25 @@ async fn one_request_to_both_ports_is_paid_once() {
     let paid = (200, r#"{"id":42,"paid":100}"#.to_owned());
     assert_eq!(tokio::join!(pay(both.ports[0]), pay(both.ports[1])), (paid.clone(), paid.clone()));
     assert_eq!(get(both.ports[0], "/orders/42").await, paid);
+}
+
+/// Order 7 waits for SQLite's one writer, and gives up its grant meanwhile.
+#[tokio::test]
+async fn the_log_shows_a_release_for_each_grant() {
+    let both = Demo::alone(2, ["--port", "0,0"]).await;
+    let [left, right] = both.ports[..] else { panic!("two ports, not {:?}", both.ports) };
+    let writer = tokio::spawn(send("POST", left, "/orders/42/pay?ms=60000"));
+    // The second call must start after the first has become the writer, which no event reports.
+    let requeued = until(right, "requeued");
+    let payments = async {
+        while !writer.is_finished() {
+            assert_eq!(post(right, "/orders/7/pay-unfair").await.0, 200);
+        }
+    };
+    let (events, ()) = tokio::join!(requeued, payments);
+    let steps = events.split(r#""step":""#).skip(1).filter_map(|rest| Some(rest.split_once('"')?.0));
+    let steps: Vec<_> = steps.collect();
+    assert!(steps.windows(2).all(|pair| pair != ["holds", "holds"]), "{steps:?}");
 }
 
 #[tokio::test]

@@ -63,6 +63,28 @@ async fn run_scripted_demo_on_zookeeper(database: &str) {
     assert_eq!((code, &*stderr), (Some(0), ""), "{stdout}");
 }
 
+/// The stores change as in the table of the demo's README, and then back again.
+#[tokio::test]
+async fn the_lock_store_can_change_between_runs() {
+    let zookeeper = ZooKeeper::shared().await.unwrap();
+    let (root, chroot) = (zookeeper.url(), zookeeper.chroot("moved").await.unwrap());
+    let folder = Folder::create("moved").unwrap();
+    let sqlite = format!("sqlite:{}", folder.path().join("orders.db").display());
+    let mariadb = MariaDb::shared().await.unwrap().create_database("moved").await.unwrap();
+    for database in [sqlite, postgres_database().await, mariadb] {
+        let stores = [None, Some(&*root), Some(&*chroot.url()), Some("memory:"), None, Some(&*root)]
+            .map(|store| store.map(str::to_owned));
+        for (store, paid) in stores.iter().zip((100..).step_by(100)) {
+            let store = store.iter().flat_map(|url| ["--url", url]);
+            let mut demo =
+                Demo::start(1, ["--port", "0", "--database", &database].into_iter().chain(store)).await;
+            let receipt = format!(r#"{{"id":42,"paid":{paid}}}"#);
+            assert_eq!(post(demo.ports[0], "/orders/42/pay").await, (200, receipt), "{database}");
+            assert_eq!(demo.end(Signal::TERM).await, Some(0));
+        }
+    }
+}
+
 /// The ZooKeeper session timeout is longer than the test, so the waiter can only get the lock if
 /// `close` releases it.
 #[tokio::test]

@@ -13,10 +13,15 @@ use axum::Router;
 use tokio::time::{Instant, sleep, timeout};
 use zklock::{
     Locks, MetricsObserver,
-    sqlx::{ConnectOptions, Connection, pool::PoolOptions},
+    sqlx::{self, ConnectOptions, Connection, QueryBuilder, pool::PoolOptions},
 };
 
+use crate::failure::Failure;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a process may take to create the tables and adopt the fence rows.
+const SET_UP_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// How long a cancelled body has to yield before zklock ends its transaction by force.
 const GRACE: Duration = Duration::from_millis(500);
@@ -40,9 +45,34 @@ pub(crate) async fn open(url: &str, locks: Option<&str>) -> Result<(Locks, Route
             };
             let locks = locks.grace(GRACE).observer(MetricsObserver::new());
             let locks = locks.await.map_err(|error| error.to_string())?;
-            let guard = locks.mutex("/orders-table").acquire().await.map_err(|error| error.to_string())?;
-            let created = guard.run($database::orders::create_table(&pool)).await;
-            created.map_err(|error| error.to_string())?.map_err(|error| unusable(url, &error))?;
+            let guard = locks
+                .mutex("/orders-table")
+                .timeout(SET_UP_TIMEOUT)
+                .acquire()
+                .await
+                .map_err(|error| error.to_string())?;
+            let store = guard.fencing_token().ensemble().to_string();
+            let prepared = guard.run(async {
+                $database::orders::create_table(&pool).await?;
+                // A fence row accepts only the lock store that wrote it. If the last demo on this
+                // database used another store, the rows must be adopted. That is a write, which
+                // would wait for running payments, so the table `lock_store` says when it is needed.
+                // A real service must leave this step to an operator, who runs `zklock adopt`.
+                sqlx::query("CREATE TABLE IF NOT EXISTS lock_store (id TEXT NOT NULL)")
+                    .execute(&pool)
+                    .await?;
+                let last: Vec<String> =
+                    sqlx::query_scalar("SELECT id FROM lock_store").fetch_all(&pool).await?;
+                if last != [store.as_str()] {
+                    sqlx::query("DELETE FROM lock_store").execute(&pool).await?;
+                    sqlx::raw_sql(zklock::fence_table_sql::<$database::Db>()).execute(&pool).await?;
+                    locks.adopt_fence(&pool, None).await?;
+                    let mut insert = QueryBuilder::<$database::Db>::new("INSERT INTO lock_store VALUES (");
+                    insert.push_bind(&store).push(")").build().execute(&pool).await?;
+                }
+                Ok::<_, Failure>(())
+            });
+            prepared.await.map_err(|error| error.to_string())?.map_err(|error| unusable(url, &error))?;
             Ok((locks, $database::orders::routes(pool)))
         }};
     }

@@ -84,8 +84,8 @@ impl Demo {
 }
 
 /// Waits until a call on `port` has reached `step`. The event stream replays recent events, so the
-/// step may already have happened.
-pub(crate) async fn until(port: u16, step: &str) {
+/// step may already have happened. Returns the stream's text so far.
+pub(crate) async fn until(port: u16, step: &str) -> String {
     let wanted = format!(r#""step":"{step}""#);
     let response = Client::builder(TokioExecutor::new()).build_http::<Body>();
     let response = response.get(format!("http://127.0.0.1:{port}/events").parse().expect("a URL"));
@@ -96,6 +96,7 @@ pub(crate) async fn until(port: u16, step: &str) {
             timeout(SOON, events.next()).await.unwrap_or_else(|_| panic!("{step} does not come: {text}"));
         text += &String::from_utf8_lossy(&piece.expect("it goes on").expect("it goes on"));
     }
+    text
 }
 
 pub(crate) async fn get(port: u16, path: &str) -> (u16, String) {
