@@ -4,13 +4,19 @@ use syn::{Attribute, Meta};
 
 use crate::errors::Errors;
 
-/// The options with which Java's annotations name their lock.
+/// The options with which Java's annotations may name their lock. `advice` for them mentions `path`.
 pub(crate) const PATH_OPTIONS: [&str; 3] = ["key", "keys", "value"];
 
 /// Returns the end of the error message for an `option` that Java's annotations have. Both
 /// `lease_time` and `leaseTime` are recognized.
 pub(crate) fn advice(option: &str) -> Option<&'static str> {
     Some(match option.replace('_', "").to_lowercase().as_str() {
+        // In `@BxcZkLock`, `value` says whether the method runs in a transaction. In other annotations,
+        // it names the lock.
+        "value" => {
+            "; name the lock with `path = \"/orders/{id}\"`, and add `transactional` if the function is to run \
+             in a transaction, which `value` selects in `@BxcZkLock`"
+        }
         option if PATH_OPTIONS.contains(&option) => {
             "; name the lock with `path = \"/orders/{id}\"`, or an idempotency key with `once = \"{key}\"`"
         }

@@ -1,4 +1,4 @@
-//! Detects the placeholder syntax of other tools in a template: `:id`, `$id`, `<id>` and `[id]`.
+//! Detects the placeholder syntax of other tools in a template: `:id`, `$id`, `#id`, `<id>` and `[id]`.
 
 use proc_macro2::Ident;
 
@@ -25,7 +25,7 @@ pub(super) fn find(segments: &[Vec<Part>], names: &[Ident]) -> Option<(String, S
                     // A colon counts only at the start of a segment. Elsewhere it is an ordinary
                     // separator, as in `/stock:items`.
                     ':' if at == 0 && index == 0 => "",
-                    '$' => "",
+                    '$' | '#' => "",
                     '<' => ">",
                     '[' => "]",
                     _ => return None,

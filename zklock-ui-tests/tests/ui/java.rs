@@ -30,4 +30,9 @@ async fn nested(#[tx] _tx: &mut SqliteConnection) -> Result<(), Error> {
     Ok(())
 }
 
+#[zk_lock(value = TRANSACTION)]
+async fn original() -> Result<(), Error> {
+    Ok(())
+}
+
 fn main() {}

@@ -26,7 +26,13 @@ async fn brackets(seat: u64) -> Result<(), Error> {
     Ok(())
 }
 
-#[zk_lock(path = "/seats/:seat/$x/stock:row")]
+#[zk_lock(path = "/seats/#seat.id")]
+async fn hash(seat: Seat) -> Result<(), Error> {
+    let _ = seat.id;
+    Ok(())
+}
+
+#[zk_lock(path = "/seats/:seat/$x/#1/stock:row")]
 async fn no_parameter(row: u64) -> Result<(), Error> {
     let _ = row;
     Ok(())
