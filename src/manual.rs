@@ -16,10 +16,11 @@ macro_rules! pages {
     )*};
 }
 
-/// Build and test a first service.
+/// Build and test a first service, or port one from Java.
 pub mod start {
     pages! {
         tutorial: "start/tutorial.md",
+        spring: "start/spring.md",
     }
 }
 
