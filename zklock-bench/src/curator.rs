@@ -22,7 +22,14 @@ impl Curator {
     /// Starts the process with the jars in `CURATOR_CLASSPATH`, or with Debian's jars by default. With the
     /// JDBC URL of a `database`, each call makes a payment under its lock.
     pub(crate) fn start(connect_string: &str, database: Option<&str>) -> anyhow::Result<Self> {
-        let jars = ["slf4j-nop", "curator-recipes", "curator-framework", "curator-client", "postgresql"];
+        let jars = [
+            "slf4j-nop",
+            "curator-recipes",
+            "curator-framework",
+            "curator-client",
+            "postgresql",
+            "mariadb-java-client",
+        ];
         let debian = jars.map(|jar| format!("/usr/share/java/{jar}.jar")).join(":");
         let mut process = Command::new("java")
             .args(["-cp", &env::var("CURATOR_CLASSPATH").unwrap_or(debian)])

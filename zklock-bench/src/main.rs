@@ -25,16 +25,17 @@ use crate::{
 };
 
 /// Measures zklock beside hand-written locking, rslock and Curator. Run it in a release build on an
-/// otherwise idle machine. Without arguments, it takes about six minutes.
+/// otherwise idle machine. Without arguments, it takes about ten minutes.
 #[derive(Parser)]
 struct Args {
     /// The stores to measure.
-    #[arg(default_values = ["postgres", "hosted-postgres", "mariadb", "sqlite", "zookeeper-postgres", "redis", "zookeeper"])]
+    #[arg(default_values = ["postgres", "hosted-postgres", "mariadb", "sqlite", "zookeeper-postgres", "zookeeper-mariadb", "redis", "zookeeper"])]
     stores: Vec<Store>,
 
     /// The payments to measure on each database, separated by commas. `2x4x1` means 2 instances, 4
     /// tasks in each, and 1 key. With 0 keys, each call has a new key. Append `t` for transfers, `o`
-    /// for `once`, `u` for `fair = false`, `c` for `until_commit`, or `s` for a body of 10 ms.
+    /// for `once`, `u` for `fair = false`, `c` for `until_commit`, `g` for a guard around a bare
+    /// transaction, `n` for nested calls, or `s` for a body of 10 ms.
     /// `crowd` measures other keys while one key is crowded.
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<Workload>,
@@ -57,6 +58,8 @@ enum Store {
     Sqlite,
     /// Payments in PostgreSQL under locks on ZooKeeper, beside Curator with JDBC.
     ZookeeperPostgres,
+    /// The same in MariaDB.
+    ZookeeperMariadb,
     Redis,
     Zookeeper,
 }
@@ -67,7 +70,7 @@ async fn main() -> anyhow::Result<()> {
     let plan = Plan { rounds: rounds.into(), time: Duration::from_millis(millis) };
     report::print_setup(plan)?;
 
-    let (mut payments, mut locks) = (Summary::default(), Summary::default());
+    let [mut payments, mut beside_curator, mut locks]: [Summary; 3] = Default::default();
     let mut failed = Vec::new();
     for store in stores {
         let result = match store {
@@ -77,7 +80,12 @@ async fn main() -> anyhow::Result<()> {
             }
             Store::Mariadb => payment::mariadb(&workloads, plan, &mut payments).await,
             Store::Sqlite => payment::sqlite(&workloads, plan, &mut payments).await,
-            Store::ZookeeperPostgres => payment::on_zookeeper(&workloads, plan, &mut payments).await,
+            Store::ZookeeperPostgres => {
+                payment::zookeeper_postgres(&workloads, plan, &mut beside_curator).await
+            }
+            Store::ZookeeperMariadb => {
+                payment::zookeeper_mariadb(&workloads, plan, &mut beside_curator).await
+            }
             Store::Redis => locks::redis(plan, &mut locks).await,
             Store::Zookeeper => locks::zookeeper(plan, &mut locks).await,
         };
@@ -88,6 +96,7 @@ async fn main() -> anyhow::Result<()> {
         }
     }
     payments.print("Payments: zklock's throughput relative to locking by hand");
+    beside_curator.print("Payments on ZooKeeper: zklock's throughput relative to Curator with JDBC");
     locks.print("Locks: zklock's throughput relative to another library");
     ensure!(failed.is_empty(), "the tables are incomplete, because these stores failed: {failed:?}");
     Ok(())

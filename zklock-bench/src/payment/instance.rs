@@ -82,6 +82,8 @@ macro_rules! instance {
                     (Contestant::Baseline, _) => self.by_hand(payment).await,
                     (Contestant::Zklock, Style::Plain | Style::Slow(_)) => self.fair(payment).await,
                     (Contestant::Zklock, Style::UntilCommit) => self.until_commit(payment).await,
+                    (Contestant::Zklock, Style::Guard) => self.guarded(payment).await,
+                    (Contestant::Zklock, Style::Nested) => self.outer(payment).await,
                     (Contestant::Zklock, Style::Unfair) => self.unfair(payment).await,
                     (Contestant::Zklock, Style::Once) => self.once(payment, unused_number()).await,
                     (Contestant::Zklock, Style::Transfer) => self.transfer(payment).await,
@@ -109,6 +111,28 @@ macro_rules! instance {
 
             #[zk_lock(path = "/accounts/{payment.key}", locks = self.locks, transactional)]
             async fn fair(&self, payment: Payment, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
+                Self::body(tx, Self::READ, payment).await
+            }
+
+            #[zk_lock(path = "/accounts/{payment.key}", locks = self.locks)]
+            async fn guarded(&self, payment: Payment) -> anyhow::Result<()> {
+                let mut tx = self.pool.begin_with($begin).await?;
+                Self::body(&mut tx, Self::READ, payment).await?;
+                Ok(tx.commit().await?)
+            }
+
+            #[zk_lock(path = "/orders/{payment.key}", locks = self.locks, transactional)]
+            async fn outer(&self, payment: Payment, #[tx] tx: &mut $connection) -> anyhow::Result<()> {
+                self.inner(tx, payment).await
+            }
+
+            #[zk_lock(path = "/accounts/{payment.key}", locks = self.locks, transactional(pool = outer))]
+            async fn inner(
+                &self,
+                outer: &mut $connection,
+                payment: Payment,
+                #[tx] tx: &mut $connection,
+            ) -> anyhow::Result<()> {
                 Self::body(tx, Self::READ, payment).await
             }
 

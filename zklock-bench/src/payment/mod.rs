@@ -1,7 +1,8 @@
 //! Compares `transactional` calls with hand-written `SELECT .. FOR UPDATE`.
 //!
 //! A payment reads an account and writes it back. `workload` decides which payments the tasks make,
-//! `instance` makes them, and `delay` stands in for the network of a hosted database.
+//! `instance` makes them, and `delay` stands in for the network of a hosted database. `on_zookeeper`
+//! compares the same payments with Curator and JDBC instead.
 
 mod delay;
 mod instance;
@@ -22,13 +23,16 @@ use self::{
     instance::{CONNECTIONS, Instance, OnMariaDb, OnPostgres, OnSqlite},
     workload::{ACCOUNTS, Load, Payment, Style, choose},
 };
-pub(crate) use self::{on_zookeeper::on_zookeeper, workload::Workload};
+pub(crate) use self::{
+    on_zookeeper::{zookeeper_mariadb, zookeeper_postgres},
+    workload::Workload,
+};
 use crate::{
     measure::{Comparison, Contestant, Plan, Run, compare, repeat},
     report::{Summary, number, print_header, print_row},
 };
 
-const SERVER_WORKLOADS: &str = "1x1x1000,1x1x0,1x1x1000o,1x1x1000t,1x1x1000c,1x20x1000,2x1x1,2x1x1c,2x1x1s,2x4x1,2x20x1,4x5x1u,3x4x20t,crowd";
+const SERVER_WORKLOADS: &str = "1x1x1000,1x1x0,1x1x1000o,1x1x1000t,1x1x1000c,1x20x1000,1x4x0n,2x1x1,2x1x1c,2x1x1s,2x4x1,2x20x1,4x5x1u,3x4x20t,crowd";
 
 /// SQLite runs one transaction at a time, so the number of keys and instances matters little.
 const SQLITE_WORKLOADS: &str = "1x1x1000,1x20x1000";

@@ -1,12 +1,12 @@
-//! Compares payments under a fair ZooKeeper lock with Curator and JDBC. The accounts are in PostgreSQL.
+//! Compares payments under a fair ZooKeeper lock with Curator and JDBC. The accounts are in PostgreSQL
+//! or MariaDB.
 
 use anyhow::{Context as _, bail};
-use zklock::sqlx::postgres::PgConnectOptions;
-use zklock_testkit::Postgres;
+use zklock_testkit::{MariaDb, Postgres};
 
 use super::{
     check_total,
-    instance::{Instance as _, OnPostgres},
+    instance::{Instance, OnMariaDb, OnPostgres},
     or_default, uniform, visit_all_accounts,
     workload::{ACCOUNTS, Load, Style, Workload},
 };
@@ -16,34 +16,60 @@ use crate::{
     report::{Summary, number, print_header, print_row},
 };
 
-const NAME: &str = "ZooKeeper and PostgreSQL";
-const WORKLOADS: &str = "1x1x1000,1x20x1000,2x1x1,2x4x1,2x1x1s";
+const WORKLOADS: &str = "1x1x1000g,1x1x1000,1x20x1000g,1x20x1000,2x1x1g,2x1x1,2x4x1g,2x4x1,2x1x1s";
 
-pub(crate) async fn on_zookeeper(
+pub(crate) async fn zookeeper_postgres(
+    workloads: &[Workload],
+    plan: Plan,
+    summary: &mut Summary,
+) -> anyhow::Result<()> {
+    let server = Postgres::builder().fsync(true).start().await?;
+    let url = server.create_database("bench").await?;
+    let jdbc_url = jdbc_url("postgresql", &url)?;
+    measure::<OnPostgres>("PostgreSQL", &url, &jdbc_url, workloads, plan, summary).await
+}
+
+pub(crate) async fn zookeeper_mariadb(
+    workloads: &[Workload],
+    plan: Plan,
+    summary: &mut Summary,
+) -> anyhow::Result<()> {
+    let server = MariaDb::builder().fsync(true).start().await?;
+    let url = server.create_database("bench").await?;
+    // sqlx prepares its statements on the server, and PostgreSQL's JDBC driver does so by default.
+    let jdbc_url = jdbc_url("mariadb", &url)? + "&useServerPrepStmts=true";
+    measure::<OnMariaDb>("MariaDB", &url, &jdbc_url, workloads, plan, summary).await
+}
+
+/// Measures all `workloads` on one database, and prints a row for each.
+async fn measure<I: Instance>(
+    database: &str,
+    url: &str,
+    jdbc_url: &str,
     workloads: &[Workload],
     plan: Plan,
     summary: &mut Summary,
 ) -> anyhow::Result<()> {
     let supported = |workload| match workload {
-        Workload::Uniform(load @ Load { keys: 1.., style: Style::Plain | Style::Slow(_), .. }) => Ok(load),
-        _ => bail!("Curator runs only plain and slow payments on existing keys"),
+        Workload::Uniform(
+            load @ Load { keys: 1.., style: Style::Plain | Style::Guard | Style::Slow(_), .. },
+        ) => Ok(load),
+        _ => bail!("Curator runs only payments on existing keys, without a suffix or with `g` or `s`"),
     };
     let loads =
         or_default(workloads, WORKLOADS)?.into_iter().map(supported).collect::<Result<Vec<_>, _>>()?;
 
-    let (zookeeper, postgres) =
-        (curator::start_server().await?, Postgres::builder().fsync(true).start().await?);
-    let url = postgres.create_database("bench").await?;
+    let zookeeper = curator::start_server().await?;
     let mut instances = Vec::new();
     for _ in 0..loads.iter().map(|load| load.instances).max().unwrap_or(1) {
-        instances.push(OnPostgres::connect(&url, Some(&zookeeper.url())).await?);
+        instances.push(I::connect(url, Some(&zookeeper.url())).await?);
     }
     instances[0].set_up().await?;
     for instance in &instances {
         visit_all_accounts(instance).await?;
     }
 
-    let mut curator = Curator::start(zookeeper.connect_string(), Some(&jdbc_url(&url)?))?;
+    let mut curator = Curator::start(zookeeper.connect_string(), Some(jdbc_url))?;
     let mut run = async |load: Load, contestant, time| match contestant {
         Contestant::Zklock => uniform(&instances, load, contestant, time).await,
         Contestant::Baseline => {
@@ -60,7 +86,7 @@ pub(crate) async fn on_zookeeper(
     run(busy, Contestant::Zklock, plan.time * 30).await?;
 
     print_header(
-        &format!("Payments on {NAME}"),
+        &format!("Payments on ZooKeeper and {database}"),
         &["workload", "Curator, calls/s", "zklock, calls/s", "ratio"],
     );
     for load in loads {
@@ -68,7 +94,11 @@ pub(crate) async fn on_zookeeper(
         let comparison = comparison.await.context(load)?;
         let figures = [comparison.baseline.rate(), comparison.zklock.rate(), comparison.ratio()];
         print_row(&load.to_string(), &figures.map(number));
-        summary.add(&load.to_string(), NAME, number(comparison.ratio()));
+        let (row, spelling) = match load.style {
+            Style::Guard => (Load { style: Style::Plain, ..load }, "bare"),
+            _ => (load, "`transactional`"),
+        };
+        summary.add(&row.to_string(), &format!("{database}, {spelling}"), number(comparison.ratio()));
     }
     for instance in instances {
         instance.close().await;
@@ -76,9 +106,9 @@ pub(crate) async fn on_zookeeper(
     Ok(())
 }
 
-fn jdbc_url(url: &str) -> anyhow::Result<String> {
-    let options: PgConnectOptions = url.parse()?;
-    let (host, port, user) = (options.get_host(), options.get_port(), options.get_username());
-    let database = options.get_database().context("the URL names no database")?;
-    Ok(format!("jdbc:postgresql://{host}:{port}/{database}?user={user}"))
+/// Converts a URL of the testkit, which has the form `scheme://user@host:port/database`.
+fn jdbc_url(driver: &str, url: &str) -> anyhow::Result<String> {
+    let parts = url.split_once("://").and_then(|(_, rest)| rest.split_once('@'));
+    let (user, location) = parts.context("the URL names no user")?;
+    Ok(format!("jdbc:{driver}://{location}?user={user}"))
 }

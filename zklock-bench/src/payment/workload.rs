@@ -40,6 +40,10 @@ pub(super) enum Style {
     Unfair,
     /// The caller begins the transaction, and locks the account with `until_commit`.
     UntilCommit,
+    /// A locked function begins and commits a bare transaction, as Java code does under Curator.
+    Guard,
+    /// A `transactional` call makes a second one, which joins its transaction and locks another path.
+    Nested,
     /// The body waits for this many milliseconds between its read and its write.
     Slow(u64),
 }
@@ -109,6 +113,8 @@ impl FromStr for Workload {
             ('o', Style::Once),
             ('u', Style::Unfair),
             ('c', Style::UntilCommit),
+            ('g', Style::Guard),
+            ('n', Style::Nested),
             ('s', Style::Slow(10)),
         ];
         let (numbers, style) = suffixes
@@ -126,6 +132,9 @@ impl FromStr for Workload {
         }
         if style == Style::Transfer && keys < 2 {
             return Err("a transfer needs at least 2 keys".into());
+        }
+        if style == Style::Nested && keys != 0 {
+            return Err("nested calls need new keys, as in `1x4x0n`".into());
         }
         Ok(Self::Uniform(Load { instances, tasks, keys, style }))
     }
@@ -148,6 +157,8 @@ impl fmt::Display for Load {
             Style::Plain => "",
             Style::Slow(millis) => return write!(f, ", a body of {millis} ms"),
             Style::UntilCommit => ", `until_commit`",
+            Style::Guard => ", a bare transaction",
+            Style::Nested => ", nested calls",
             Style::Transfer => ", transfers",
             Style::Once => ", `once`",
             Style::Unfair => ", `fair = false`",
@@ -171,7 +182,9 @@ mod tests {
 
     #[test]
     fn an_impossible_workload_is_refused() {
-        for text in ["", "t", "2x4", "2x4x1x1", "0x1x1", "9x1x1", "1x0x1", "1x1x1001", "1x1x1t", "1x1x2to"] {
+        for text in
+            ["", "t", "2x4", "2x4x1x1", "0x1x1", "9x1x1", "1x0x1", "1x1x1001", "1x1x1t", "1x1x2to", "1x1x1n"]
+        {
             assert!(text.parse::<Workload>().is_err(), "{text}");
         }
     }
