@@ -60,7 +60,7 @@ pub(super) async fn disconnects(cell: Cell, site: &Site) -> Result<()> {
 /// Six callers share each pool of two connections, and alternate between one path and new ones.
 pub(super) async fn small_pool(cell: Cell, site: &Site) -> Result<()> {
     let order = site.known_order().await?;
-    let next = |caller: usize, round| {
+    let next = |caller: usize, round: usize| {
         (cell.spelling, Request::new([if (caller / 2 + round).is_multiple_of(2) { order } else { fresh() }]))
     };
     crowd(site, 12, 2, &next).await?;
