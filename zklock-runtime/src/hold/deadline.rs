@@ -1,4 +1,4 @@
-//! The deadline that `timeout` sets, and how it is moved.
+//! Reads and moves the deadline at which a granted lock times out.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -24,8 +24,8 @@ impl Hold {
         (deadline != Tick::NEVER).then(|| deadline.since(self.clock().now()))
     }
 
-    /// Records that the caller chose the `timeout`, which therefore keeps running while an outer
-    /// transaction keeps the lock.
+    /// Records that the caller chose the `timeout` instead of using the default. Such a `timeout` keeps
+    /// running after the call has returned, while the lock stays taken for an outer call's transaction.
     pub(crate) fn mark_timeout_as_written(self: &Arc<Self>) {
         self.parts().iter().for_each(|part| part.life.update(|life| life.has_written_timeout = true));
     }

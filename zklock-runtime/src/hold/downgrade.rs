@@ -6,9 +6,8 @@ use super::{Hold, entry::StoreEntry};
 use crate::{error::Error, kind::Kind};
 
 impl Hold {
-    /// Turns a write lock into a read lock. This changes the kind in memory first, and then asks
-    /// the store to admit other readers. So we never report a write lock while other readers hold
-    /// the path.
+    /// Turns a write lock into a read lock. This changes the kind in memory first, and then asks the store to
+    /// admit other readers. So the guard never reports a write lock while other readers hold the path.
     pub(crate) async fn downgrade(self: &Arc<Self>) -> Result<(), Error> {
         self.check().map_err(|reason| self.error(reason))?;
         if let Some(reason) = self.parts().iter().find_map(|part| part.why_not_downgraded()) {

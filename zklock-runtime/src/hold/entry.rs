@@ -172,8 +172,9 @@ impl Hold {
         }
     }
 
-    /// Prevents a handover within this process, because a transaction lock takes the place of the queue
-    /// entry. Only the server knows when that transaction ends.
+    /// Keeps the store from passing the lock directly to this process's next waiter, because a
+    /// database transaction is about to take the lock over from the queue entry. Only the server
+    /// knows when that transaction ends.
     #[cfg(feature = "postgres")]
     pub(crate) fn forbid_handover(&self) {
         if let Some(StoreEntry::Contender(contender)) = &mut self.root().slot.lock().entry {

@@ -1,8 +1,9 @@
 //! The lock of an inner call that stays taken until the transaction of an outer call ends (G4).
 //!
-//! The outer call is the lock's *keeper*. Once the inner call has returned, the lock follows the
-//! keeper's deadline, unless the inner call has a `timeout` of its own. If the lock ends early, the
-//! keeper's body is stopped (G6, G7). Later calls in the transaction take turns to use the lock (G1).
+//! Such a lock is *kept*, and the outer call is its *keeper*. Once the inner call has returned, the lock
+//! follows the keeper's deadline, unless the inner call has a `timeout` of its own. If the lock ends early,
+//! the keeper's body is stopped (G6, G7). Later calls in the transaction take turns to use the lock: the call
+//! that has the *turn* runs, and concurrent calls wait for that call to return (G1).
 
 use std::{
     sync::{Arc, Weak, atomic::Ordering},
@@ -22,7 +23,8 @@ pub(super) struct Keeper {
 /// How zklock knows that an inner call uses the transaction of an outer call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Certainty {
-    /// The type of an argument looks as if it could contain the connection.
+    /// The type of one of the inner call's arguments looks as if it could contain the transaction's
+    /// connection. The lock is then kept *on a guess*.
     Guessed,
     /// The call has received the connection itself, or has declared `until_commit`.
     Known,
@@ -42,8 +44,8 @@ impl Hold {
     /// re-entered, then stay taken until the transaction ends, even if their guards are dropped.
     #[cfg_attr(not(feature = "sqlx"), allow(dead_code, reason = "only transactions use it"))]
     pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>, certainty: Certainty) {
-        // Use the first transaction in the list. It is this call's own, because inner calls begin
-        // theirs later.
+        // Use the first transaction in the list. That transaction is this call's own, because inner
+        // calls begin theirs later.
         let Some(OpenTransaction { id, stop, .. }) = self.slot.lock().transactions().first().cloned() else {
             return;
         };
@@ -70,8 +72,8 @@ impl Hold {
         self.notify();
     }
 
-    /// Postpones the deadline to that of the keeper, after the inner call has returned. A written
-    /// `timeout` keeps running, unless the lock is kept on a guess.
+    /// Postpones the deadline to that of the keeper, after the inner call has returned. A `timeout`
+    /// that the inner call chose itself keeps running, unless the lock is kept on a guess.
     pub(super) fn follow_outer_deadline(&self) {
         let keepers = self.keepers();
         let is_known = keepers.iter().any(|(_, certainty)| *certainty == Certainty::Known);
@@ -112,8 +114,8 @@ impl Hold {
         })
     }
 
-    /// Returns the locks of the keepers. Inspecting or dropping one of them may lock our mutex, so
-    /// this method unlocks the mutex first.
+    /// Returns the locks of the keepers. Inspecting or dropping one of them may lock this hold's
+    /// `slot` mutex, so this method unlocks the mutex first.
     fn keepers(&self) -> Vec<(Arc<Self>, Certainty)> {
         let slot = self.slot.lock();
         let keepers = slot.transactions().iter().filter_map(|open| open.keeper.as_ref());
@@ -151,7 +153,8 @@ impl Hold {
         keepers
     }
 
-    /// Returns the kept lock that has ended this lock for `reason`, if there is one.
+    /// If this keeper's lock ended for `reason` because one of its kept locks ended, describes that
+    /// kept lock.
     pub(super) fn inner_loss(&self, reason: LostReason) -> Option<InnerLoss> {
         let slot = self.slot.lock();
         slot.work.as_ref()?.inner_loss.as_deref().filter(|loss| loss.reason == reason).cloned()

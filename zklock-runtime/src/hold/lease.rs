@@ -20,7 +20,8 @@ pub(crate) struct Lease {
     ended: AtomicBool,
     /// The ZooKeeper chroot of the session's paths. It is empty on other stores.
     chroot: Box<str>,
-    /// A second id of the session's ZooKeeper ensemble, whose tokens are comparable with ours.
+    /// A second id of the session's ZooKeeper ensemble, which can have one id at its root and another
+    /// below a chroot. The tokens of both ids are comparable.
     #[cfg_attr(not(feature = "sqlx"), allow(dead_code))]
     alias: Option<Ensemble>,
     clock: Clock,

@@ -4,13 +4,13 @@
 //!
 //! - [`life`] is its state machine, and [`status`] says whether it is still valid. A hold is valid
 //!   while the [`lease`] of its session and its [`deadline`] last (G1).
-//! - [`entry`] removes its queue entry from the store exactly once (G5). [`transactions`] delays
-//!   that until all transactions under the lock have ended (G4).
+//! - [`entry`] removes the hold's queue entry from the store exactly once (G5). [`transactions`]
+//!   delays that until all transactions under the lock have ended (G4).
 //! - [`kept`] ties the lock of an inner call to the transaction of an outer call.
-//! - [`commit`] prevents it from ending while a COMMIT is in flight (G7, G12).
+//! - [`commit`] prevents the hold from ending while a COMMIT is in flight (G7, G12).
 //! - [`nesting`] covers reentrant calls (G10) and calls that lock a list of paths.
-//! - [`change`] wakes the tasks that wait for it to end, and the [`reaper`] ends it when it
-//!   overruns (G6).
+//! - [`change`] wakes the tasks that wait for the hold to end, and the [`reaper`] ends a hold that
+//!   overruns its `timeout` (G6).
 
 mod change;
 mod commit;
@@ -98,7 +98,7 @@ pub(crate) struct Grant<V = Arc<Lease>> {
     pub(crate) path: LockPath,
     pub(crate) options: LockOptions,
     pub(crate) token: FencingToken,
-    /// A random id that identifies this grant in the fence row and in logs.
+    /// A unique id that identifies this grant in the fence row and in logs.
     pub(crate) attempt: Uuid,
     pub(crate) lease: V,
 }
@@ -113,7 +113,7 @@ pub(crate) trait Overseer: Send + Sync + fmt::Debug {
     /// Called when the lock is lost, or is released while its transaction is still open. The lock
     /// must then be removed from the store within the grace period.
     fn ending(&self, hold: &Arc<Hold>);
-    /// The hold's deadline has changed.
+    /// Called when the hold's deadline has changed.
     fn moved(&self, hold: &Arc<Hold>);
     /// Called when the lock is being removed from the store, so its timeout no longer needs to be
     /// enforced.

@@ -102,7 +102,8 @@ impl Hold {
     pub(super) fn announce_end(self: &Arc<Self>) {
         if let State::Ended(reason) = self.state() {
             self.warn_of_guess(reason);
-            // A call that is still running reports the end to the outer body itself.
+            // If the call has returned and left its lock to an outer transaction, stop that
+            // transaction's body. A call that is still running returns the error to that body itself.
             if self.is_given_away() {
                 self.stop_keepers(reason);
             }
@@ -120,7 +121,8 @@ impl Hold {
             Some(inner) => (&inner.path, inner.held, inner.is_guessed),
             None => (self.part_that_ended().path(), self.held_for(), self.is_kept_on_guess()),
         };
-        // The caller may have taken this path from another call's error, which can have marked it.
+        // Copy the path, because it may come from another call's error. `error::marks` attaches facts such as
+        // "safe to repeat" to the address of an error's path, and this error must not inherit them.
         let path = path.unshared();
         let error = match reason {
             LostReason::Overrun => Error::Overrun { path, held, rolled_back: false },

@@ -40,9 +40,10 @@ pub(super) struct Work {
     /// The locks of inner calls that wrote in one of the `transactions`, each paired with that
     /// transaction's id.
     pub(super) joined: Vec<(u64, Arc<Hold>)>,
-    /// The lock in `joined` whose end has ended this lock.
+    /// Set if this lock was ended because one of the locks in `joined` had ended.
     pub(super) inner_loss: Option<Box<InnerLoss>>,
-    /// If a transaction keeps this lock, this is the last inner call that got its turn to use it.
+    /// The hold of the latest inner call to use this lock, if the lock stays taken for an outer
+    /// transaction. Concurrent calls of that transaction wait until that inner call has returned.
     pub(super) turn: Weak<Hold>,
     pub(super) release_wanted: bool,
     /// The error from removing the lock from the store, if that failed. The field is in this lazily

@@ -1,9 +1,9 @@
 //! Keeps calls in order while they wait for a transaction that has outlasted its lock (G9).
 //!
 //! When a call in the application's transaction returns, the store considers the path free, but the
-//! path's fence row stays locked until the commit. The next holder cannot keep its grant while it waits
-//! at that row, because the transaction may ask for the path again. If all waiters simply asked again,
-//! the commit would admit a random one.
+//! path's fence row stays locked until the commit. The next holder cannot keep its grant (the lock
+//! from the store) while waiting at that row, because the transaction may ask for the path again. If
+//! all waiters simply asked again, the commit would admit a random one.
 //!
 //! Blocked calls therefore queue in a *waiting room*, which is a second fair lock in the store. Only the
 //! room's holder, its *head*, keeps asking for the path. A room protects nothing, so a mistake or a
@@ -21,17 +21,18 @@ use std::{collections::HashMap, time::Duration};
 pub(crate) use self::visit::{Caller, Event, PROBE, Step, Visit};
 use crate::background::clock::Tick;
 
-/// How long a room is remembered after it was last occupied, or after its row was last locked.
+/// How long a room is remembered after it was last occupied, or after its fence row was last found locked.
 const MEMORY: Duration = Duration::from_secs(3);
 
-/// The number of rooms at which all are forgotten, to bound the memory.
+/// When a `Locks` knows this many rooms, it forgets them all, which bounds its memory.
 const MAX_ROOMS: usize = 1024;
 
-/// How long a call waits for its first grant before it checks its room. One `Locks` makes at most one
-/// such check in this time, because the cause of the wait may be an overloaded store.
+/// How long a call waits for its first grant before it asks the store whether its room has a head.
+/// One `Locks` makes at most one such check in this time, because the cause of the wait may be an
+/// overloaded store.
 pub(crate) const EARLY_CHECK: Duration = Duration::from_millis(50);
 
-/// How long after a deadlock on InnoDB the waiters of a `Locks` look for further ones sooner.
+/// How long after a deadlock on InnoDB the waiters of a `Locks` check for further deadlocks more often.
 const DEADLOCK_MEMORY: Duration = Duration::from_secs(30);
 
 const LONG_AGO: Tick = Tick::from_nanos(0);
@@ -42,7 +43,8 @@ pub(crate) struct WaitingRooms {
     rooms: HashMap<u64, Room>,
     last_visit: u64,
     next_early_check: Tick,
-    /// Until this time, waiters on InnoDB watch their rows sooner and more often.
+    /// Until this time, waiters on InnoDB wait at their fence rows sooner and more often, so that the
+    /// server can detect a deadlock.
     eager_until: Tick,
 }
 
@@ -54,18 +56,20 @@ struct Room {
     /// The first and the latest time at which that head was seen.
     head_since: Tick,
     seen: Tick,
-    /// Whether a call has found the row locked since then.
+    /// Whether a call has found the fence row locked since `head_since`.
     is_head_blocked: bool,
     /// The time at which a waiter last asked the store for the head. The other waiters share the reply.
     asked: Tick,
-    /// The latest time at which a call was blocked for long, or else the time when the room was found.
+    /// The latest time at which a call had a long wait at the fence row, or else the time at which
+    /// this record was created.
     slow: Tick,
-    /// Whether transactions are short again. Heads then pass the room on as soon as they have asked for
-    /// the path, and newcomers ignore it. A busy path would otherwise pay for two queues forever.
+    /// Whether transactions are short again. Heads then pass the room on as soon as they have asked for the
+    /// path, and newcomers ignore the room. A busy path would otherwise pay for two queues forever.
     is_draining: bool,
-    /// Until this time, a newcomer is likely to be in the transaction that was admitted last.
+    /// Until this time, a newcomer probably belongs to the transaction that got the fence row last,
+    /// and so need not wait for that row.
     expects_owner_until: Tick,
-    /// The time before which no waiter without a connection takes one to check the row.
+    /// The earliest time at which another waiter may borrow a pool connection to check the fence row.
     next_row_check: Tick,
     expires: Tick,
 }
@@ -101,7 +105,8 @@ impl WaitingRooms {
     /// Records the name of the room's first queue entry, as the store has reported it.
     pub(crate) fn on_head_read(&mut self, key: u64, name: Option<String>, now: Tick) {
         let room = if name.is_some() { Some(self.touch(key, now)) } else { self.get_mut(key, now) };
-        // The store can be behind, because this process hands a lock to its next waiter in memory.
+        // Ignore the reply if a call of this process is the head. The store can be behind, because
+        // this process hands a lock to its next waiter in memory.
         if let Some(room) = room.filter(|room| !room.has_local_head()) {
             room.see(name.map(Head::Remote), now);
         }

@@ -1,28 +1,33 @@
-//! The state machine of one call, from its first grant until its body may start.
+//! The state machine of one call, from its first grant until its body may start. The *room* is a
+//! second fair lock, in which calls queue while a transaction has their path's fence row locked. The
+//! room's holder is the *head*.
 //!
 //! 1. A call that stays blocked at the fence row gives up its grant, and queues in the room.
-//! 2. The head keeps asking for the path. It holds each grant for a short time, so that the transaction
-//!    that has the row, its *owner*, can get the path in between.
-//! 3. A newcomer that finds the room occupied queues there too. It may be the owner, so it *probes* the
-//!    row with a very short wait. It does that once the head is known to be blocked, because a probe of
-//!    a free row would overtake the room.
-//! 4. A waiter also *watches* the row without a grant. That lets the database detect a deadlock, and
-//!    gets the waiter past a head that is frozen or waits for the waiter's own transaction.
-//! 5. When transactions are short again, the room drains into the path's queue.
+//! 2. The head keeps asking for the path. The head holds each grant for a short time, so that the
+//!    transaction that has locked the row, its *owner*, can get the path in between.
+//! 3. A newcomer that finds the room occupied queues there too. The newcomer may belong to the owner, so it
+//!    *probes* the row: it tries to get the row under a grant, with a very short wait. The probe comes only
+//!    once the head is known to be blocked, because a probe of a free row would overtake the room.
+//! 4. A waiter also *watches* the row, which means that it waits for the row in the database without
+//!    a grant. That lets the database detect a deadlock, and gets the waiter past a head that is
+//!    frozen or waits for the waiter's own transaction.
+//! 5. When transactions are short again, the room *drains*: each head leaves the room as soon as it
+//!    has joined the path's queue.
 
 use std::time::Duration;
 
 use super::{Head, Room, WaitingRooms};
 use crate::{background::clock::Tick, transaction::RowWait};
 
-/// The wait at the row of a call that must not hold up the head or the owner.
+/// How long a probe waits at the fence row. The probing call has the grant meanwhile, and so holds up
+/// the head and the owner.
 pub(crate) const PROBE: Duration = Duration::from_millis(5);
 
 /// How long a call keeps its first grant at a locked row, if nobody waits in the room.
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 
-/// The same on SQLite. The writer there may hold an unrelated path, and should rarely cost a call its
-/// position in the queue.
+/// The value of `FIRST_WAIT` on SQLite. The writer there may hold an unrelated path, and should
+/// rarely cost a call its position in the queue.
 const FIRST_WAIT_FOR_WRITER: Duration = Duration::from_secs(1);
 
 /// The part of [`FIRST_WAIT`] after which a call checks whether the room is empty.
@@ -32,8 +37,8 @@ const QUICK_WAIT: Duration = Duration::from_millis(20);
 /// owner that asks again at once then waits little, and a long transaction costs the store few requests.
 const RETRY_WAIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
-/// The most that the head adds to that time after it had to wait for its grant. The addition also delays an
-/// owner, so the higher limit applies only after the head has been blocked for [`STARVING`].
+/// The most that the head adds to `RETRY_WAIT` after it had to wait for its grant. The addition also delays
+/// an owner, so the higher limit applies only after the head has been blocked for [`STARVING`].
 const LONGEST_EXTRA: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 const STARVING: Duration = Duration::from_secs(3);
 
@@ -47,10 +52,12 @@ const LONG_BLOCK: Duration = Duration::from_millis(50);
 /// How often a waiter that has probed checks whether the head has changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A head that stays for this long is stuck. A room without a long block for this long drains.
+/// A head that stays for this long is stuck. A room drains if none of its calls has had a long wait
+/// at the row for this long.
 const STANDSTILL: Duration = Duration::from_secs(1);
 
-/// Replaces both of the previous limits for waiters on InnoDB, after a deadlock or a frozen head.
+/// Replaces `CHECK_INTERVAL` and `STANDSTILL` as the limits for a stuck head, for waiters on InnoDB,
+/// after a deadlock or a frozen head.
 const EAGER_STANDSTILL: Duration = Duration::from_millis(100);
 
 /// The pause before each watch on PostgreSQL, and the shortest watch. The server looks for a deadlock
@@ -58,7 +65,8 @@ const EAGER_STANDSTILL: Duration = Duration::from_millis(100);
 /// while the other one is waiting.
 const POSTGRES_WATCH: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
 
-/// A call that is dropped during a watch keeps its connection busy until the watch has ended.
+/// The longest watch on PostgreSQL. A call that is dropped during a watch keeps its connection busy
+/// until the watch has ended.
 const LONGEST_WATCH: Duration = Duration::from_secs(3);
 
 /// The progress of one call.
@@ -72,15 +80,16 @@ pub(crate) struct Visit {
     /// The start of the wait, and the time of the latest request for the path.
     since: Tick,
     asked: Tick,
-    /// The first grant that the call got as the head, or the first block of a call that has no room.
+    /// The time of the call's first grant as the head. For a call that uses no room, the time at
+    /// which it first found the row locked.
     retries_since: Option<Tick>,
-    /// The sum of the limits of the attempts since then.
+    /// The sum of the time limits of the call's attempts at the row since `retries_since`.
     row_time: Duration,
     keeps_grant_long: bool,
     /// Whether the call has found the row locked, and so does not own it.
     has_probed: bool,
-    /// The time from which the call probes although the head may not be blocked. Heads that give up
-    /// would otherwise look like progress to the owner.
+    /// The time from which the call probes although the head may not be blocked. An owner would otherwise
+    /// never probe while one head after another gives up, because a changing head looks like progress.
     probe_by: Tick,
     /// The time of a last probe before the call's `wait` ends. A failed probe can be wrong, because a loaded
     /// server may exceed its limit, and because the call may own some rows of a list.
@@ -245,7 +254,8 @@ impl Visit {
         self.excuse(rooms, now);
     }
 
-    /// Returns the next step, or `None` if the call must know the head first. So do the next two methods.
+    /// Returns the next step, or `None` if the call must know the head first. `on_block` and
+    /// `on_known_head` return the same.
     fn on_grant(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Option<Step> {
         let is_first = self.stage == Stage::New;
         if is_first && self.caller != Caller::Own {
@@ -385,9 +395,10 @@ impl Visit {
     fn retry(&mut self, now: Tick) -> Step {
         let blocked = now.since(*self.retries_since.get_or_insert(now));
         let mut limit = (blocked / 5).clamp(RETRY_WAIT[0], RETRY_WAIT[1]);
-        // Calls that ignore the room, such as those of release 0.1.3, keep their grants until they have the
-        // row. The head would always lose to them, so it keeps every second grant for longer than they did.
-        // If it did that with each grant, the heads of two rooms would outbid each other.
+        // Calls that ignore the room, such as those of release 0.1.3, keep their grants until they
+        // have the row. The head would always lose to them, so it keeps every second grant for longer
+        // than it has waited for that grant. If the head did that with each grant, the heads of two
+        // rooms would outbid each other.
         self.keeps_grant_long = !self.keeps_grant_long && self.position == Position::Head;
         if self.keeps_grant_long {
             limit += (now.since(self.asked) / 4 * 5)
@@ -440,8 +451,8 @@ impl Visit {
     /// Returns the time of the call's next watch. `time_of_day` is the time since the Unix epoch.
     pub(crate) fn next_watch(&self, rooms: &WaitingRooms, now: Tick, time_of_day: Duration) -> Tick {
         match self.caller {
-            // A watch takes the transaction's snapshot, which must not precede its first attempt. A call
-            // that has had no grant is one with `until_commit`, which has already read its settings.
+            // A watch takes the transaction's snapshot, so it must not precede the call's first attempt. Only
+            // an `until_commit` call gets here without a grant, and that call has already run a query.
             Caller::OpenOnPostgres if self.has_probed || self.stage == Stage::New => {
                 self.last_watch + POSTGRES_WATCH[0]
             }
@@ -500,7 +511,8 @@ impl Visit {
         }
         if self.caller == Caller::OpenOnInnoDb {
             (self.has_probed, self.probe_by) = (false, now);
-            // The watch has taken the row. If the head is frozen, the next waiter should not need a second too.
+            // The watch has taken the row. If the head is frozen, the next waiter should not have to
+            // wait for `STANDSTILL` too.
             rooms.watch_eagerly(now, STANDSTILL * 2);
             return Some(self.ask(now));
         }

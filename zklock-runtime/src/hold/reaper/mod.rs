@@ -1,6 +1,6 @@
-//! Ends holds that overrun their timeout, and releases them if their owner does not (G6).
+//! Ends holds that overrun their timeout, and releases them if their holder does not (G6).
 //!
-//! A hold passes through up to three phases, each with an entry in the [`table`]:
+//! A hold that overruns passes through up to three phases, each with an entry in the [`table`]:
 //!
 //! 1. At the deadline the reaper ends the hold, which wakes the body so that it stops and rolls
 //!    back.
@@ -76,7 +76,7 @@ impl Reaper {
     }
 
     /// A faster form of `watch` for a lock that was just granted. The lock must already send its
-    /// events to this reaper, and no other thread may have access to it yet.
+    /// events to this reaper, and no other thread may have access to the lock yet.
     pub(crate) fn watch_new(&self, hold: &Arc<Hold>) {
         debug_assert!(hold.is_overseen(), "nobody would take it out of the table");
         let is_closed = {
@@ -209,7 +209,8 @@ impl Reaper {
                         held = ?hold.held_for(),
                         "the lock was held past its timeout{then}; do less work, or increase `timeout`");
                 } else if hold.is_kept() {
-                    // The call returned after `take_due` found the lock overdue.
+                    // The call returned after `take_due` found the lock overdue, and left the lock to
+                    // an outer call's transaction.
                     self.step(hold, Phase::Grace, self.clock.now(), Phase::Kept);
                 } else if hold.state() == State::Held
                     || (hold.state() == State::Committing && self.clock.now() < hold.deadline())
