@@ -75,12 +75,13 @@ struct Body {
     /// Set if a nested call ran a separate transaction that may have been committed. A rollback of
     /// the enclosing call then cannot undo everything that the user's function wrote.
     may_have_committed: AtomicBool,
-    /// Set if the call writes in a transaction, whichever code has begun it.
+    /// Set if the call writes in a transaction, whether zklock or the application began that transaction.
     is_transactional: AtomicBool,
     /// Set if the call has `until_commit = false`, so that no outer transaction keeps its lock.
     #[cfg(feature = "sqlx")]
     releases_on_return: AtomicBool,
-    /// The turn of an `until_commit` call in a shared transaction.
+    /// Makes concurrent `until_commit` calls wait for this call, if they all use one transaction
+    /// through shared references.
     #[cfg(feature = "sqlx")]
     turn: Mutex<Option<Box<TransactionTurn>>>,
     /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
@@ -104,10 +105,11 @@ pub(crate) struct OpenTransaction {
     /// The guards of nested calls that joined this transaction. Their locks must stay held until
     /// the transaction ends.
     pub(crate) joined: Vec<Guard>,
-    /// The locks in `joined`, by the id of their `Locks` and their path. Each grant is listed once, so
-    /// only a shared lock can have several.
+    /// The locks in `joined`, by the id of their `Locks` and their path. Each grant is listed once,
+    /// so only a path with a read lock or a semaphore can have several entries.
     kept: HashMap<(u64, LockPath), Vec<Arc<Hold>>>,
-    /// The nested calls that used this transaction without joining it. Each has a guard in `joined`.
+    /// The nested calls that used this transaction's connection directly, without a savepoint of
+    /// their own. Each has a guard in `joined`.
     #[cfg(feature = "sqlx")]
     pub(crate) borrowers: Vec<borrowers::Borrower>,
     pub(crate) inside: Inside,
@@ -320,7 +322,8 @@ impl Frame {
         }
     }
 
-    /// Gives this call its turn in a shared transaction, or ends that turn.
+    /// Stores this call's exclusive right to use a transaction that concurrent calls share. `None`
+    /// gives that right up.
     pub(super) fn set_turn(&self, turn: Option<TransactionTurn>) {
         if let Some(body) = self.as_body() {
             *body.turn.lock() = turn.map(Box::new);
@@ -332,7 +335,8 @@ impl Frame {
         self.bodies().count()
     }
 
-    /// Counts the calls of this chain that have a turn in `transaction`.
+    /// Counts the calls of this chain that have a `TransactionTurn` for the transaction with the
+    /// address `transaction`.
     pub(super) fn turns_in(&self, transaction: usize) -> usize {
         self.bodies()
             .filter(|body| body.turn.lock().as_ref().is_some_and(|turn| turn.transaction == transaction))
@@ -392,7 +396,7 @@ impl Frame {
         self.as_body()?.work_list.get()
     }
 
-    /// Returns the lists of this call and of the enclosing calls, innermost first.
+    /// Returns the lists of `after_commit` work of this call and of the enclosing calls, innermost first.
     pub(crate) fn work_lists(&self) -> impl Iterator<Item = &Arc<WorkList>> {
         self.chain().filter_map(Self::work_list)
     }

@@ -25,7 +25,8 @@ pub struct Call {
     /// Lets a transactional call ask for its lock again, until its transaction has begun.
     #[cfg(feature = "sqlx")]
     pub(super) admission: Option<Box<Admission>>,
-    /// The call's key and its record, if the call has given up its lock but is a repeat.
+    /// The call's idempotency key and the record of an earlier call with that key. This is set only if the
+    /// call failed to get its fence rows, and can return the stored result instead of `Error::Busy`.
     #[cfg(feature = "sqlx")]
     pub(super) repeats: Option<Box<(Arc<Once>, Record)>>,
 }

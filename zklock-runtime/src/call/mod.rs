@@ -10,8 +10,8 @@
 //! fence rows in `admission`. `granted` has the state that the steps pass on, and `sea_orm` wraps the
 //! transaction for a body that uses SeaORM.
 //!
-//! `chain` connects the steps. It records which locks and transactions the running future is nested
-//! in.
+//! `chain` connects the steps. That module records which locks and transactions the running future is
+//! nested in.
 
 pub(crate) mod acquire;
 #[cfg(feature = "sqlx")]

@@ -42,8 +42,8 @@ pub(crate) async fn watch_snapshot<DB: Database>(
 }
 
 /// Returns a future that reads the request counters of the MySQL connections which the running call
-/// is guessed to use, or `None` if there are none. Await one such future before the body, and a
-/// second one after it.
+/// is guessed to use, or `None` if there are none. Such a counter changes with every statement on its
+/// connection. Await one such future before the body, and a second one after it.
 pub(crate) fn watch_requests(moment: Moment) -> Option<BoxFuture<()>> {
     let frame = chain::current()?;
     let watched: Vec<_> = frame

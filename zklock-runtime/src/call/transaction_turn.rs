@@ -15,7 +15,7 @@ type Queues = BTreeMap<(usize, usize), Arc<Queue<()>>>;
 /// The queues that are in use, by transaction and depth.
 static QUEUES: Mutex<Queues> = Mutex::new(BTreeMap::new());
 
-/// A call's right to use a shared transaction.
+/// A call's exclusive right to use a shared transaction, which is called its turn.
 pub(crate) struct TransactionTurn {
     pub(crate) transaction: usize,
     /// The number of enclosing calls that have a turn in the transaction. A call does not wait for those.

@@ -1,10 +1,10 @@
 //! Acquires a lock for a call.
 //!
-//! `start` first tries everything that needs no waiting. It validates the request, re-enters the
-//! lock if an enclosing call already holds it (G10), and asks the store for an immediate grant.
-//! Otherwise it registers the call for deadlock detection (`waiter`) and returns a future that
-//! waits for the store until a deadline (G13). `many` repeats these steps for a call that locks
-//! several paths, and `turns` re-enters a lock that the enclosing transaction keeps.
+//! `start` first tries everything that needs no waiting. It validates the request, re-enters the lock
+//! if an enclosing call already holds it (G10), and asks the store for an immediate grant. Otherwise
+//! it registers the call for deadlock detection (`waiter`) and returns a future that waits for the
+//! store until a deadline (G13). `many` repeats these steps for a call that locks several paths, and
+//! `turns` re-enters a lock that an earlier inner call has left to the enclosing transaction.
 //!
 //! Every granted lock is registered with the reaper, the background task that enforces `timeout`
 //! (G6). The lock is then wrapped in a `Guard`, which releases it (G5).
@@ -326,7 +326,7 @@ async fn unless_interrupted<T>(
 
 async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<Hold>, Error> {
     let hold = unless_interrupted(locks, grant, &mut waiter).await??;
-    // A call that got its turn has only re-entered a lock, whose holder is already recorded.
+    // Skip a part that `turns` has re-entered, because the store's grant of that lock is already recorded.
     for part in hold.parts().iter().filter(|part| !part.is_nested()) {
         locks.reaper().watch(part);
         locks.wait_graph().add_holder(part);

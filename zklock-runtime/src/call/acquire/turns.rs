@@ -1,7 +1,8 @@
 //! Lets the calls of one transaction take turns under a lock that the transaction keeps (G1, G10).
 //!
-//! The store grants such a lock again only after the transaction has ended. A call inside the
-//! transaction therefore re-enters the lock, as soon as no concurrent call is using it. Meanwhile the
+//! A lock is *kept* if an inner call has written in the transaction, so that the lock stays taken until that
+//! transaction ends. The store grants such a lock again only after the transaction has ended. A call inside
+//! the transaction therefore re-enters the lock, as soon as no concurrent call is using it. Meanwhile the
 //! call also waits in the store, which enforces `wait` and may have another permit to grant.
 
 use std::sync::Arc;
@@ -40,8 +41,9 @@ pub(super) async fn granted_or_entered(
         let Some(frame) = chain::current() else { return grant.await };
         let kept = frame.kept_locks(locks.id(), &path);
         let parts = frame.transaction_owners().chain(&kept).map(|hold| Box::pin(hold.change())).collect();
-        // A guard that the store granted takes no turn if only a joined call under it has used the
-        // transaction. This call has queued behind that guard, so it must still wait for it.
+        // Skip a lock whose original `Guard` is still in use. That guard is not recorded as the
+        // lock's user if only a joined call under the guard has written in the transaction. This call
+        // has queued behind the guard, and must still wait for its release.
         let returned = kept.iter().filter(|kept| !kept.is_kept_for_running_call());
         if let Some(entered) = try_enter(&locks, returned, options) {
             return entered;
@@ -55,7 +57,8 @@ pub(super) async fn granted_or_entered(
     }
 }
 
-/// If the call's own transaction keeps the lock, makes `Error::Busy` say what is using that lock.
+/// If the call's own transaction keeps the lock, adds to `Error::Busy` that another call or guard of
+/// that transaction is using the lock.
 pub(super) fn name_user(mut error: Error, is_kept: bool) -> Error {
     if is_kept && let Error::Busy { holder, .. } = &mut error {
         let user =

@@ -15,11 +15,12 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Deadline {
     pub(super) asked: Tick,
-    /// The end of `wait`. Computing it visits all enclosing locks, so that is put off until it is needed.
+    /// The end of `wait`. This time is computed on first use, because that visits all enclosing locks.
     wait_ends: Option<Tick>,
     granted: Tick,
-    /// How long the call may wait after its first grant, even if its `wait` is shorter, or `None` for no
-    /// limit. Released `transactional` calls rely on this. It is zero for `until_commit`.
+    /// How long the call may wait after its first grant, even if its `wait` is shorter, or `None` for
+    /// no limit. Programs written for earlier releases rely on this extension in `transactional`
+    /// calls. The extension is zero for `until_commit`.
     pub(crate) extension: Option<Duration>,
 }
 

@@ -1,13 +1,15 @@
-//! Admits a call to its body: gets it a grant under which its fence rows are free.
+//! Admits a call to its body: repeats the lock request until the call has both a grant from the store
+//! and its fence rows, which an earlier holder's transaction may still have locked.
 //!
 //! A new holder may need something that one of its own waiters has. The transaction that has locked the
 //! fence row may want the path a second time, and nested calls may occupy the whole pool. The body has
 //! not started, so the holder can give up its grant and ask again. This time counts as waiting for the
 //! lock, and each grant has the full `timeout` (G9, G13).
 //!
-//! Every route goes through the loop in this file, which owns the `deadline`, shutdown, the grants and
-//! `Error::Busy`. A route supplies only [`Attempts`] with time limits. `handle::waiting_room` chooses
-//! each step, and `room` sends the requests that concern the waiting room.
+//! Every route (own transaction, joined transaction or `until_commit`) goes through the loop in this file,
+//! which owns the `deadline`, shutdown, the grants and `Error::Busy`. A route supplies only [`Attempts`] with
+//! time limits. `handle::waiting_room` chooses each step, and `room` sends the requests that concern the
+//! waiting room. That room is a second fair lock in which blocked calls queue, and its holder is the *head*.
 
 mod deadline;
 pub(crate) mod room;
@@ -35,7 +37,8 @@ use crate::{
 pub(crate) struct Admission {
     request: LockRequest,
     pub(crate) deadline: Deadline,
-    /// A call that has given up its grant is neither a holder nor a waiter for a moment.
+    /// Makes `Locks::shutdown` wait for the call, which is neither a holder nor a waiter for a moment
+    /// after it has given up its grant.
     _delays_shutdown: Arc<()>,
 }
 
@@ -53,10 +56,12 @@ pub(crate) trait Attempts: Send {
         true
     }
 
-    /// Tries to get the fence rows under `hold`. Without `wait`, only the lock's `timeout` limits that.
+    /// Tries to get the fence rows under `hold`. Without `wait`, only the lock's `timeout` limits the
+    /// attempt.
     fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted>;
 
-    /// Waits for up to `limit` for the fence rows, without a grant. Returns whether they are free.
+    /// Waits for up to `limit` for the fence rows without a grant, which is called a *watch*. Returns
+    /// whether the rows are free.
     fn watch(&mut self, limit: Duration) -> Reply<'_, bool>;
 
     /// Returns how much later than usual each watch starts.
@@ -117,7 +122,8 @@ impl Admission {
             };
             let attempted = match steps.grant() {
                 Some(hold) => match route.attempt(&hold, steps.row_wait(wait)).await {
-                    // A waiter happened to have a grant, but it must get the same error as the others.
+                    // `Locks::close` has ended a grant that this waiting call happened to have.
+                    // Return the same error as for the waiters without a grant.
                     Err(Error::Lost { .. }) if is_waiter && steps.locks().is_closed() => {
                         return Err(Error::Closed);
                     }
@@ -140,7 +146,8 @@ impl Admission {
                     steps.advance(Event::Blocked);
                 }
                 Attempted::NoConnection => {
-                    // The waiters that occupy the pool may be behind this call in the room.
+                    // The waiters that occupy the pool may be behind this call in the waiting room,
+                    // so leave the room as well as the grant.
                     steps.step_aside();
                     route.connect(steps.remaining()).await?;
                     steps.has_connection = route.has_connection();
@@ -170,7 +177,8 @@ async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<()
                 Ok(()) => {}
                 Err(Error::Closed) => return Err(Error::Closed),
                 Err(error) => {
-                    // After `Busy`, the caller's transaction must be usable, so its statement has to end.
+                    // After `Busy`, the caller's transaction must be usable, so wait for the watch's
+                    // statement to end.
                     steps.step_aside();
                     return watch.await.and(Err(error));
                 }

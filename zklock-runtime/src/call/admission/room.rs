@@ -1,4 +1,5 @@
-//! The requests that a call sends to the store about its waiting room.
+//! The requests that a call sends to the store about its waiting room. The room is a second fair
+//! lock, in which calls queue while their fence rows are locked. The room's holder is the *head*.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -22,7 +23,7 @@ use crate::{
 /// How long a call waits for the store to name the head of a room.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns whether the call may use a room at all. Under a `TestClock`, its pauses might never end.
+/// Returns whether the call may use a room at all. Under a `TestClock`, a pause in the room might never end.
 pub(super) fn is_usable(request: &LockRequest) -> bool {
     !request.is_try() && !request.options.kind.is_shared() && matches!(request.locks.clock(), Clock::System)
 }
@@ -78,8 +79,8 @@ pub(super) async fn read_head(request: &LockRequest, until: Tick) -> Option<Stri
 /// A call's queue entry in its room. Dropping this value removes the entry.
 pub(super) enum RoomEntry {
     Queued(Granting),
-    /// The call is the head. It has no hold if the store has failed, for example because an ACL forbids
-    /// the room's path.
+    /// The call is the head. The hold is `None` if the store has failed, for example because an ACL
+    /// forbids the room's path.
     Head(Option<Arc<Hold>>),
 }
 

@@ -1,4 +1,6 @@
-//! Performs the steps that the waiting room chooses for a call, and owns the call's queue entries meanwhile.
+//! Performs the steps that the waiting room chooses for a call, and owns the call's queue entries
+//! meanwhile. The room is a second fair lock, whose holder is the *head*. An *attempt* waits for the
+//! fence rows under a grant, and a *watch* waits for them without one.
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
@@ -87,7 +89,8 @@ impl Steps {
         let request = &self.admission.request;
         let mut limit = wait.limit.min(request.options.timeout.unwrap_or(Duration::MAX) / 4);
         if request.is_try() {
-            // On SQLite, a try must not report `Busy` because of a writer on another path.
+            // On SQLite, a call with a `wait` of zero must not report `Busy` because of a writer on
+            // another path, so its attempt gets no limit.
             return (self.caller != Caller::Sqlite).then_some(RowWait { limit, ..wait });
         }
         // The first attempt of a call with a long `wait` needs no deadline, which is slow to compute.
@@ -110,8 +113,9 @@ impl Steps {
 
     /// Performs the current step, and moves on to the next one. This method is cancel safe.
     ///
-    /// It is called for an attempt only while a watch occupies the connection. That watch shows that the
-    /// rows are locked, so the call just keeps its grant for as long as the attempt would take.
+    /// `Admission::run` makes the attempts itself, and calls this method for an attempt only while a
+    /// watch occupies the connection. That watch shows that the rows are locked, so the call just
+    /// keeps its grant for as long as the attempt would take.
     pub(super) async fn perform(&mut self) -> Result<(), Error> {
         let (locks, end) = (self.locks().clone(), self.end());
         let now = locks.clock().now();
@@ -166,7 +170,8 @@ impl Steps {
         };
         let granted = poll_fn(|context| {
             let granted = granting.as_mut().poll(context);
-            // The head of a draining room leaves only now, so that its request precedes that of the next head.
+            // A head that is passing the room on leaves only after this poll has sent its request for
+            // the paths. That request then precedes the request of the next head.
             self.room_entry.take_if(|_| !self.visit.is_in_room());
             granted
         });
@@ -186,7 +191,8 @@ impl Steps {
                 |path, holder| Error::Busy { path, waited: request.locks.clock().elapsed(asked), holder };
             granted.map_err(|error| match error {
                 Error::Busy { path, holder, .. } => busy(path, holder),
-                // The store has just granted the lock, and had too little time for another reply.
+                // The store has granted the lock before, so it is probably reachable, and the rest of
+                // `wait` was too short for a reply.
                 Error::Unavailable { .. } if wait.is_some_and(|wait| wait < Duration::from_secs(1)) => {
                     busy(request.paths.first().clone(), None)
                 }
@@ -196,8 +202,8 @@ impl Steps {
     }
 
     fn on_grant(&mut self, hold: Arc<Hold>) {
-        // The room's head may be waiting for a path that an enclosing call holds. A transaction lock
-        // already has its fence rows.
+        // Two kinds of call must not queue in the room. For a reentrant call, the room's head may be waiting
+        // for a path that an enclosing call holds. A call with a transaction lock already has its fence rows.
         if hold.parts().iter().any(|part| part.is_nested()) || hold.has_transaction() {
             self.decide(Visit::excuse);
             self.room_entry = None;

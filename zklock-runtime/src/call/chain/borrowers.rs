@@ -1,7 +1,8 @@
 //! Keeps the lock of a nested call that uses an enclosing call's transaction (G4).
 //!
-//! A call that uses the transaction without joining it is called a borrower. Its writes commit with
-//! that transaction, so its lock must be held until the transaction ends.
+//! A *borrower* is a call that uses the transaction's connection without joining, that is, without a
+//! savepoint of its own. Its writes commit with that transaction, so its lock must be held until the
+//! transaction ends.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -18,20 +19,22 @@ use crate::{
 pub(crate) struct Borrower {
     /// The call's own lock, which is released when the call returns.
     hold: Arc<Hold>,
-    /// The same lock as the transaction holds it. Its guard is in `OpenTransaction::joined`.
+    /// A second handle to the lock, which keeps the lock taken until the outer transaction ends. Its
+    /// guard is in `OpenTransaction::joined`.
     pub(crate) kept: Arc<Hold>,
     pub(crate) certainty: Certainty,
     #[cfg(feature = "mysql")]
     pub(crate) snapshot: SnapshotCheck,
 }
 
-/// Whether the snapshot of a MySQL transaction must still be compared with a borrower's lock.
+/// Whether zklock must still check that a MySQL transaction's snapshot includes the commit of the
+/// previous holder of a borrower's lock.
 #[cfg(feature = "mysql")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotCheck {
     Due,
-    /// The check is due, unless the connection's request counter still has this value when the
-    /// borrower returns.
+    /// The check is due, unless the connection's request counter, which changes with every statement,
+    /// still has this value when the borrower returns.
     DueUnlessIdle(u64),
     /// The check is due, because the request counter has changed or could not be read.
     DueAfterWatching,

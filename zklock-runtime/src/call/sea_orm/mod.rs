@@ -112,7 +112,8 @@ async fn lend<'s, DB: SeaOrmDatabase>(
 ) -> Result<&'s mut DB::Connection, DbErr> {
     let connection = state.connection().await?;
     let (frame, id) = (chain::current(), connection_id::<DB>(connection));
-    // If several of these calls share a lock, the outermost one must take the turn to use it.
+    // If several of these calls share a lock, the outermost one must be recorded as the lock's user,
+    // for which concurrent calls wait. So visit the outermost call first.
     for call in frame.as_ref().map(|frame| frame.calls_inside(owner)).unwrap_or_default().into_iter().rev() {
         call.borrow_transaction(id, Certainty::Known);
         #[cfg(feature = "mysql")]

@@ -35,7 +35,8 @@ impl<'a, DB: SeaOrmDatabase> Source<'a, DB> for &'a mut SeaOrmTx<'_, DB> {
     fn origin(self) -> Origin<'a, DB> {
         let hold = self.hold.clone();
         Origin::Pending(Box::pin(async move {
-            // Unless a lock is to blame, the transaction is in a state that no retry of this call can change.
+            // If the error wraps none of zklock's own, the transaction is in a state that no retry of
+            // this call can change.
             self.connection().await.map_err(|error| match Error::from_db_err(&error) {
                 Some(error) => error.clone(),
                 None => failed(&hold, sqlx::Error::InvalidArgument(error.to_string())),

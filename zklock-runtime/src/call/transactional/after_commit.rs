@@ -26,7 +26,8 @@ use crate::{
 
 /// The work that depends on the writes of one call.
 pub(crate) struct WorkList {
-    /// The id of the call's connection, or `None` if the list refuses the work of every connection.
+    /// The id of the call's connection, or `None` for a list that only makes `after_commit` fail (see
+    /// `refuse`).
     connection: Option<usize>,
     /// The list of the call that this call has joined.
     outer: Option<Arc<WorkList>>,
@@ -111,8 +112,8 @@ pub(crate) async fn register<DB: Database>(connection: &mut DB::Connection, work
     Ok(())
 }
 
-/// Commits `tx`. If that succeeds, the call's work is started or passed to the outer call. The work
-/// waits for the release of the call's lock, and of the locks that the transaction `open` has kept.
+/// Commits `tx`. If that succeeds, the call's work is started or passed to the outer call. The work waits for
+/// the release of the call's lock, and of the locks of the inner calls that wrote in the transaction `open`.
 pub(super) fn commit<'a, DB: Database>(
     call: &Call,
     open: Option<&OpenTransaction>,

@@ -1,4 +1,4 @@
-//! Ends the transaction of a call, releases its lock, and decides what the caller is told.
+//! Ends the transaction of a call, releases its lock, and chooses the result that the caller gets.
 
 use std::sync::Arc;
 
@@ -49,9 +49,9 @@ async fn roll_back<R, DB: Database>(
     end: End,
 ) -> Result<R, Error> {
     let is_repeat = end == End::Repeat;
-    // If the body read from a snapshot that is older than one of its locks, report that instead of
-    // the body's own error, which the outdated data may have caused. A repeat has read nothing, but
-    // it needs the check too, because the check turns off the MySQL profiling that it relies on.
+    // If the body read from a snapshot that is older than one of its locks, report that instead of the body's
+    // own error, which the outdated data may have caused. A repeated `once` call has read nothing, but needs
+    // the check too, because the check also turns MySQL's statement profiling off again.
     if value.is_ok()
         && let Some(error) = tx.stale_read_error().await
         && !is_repeat
@@ -61,8 +61,9 @@ async fn roll_back<R, DB: Database>(
     let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
     let is_skipped = tx.claim().is_some_and(|claim| matches!(claim.state, State::Skipped));
     let mut is_undone = tx.rollback().await || is_skipped;
-    // Check the lock before the search for a break note. That search can take seconds, and
-    // a timeout that passes during it must not replace the error of a body that ended in time.
+    // Check the lock before `break_error` asks the store whether an operator has broken the lock.
+    // That query can take seconds, and a timeout that passes meanwhile must not replace the error of
+    // a body that ended in time.
     let hold = call.guard.hold();
     let status = hold.check();
     // If the connection has failed because an operator broke the lock, report that as the cause. A
@@ -206,7 +207,8 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     Err(Box::pin(failed(call, error, is_repeatable)).await)
 }
 
-/// Checks before COMMIT that no call whose argument hid a MySQL connection had an outdated snapshot.
+/// Checks before COMMIT that the MySQL transaction's snapshot is not older than the lock of an inner
+/// call which may have received the connection inside an argument.
 #[cfg_attr(not(feature = "mysql"), expect(unused_variables, clippy::unused_async, reason = "only for MySQL"))]
 async fn check_snapshot<DB: Database>(
     call: &Call,

@@ -49,7 +49,8 @@ pub(crate) async fn acquire(request: LockRequest, via: Via) -> Result<Call, Erro
     Ok(Call { admission: Some(Box::new(Admission::new(request, deadline))), ..Call::new(guard, false) })
 }
 
-/// Takes the admission out of `call`, which is about to begin a transaction on `DB`.
+/// Takes the state with which `call` can ask for its lock again, because the call is about to begin a
+/// transaction on `DB`. A call without a `timeout` may wait for its fence rows for `DB::USUAL_WAIT`.
 fn take_admission<DB: Database>(call: &mut Call) -> Option<Box<Admission>> {
     let mut admission = call.admission.take()?;
     admission.deadline.extension = admission.deadline.extension.or(DB::USUAL_WAIT);
@@ -69,8 +70,9 @@ pub(crate) fn acquire_in<DB: Database>(
         use super::until_commit::{Purpose, lock, reentry::holds_any};
         return Box::pin(async move {
             if holds_any(outer, &request).await {
-                // A joined call must not change the time limits of its caller's transaction. After that
-                // transaction's first lock, `lock` leaves them alone for a default `timeout`.
+                // A joined call must not change the time limits of its caller's transaction. After
+                // that transaction's first lock, `lock` changes those limits only for a `timeout`
+                // that the caller chose, so mark this one as the default.
                 let mut request = request;
                 request.written.timeout_is_default = true;
                 lock(request, outer, Purpose::Body).await

@@ -24,7 +24,7 @@ use crate::{
 pub struct Answers<R> {
     pub(crate) keep: fn(&R) -> Result<String, NotStorable>,
     pub(crate) replay: fn(&Record) -> Result<R, serde_json::Error>,
-    /// These functions may still accept a result that `keep` has refused.
+    /// Fallbacks for a result that `keep` has refused. They accept a result that equals its restored copy.
     pub(crate) if_equal: Option<[IfEqual<R>; 2]>,
 }
 
@@ -95,8 +95,8 @@ pub(crate) fn replay_without_lock<'f, 'a: 'f, DB: Database, R: 'f>(
     })
 }
 
-/// Ends a `once` call whose transaction did not begin. If the call has given up its lock, it still
-/// returns the stored result of an earlier call.
+/// Ends a `once` call whose transaction did not begin. If the call gave up waiting for its fence rows
+/// but found the record of an earlier call, this returns the stored result instead of `error`.
 pub(crate) async fn abandon<R, DB: Database>(
     mut call: Call,
     error: Error,
@@ -159,8 +159,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks that `record` belongs to the same request as `once`, and deserializes its result.
 ///
-/// The record proves the first call's commit, because it was written in the same transaction. A
-/// record without a result proves that only where the body cannot commit by accident, through DDL.
+/// The record proves the first call's commit, because it was written in the same transaction. If
+/// `commits_by_ddl` is set, DDL in the body can commit the record early, so a record without a result
+/// belongs to an unfinished call.
 pub(crate) fn stored_result<R>(
     once: &Once,
     record: &Record,

@@ -24,7 +24,7 @@ use crate::{
     transaction::{self, Begin, BoxFuture, Connected, Database, Once, RowWait, Tx, TxSpec, row_check},
 };
 
-/// How often a holder that waits for a connection checks whether its own waiters are to blame.
+/// How often a holder that waits for a connection checks whether the waiters for its lock occupy the pool.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Begins a transaction on `pool`, and makes it known to nested calls.
@@ -37,7 +37,8 @@ pub(super) async fn begin_own<'a, DB: Database>(
     check_nesting(call, spec, pool)?;
     let (locks, first) = (call.guard.locks().clone(), FirstGrant::Granted(call.guard.hold().clone()));
     let fence = locks.databases().fence();
-    // Only a joined call can lack an admission, and an admitted attempt always has its transaction.
+    // Neither `ok_or` below can fail: only a joined call can lack an `Admission`, and a successful
+    // attempt always sets `attempts.tx`.
     let admission = take_admission::<DB>(call).ok_or(Error::Closed)?;
     let mut attempts =
         OwnAttempts { call, spec, pool, once, is_try: admission.is_try(), kept: None, tx: None };
@@ -137,8 +138,9 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                     transaction::failed(call.guard.hold(), error),
                 ))
             })?;
-            // A call that keeps the connection cannot be starved again. Only half of the pool may be kept in
-            // this way, because those calls would otherwise starve the next holders in turn.
+            // Keep the connection while asking for the lock again, so that the next grant does not
+            // find the pool exhausted too. Only half of the pool may be kept in this way, because
+            // those calls would otherwise starve the next holders in turn.
             let databases = call.guard.locks().databases();
             let waiters = databases.waiters::<DB>().filter(|_| databases.is_installed(pool));
             let permit = waiters.and_then(|waiters| waiters.try_acquire_owned().ok());

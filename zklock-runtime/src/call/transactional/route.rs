@@ -43,7 +43,7 @@ impl<'a, DB: Database> Route<'a, DB> {
     }
 }
 
-/// Chooses how a call acquires its lock. This does not use `source` up.
+/// Chooses how a call acquires its lock. The call can still use `source` afterwards.
 #[cfg_attr(
     not(any(feature = "postgres", feature = "mysql")),
     allow(unused_variables, reason = "SQLite has no transaction locks")
@@ -62,7 +62,7 @@ pub(crate) fn via<'a, DB: Database>(
         && matches!(kind, Kind::Fair | Kind::Unfair)
         && !spec.unfenced
         && !spec.requires_new
-        // At a higher level, PostgreSQL would take the snapshot before the lock.
+        // At a higher isolation level, PostgreSQL would take the snapshot before the lock.
         && matches!(spec.isolation, None | Some(Isolation::ReadCommitted))
         // A transaction lock needs a pooled connection, so a nested call could wait for the
         // connection that an enclosing call is using.

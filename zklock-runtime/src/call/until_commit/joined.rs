@@ -44,8 +44,8 @@ pub(super) async fn lock<DB: Database>(
 async fn advance_fence<DB: Database>(call: &mut Call, connection: &mut DB::Connection) -> Result<(), Error> {
     let mut tx = join::<DB>(call, connection, None).await?;
     if tx.has_stale_snapshot() {
-        // zklock does not see the transaction's later reads, so it must fail now. The check turns off the
-        // profiling with which a joined call would watch its body.
+        // zklock does not see the transaction's later reads, so the call must fail now. `stale_read_error`
+        // only turns off the MySQL profiling with which a joined call detects its body's reads.
         drop(tx.stale_read_error().await);
         tx.rollback().await;
         return Err(Error::Database { path: call.guard.path().clone(), source: Cause::new(STALE_SNAPSHOT) });
@@ -79,7 +79,8 @@ pub(super) async fn claim<DB: Database>(
     Ok((table, earlier))
 }
 
-/// The box hides the lifetimes of the future, with which the compiler cannot prove that it is `Send`.
+/// Joins the transaction on `connection`. The box hides the future's lifetimes, which would keep the
+/// compiler from proving that the future is `Send`.
 fn join<'f, 'a: 'f, DB: Database>(
     call: &'f mut Call,
     connection: &'a mut DB::Connection,

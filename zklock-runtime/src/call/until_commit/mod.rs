@@ -24,7 +24,8 @@ use crate::{
     transaction::{Backend, BoxFuture, DynTransaction, unsupported_database},
 };
 
-/// How long even a try waits for its turn in a shared transaction, because its path may well be free.
+/// How long a call waits at least for concurrent calls that use the same transaction. This applies
+/// even to a `wait` of zero, because the call's path may well be free.
 const SHORTEST_TURN_WAIT: Duration = Duration::from_secs(5);
 
 /// What a call does after it has got its lock.
@@ -32,7 +33,8 @@ const SHORTEST_TURN_WAIT: Duration = Duration::from_secs(5);
 pub(crate) enum Purpose {
     /// The call returns the fencing token.
     Token,
-    /// The call runs a body, during which it must exclude plain guards too.
+    /// The call runs a body, during which it must also exclude holders that write no fence row, such
+    /// as a plain `Guard`.
     Body,
     /// The call claims an idempotency key, and then runs a body.
     BodyWithKey,

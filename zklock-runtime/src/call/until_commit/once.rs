@@ -1,7 +1,7 @@
 //! Runs a body at most once per idempotency key, in a transaction that the caller commits (G14).
 //!
-//! The claim of the key and the body share a savepoint. zklock cannot roll back to it when the call is
-//! dropped, so the record says that it is unfinished until the result is stored.
+//! The claim of the key and the body share a savepoint. zklock cannot roll back to that savepoint
+//! when the call is dropped, so the key's record is marked as unfinished until the result is stored.
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -186,7 +186,7 @@ pub(crate) async fn finish<R>(
 }
 
 impl ClaimedKey {
-    /// Replaces the mark in the record with `answer`, and releases the savepoint.
+    /// Replaces the `UNFINISHED` mark in the key's record with `answer`, and releases the savepoint.
     #[cfg_attr(
         not(any(feature = "postgres", feature = "sqlite")),
         allow(unreachable_code, reason = "MySQL returns early")

@@ -54,14 +54,15 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(5);
 /// moment when they check the queue.
 const TAKEOVER_WAIT: Duration = Duration::from_millis(500);
 
-/// How much later a transaction that locks its paths in sorted order starts each watch of its fence rows.
+/// How much later a transaction that locks its paths in sorted order starts each watch, which is a
+/// wait for its fence rows without a grant.
 const IN_ORDER_DELAY: Duration = Duration::from_millis(100);
 
-/// The pauses between direct attempts, which let the store's queue drain.
+/// The pauses between attempts to take the locks directly. They let the store's queue drain.
 const HOLD_BACK: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
 
-/// The time that even a try allows for creating tables, and that a grant gets beyond its `timeout` for
-/// advancing the fence rows.
+/// The time that even a call with a `wait` of zero allows for creating tables, and that a grant gets
+/// beyond its `timeout` for advancing the fence rows.
 const SETUP_TIME: Duration = Duration::from_secs(3);
 
 pub(super) async fn lock(
@@ -243,7 +244,8 @@ impl Locking<'_> {
             Err(Error::Busy { path, holder, .. }) => (path, holder),
             Err(error) => return Err(error),
         };
-        // Other stores do not know the transaction, and would name a call that waits at its fence row.
+        // Trust the holder that the store names only if the locks are in this database. Any other store does
+        // not see the transaction that has the fence row, and would name a call that only waits for that row.
         if named.is_some() && locks.databases().until_commit().has_home() {
             return Err(self.busy(path, named));
         }
@@ -263,9 +265,10 @@ impl Locking<'_> {
     ) -> Result<Option<LockPath>, Error> {
         let LockRequest { locks, options, .. } = self.request;
         let ids: Vec<_> = hold.parts().iter().map(|part| self.id(part.path())).collect();
-        // Paths that do not fit fill up the list, so that the transaction takes no more advisory locks. A
-        // waiter could otherwise queue behind such a lock while it keeps the grant of an earlier path,
-        // which this transaction has at the fence row and needs in order to re-enter.
+        // The transaction lists at most `MOST_HELD` paths in its setting `zklock.held`. If these paths do not
+        // all fit, they fill that list up, so that the transaction takes no more advisory locks. A waiter
+        // could otherwise queue behind such a lock while it keeps the grant of an earlier path, which this
+        // transaction has at the fence row and needs in order to re-enter.
         let has_room = survey.held.0.len() + ids.len() <= MOST_HELD;
         let list = |is_transaction_lock| {
             let mut all = survey.held.clone();
@@ -280,10 +283,11 @@ impl Locking<'_> {
             all
         };
         let ensemble = hold.token().ensemble();
-        // Without a session, the function treats the store like one outside its database.
+        // Without a session, the database function takes no advisory lock on the paths, as if the
+        // locks were stored elsewhere.
         let session = self.session(paths).filter(|_| locks.databases().allows_transaction_locks());
-        // An advisory lock excludes plain guards only if the grant was still valid when that lock was
-        // taken. Such a path is therefore listed by a second statement, after a check of the grant.
+        // An advisory lock excludes plain guards only if the grant was still valid when that lock was taken.
+        // Such a path is therefore added to `zklock.held` by a second statement, after a check of the grant.
         let may_lock = session.is_some() && has_room;
         if may_lock {
             hold.parts().iter().for_each(|part| part.forbid_handover());
@@ -327,8 +331,9 @@ impl Locking<'_> {
         store.expected(paths).filter(|_| store.takes() == Some(std::any::TypeId::of::<sqlx::Postgres>()))
     }
 
-    /// Returns the word under which the transaction lists `path`. All `Locks` on one PostgreSQL store
-    /// use the same word, because they would otherwise wait for the transaction's own advisory lock.
+    /// Returns the id under which the transaction lists `path` in `zklock.held`. All `Locks` on one
+    /// PostgreSQL store use the same id, because they would otherwise wait for the transaction's own
+    /// advisory lock.
     fn id(&self, path: &LockPath) -> String {
         match self.session(&path.clone().into()) {
             Some(session) => held::id(&session.ensemble.to_bytes(), path),
@@ -367,9 +372,9 @@ struct TakeOvers<'s, 'a> {
 }
 
 impl TakeOvers<'_, '_> {
-    /// Returns whether the transaction has other paths, which all sort before these. Of two transactions
-    /// with opposite orders, the other one must give up. This one therefore watches later, and ignores the
-    /// first deadlock that the server reports to it.
+    /// Returns whether the transaction has other paths, which all sort before these. If two transactions
+    /// deadlock, the one that locks out of order must give up. A transaction that is in order therefore
+    /// starts its watches later, and ignores the first deadlock that the server reports.
     fn is_in_order(&self) -> bool {
         !self.survey.highest.is_empty() && *self.survey.highest <= *self.paths.first().as_str()
     }
