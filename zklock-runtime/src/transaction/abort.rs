@@ -1,4 +1,4 @@
-//! Aborts a transaction from a second connection when its owner cannot end it.
+//! Aborts a transaction from a second connection when the call that began the transaction cannot end it.
 
 use std::{
     pin::Pin,
@@ -38,8 +38,8 @@ pub(crate) struct Running<DB: Database> {
     pub(crate) row: Option<Row>,
     /// The fence rows of the remaining paths, if the call locks several.
     others: Vec<Row>,
-    /// Replaces all of [`Self::rows`] if a stored row has the lock store's second id. It is set before
-    /// the body runs.
+    /// Replaces all of [`Self::rows`] if a stored row has the lock store's second id (`Row::alias`).
+    /// This field is set before the body runs.
     pub(super) rows_with_stored_ids: OnceLock<Vec<Row>>,
     /// Set when a nested call acquires a lock and finds this transaction's snapshot outdated. The
     /// value is the connection's read counters at that moment. If they grow before the transaction
@@ -175,7 +175,8 @@ impl<DB: Database> Running<DB> {
         self.end.lock().forced = true;
     }
 
-    /// Returns whether the transaction has ended in the way in which a broken transaction lock does.
+    /// Returns whether an operator may have broken the lock, which closes the connection of a
+    /// transaction that has acquired its lock itself.
     pub(crate) fn may_have_been_broken(&self) -> bool {
         self.holds_own_lock && self.end.lock().is_severed
     }
@@ -246,7 +247,7 @@ impl<DB: Database> Running<DB> {
             let Some(task) = task else { return Ok(()) };
             let outcome = tokio::select! {
                 outcome = task => outcome.unwrap_or_else(|error| Err(Cause::new(error))),
-                // The transaction's owner ended it before the abort finished.
+                // The call ended its transaction before the abort finished.
                 () = running.ended() => Ok(()),
             };
             outcome.map_err(|source| {

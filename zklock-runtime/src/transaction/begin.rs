@@ -79,7 +79,7 @@ enum Started<'a> {
     Ready,
     /// The fence row of this lock is missing or rejects its token.
     Refused(&'a Arc<Hold>, &'a Row),
-    /// The database function did not run, so the transaction must begin again without it.
+    /// zklock's PostgreSQL function did not run, so the transaction must begin again without it.
     NoFunction(Called),
 }
 
@@ -224,7 +224,8 @@ impl<DB: Database> Begin<DB> {
         let mut conflicts = 0;
         let mut may_call = true;
         let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
-        // Read this before the claim, because a concurrent call may be creating the table for the first time.
+        // Read this flag before claiming the `once` key, because a concurrent call may be creating
+        // the table for the first time.
         let had_once_table = self.once.is_some() && self.fence.once_tables.contains(&self.pool);
         loop {
             // The lock may have been lost while this call waited for a connection.
@@ -248,8 +249,9 @@ impl<DB: Database> Begin<DB> {
                     return time_left.restore(&self.hold);
                 }
                 Ok(Started::Ready) => return Ok(()),
-                // The wait may have been for another lock, such as that of a sweep or of a tenant with
-                // the same path. The next iteration checks the rows, and has no limit if they are free.
+                // `row_wait` has run out, but the wait may have been for another database lock, such
+                // as that of a cleanup of old fence rows or of a tenant with the same path. The next
+                // iteration checks the rows, and has no limit if they are free.
                 Err(error) if !DB::ONE_WRITER && row_wait.is_some() && DB::is_wait_over(&error) => {
                     self.undo(session).await?;
                     row_wait = Some(RowWait::AGAIN);
@@ -316,7 +318,8 @@ impl<DB: Database> Begin<DB> {
         }
         refused(hold, row, stored.as_ref(), is_last_try)?;
         if stored.as_ref().is_some_and(|stored| row.has_alias_of(stored)) {
-            // Read the ids of all paths at once, because the number of retries is limited.
+            // The row has the lock store's second id (`Row::alias`). Read the ids of all paths at
+            // once, because the number of retries is limited.
             let mut rows: Vec<_> = session.running().rows().cloned().collect();
             for row in &mut rows {
                 let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
@@ -360,8 +363,9 @@ impl<DB: Database> Begin<DB> {
         };
         // The function creates the row of the first path, unless the isolation level forbids that.
         let creates_row = function.is_some() && !self.fence.has_snapshot(&self.pool, self.spec.isolation);
-        // `Limits::row_wait` costs no round trip, but covers only the current function or the UPDATE of one row.
-        // On SQLite, it covers BEGIN, which locks all rows.
+        // `Limits::row_wait` limits the wait without a round trip, but only for the current version
+        // of the function or for the UPDATE of one row. Other cases need the separate check below. On
+        // SQLite, the limit covers BEGIN, which locks all rows.
         let is_covered = self.hold.parts().len() == 1
             && function == DB::HAS_FUNCTION.then_some(Version::Current)
             && (creates_row || self.fence.knows(&self.pool, row));
@@ -494,8 +498,9 @@ impl<DB: Database> Begin<DB> {
     }
 }
 
-/// How far the deadline may move after BEGIN. PostgreSQL's `transaction_timeout` is already running
-/// then, and is 500 ms later than the end of the grace period.
+/// How far the lock's deadline may be postponed after BEGIN, to make up for the wait at the fence
+/// rows. PostgreSQL's `transaction_timeout` is already running then, and is 500 ms later than the end
+/// of the grace period.
 const SERVER_MARGIN: Duration = Duration::from_millis(400);
 /// How many times BEGIN is retried after a serialization failure or deadlock. The pauses add up to
 /// a few seconds.

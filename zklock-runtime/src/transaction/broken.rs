@@ -1,4 +1,4 @@
-//! Tells a transaction lock that an operator has broken from an ordinary connection failure.
+//! Finds out whether a connection has failed because an operator broke its transaction lock.
 //!
 //! Breaking a transaction lock closes the holder's connection, and the server does not tell the
 //! holder why. The operator's side therefore stores a note that names the transaction before it

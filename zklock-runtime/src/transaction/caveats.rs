@@ -63,7 +63,7 @@ impl Caveat {
 pub(crate) struct Caveats(AtomicU8);
 
 impl Caveats {
-    /// Logs the warning for the lock `path`, unless `caveat` is settled.
+    /// Logs the warning for the lock `path`, unless `caveat` has already been logged or ruled out.
     pub(crate) fn warn(&self, caveat: Caveat, path: &LockPath) {
         if self.settle(caveat) {
             log!(warn: %path, "{}", caveat.message());

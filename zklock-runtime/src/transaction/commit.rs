@@ -1,8 +1,8 @@
 //! Checks that a transaction may commit, sends COMMIT, and reports the outcome.
 //!
-//! Every result needs a proof, and without one the outcome is reported as unknown (G12). The *check*
-//! is the release of the guard savepoint. It proves that the transaction which zklock began is still
-//! open and has not failed, so the body has committed nothing.
+//! Every result needs a proof, and without one the outcome is reported as unknown (G12). The *check* is the
+//! release of the guard savepoint, which zklock set right after BEGIN. The release proves that the
+//! transaction which zklock began is still open and has not failed, so the body has committed nothing.
 //!
 //! | result | proof |
 //! |---|---|
@@ -195,8 +195,8 @@ async fn unchecked<DB: Database>(session: Box<OwnTransaction<DB>>, source: Sourc
 /// Closes the connection, so that the outcome depends only on what the server has already received,
 /// and then looks the outcome up.
 ///
-/// This consumes the session. While it exists, the lock's timeout is suspended for the commit, so
-/// the caller must not resume before it is dropped.
+/// This consumes the session. While the session exists, the lock's timeout is suspended for the
+/// commit, so the caller must not resume before the session is dropped.
 async fn close_and_look_up<DB: Database>(mut session: Box<OwnTransaction<DB>>) -> Option<Verdict> {
     session.cut();
     let verdict = lost_commit::resolve(session.running()).await;

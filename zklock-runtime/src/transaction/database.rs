@@ -61,8 +61,8 @@ pub trait Driver: sqlx::Database {
     /// ways:
     ///
     /// - sqlx itself rolls back a cancelled BEGIN.
-    /// - Another connection cannot abort a transaction. It can only ask the transaction's owner to
-    ///   stop.
+    /// - Another connection cannot abort a transaction. zklock can only interrupt the running
+    ///   statement, and wait for the call to roll back.
     /// - Closing the last connection can destroy an in-memory database.
     const IN_PROCESS: bool = false;
 
@@ -85,8 +85,8 @@ pub trait Driver: sqlx::Database {
     /// Whether zklock has a database function that does the work between BEGIN and the body.
     const HAS_FUNCTION: bool = false;
 
-    /// Returns whether this connection can call the function that belongs to `fence_table`. With
-    /// `migrate`, a missing function is created if possible.
+    /// Returns the version of zklock's function that this connection can call in the schema of
+    /// `fence_table`, if any. With `migrate`, a missing function is created if possible.
     fn find_function(
         _connection: &mut Self::Connection,
         _fence_table: &str,
@@ -95,7 +95,7 @@ pub trait Driver: sqlx::Database {
         async { Ok(None) }
     }
 
-    /// Calls the function, as the first statement after a BEGIN with `calls_function`.
+    /// Calls zklock's function, as the first statement after a BEGIN with `calls_function`.
     fn call_function(
         _connection: &mut Self::Connection,
         _identity: &Self::Identity,

@@ -108,7 +108,8 @@ impl Databases {
         self.pool::<DB>().is_some_and(|installed| pool_id(&installed) == pool_id(pool))
     }
 
-    /// Returns the permits for waiting for a lock with a connection, or `None` if calls must not do so.
+    /// Returns the semaphore that limits how many calls may occupy a connection while they wait for a
+    /// lock, or `None` if `wait_in_database` is off.
     pub(crate) fn waiters<DB: Database>(&self) -> Option<Arc<Semaphore>> {
         self.waiters.get(&TypeId::of::<DB>()).filter(|_| self.waits_in_database).cloned()
     }

@@ -1,7 +1,7 @@
 //! Decides whether a fenced transaction starts with zklock's database function.
 //!
-//! On PostgreSQL, one function does the work between BEGIN and the body. It is optional: without
-//! it, calls get their locks from the queue, and plain statements advance the fence row. Both
+//! On PostgreSQL, one function does the work between BEGIN and the body. The function is optional:
+//! without it, calls get their locks from the queue, and plain statements advance the fence row. Both
 //! ways write the same rows, so the function may appear or vanish at any time.
 
 use std::time::Duration;
@@ -26,7 +26,8 @@ pub enum Version {
     /// The function of release 0.1.2, in a database that may not be migrated. It locks only one path
     /// and cannot wait.
     First,
-    /// The function of release 0.1.3. It does not notice that `now()` precedes that of the previous holder.
+    /// The function of release 0.1.3. It does not report a transaction whose `now()` is earlier than
+    /// that of the previous holder.
     Second,
     Current,
 }
@@ -71,8 +72,9 @@ impl Fence {
         if let Function::Present { version, .. } = self.tables.function(pool) {
             return Ok(Some(version));
         }
-        // The function needs the fence table and its floor row. Do not create the path's own row. The
-        // caller may not have the lock yet, and would wait for a holder that has inserted that row.
+        // The function needs the fence table and its floor row, whose token new rows start with. Do
+        // not create the path's own row. The caller may not have the lock yet, and would wait for a
+        // holder that has inserted that row.
         self.forget(pool, row);
         self.prepare(connection, pool, &Row { key: row.floor.clone(), ..row.clone() }).await?;
         let version = match DB::find_function(connection, &row.table, self.migrates()).await {

@@ -70,7 +70,8 @@ async fn query_rows<DB: Database>(running: &Arc<Running<DB>>, rows: Vec<Row>) ->
     });
     let verdict = task.await.ok().flatten();
     if matches!(verdict, Some(Verdict::Committed | Verdict::MaybePartial)) {
-        // The mark matters only if the call fails. A commit can then only be the body's own.
+        // `mark_partial` forbids repeating the call, which matters only if the call fails. In that
+        // case, a commit can only have come from the body.
         running.mark_partial();
     }
     verdict
@@ -85,8 +86,8 @@ impl Row {
             // No other transaction has this random id, and only a commit makes it visible.
             Verdict::Committed
         } else if stored.ensemble == self.ensemble && stored.token[..] < self.token[..] {
-            // Our transaction advanced the row, but the row now has a lower token. Later
-            // writers and the sweep never lower a token, so the transaction was rolled back.
+            // Our transaction advanced the row, but the row now has a lower token. Later writers and
+            // the cleanup of old rows never lower a token, so the transaction was rolled back.
             Verdict::NotCommitted
         } else {
             // The row no longer shows the outcome. It was overwritten by a later transaction, of

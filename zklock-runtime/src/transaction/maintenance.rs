@@ -1,4 +1,5 @@
-//! Borrows the application's connections for sweeps and for adopting fence rows.
+//! Borrows the application's connections for maintenance: for sweeps, which delete old fence rows and
+//! expired `once` records, and for moving fence rows to another lock store.
 
 use std::{io, time::Duration};
 

@@ -2,12 +2,13 @@
 //!
 //! A call passes through these modules:
 //!
-//! 1. `begin` takes a connection (`pool`), runs BEGIN and sets a guard savepoint. It then advances the
-//!    path's row in the `fence` table to the holder's token, and claims the idempotency key
-//!    (`once`). If the locks are stored in the same database, `own_lock` may already have done all
-//!    that while acquiring the lock. A call that is given an open transaction uses a savepoint
-//!    instead (`join`). On PostgreSQL, one database `function` does these steps if it is available.
-//!    `row_wait` limits the wait for a fence row that an earlier transaction still has locked.
+//! 1. `begin` takes a connection (`pool`), runs BEGIN and sets the *guard savepoint*, which exists
+//!    only as long as that transaction does. `begin` then advances the path's row in the `fence`
+//!    table to the holder's token, and claims the idempotency key (`once`). If the locks are stored
+//!    in the same database, `own_lock` may already have done all that while acquiring the lock. A
+//!    call that is given an open transaction uses a savepoint instead (`join`). On PostgreSQL, one
+//!    database `function` does these steps if it is available. `row_wait` limits the wait for a fence
+//!    row that an earlier transaction still has locked.
 //! 2. `param` lends the connection to the body.
 //! 3. `commit` checks that the guard savepoint still exists and that the lock is still held, and
 //!    sends COMMIT. If the reply is lost, `lost_commit` looks up the outcome.

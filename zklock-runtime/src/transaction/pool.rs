@@ -6,7 +6,7 @@
 //! nothing would commit. A call therefore waits for at most its `timeout`, which then starts again.
 //!
 //! A call that waits in vain shows that calls with the same or a shorter limit would fail too. Those
-//! calls then give up early. It shows nothing about calls that may wait longer.
+//! calls then give up early. That failure shows nothing about calls that may wait longer.
 
 use std::{collections::HashMap, io, pin::pin, sync::Arc, time::Duration};
 
@@ -99,7 +99,8 @@ impl Shortages {
                 (pool_error.unwrap_or_else(|| no_connection(pool, waited, is_exhausted)), is_exhausted)
             }
         };
-        // A shortened wait is no evidence. If it counted, the shedding could keep itself going forever.
+        // A wait that `short_wait` cut off does not show an overload. If such a wait counted, the
+        // shedding could keep itself going forever.
         if is_overload
             && !is_shed
             && let Some(shortage) = self.0.lock().get_mut(&pool_id(pool))

@@ -4,8 +4,9 @@
 //! facts prove that all writes were undone:
 //!
 //! - The transaction had not begun (`Phase::Idle` and `Phase::Busy`).
-//! - The guard savepoint still existed after the body had ended, and zklock's COMMIT was refused or
-//!   never sent (`Phase::Certain`). On MySQL, the server must also report no surviving writes.
+//! - The guard savepoint, which zklock set right after BEGIN, still existed after the body had ended,
+//!   and zklock's COMMIT was refused or never sent (`Phase::Certain`). On MySQL, the server must also
+//!   report no surviving writes.
 //! - An abort found the transaction still open, and saw it rolled back (`Driver::is_undone`).
 
 use std::time::Duration;
@@ -86,7 +87,8 @@ impl<DB: Database> OwnTransaction<DB> {
         if matches!(undone, Undone::Done) {
             let is_certain = self.phase == Phase::Certain;
             if !is_certain {
-                // The connection works, and still did not confirm the rollback.
+                // The connection works but did not confirm that all writes were undone, so the body
+                // may have committed some.
                 self.running.mark_partial();
             }
             // The body may have failed because a failover has left this connection on a standby.
@@ -102,7 +104,8 @@ impl<DB: Database> OwnTransaction<DB> {
         let has_ended = stopped.await.is_ok();
         let is_undone = self.phase == Phase::Certain || DB::is_undone(&self.running.identity);
         if verify && !is_undone && self.claim.is_some() {
-            // The call may be repeated unless the database shows a sign of a partial commit.
+            // A call with an idempotency key may be repeated, unless the database shows a sign of a
+            // partial commit. The lookup records such a sign in `running`.
             lost_commit::query_outcome(&self.running).await;
         }
         // If the abort failed, dropping `self` starts a background task that keeps retrying it.

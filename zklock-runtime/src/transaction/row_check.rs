@@ -1,4 +1,5 @@
-//! Checks that a waiting call makes on a pooled connection, before it has begun its own transaction.
+//! Lets a waiting call check its fence rows on a pooled connection, before the call has begun its own
+//! transaction.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
 //! Limits the wait for fence rows that an earlier holder's transaction still has locked.
 //!
 //! A transaction can outlast its lock: the application may have begun it, or its process may be
-//! paused. The next holder then finds the fence row locked. It waits there only briefly, so that it can
-//! give up its grant and ask again.
+//! paused. The next holder then finds the fence row locked. That holder waits there only briefly, so
+//! that it can give up its grant and ask again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +19,7 @@ use crate::{background::clock::Tick, error::Error, hold::Hold};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RowWait {
     pub(crate) limit: Duration,
-    /// Whether the call has found a row locked before, so that it should check first.
+    /// Whether a row was found locked before, so that the call should check the rows before BEGIN.
     pub(crate) was_locked: bool,
 }
 
@@ -40,7 +40,7 @@ impl TimeLeft {
         Self { remaining: wait.and_then(|_| hold.remaining()), since: Tick::now() }
     }
 
-    /// Checks that the lock is still held, and gives it back the time that has passed.
+    /// Checks that the lock is still held, and postpones its deadline by the time spent waiting.
     pub(super) fn restore(&self, hold: &Arc<Hold>) -> Result<(), Error> {
         hold.check().map_err(|reason| hold.error(reason))?;
         if self.remaining.is_some() && self.since.elapsed() >= NEGLIGIBLE_WAIT {

@@ -127,7 +127,8 @@ impl<DB: sqlx::Database> Spare<DB> {
         Some(spare)
     }
 
-    /// Does not wait once the application's pool is `closed`, because a connection delays `DROP DATABASE`.
+    /// Closes the spare pool after `SPARE_LIFETIME`, or as soon as the application's pool is
+    /// `closed`, because an open connection delays `DROP DATABASE`.
     async fn close_later(mut self: Arc<Self>, closed: CloseEvent) {
         let _ = tokio::time::timeout(SPARE_LIFETIME, closed).await;
         loop {

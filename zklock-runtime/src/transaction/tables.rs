@@ -72,7 +72,8 @@ pub struct Found {
     /// `zklock_once`.
     pub(crate) fence: Option<String>,
     pub(crate) once: Option<String>,
-    /// The other schemas in which services keep their `once` records, or can be expected to.
+    /// The other schemas in which services keep their `once` records, or can be expected to. They
+    /// only appear in a warning.
     pub(crate) rivals: Option<String>,
 }
 

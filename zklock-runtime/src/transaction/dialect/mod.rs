@@ -1,10 +1,10 @@
 //! The SQL and error codes of each database. The logic in the parent module is the same for all of
 //! them.
 //!
-//! Every dialect has the same files. `mod.rs` implements `Driver`, `abort.rs` ends a transaction or
+//! These files exist in every dialect. `mod.rs` implements `Driver`, `abort.rs` ends a transaction or
 //! looks up its outcome from a second connection (G6, G12), `fence.rs` maintains the fence table
-//! (G2), and `once.rs` stores idempotency keys (G14). PostgreSQL and MySQL also have `own_lock.rs`
-//! for transaction locks.
+//! (G2), `once.rs` stores idempotency keys (G14), and `row_wait.rs` limits the wait for a locked
+//! fence row. PostgreSQL and MySQL also have `own_lock.rs` for transaction locks.
 
 #[cfg(feature = "mysql")]
 pub(crate) mod mysql;

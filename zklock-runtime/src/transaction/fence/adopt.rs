@@ -12,9 +12,10 @@ use crate::{
 /// Assigns fence rows that were written under other lock stores to the store `ensemble`. With a
 /// `fence_key`, only that row is assigned. Returns the number of adopted rows.
 ///
-/// Adopting all rows also closes the floor rows of the other stores, so that every row that those
-/// stores create later rejects all tokens. Otherwise their holders could still commit on any path
-/// that has no fence row, or whose row is deleted later.
+/// Each store has a floor row, whose token its new rows start with. Adopting all rows also gives the
+/// floor rows of the other stores the `CLOSED` token, so that every row that those stores create
+/// later rejects all tokens. Otherwise their holders could still commit on any path that has no fence
+/// row, or whose row is deleted later.
 pub(crate) async fn adopt<DB: Database>(
     pool: &Pool<DB>,
     ensemble: Ensemble,

@@ -115,7 +115,8 @@ pub(crate) async fn advance_all_joined<DB: Database>(
 ) -> sqlx::Result<Vec<usize>> {
     let mut advanced = Vec::new();
     if rows.len() > SHORT_LIST {
-        // If a search can lock gaps, the caller has created the rows without one.
+        // On a database where the search for a missing row locks a gap, `JoinStart` has already
+        // created the rows.
         if !DB::LOCKS_GAPS {
             create_in_bulk::<DB>(connection, rows).await?;
         }

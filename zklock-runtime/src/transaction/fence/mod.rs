@@ -445,8 +445,8 @@ struct Known {
 
 impl Known {
     const GENERATION: usize = 16 * 1024;
-    /// An entry must expire before a sweep may delete its row, which it does after a day. On MySQL, a
-    /// joined call that searches for a deleted row locks a gap.
+    /// An entry must expire before a sweep may delete its row, which it does after a day. Otherwise a joined
+    /// call on MySQL would search for the deleted row, and lock the gap that other paths need for their rows.
     const AGE_LIMIT: Duration = Duration::from_hours(6);
 
     fn contains(&mut self, name: u64) -> bool {

@@ -54,7 +54,7 @@ impl Fence {
         let (pool, table, in_use) = (pool.clone(), self.tables.of(pool).fence, locks.in_use());
         let ensemble = locks.ensemble(Tick::now() + FIRST);
         let sweep = async move {
-            // Locks in memory cannot see the holders in other processes.
+            // Skip the sweep for the memory store, which does not know the holders in other processes.
             let Some(ensemble) = ensemble.await.ok().filter(|ensemble| *ensemble != Ensemble::MEMORY) else {
                 return;
             };
@@ -123,8 +123,8 @@ pub(crate) async fn clean_up<DB: Database>(
     delete_old(pool, &TABLE.into(), ensemble, ready(Some(nothing)), age, Duration::ZERO).await
 }
 
-/// Deletes the old rows that `in_use` does not need. That future asks the lock store on a new connection,
-/// so it is awaited only if there are old rows.
+/// Deletes the old rows that `in_use` does not need. That future asks the lock store for the paths and tokens
+/// in use. The request needs a new connection, so the future is awaited only if there are old rows.
 async fn delete_old<DB: Database>(
     pool: &Pool<DB>,
     table: &Arc<str>,

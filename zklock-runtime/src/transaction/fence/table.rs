@@ -102,13 +102,15 @@ pub trait FenceTable: Driver {
         async { Ok(()) }
     }
 
-    /// Does the same as [`create_row`](Self::create_row) for a sweep, which must not wait for long if an
-    /// open transaction has inserted the row.
+    /// Does the same as [`create_row`](Self::create_row) for a sweep, which creates the rows of held
+    /// paths before deleting old rows. The sweep must not wait for long if an open transaction has
+    /// inserted the row.
     fn create_kept_row(connection: &mut Self::Connection, row: &Row) -> impl SqlFuture<bool> {
         Self::create_row(connection, row, None)
     }
 
-    /// Returns the result of [`next_page`](super::next_page), with the tokens of the old rows.
+    /// Returns the keys and tokens of the next rows behind the key `after` that match `old`. The last key may
+    /// lack a token, and then only says where to continue; see [`next_page`](super::next_page).
     fn old_rows(
         connection: &mut Self::Connection,
         old: &Old<'_>,

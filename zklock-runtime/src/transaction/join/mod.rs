@@ -1,7 +1,7 @@
 //! Runs a call in a savepoint of the caller's transaction.
 //!
-//! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction
-//! (G2). On MySQL, `snapshot` also protects calls that only borrow the outer connection.
+//! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2). On
+//! MySQL, `snapshot` also detects outdated reads by calls that use the outer connection without a savepoint.
 
 #[cfg(feature = "mysql")]
 pub(crate) mod snapshot;

@@ -12,8 +12,8 @@ use crate::{
     },
 };
 
-/// Checks the snapshot of `tx` against the locks of inner calls whose arguments hid the connection.
-/// Returns an error if the transaction must not commit.
+/// Checks the snapshot of `tx` against the locks of inner calls that may have received the connection
+/// inside an argument. Returns an error if the transaction must not commit.
 ///
 /// The bodies have already run, and zklock cannot tell whether they read from the snapshot. So an
 /// outdated snapshot always fails the transaction.
@@ -24,7 +24,7 @@ pub(crate) async fn check_borrowers<DB: Database>(
 ) -> Result<(), Error> {
     let Some(outer) = tx.running().filter(|_| is_mysql::<DB>()).cloned() else { return Ok(()) };
     for (hold, certainty) in holds {
-        // `Database` and `Fenced` would tell the caller that the body has not run.
+        // `Error::Database` and `Error::Fenced` would tell the caller that the body has not run.
         let after_the_body = |error| match error {
             Error::Database { path, source } => Error::NotCommitted { path, rolled_back: true, source },
             error @ Error::Fenced { .. } => not_committed(&hold, error),

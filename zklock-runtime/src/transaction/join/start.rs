@@ -18,7 +18,8 @@ use crate::{
     },
 };
 
-/// A savepoint in the caller's transaction, for a call that may still give up its grant.
+/// A savepoint in the caller's transaction, for a call that may still release its lock and ask again,
+/// because its fence rows are locked.
 pub(crate) struct JoinStart<'a, DB: Database> {
     joined: Joined<'a, DB>,
     spec: TxSpec,
@@ -28,7 +29,8 @@ pub(crate) struct JoinStart<'a, DB: Database> {
     is_advanced: bool,
     /// How many of the call's fence rows `are_rows_free` has found free under the current grant.
     checked: usize,
-    /// Whether all fence rows are expected to exist. This is known only on a database that locks gaps.
+    /// Whether all fence rows are expected to exist. This is set only on MySQL and MariaDB, where the
+    /// search for a missing row locks a gap.
     has_rows: bool,
 }
 
@@ -218,7 +220,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         Some((self.joined.connection(), self.once.clone()?))
     }
 
-    /// Removes the savepoint. A drop would leave it behind on PostgreSQL, where those of many tries add up.
+    /// Removes the savepoint. Dropping `self` would only roll back to the savepoint, and on
+    /// PostgreSQL the savepoints of many failed calls would pile up.
     pub(crate) async fn undo(mut self) {
         self.joined.undo().await;
     }
@@ -227,7 +230,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     pub(crate) async fn finish(mut self, fence: &Fence) -> Result<Joined<'a, DB>, Error> {
         let hold = &self.joined.hold.clone();
         if DB::LOCKS_GAPS && !self.spec.unfenced && self.checked < hold.parts().len() {
-            // Every row must exist before a statement searches for it.
+            // Create the missing rows first, because the search for a missing row would lock a gap
+            // and block other paths.
             let rows = self.all_rows();
             let unchecked = Vec::from_iter(&rows[self.checked..]);
             let locked = tokio::select! {

@@ -64,7 +64,8 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     once: Arc<Once>,
     time_limit: Duration,
 ) -> Option<Record> {
-    // The transaction would show the record of an enclosing call, which has not finished.
+    // If an enclosing call has claimed the same key, the transaction would show that call's
+    // unfinished record.
     if InFlight::is_around(connection_id::<DB>(connection), &once) {
         return None;
     }

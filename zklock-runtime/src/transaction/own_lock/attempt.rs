@@ -1,8 +1,8 @@
 //! One attempt to take transaction locks.
 //!
-//! An attempt does everything that must happen before the body runs. It runs BEGIN, acquires the
-//! locks, sets the time limits and the guard savepoint, advances the fence rows and claims the `once`
-//! key. It writes nothing before it has all its locks, so a waiting attempt cannot be part of a
+//! An attempt does everything that must happen before the body runs. It runs BEGIN, acquires the locks, sets
+//! the time limits and the savepoint that is checked before COMMIT, advances the fence rows and claims the
+//! `once` key. It writes nothing before it has all its locks, so a waiting attempt cannot be part of a
 //! deadlock with the body of another call. If any step fails, the attempt is rolled back.
 
 use std::{sync::Arc, time::Duration};
@@ -34,17 +34,17 @@ use crate::{
     },
 };
 
-/// How long an attempt waits for a pool connection, unless the rest of the brief wait is longer: 10 ms
-/// if none is idle, and otherwise 100 ms. The call is not in the lock's queue yet, so a longer wait
-/// would let other processes get ahead of it.
+/// How long an attempt waits for a pool connection, which is 10 ms if none is idle, and otherwise 100
+/// ms. If more time is left until `Contest::until`, the attempt waits for that long. The call is not
+/// in the lock's queue yet, so a longer wait would let other processes get ahead of it.
 const CONNECTION_TIMEOUTS: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
 /// A database in which a transaction can acquire locks itself.
 pub(crate) trait OwnLock: Database + IdleLimit {
     /// Begins a transaction and tries to acquire the locks in it. It creates missing fence rows,
-    /// provided that the floor row exists. After every `Ok` outcome but `Taken`, the connection must be
-    /// rolled back and restored. After an error, it must be closed, unless the function has only
-    /// found a fence row locked.
+    /// provided that the floor row, whose token they start with, exists. After every `Ok` outcome but
+    /// `Taken`, the connection must be rolled back and restored. After an error, the connection must
+    /// be closed, unless zklock's PostgreSQL function has only found a fence row locked.
     fn take(
         connection: &mut Self::Connection,
         attempt: &Attempt<'_, Self>,
@@ -108,7 +108,8 @@ pub(super) enum Missed {
 }
 
 impl<DB: OwnLock> Contest<DB> {
-    /// Makes one attempt. With `may_wait`, it waits in the database for the rest of the brief wait.
+    /// Makes one attempt. With `may_wait`, the attempt waits in the database for the current holder,
+    /// until `self.until`.
     pub(super) async fn attempt(&self, expected: &Expected, may_wait: bool) -> Result<Arc<Hold>, Missed> {
         let Self { pool, fence, reservation, options, .. } = self;
         let connection = self.connection().await.ok_or(Missed::Failed)?;
@@ -207,9 +208,9 @@ impl<DB: OwnLock> Contest<DB> {
         Ok(version.filter(|version| *version != Version::First || targets.len() == 1))
     }
 
-    /// Divides the rest of the brief wait among the paths, because the servers limit each wait on its
-    /// own. The wait must also end before the statement time limit, which is the call's `timeout`. The
-    /// result is rounded down to milliseconds.
+    /// Divides the time left until `self.until` among the paths, because the servers limit each wait
+    /// on its own. The wait must also end before the statement time limit, which is the call's
+    /// `timeout`. The result is rounded down to milliseconds.
     fn wait_per_path(&self, paths: usize) -> Duration {
         let wait = self.until.remaining().min(self.options.timeout.unwrap_or(Duration::MAX) / 2);
         Duration::from_millis(u64::try_from(wait.as_millis() / paths as u128).unwrap_or(0))

@@ -1,11 +1,11 @@
 //! Transaction locks: if the locks are stored in the call's own database, the transaction acquires
 //! the lock itself, and COMMIT or ROLLBACK releases it.
 //!
-//! If the lock is taken, the call first waits briefly in the database's own lock queue. A handover
-//! there needs no extra commit, and the server forgets a waiter whose process has died. But such a
-//! waiter occupies a connection, so after the brief wait the call joins the store's queue instead.
-//! It also does so if an attempt fails. A lock from the queue stays held after a rollback, so `begin`
-//! can then retry the failed step.
+//! If the lock is taken, the call first waits briefly in the database's own lock queue. Passing the
+//! lock on there needs no extra commit, and the server forgets a waiter whose process has died. But
+//! such a waiter occupies a connection, so after the brief wait the call joins the store's queue
+//! instead. The call also joins that queue if an attempt fails. A lock from the queue stays held
+//! after a rollback, so `begin` can then retry the failed step.
 //!
 //! This module decides when to make an `attempt`. After a successful one, the `grant` carries the
 //! open transaction to `begin`.
@@ -39,7 +39,7 @@ use crate::{
 /// process can get ahead of it (G9).
 const FAIR_WAIT: Duration = Duration::from_millis(50);
 
-/// The same for an unfair call. It must be less than [`grant::MAX_GRANT_AGE`].
+/// The value of `FAIR_WAIT` for an unfair call. This value must be less than [`grant::MAX_GRANT_AGE`].
 const UNFAIR_WAIT: Duration = Duration::from_millis(400);
 
 /// The pauses between attempts, if the call cannot wait in the database. That is the case while the
@@ -47,16 +47,17 @@ const UNFAIR_WAIT: Duration = Duration::from_millis(400);
 /// a busy path would never get back to transaction locks.
 const HOLD_BACK: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
 
-/// The longest time for which a call holds back. Callers that use the queue get ahead of it meanwhile.
+/// The longest time for which a call retries instead of joining the store's queue. Callers that use
+/// the queue get ahead of that call meanwhile.
 const MAX_HOLD_BACK: Duration = Duration::from_millis(50);
 
-/// The limits for the time that a call spends on attempts, which can hang on an unresponsive
-/// connection or a locked row. Between them, the call's `wait` applies. An attempt that times out has
-/// to close its connection, so a very short limit would waste connections.
+/// The lower and upper limit for the time that a call spends on attempts, which can hang on an
+/// unresponsive connection or a locked row. Between them, the call's `wait` applies. An attempt that
+/// times out has to close its connection, so a very short limit would waste connections.
 const ATTEMPT_TIME: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 
-/// The longest list that takes transaction locks. On PostgreSQL, each path needs up to three advisory
-/// locks, and the server has room for 64 per connection by default.
+/// The longest list of paths that takes transaction locks. On PostgreSQL, each path needs up to three
+/// advisory locks, and the server has room for 64 per connection by default.
 const MAX_PATHS: usize = 16;
 
 /// The locks that a `transactional` call wants to take inside its transaction.
@@ -140,7 +141,7 @@ struct Contest<DB: OwnLock> {
     once: Option<Arc<Once>>,
     isolation: Option<Isolation>,
     grace: Duration,
-    /// The end of the brief wait.
+    /// The time at which the call stops its attempts and joins the store's queue.
     until: Tick,
     runtime: Handle,
 }

@@ -282,10 +282,11 @@ impl FenceTable for MySql {
 
 /// Returns the statement that creates the fence row if the SQL expression `condition` is true.
 ///
-/// The new row copies its token from the floor row. The statement locks the floor row, so that a
-/// sweep cannot raise its token between the read and the insert. That lock lasts until COMMIT. The
-/// statement must therefore not run in a call's own transaction, where it would hold up the sweep,
-/// and every call on a new path behind the sweep, for as long as the body runs.
+/// The new row copies its token from the floor row, which has the highest token of all deleted rows.
+/// The statement locks the floor row, so that a sweep (the deletion of old rows) cannot raise its
+/// token between the read and the insert. That lock lasts until COMMIT. The statement must therefore
+/// not run in a call's own transaction, where it would hold up the sweep, and every call on a new
+/// path behind the sweep, for as long as the body runs.
 pub(super) fn insert_row(row: &Row, condition: &str) -> String {
     format!(
         "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \

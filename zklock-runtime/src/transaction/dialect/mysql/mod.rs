@@ -40,8 +40,8 @@ pub struct Identity {
     /// A transaction that takes its own lock inserts a temporary row that names the holder. This is
     /// the statement that deletes that row before COMMIT.
     delete_label: Mutex<Option<String>>,
-    /// The assignments that release the named locks for which other calls wait, to be appended to
-    /// `RESTORE`. See `own_lock`.
+    /// The assignments that release the `GET_LOCK` locks on which other calls wait for this
+    /// transaction's paths, to be appended to `RESTORE`. See `own_lock`.
     release_gates: Mutex<String>,
     /// The value of [`Limits::row_wait`].
     row_wait: Mutex<Option<Duration>>,
@@ -153,7 +153,8 @@ impl Driver for MySql {
     }
 
     async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
-        // If the savepoint is gone, that error replaces the one that `has_ended_in_deadlock` needs.
+        // Save the body's last error for `has_ended_in_deadlock`. If the savepoint is gone, the error
+        // of the ROLLBACK replaces that one.
         let save_last_error = if savepoint == GUARD {
             "GET DIAGNOSTICS @zklock_conditions = NUMBER; GET DIAGNOSTICS CONDITION 1 @zklock_first = MYSQL_ERRNO; \
              GET DIAGNOSTICS CONDITION @zklock_conditions @zklock_last = MYSQL_ERRNO; "

@@ -78,8 +78,9 @@ async fn commit_missing(
         if !found.contains(floor.as_bytes()) {
             MySql::create_floor(connection, table, floor, ensemble).await?;
         }
-        // A holder whose token the floor rejects must leave no row behind. After the locks have moved
-        // to another store, that row would shut out the new store's holders.
+        // A new row starts with the token of the store's floor row. A holder whose token is not
+        // higher must leave no row behind. After the locks have moved to another store, that row
+        // would shut out the new store's holders.
         let insert = |row: &&Row| insert_row(row, &format!("floor.token < {}", Hex(&row.token)));
         let inserts: Vec<_> = missing.iter().map(insert).collect();
         let text = format!("START TRANSACTION; {}; {COMMIT}", inserts.join("; "));
@@ -120,8 +121,9 @@ async fn existing_keys(
 /// Returns the statement that locks the fence row, or inserts a placeholder if the row is missing. It locks
 /// no gap, and leaves an existing row unchanged, so the snapshot still shows that row's old version.
 ///
-/// A placeholder rejects every token until [`start_at_floor`] has replaced it. Copying the floor in this
-/// statement would lock the floor row in every call, and no sweep could raise it.
+/// A placeholder rejects every token until [`start_at_floor`] has replaced it. Copying the floor
+/// row's token in this statement would lock the floor row in every call, and the cleanup of old rows
+/// could never raise that token.
 pub(super) fn placeholder(row: &Row) -> String {
     format!(
         "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ({}, {}, {}, '', 'new') \

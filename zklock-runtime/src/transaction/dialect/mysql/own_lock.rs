@@ -10,9 +10,10 @@
 //! sent in the same message. That commit cannot be avoided, because other processes recognize a
 //! row as locked only if the row has been committed.
 //!
-//! A call never waits for the row, and never while it holds that named lock, for which heartbeats wait
-//! too. It waits for a second named lock, the path's gate, which the holder keeps until its connection
-//! is restored. The gate only orders the callers. A call makes its attempt even if the gate is taken.
+//! A call never waits for the row, and never waits while it holds that named lock (`deciding`), for
+//! which heartbeats wait too. Instead, the call waits for a second named lock, the path's *gate*,
+//! which the holder keeps until its connection is restored. The gate only orders the callers. A call
+//! makes its attempt even if the gate is taken.
 //!
 //! The transaction also inserts a [`Label`] row, which tells other processes who holds the lock.
 
@@ -62,8 +63,8 @@ impl OwnLock for MySql {
         if let [status] = &rows[..]
             && status.try_get::<i64, _>("lacks_row")? == 1
         {
-            // This process has used the path before, but the path has no row in `zklock_path`.
-            // Either a sweep has deleted the row, or the earlier locks came from the queue.
+            // This process has used the path before, but the path has no row in `zklock_path`. Either
+            // the cleanup of old rows has deleted the row, or the earlier locks came from the queue.
             let creation: String = targets.iter().map(create_rows).collect();
             rows = lock(connection, &format!("ROLLBACK; {creation}"), attempt).await?;
         }
@@ -120,8 +121,8 @@ fn enter_gates(attempt: &Attempt<'_, MySql>) -> String {
     format!("SELECT {hint}CONCAT_WS('', {}) INTO @zklock_gate; ", enter.join(", "))
 }
 
-/// Labels the locks, sets the guard savepoint, runs `updates` and claims the `once` key. Returns
-/// whether the key was claimed.
+/// Inserts the rows that name the holder, sets the savepoint that is checked before COMMIT, runs
+/// `updates` and claims the `once` key. Returns whether the key was claimed.
 ///
 /// These statements are sent through sqlx's `begin`, which discards their results. The fence rows have
 /// been locked and checked before, so the UPDATEs are certain to match.

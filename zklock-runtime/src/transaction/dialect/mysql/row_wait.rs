@@ -19,7 +19,8 @@ use crate::{
     },
 };
 
-/// The start of this module's reads, by which the check for stale reads tells them from the body's.
+/// The prefix of this module's SELECTs. The check for stale reads uses the prefix to distinguish them
+/// from the body's SELECTs.
 pub(super) const MARKER: &str = "/* zklock */ ";
 
 impl RowLocks for MySql {
@@ -163,5 +164,5 @@ fn mariadb_limit(limit: Duration) -> String {
     format!("SET STATEMENT max_statement_time = {:.3} FOR", limit.max(SHORTEST_LIMIT).as_secs_f64())
 }
 
-/// Zero would mean no limit.
+/// The shortest time limit that is sent to the server, for which zero would mean no limit.
 const SHORTEST_LIMIT: Duration = Duration::from_millis(1);

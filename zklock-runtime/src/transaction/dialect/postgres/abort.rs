@@ -91,7 +91,9 @@ impl Abort for Postgres {
             // for the transaction, and the outcome stays unknown.
             verdict = locked(&mut connection, row, &origin).await?.map(|stored| row.verdict(&stored));
         }
-        // A server with another start time that was already running is not the original one, restarted.
+        // A server with another start time is either the original one after a restart, or a different
+        // server. If it was running before the transaction began, it is a different one, and may have
+        // missed the commit.
         if !is_original
             && verdict != Some(Verdict::Committed)
             && predates(&mut connection, "pg_postmaster_start_time()", identity).await?
@@ -151,7 +153,7 @@ async fn leave(mut connection: PgConnection) {
 }
 
 /// Sends `signal` to the backend that runs the transaction. Returns `false` if that backend was not
-/// found, or had to be spared.
+/// found, or was not signalled, because its commit may be waiting for a standby.
 async fn signal(connection: &mut PgConnection, signal: Signal, identity: &Identity) -> sqlx::Result<bool> {
     let (class, object) = identity.halves();
     let holder = format!(
@@ -190,9 +192,9 @@ async fn locked(connection: &mut PgConnection, row: &Row, origin: &Origin) -> sq
     let read = || query(AssertSqlSafe(text.clone())).bind(&row.key);
     let mut stored = read().fetch_optional(&mut *connection).await?;
     if stored.is_none() {
-        // The transaction may have created the row itself. Inserting the row waits for that
-        // transaction to end. If it did not commit, the row gets the token of the floor, which is
-        // lower than the transaction's token. The caller rolls this insert back.
+        // The transaction may have created the row itself. Inserting the row waits for that transaction to
+        // end. If the transaction did not commit, the row gets the initial token of new rows (that of the
+        // floor row), which is lower than the transaction's token. The caller rolls this insert back.
         Postgres::create_row(connection, &Row { table: table.into(), ..row.clone() }, None).await?;
         stored = read().fetch_optional(connection).await?;
     }

@@ -23,9 +23,9 @@ use crate::{
     },
 };
 
-/// Starts each message of a sweep. The statements of a message form one transaction, which ends even after
-/// an error. Its time limits keep its snapshot from holding up VACUUM, and the other settings make it
-/// use indexes without a compilation.
+/// The first statements of each message of a sweep, which deletes old rows. The statements of a message form
+/// one transaction, which ends even after an error. Its time limits keep its snapshot from holding up VACUUM,
+/// and the other settings make the planner use indexes and skip JIT compilation.
 pub(super) const SWEEP_SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
     SET LOCAL lock_timeout = 50; SET LOCAL statement_timeout = 5000; SET LOCAL enable_seqscan = off; \
     SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off";
@@ -80,7 +80,8 @@ impl FenceTable for Postgres {
         let (ensemble, closed) = (Bytes(ensemble), Bytes(&CLOSED));
         let skipped = match key {
             Some(key) => format!("path = {} AND (ensemble <> {ensemble} OR token = {closed})", Text(key)),
-            // All rows of this store must be open now, and all rows of other stores closed.
+            // No row of this store may have the `CLOSED` token now, and all rows of other stores must
+            // have it.
             None => format!("(ensemble = {ensemble}) = (token = {closed})"),
         };
         raw_sql(AssertSqlSafe(check_none_left(TABLE, &skipped))).execute(connection).await.map(drop)
@@ -180,8 +181,9 @@ impl FenceTable for Postgres {
         highest: &[u8],
     ) -> sqlx::Result<u64> {
         let keys: Vec<_> = keys.iter().map(|key| Text(key).to_string()).collect();
-        // Delete nothing unless the floor has risen. Row security can make the UPDATE match no row, and
-        // a stale holder could then create its fence row again.
+        // Delete nothing unless the floor row, whose token new rows start with, has risen to
+        // `highest`. Row security can make the UPDATE match no row, and a stale holder could then
+        // create its fence row again.
         let floor = Text(&old.floor);
         let text = format!(
             "{SWEEP_SETTINGS}; \
@@ -269,8 +271,9 @@ async fn insert(
     server_table: Option<&str>,
 ) -> sqlx::Result<bool> {
     let Some(first) = rows.first() else { return Ok(false) };
-    // Outside a transaction, lock the floor row during the copy, so that a sweep cannot raise its token
-    // between the read and the insert. Inside one, `floor` explains why the token is checked afterwards.
+    // Outside a transaction, lock the floor row during the copy, so that a sweep cannot raise its
+    // token between the read and the insert. Inside a transaction, that lock would block sweeps until
+    // the commit, so the token is checked after the insert instead (see `floor.rs`).
     let is_in_transaction = connection.is_in_transaction();
     let text = insert_text(first, rows, server_table, if is_in_transaction { "" } else { "FOR SHARE" });
     let inserted = raw_sql(AssertSqlSafe(text)).fetch_all(&mut *connection).await?;

@@ -1,9 +1,11 @@
 //! Checks a new fence row against the floor row, inside a transaction that may stay open for long.
+//! The floor row has the token that new rows start with. A sweep, which deletes old fence rows,
+//! raises that token to the highest deleted one.
 //!
-//! The check locks the floor row, so that it sees the latest token, or fails if the transaction's
-//! snapshot is older than that token. It must not keep the lock, because overlapping transactions would
-//! then block every sweep. That is safe if the check follows the insert: a sweep raises the floor before
-//! it deletes a row, and the path can get no other row while the inserted one exists.
+//! The check locks the floor row, in order to see the latest token, or fails if the transaction's snapshot is
+//! older than that token. The check must not keep the lock, because overlapping transactions would then block
+//! every sweep. That is safe if the check follows the insert: a sweep raises the floor before it deletes a
+//! row, and the path can get no other row while the inserted one exists.
 
 use sqlx::{AssertSqlSafe, PgConnection, Row as _, raw_sql};
 

@@ -1,8 +1,9 @@
 //! Finds, creates and calls the function that `begin.sql` defines.
 //!
-//! The call is one message of the simple query protocol, so that the guard savepoint can follow it
-//! without another round trip. PostgreSQL undoes everything after that savepoint when a statement of
-//! the body fails. The locks and time limits of the function come before it, and so stay in force.
+//! The call is one message of the simple query protocol, so that the guard savepoint, whose release
+//! before COMMIT proves that the transaction is still open, can follow without another round trip.
+//! PostgreSQL undoes everything after that savepoint when a statement of the body fails. The locks
+//! and time limits of the function precede the savepoint, and so stay in force.
 //!
 //! The arguments of the call are literals, so they appear in logs and in `pg_stat_activity`. The key
 //! and the parameters of `once` may be confidential, so a statement with bound parameters claims the
@@ -127,7 +128,8 @@ async fn probe(connection: &mut PgConnection, fence_table: &str) -> sqlx::Result
 /// What the function returned.
 pub(super) struct Reply {
     pub(super) called: Called,
-    /// What became of the locks, if the transaction has tried to take them and got that far.
+    /// The outcome of taking transaction locks, or `None` if the call did not ask for any or the
+    /// function reported no such outcome.
     pub(super) lock: Option<TakeOutcome>,
 }
 
@@ -269,8 +271,8 @@ fn message(
         return format!("SELECT {text}; SAVEPOINT {GUARD}");
     }
     // With `lock_keys`, the function has no limit of its own for a locked fence row, and its advisory lock
-    // stops all grants while it waits there. It keeps a lower `lock_timeout`, so the last column sets the
-    // value that the function would have chosen.
+    // stops all grants while it waits there. So lower `lock_timeout` before the call. The function keeps that
+    // lower value, so the last column sets the value that the function would have chosen.
     format!(
         "SELECT set_config('zklock.lock_timeout', current_setting('lock_timeout'), true), \
          set_config('lock_timeout', '{ROW_WAIT_MILLIS}', true), {text}, set_config('lock_timeout', \

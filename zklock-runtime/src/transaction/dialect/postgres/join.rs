@@ -1,9 +1,9 @@
 //! Advances a fence row inside a transaction that the call has joined.
 //!
 //! At SERIALIZABLE, a search of the fence table leaves a predicate lock on an index page or on the
-//! whole table. Transactions on unrelated paths would then fail each other. At that level, this module
-//! therefore writes with an upsert, which takes no predicate lock, and reads the floor row by its
-//! physical address, which locks only that row.
+//! whole table. Transactions on unrelated paths would then fail each other. At that level, this
+//! module therefore writes with an upsert, which takes no predicate lock, and reads the floor row
+//! (which has the minimum token for new rows) by its physical address, which locks only that row.
 
 use std::time::Duration;
 
@@ -87,7 +87,8 @@ pub(super) async fn advance_if_free(connection: &mut PgConnection, row: &Row) ->
 }
 
 const IS_SERIALIZABLE: &str = "(current_setting('transaction_isolation') = 'serializable')";
-/// The joined transaction may be older than the previous holder's, and `start_time` needs the later time.
+/// The SET clause that advances a row. The joined transaction may have begun before the previous holder's,
+/// and `updated_at` must not go back, because the next holder compares that time with its own `now()`.
 const ASSIGNMENTS: &str =
     "SET token = $3, attempt = $4, writer = $5, updated_at = greatest(zklock_fence.updated_at, now())";
 const MAY_FOLLOW: &str = "zklock_fence.ensemble = $2 \

@@ -56,7 +56,7 @@ pub(super) enum LockOrder {
     Any,
     /// The transaction has taken the locks too late, and must begin again.
     TooLate,
-    /// BEGIN takes the locks in this result of [`keys_of`].
+    /// BEGIN takes the locks. The value is the `FROM` clause that [`keys_of`] built for them.
     BeforeSnapshot(String),
 }
 

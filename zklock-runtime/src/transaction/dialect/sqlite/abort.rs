@@ -16,8 +16,8 @@ const WAIT: Duration = Duration::from_secs(5);
 impl Abort for Sqlite {
     async fn stop(options: &Options<Self>, identity: &Identity, _: Option<&Row>) -> sqlx::Result<bool> {
         Self::interrupt(identity);
-        // This connection cannot roll the transaction back, so wait until its owner has done so. SQLite
-        // has one writer at a time, so getting the write lock proves that the transaction has ended.
+        // This connection cannot roll the transaction back, so wait until the interrupted call has done so.
+        // SQLite has one writer at a time, so getting the write lock proves that the transaction has ended.
         let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
         raw_sql("BEGIN IMMEDIATE; ROLLBACK").execute(&mut connection).await?;
         let _ = connection.close().await;
@@ -30,9 +30,9 @@ impl Abort for Sqlite {
         raw_sql("BEGIN IMMEDIATE").execute(&mut connection).await?;
         let mut stored = Self::read_row(&mut connection, &row.table, &row.key).await?;
         if stored.is_none() {
-            // Either the transaction inserted the row and was rolled back, or it committed and a sweep
-            // has deleted the row since. The floor row tells these cases apart, because a sweep raises
-            // the floor to the tokens that it deletes.
+            // Either the transaction inserted the row and was rolled back, or it committed and the
+            // cleanup of old rows has deleted the row since. The floor row tells these cases apart,
+            // because the cleanup raises that row's token to the tokens that it deletes.
             stored = Self::read_row(&mut connection, &row.table, &row.floor).await?;
         }
         let _ = connection.close().await;

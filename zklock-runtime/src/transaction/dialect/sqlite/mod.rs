@@ -1,14 +1,14 @@
 //! Transactions on SQLite.
 //!
-//! A transaction takes the database's write lock with `BEGIN IMMEDIATE`. No other connection can
-//! end it. When the distributed lock is lost or times out, a progress handler interrupts the
-//! running statement (G6, G7), and the transaction's owner rolls back.
+//! A transaction takes the database's write lock with `BEGIN IMMEDIATE`. No other connection can end
+//! it. When the distributed lock is lost or times out, a progress handler interrupts the running
+//! statement (G6, G7), and the call then rolls back.
 
 /// The statement that advances a fence row. [`bind_advance`] binds its parameters.
 ///
-/// A missing row is inserted if the token is higher than that of the lock store's floor row. No
-/// other connection can insert the row or raise the floor meanwhile, because the transaction holds
-/// SQLite's only write lock.
+/// A missing row is inserted if the token is higher than that of the lock store's floor row, which
+/// has the highest token of all deleted rows. No other connection can insert the row or raise the
+/// floor meanwhile, because the transaction holds SQLite's only write lock.
 macro_rules! advance {
     () => {
         "INSERT INTO zklock_fence (path, ensemble, token, attempt, writer) SELECT $1, $2, $3, $4, $5 \

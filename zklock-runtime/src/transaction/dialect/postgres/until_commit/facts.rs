@@ -1,9 +1,11 @@
-//! Finds out whether a call of the function deserves a warning, without a further round trip.
+//! Finds out whether a call of `zklock_until_commit_v1` should log a warning about the set-up,
+//! without a further round trip.
 
 use super::{Context, function::Arguments};
 use crate::{kind::Kind, transaction::caveats::Caveat};
 
-/// What the transaction was like before the call. All fields are false if the call did not ask.
+/// What the transaction was like before the call. All fields are false if the call did not query
+/// them, because they could not lead to a warning.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Facts {
     /// Whether the transaction had no lock yet. Only its first lock applies a default `timeout`.

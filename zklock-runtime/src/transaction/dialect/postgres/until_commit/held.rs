@@ -29,12 +29,14 @@ pub(crate) struct Held(pub(crate) BTreeMap<String, Entry>);
 pub(crate) struct Entry {
     pub(crate) token: FencingToken,
     pub(crate) attempt: Uuid,
-    /// Whether the transaction has the path's advisory lock. A fence row alone excludes no plain guard.
+    /// Whether the transaction has the path's advisory lock. A locked fence row alone does not
+    /// exclude holders without a transaction, such as a plain `Guard`.
     pub(crate) is_transaction_lock: bool,
 }
 
 impl Held {
-    /// Reads the list, unless the transaction lacks the label that comes with a transaction lock.
+    /// Reads the list, or returns an empty one if `application_name` lacks the `zk:` label that every
+    /// transaction lock sets.
     pub(crate) async fn read(connection: &mut PgConnection) -> sqlx::Result<Self> {
         // Unlike SHOW, a SELECT could fix the transaction's snapshot before the call has its lock.
         let label: String = raw_sql("SHOW application_name").fetch_one(&mut *connection).await?.try_get(0)?;
@@ -53,12 +55,13 @@ impl Held {
     }
 }
 
-/// Returns the word that stands for `path` in the lock store that `store` identifies.
+/// Returns the hash under which the setting lists `path`. `store` identifies the lock store.
 pub(crate) fn id(store: &[u8], path: &LockPath) -> String {
     format!("{:.32x}", Sha256::new().chain_update(store).chain_update(path.as_str()).finalize())
 }
 
-/// Returns the two words for a path whose token the database function fills in.
+/// Returns a path's id and entry as the setting stores them, with `%` in place of the token. The
+/// database function fills the token in.
 pub(crate) fn without_token(id: &str, ensemble: Ensemble, attempt: Uuid) -> String {
     format!("{id} {}:%:{attempt}:true", Uuid::from_bytes(ensemble.to_bytes()))
 }

@@ -25,8 +25,8 @@ pub(crate) enum Installed {
     Refused(String),
 }
 
-/// Creates the missing objects on a connection of zklock's own. Without such a connection, they become
-/// part of the caller's transaction, and other calls wait until that transaction ends.
+/// Creates the missing objects on a connection of zklock's own. Without such a connection, the
+/// objects become part of the caller's transaction, and other calls wait until that transaction ends.
 pub(crate) async fn install(
     tx: &mut dyn DynTransaction,
     databases: &Databases,

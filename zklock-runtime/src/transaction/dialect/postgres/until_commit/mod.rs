@@ -1,9 +1,10 @@
 //! The statements of `until_commit` on PostgreSQL, which run on a connection of any library.
 //!
-//! `function` takes the locks and advances the fence rows (G2). It lists the paths in a setting of the
-//! transaction (`held`). `install` creates the function and the tables, and `once` claims idempotency
-//! keys (G14). The work that should not be part of the caller's transaction uses `outside`.
-//! A waiter lets the server see its wait with `watch`, and `facts` decides which warnings to log.
+//! `function` takes the locks and advances the fence rows (G2). The function lists the paths in a
+//! setting of the transaction (`held`). `install` creates the function and the tables, and `once`
+//! claims idempotency keys (G14). The work that should not be part of the caller's transaction uses
+//! `outside`. `watch` makes a waiter wait at its fence rows, so that the server can detect a
+//! deadlock, and `facts` decides which warnings to log.
 
 mod facts;
 pub(crate) mod function;
@@ -45,8 +46,8 @@ pub(crate) struct Context {
     own_pool: OnceLock<PgPool>,
     /// The oid of the fence table beside the lock tables, or zero until a call has found it.
     home_fence: AtomicU32,
-    /// Whether a transaction has lacked the function. Other ones may lack it too, for example because
-    /// each tenant has its own schema.
+    /// Whether a transaction has failed to find `zklock_until_commit_v1`. Other transactions may lack
+    /// it too, for example because each tenant has its own schema.
     has_missed_function: AtomicBool,
     is_used: AtomicBool,
     /// Whether the last call with `once` has found `zklock_once`.
@@ -88,7 +89,8 @@ impl Context {
         }
     }
 
-    /// Logs one warning that the lock connection gets no replies, although a waiter for `path` does.
+    /// Warns once that zklock's connection to the lock store gets no replies, although the same
+    /// database answers a transaction that waits for `path`.
     pub(crate) fn warn_of_silent_store(&self, path: &LockPath) {
         if self.has_home() && !self.has_warned_of_silent_store.swap(true, Ordering::Relaxed) {
             log!(warn: path = %path, "the database answers a waiting transaction, but not zklock's lock \

@@ -12,8 +12,8 @@ use crate::{
     },
 };
 
-/// Returns the table's qualified name and the current role, because the body may change both.
-/// The parameters of `same` arrive as a JSON value, because they may be absent.
+/// Inserts a key's record. The statement returns the table's qualified name and the current role, because the
+/// body may change both. The parameters of `same` arrive as a JSON value, because they may be absent.
 const INSERT: &str = "INSERT INTO zklock_once (template, once_key, function_name, parameters, path, answer, expires_at) \
     VALUES ($1::text, $2::text, $3::text, $4::text::json #>> '{}', $5::text, $6::text, \
     now() + nullif($7::text, '')::int8 * interval '1 microsecond') ON CONFLICT DO NOTHING \
@@ -30,7 +30,8 @@ fn read() -> String {
     )
 }
 
-/// A further try is needed if a record prevents the insert, and is then deleted.
+/// How often a call tries to claim its key. A retry is needed if an existing record prevents the
+/// insert, but has expired or is deleted before the read.
 const TRIES: usize = 8;
 
 /// Inserts an unfinished record. Returns the name of its table, and the record of an earlier call if

@@ -1,7 +1,7 @@
 //! Reaches the caller's database from outside the caller's transaction.
 //!
-//! zklock cannot open connections of another library. It uses the address of the installed pool or of
-//! the lock store, if one of them is PostgreSQL. Calls are correct without such an address too.
+//! zklock cannot open connections of another library. This module uses the address of the installed pool or
+//! of the lock store, if one of them is PostgreSQL. Calls are correct without such an address too.
 
 use std::time::Duration;
 
@@ -20,8 +20,9 @@ pub(crate) fn pool_for_sweeps(databases: &Databases) -> Option<PgPool> {
     databases.pool().or_else(|| own_pool(databases).cloned())
 }
 
-/// Returns the token of the floor row in hexadecimal, if the caller's transaction should not read it.
-/// At SERIALIZABLE, that read would conflict with the new fence rows of other paths.
+/// Returns the token that new fence rows start with (that of the floor row) in hexadecimal, if the
+/// caller's transaction should not read the floor row. At SERIALIZABLE, that read would conflict with
+/// the new fence rows of other paths.
 pub(crate) async fn floor(databases: &Databases, survey: &Survey, ensemble: Ensemble) -> Option<String> {
     const READ: &str = "SELECT encode(token, 'hex') AS value FROM zklock_fence WHERE path = $1";
     if !survey.is_serializable {
