@@ -39,7 +39,8 @@ use crate::{
 };
 
 thread_local! {
-    /// The frame of the future that this thread is polling right now.
+    /// The frame of the future that this thread is polling right now. This is a thread-local, because
+    /// a nested call gets no argument from the calls around it.
     static CURRENT: RefCell<Option<Arc<Frame>>> = const { RefCell::new(None) };
 }
 

@@ -9,7 +9,8 @@ use crate::{
     handle::locks::Locks,
 };
 
-/// The process-wide default, set by `Locks::install`.
+/// The default that `Locks::install` sets. It is process-wide, because an annotated function without
+/// `locks = ..` has no argument through which to find its `Locks`.
 static INSTALLED: RwLock<Option<Locks>> = RwLock::new(None);
 
 impl Locks {

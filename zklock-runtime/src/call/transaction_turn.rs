@@ -12,7 +12,9 @@ use crate::sync::Mutex;
 
 type Queues = BTreeMap<(usize, usize), Arc<Queue<()>>>;
 
-/// The queues that are in use, by transaction and depth.
+/// The queues that are in use, by the transaction's address and the depth. The map is process-wide,
+/// because another library's transaction has no field for a queue, and calls of different `Locks` can
+/// share one transaction.
 static QUEUES: Mutex<Queues> = Mutex::new(BTreeMap::new());
 
 /// A call's exclusive right to use a shared transaction, which is called its turn.

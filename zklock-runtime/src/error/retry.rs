@@ -82,7 +82,8 @@ fn is_conflict(reply: &dyn sqlx::error::DatabaseError) -> bool {
 }
 
 thread_local! {
-    /// Whether the last [`Error`] whose `source` this thread asked for is retryable.
+    /// Whether the last [`Error`] whose `source` this thread asked for is retryable. This is a thread-local,
+    /// because `source` has no parameter through which `is_retryable` could receive the answer.
     static LAST_VISITED: Cell<Option<bool>> = const { Cell::new(None) };
 }
 

@@ -111,6 +111,8 @@ impl Locks {
         background: Arc<Background>,
         parts: Parts,
     ) -> Self {
+        // The counter is process-wide, because one call chain can have the locks of several `Locks`,
+        // and tells them apart by this id.
         static IDS: AtomicU64 = AtomicU64::new(1);
         let reaper = Reaper::start(&background, parts.grace);
         store.overseen_by(reaper.clone());

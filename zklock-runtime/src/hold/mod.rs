@@ -162,6 +162,7 @@ impl Hold {
     }
 
     fn build(grant: Grant<Parents>, since: Tick, deadline: Tick, slot: Slot) -> Self {
+        // The counter is process-wide, because nested calls compare the ids of holds from different `Locks`.
         static IDS: AtomicU64 = AtomicU64::new(1);
         let Grant { path, options, token, attempt, lease: parents } = grant;
         Self {

@@ -65,6 +65,8 @@ impl Hold {
     /// returned value is dropped, even if this call or an outer call releases it. Only the reaper
     /// can release it earlier, after its grace period.
     pub(crate) fn attach(self: &Arc<Self>, transaction: &Arc<dyn Stop>) -> Attached {
+        // The counter is process-wide, because a transaction's id is also stored in the locks of its
+        // inner calls, which can belong to other `Locks`.
         static IDS: AtomicU64 = AtomicU64::new(1);
         let id = IDS.fetch_add(1, Ordering::Relaxed);
         for hold in std::iter::once(self).chain(self.outer()) {

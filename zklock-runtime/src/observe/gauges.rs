@@ -30,6 +30,7 @@ impl Gauges {
     /// Returns the table of this process. The first call starts a thread that refreshes the gauges
     /// and the counter `counter` in the global recorder, until the last observer is dropped.
     pub(super) fn shared(counter: &'static str) -> Arc<Self> {
+        // The table is process-wide, like the global recorder whose series all observers add to.
         static SHARED: Mutex<Weak<Gauges>> = Mutex::new(Weak::new());
         let mut shared = SHARED.lock();
         if let Some(gauges) = shared.upgrade() {

@@ -12,6 +12,7 @@ use uuid::Uuid;
 /// The process draws one random UUID and counts up from it. Drawing each id at random would need a
 /// system call, which is a significant part of the cost of acquiring a lock.
 pub(crate) fn attempt() -> Uuid {
+    // An id only has to be unique, so all stores of the process share one random start and one counter.
     static FIRST: LazyLock<(u64, u64)> = LazyLock::new(|| Uuid::new_v4().as_u64_pair());
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let (high, low) = *FIRST;

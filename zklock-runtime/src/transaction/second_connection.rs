@@ -17,7 +17,8 @@ use crate::sync::Mutex;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Limits how many of these queries run at a time in the whole process.
+/// Limits how many of these queries run at a time in the whole process. A limit per pool would let a
+/// service with a pool for each tenant exceed the server's limit on connections.
 static QUERIES: Semaphore = Semaphore::const_new(SPARE_CONNECTIONS as usize);
 
 /// The size of a [`Spare`] pool, and the time after which it is closed unless a query is using it.

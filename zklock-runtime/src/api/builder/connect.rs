@@ -274,6 +274,7 @@ impl LocksBuilder {
 /// warning does not quote the chroot, which may contain a password.
 #[cfg(feature = "zookeeper")]
 fn warn_of_option_in_chroot() {
+    // The flag is process-wide, because the address is parsed before any `Locks` exists.
     static WARNING: std::sync::Once = std::sync::Once::new();
     WARNING.call_once(|| {
         crate::observe::log!(warn: "the path of the ZooKeeper address contains text that looks like an \

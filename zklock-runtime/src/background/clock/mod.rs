@@ -123,6 +123,7 @@ fn nanoseconds() -> u64 {
 #[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
 fn nanoseconds() -> u64 {
     use std::{sync::OnceLock, time::Instant};
+    // All ticks of the process must count from one instant, or they could not be compared.
     static START: OnceLock<Instant> = OnceLock::new();
     u64::try_from(START.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX).saturating_add(1)
 }

@@ -30,6 +30,7 @@ pub(super) fn has_ended(_: &str) -> bool {
 #[cfg(target_os = "linux")]
 fn pid_scope() -> Option<&'static str> {
     use std::{fs, sync::LazyLock};
+    // Both values belong to the process and never change, so they are read only once.
     static PID_SCOPE: LazyLock<Option<String>> = LazyLock::new(|| {
         let system = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         let namespace = fs::read_link("/proc/self/ns/pid").ok()?;

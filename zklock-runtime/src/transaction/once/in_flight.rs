@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::Once;
 use crate::sync::Mutex;
 
-/// The idempotency keys of the `once` calls that are running in this process. Each key is paired
-/// with the id of the connection that its transaction uses.
+/// The idempotency keys of the `once` calls that are running in this process. Each key is paired with
+/// the id of the connection that its transaction uses. The list is process-wide, because a nested
+/// call may use another `Locks`, and sqlx's connection has no field for the keys.
 static IN_FLIGHT: Mutex<Vec<(usize, Arc<Once>)>> = Mutex::new(Vec::new());
 
 /// Marks an idempotency key as in use by a running call, until this value is dropped.

@@ -32,7 +32,8 @@ const DIGITS: [&str; 16] = [
     "xmlbinary",
 ];
 
-/// The number of checks that this process has sent.
+/// The number of checks that this process has sent. The counter is process-wide, because consecutive
+/// checks on a connection need different numbers, even if they come from different `Locks`.
 static CHECKS: AtomicU32 = AtomicU32::new(0);
 
 /// Runs `statements`, and then checks that the reply belongs to this request and not to an earlier
