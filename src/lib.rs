@@ -46,6 +46,12 @@
 //!   [promises](manual::concepts::promises), which this documentation calls G1 to G15.
 //! - [`Locks`] is the connection to the lock store. [`Locks::memory`] needs no server, and behaves in
 //!   the same way within one process.
+//! - [`once`](manual::guides::once) adds an idempotency key. The body commits at most once per key,
+//!   and a repeated call returns the stored result.
+//! - [`until_commit`](manual::guides::other_libraries) holds a lock until the end of a transaction that
+//!   you begin and commit yourself, with sqlx or another library.
+//! - [`Lock::transaction`](manual::guides::transactions) runs a closure under a lock and inside a
+//!   transaction, without the attribute.
 //! - [`Locks::lead`] elects one instance to run some work, and another instance if the first fails.
 //! - [`Locks::read`], [`Locks::write`] and [`Locks::semaphore`] are locks with several holders.
 //! - [`Guard`] represents a held lock, for code that does not use the attribute.
