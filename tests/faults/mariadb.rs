@@ -41,9 +41,9 @@ type Options = MySqlConnectOptions;
 const INTEGER: &str = "SIGNED";
 /// Counts the transactions that are blocked on a fence row. It uses the process list, because the
 /// server does not refresh its list of transactions while that list is read more often than every
-/// 100 ms.
+/// 100 ms. A waiter stays at the row for 100 ms at a time.
 const WAITING: &str = "SELECT count(*) FROM information_schema.processlist WHERE db = database() \
-                       AND id <> connection_id() AND info LIKE '%zklock\\_fence%' AND /*M!100300 time_ms > 200 */ /*!50708 time > 0 */";
+                       AND id <> connection_id() AND info LIKE '%zklock\\_fence%' AND /*M!100300 time_ms > 50 */ /*!50708 time > 0 */";
 
 /// Whether the database can roll back a transaction by itself and then autocommit the following
 /// statements.

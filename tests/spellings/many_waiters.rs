@@ -1,4 +1,5 @@
-//! The load on the lock store must grow no faster than the number of waiters.
+//! The load on the lock store must grow no faster than the number of waiters. The simulation of the waiting
+//! room checks the same without servers.
 
 use std::time::{Duration, Instant};
 
@@ -15,11 +16,13 @@ use crate::{
 };
 
 #[tokio::test]
+#[ignore = "waiters poll, so the counts need an idle machine; `scripts/test-before-release spellings` runs this"]
 async fn ten_times_the_waiters_at_most_double_the_requests_per_call_on_postgres() -> Result<()> {
     LocalSet::new().run_until(compare(Database::Postgres)).await
 }
 
 #[tokio::test]
+#[ignore = "waiters poll, so the counts need an idle machine; `scripts/test-before-release spellings` runs this"]
 async fn ten_times_the_waiters_at_most_double_the_requests_per_call_on_mariadb() -> Result<()> {
     LocalSet::new().run_until(compare(Database::MariaDb)).await
 }
@@ -32,12 +35,7 @@ async fn compare(database: Database) -> Result<()> {
         let url = addresses.locks.as_ref().unwrap_or(&addresses.data);
         let proxy = Proxy::start(url).await?;
         addresses.locks = Some(proxy.url(url));
-        // Waiters poll MariaDB, so the number of those requests would depend on the speed of the machine.
-        let requests = if database == Database::MariaDb && store == Store::Database {
-            proxy.count("INTO zklock_line")
-        } else {
-            proxy.count(zklock_testkit::Request::Any)
-        };
+        let requests = proxy.count(zklock_testkit::Request::Any);
         let site = Site::open(&addresses, 45).await?;
         for spelling in [Spelling::Joined, Spelling::UntilCommit] {
             let few = requests_for(8, &site, spelling, &requests).await?;

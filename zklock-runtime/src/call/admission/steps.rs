@@ -261,9 +261,12 @@ impl Steps {
     }
 
     pub(super) async fn start_watch(&mut self) -> Option<Duration> {
-        if self.decide(|visit, rooms, now| visit.needs_head_for_watch(rooms, now)) {
-            let until = self.end().min(Tick::now() + READ_TIMEOUT);
-            room::refresh(&self.admission.request, until).await;
+        let due = Tick::now();
+        while let Some(step) = self.decide(|visit, rooms, now| visit.before_watch(rooms, due, now)) {
+            match step {
+                Step::Pause(until) => self.locks().background().clone().sleep_until(until).await,
+                _ => room::refresh(&self.admission.request, due + READ_TIMEOUT).await,
+            }
         }
         self.decide(Visit::start_watch)
     }

@@ -224,7 +224,7 @@ impl Model {
         if visit.next_watch(rooms, tick(before), Duration::from_millis(before)) > now {
             return;
         }
-        if visit.needs_head_for_watch(rooms, now) {
+        if visit.before_watch(rooms, now, now).is_some() {
             self.requests += 1;
             rooms.on_head_read(KEY, self.room.entries.front().map(|entry| format!("{entry:?}")), now);
         }

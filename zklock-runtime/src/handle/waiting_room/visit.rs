@@ -469,11 +469,19 @@ impl Visit {
         }
     }
 
-    /// Returns whether the call must read the head before a watch that is due. If the room has begun to
-    /// move since the last read, a watch on InnoDB would take the row from the new head.
-    pub(crate) fn needs_head_for_watch(&self, rooms: &WaitingRooms, now: Tick) -> bool {
-        self.caller == Caller::OpenOnInnoDb
-            && rooms.get(self.key, now).is_none_or(|room| !room.has_local_head())
+    /// Returns the step that must precede a watch which became due at `due`, if there is one. A watch on InnoDB
+    /// needs a fresh reading of the head, because it would take the row from a room that has begun to move.
+    /// All waiters of a process are due at once, so one of them reads the head while the others pause.
+    pub(crate) fn before_watch(&self, rooms: &mut WaitingRooms, due: Tick, now: Tick) -> Option<Step> {
+        let room = rooms.get_mut(self.key, now).filter(|_| self.caller == Caller::OpenOnInnoDb)?;
+        if room.has_local_head() || room.seen + PROBE >= due || now.since(due) >= CHECK_INTERVAL {
+            None
+        } else if room.asked > room.seen && now.since(room.asked) < CHECK_INTERVAL {
+            Some(Step::Pause(now + PROBE))
+        } else {
+            room.asked = now;
+            Some(Step::ReadHead)
+        }
     }
 
     /// Returns the time limit of a watch that is due, or `None` if the call should skip it.

@@ -11,11 +11,17 @@ use super::{
 use crate::{
     LockDatabase, Locks,
     background::clock::Tick,
-    call::{granted::Call, transactional::begin::begin},
+    call::{
+        acquire::{LockRequest, Via, Written},
+        granted::Call,
+        transactional::{acquire, begin::begin},
+    },
     error::Error,
     handle::guard::Guard,
     hold::{Hold, Lease},
+    kind::Kind,
     options::LockOptions,
+    path::LockPath,
     transaction::{
         Origin,
         fence::BATCH,
@@ -103,7 +109,11 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDat
     run(&lab, copy).await;
     age_all_rows(&lab).await;
     locks.databases().fence().sweeps.lock().insert(pool_id(&lab.pool), Tick::now());
-    let mut call = Call::new(lock(&locks, "/new").await, false);
+    let options = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "tests::body" };
+    let written = Written { wait_is_default: false, timeout_is_default: false, template: None };
+    let paths = LockPath::new("/new").unwrap().into();
+    let request = LockRequest { locks: locks.clone(), paths, options, written };
+    let mut call = soon(acquire(request, Via::Queue)).await.unwrap();
     let tx = begin(&mut call, FENCED, Origin::Pool(lab.pool.clone()), None).await.unwrap();
     tx.commit().await.unwrap();
     // `/z` is the last key, so the sweep has finished once its row is gone.
