@@ -130,7 +130,7 @@ async fn g10_the_server_detects_a_deadlock_between_a_lock_and_a_row() -> Outcome
             async move { Outcome::Ok(theirs.mutex("/inner").until_commit(&mut other).await.map(drop)?) };
         match soon("a victim", async { tokio::join!(one, other) }).await {
             (Ok(()), Err(victim)) | (Err(victim), Ok(())) => {
-                assert!(zklock::is_retryable(&*victim), "{victim}")
+                assert!(zklock::is_retryable(&*victim), "{victim}");
             }
             results => panic!("{results:?}"),
         }

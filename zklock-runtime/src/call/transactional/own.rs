@@ -111,7 +111,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
             };
             match Box::pin(begin.on(connected)).await {
                 Err(Error::Busy { .. }) => return Ok(Attempted::Blocked),
-                begun => self.tx = Some(begun.map_err(before_the_body)?),
+                result => self.tx = Some(result.map_err(before_the_body)?),
             }
             Ok(Attempted::Admitted)
         })
