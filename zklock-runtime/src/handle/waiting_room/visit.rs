@@ -33,7 +33,7 @@ const FIRST_WAIT_FOR_WRITER: Duration = Duration::from_secs(1);
 /// The part of [`FIRST_WAIT`] after which a call checks whether the room is empty.
 const QUICK_WAIT: Duration = Duration::from_millis(20);
 
-/// The head keeps each grant for a fifth of the time for which it has been blocked, within these limits. An
+/// The head keeps each grant for a tenth of the time for which it has been blocked, within these limits. An
 /// owner that asks again at once then waits little, and a long transaction costs the store few requests.
 const RETRY_WAIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
@@ -42,12 +42,16 @@ const RETRY_WAIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_mil
 const LONGEST_EXTRA: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 const STARVING: Duration = Duration::from_secs(3);
 
+/// The head adds nothing until it has been blocked for this long, so that a short transaction can lock its
+/// path several times without a delay.
+const EXTRA_AFTER: Duration = Duration::from_millis(300);
+
 /// The time that a new head gets to ask for the path.
 const HEAD_START: Duration = Duration::from_millis(50);
 
 /// A head that has waited at the row for this long in all shows that transactions are still slow. The time
 /// between its attempts does not count, because a loaded machine would otherwise keep every room alive.
-const LONG_BLOCK: Duration = Duration::from_millis(50);
+const LONG_BLOCK: Duration = Duration::from_millis(30);
 
 /// How often a waiter that has probed checks whether the head has changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -394,13 +398,13 @@ impl Visit {
 
     fn retry(&mut self, now: Tick) -> Step {
         let blocked = now.since(*self.retries_since.get_or_insert(now));
-        let mut limit = (blocked / 5).clamp(RETRY_WAIT[0], RETRY_WAIT[1]);
+        let mut limit = (blocked / 10).clamp(RETRY_WAIT[0], RETRY_WAIT[1]);
         // Calls that ignore the room, such as those of release 0.1.3, keep their grants until they
         // have the row. The head would always lose to them, so it keeps every second grant for longer
         // than it has waited for that grant. If the head did that with each grant, the heads of two
         // rooms would outbid each other.
         self.keeps_grant_long = !self.keeps_grant_long && self.position == Position::Head;
-        if self.keeps_grant_long {
+        if self.keeps_grant_long && blocked >= EXTRA_AFTER {
             limit += (now.since(self.asked) / 4 * 5)
                 .min(blocked)
                 .min(LONGEST_EXTRA[usize::from(blocked >= STARVING)]);
