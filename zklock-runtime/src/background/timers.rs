@@ -39,7 +39,7 @@ impl Timers {
     /// Returns the timers and the future that drives them. The caller must spawn that future.
     pub(crate) fn new(clock: Clock) -> (Arc<Self>, impl Future<Output = ()>) {
         let timers = Arc::new(Self { table: Mutex::default(), earlier: Notify::new(), clock });
-        (timers.clone(), run(Running(timers)))
+        (timers.clone(), run(WakeOnDrop(timers)))
     }
 
     pub(crate) fn clock(&self) -> &Clock {
@@ -85,9 +85,9 @@ fn wake(all: impl IntoIterator<Item = Waker>) {
 }
 
 /// Wakes all timers when the timer task is dropped, so that no caller sleeps forever.
-struct Running(Arc<Timers>);
+struct WakeOnDrop(Arc<Timers>);
 
-impl Drop for Running {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
         let all = {
             let mut table = self.0.table.lock();
@@ -98,7 +98,7 @@ impl Drop for Running {
     }
 }
 
-async fn run(running: Running) {
+async fn run(running: WakeOnDrop) {
     loop {
         let next = running.0.wake_due();
         tokio::select! {

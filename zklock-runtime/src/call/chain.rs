@@ -32,7 +32,7 @@ use super::transaction_turn::TransactionTurn;
 use super::transactional::after_commit::WorkList;
 use crate::{
     error::Error,
-    handle::{deadlock::Held, guard::Guard, locks::Locks},
+    handle::{deadlock::EnclosingLock, guard::Guard, locks::Locks},
     hold::Hold,
     path::LockPath,
     sync::Mutex,
@@ -47,19 +47,19 @@ thread_local! {
 /// One element of a call chain: a locked call or a `Locks::scope`, with a link to the enclosing
 /// frame.
 pub(crate) struct Frame {
-    outer: Outer,
-    step: Step,
+    outer: Parent,
+    kind: FrameKind,
 }
 
 /// The link from a frame to its enclosing frame. The outermost frame links to `None`.
-enum Outer {
+enum Parent {
     Known(Option<Arc<Frame>>),
     /// The enclosing frame is not known until the future is first polled, because a future may be
     /// created in one task and run in another.
     AtFirstPoll(OnceLock<Option<Arc<Frame>>>),
 }
 
-enum Step {
+enum FrameKind {
     /// A `Locks::scope`, which supplies the `Locks` for annotated functions that do not name one.
     Scope(Locks),
     /// The body of a locked call.
@@ -154,14 +154,14 @@ impl Drop for OwnedFrame {
 
 impl Frame {
     pub(crate) fn scope(locks: Locks) -> Arc<Self> {
-        Arc::new(Self { outer: Outer::AtFirstPoll(OnceLock::new()), step: Step::Scope(locks) })
+        Arc::new(Self { outer: Parent::AtFirstPoll(OnceLock::new()), kind: FrameKind::Scope(locks) })
     }
 
     /// Creates the frame for code that runs under the lock `hold`. The frame is linked to its
     /// enclosing locked calls later, when that code is first polled.
     pub(crate) fn body(locks: Locks, hold: Arc<Hold>) -> Arc<Self> {
         let body = Body::new(locks, hold, false);
-        Arc::new(Self { outer: Outer::AtFirstPoll(OnceLock::new()), step: Step::Body(body) })
+        Arc::new(Self { outer: Parent::AtFirstPoll(OnceLock::new()), kind: FrameKind::Body(body) })
     }
 
     /// Creates the frame for code that runs under the lock `hold`, and links the frame to the
@@ -170,23 +170,23 @@ impl Frame {
     /// `just_granted` is `true` if the lock was granted during the poll that is still running.
     pub(crate) fn call(locks: Locks, hold: Arc<Hold>, just_granted: bool) -> Arc<Self> {
         let body = Body::new(locks, hold, just_granted);
-        Arc::new(Self { outer: Outer::Known(current()), step: Step::Body(body) })
+        Arc::new(Self { outer: Parent::Known(current()), kind: FrameKind::Body(body) })
     }
 
     /// Links this frame to the locked call that is polling it now.
     ///
     /// A future can move between polls, for example to another task. Its frame then points to the
-    /// wrong enclosing call. In that case, `self` is replaced with a `Step::Moved` frame that
+    /// wrong enclosing call. In that case, `self` is replaced with a `FrameKind::Moved` frame that
     /// points to the right one.
     fn follow(self: &mut Arc<Self>) {
-        if let Outer::AtFirstPoll(outer) = &self.outer {
+        if let Parent::AtFirstPoll(outer) = &self.outer {
             outer.get_or_init(current);
         }
         if is_current(self.outer()) {
             return;
         }
-        let first = if let Step::Moved(first) = &self.step { first.clone() } else { self.clone() };
-        *self = Arc::new(Self { outer: Outer::Known(current()), step: Step::Moved(first) });
+        let first = if let FrameKind::Moved(first) = &self.kind { first.clone() } else { self.clone() };
+        *self = Arc::new(Self { outer: Parent::Known(current()), kind: FrameKind::Moved(first) });
     }
 
     /// Wraps `future` so that this frame is the current one whenever the future is polled or
@@ -197,8 +197,8 @@ impl Frame {
 
     fn outer(&self) -> Option<&Arc<Self>> {
         match &self.outer {
-            Outer::Known(outer) => outer.as_ref(),
-            Outer::AtFirstPoll(outer) => outer.get()?.as_ref(),
+            Parent::Known(outer) => outer.as_ref(),
+            Parent::AtFirstPoll(outer) => outer.get()?.as_ref(),
         }
     }
 
@@ -228,13 +228,14 @@ impl Frame {
 
     /// Returns the locks that this call and its enclosing calls hold, innermost first. None of these
     /// locks is released before the innermost call ends.
-    pub(crate) fn enclosing_holds(&self) -> Vec<Held> {
+    pub(crate) fn enclosing_holds(&self) -> Vec<EnclosingLock> {
         let mut enclosing = Vec::new();
         for body in self.bodies() {
-            enclosing.extend(body.hold.parts().iter().map(|part| Held::by_call(part, &body.hold)));
+            enclosing.extend(body.hold.parts().iter().map(|part| EnclosingLock::by_call(part, &body.hold)));
             if let Some(open) = &*body.transaction.lock() {
-                enclosing
-                    .extend(open.kept.values().flatten().map(|kept| Held::by_transaction(kept, &body.hold)));
+                enclosing.extend(
+                    open.kept.values().flatten().map(|kept| EnclosingLock::by_transaction(kept, &body.hold)),
+                );
             }
         }
         enclosing
@@ -252,9 +253,9 @@ impl Frame {
     }
 
     fn default_locks(&self) -> Option<Locks> {
-        self.chain().find_map(|frame| match frame.step() {
-            Step::Scope(locks) => Some(locks.clone()),
-            Step::Body(_) | Step::Moved(_) => None,
+        self.chain().find_map(|frame| match frame.kind() {
+            FrameKind::Scope(locks) => Some(locks.clone()),
+            FrameKind::Body(_) | FrameKind::Moved(_) => None,
         })
     }
 
@@ -267,14 +268,14 @@ impl Frame {
     }
 
     fn as_body(&self) -> Option<&Body> {
-        match self.step() {
-            Step::Body(body) => Some(body),
-            Step::Scope(_) | Step::Moved(_) => None,
+        match self.kind() {
+            FrameKind::Body(body) => Some(body),
+            FrameKind::Scope(_) | FrameKind::Moved(_) => None,
         }
     }
 
-    fn step(&self) -> &Step {
-        if let Step::Moved(first) = &self.step { &first.step } else { &self.step }
+    fn kind(&self) -> &FrameKind {
+        if let FrameKind::Moved(first) = &self.kind { &first.kind } else { &self.kind }
     }
 }
 
@@ -538,7 +539,7 @@ impl Chain {
     /// Checks whether the waiting future has moved since its last poll, for example to another
     /// task. If so, this returns the locks that its new enclosing calls hold. Otherwise
     /// it returns `None`.
-    pub(crate) fn follow(&mut self) -> Option<Vec<Held>> {
+    pub(crate) fn follow(&mut self) -> Option<Vec<EnclosingLock>> {
         let now = Self::of(current().as_ref());
         let is_same = self.0.ptr_eq(&now.0);
         *self = now;
@@ -547,7 +548,7 @@ impl Chain {
 
     /// Returns the locks that the enclosing calls hold. None of these locks is released
     /// while the nested call is waiting.
-    pub(crate) fn enclosing_holds(&self) -> Vec<Held> {
+    pub(crate) fn enclosing_holds(&self) -> Vec<EnclosingLock> {
         self.0.upgrade().map_or_else(Vec::new, |frame| frame.enclosing_holds())
     }
 }

@@ -29,10 +29,10 @@ pub(crate) struct Wait {
 ///   has given up. If calls hold several locks, every call in the cycle may be out of order. A
 ///   random factor keeps them from all giving up at the same time.
 pub(crate) fn wait_until(wait: Wait, asked: Tick, path: &LockPath, frame: Option<&Frame>) -> Tick {
-    let mut outer: Option<Outer> = None;
+    let mut outer: Option<OuterLocks> = None;
     if let Some(frame) = frame {
         frame.each_hold(|hold| {
-            let outer = outer.get_or_insert(Outer { end: Tick::NEVER, is_out_of_order: false });
+            let outer = outer.get_or_insert(OuterLocks { end: Tick::NEVER, is_out_of_order: false });
             // The `timeout` of a concurrent call in the same transaction may stop when it returns.
             if !hold.is_kept_for_running_call() {
                 outer.end = outer.end.min(hold.deadline());
@@ -49,14 +49,14 @@ pub(crate) fn wait_until(wait: Wait, asked: Tick, path: &LockPath, frame: Option
 }
 
 /// A summary of the locks that a waiting call already holds.
-pub(super) struct Outer {
+pub(super) struct OuterLocks {
     /// The earliest deadline of the held locks.
     pub(super) end: Tick,
     /// `true` if one of the held paths sorts after the requested path.
     pub(super) is_out_of_order: bool,
 }
 
-impl Outer {
+impl OuterLocks {
     pub(super) fn shorten(&self, until: Tick, is_default: bool, asked: Tick) -> Tick {
         let has_limit = until.min(self.end) != Tick::NEVER;
         if !has_limit || (!is_default && until <= self.end) {
@@ -88,7 +88,7 @@ mod tests {
     ) -> Option<u128> {
         let after =
             |limit: Option<u64>| limit.map_or(Tick::NEVER, |limit| ASKED + Duration::from_millis(limit));
-        let until = Outer { end: after(left), is_out_of_order }.shorten(after(wait), is_default, ASKED);
+        let until = OuterLocks { end: after(left), is_out_of_order }.shorten(after(wait), is_default, ASKED);
         (until != Tick::NEVER).then(|| until.since(ASKED).as_millis())
     }
 

@@ -44,12 +44,12 @@ pub(crate) struct Waiting {
     /// The locks that the enclosing calls hold. These locks cannot be released while
     /// this call waits. Locks of sibling futures, for example in a `join!`, can still be released
     /// and are not included.
-    enclosing: Vec<Held>,
+    enclosing: Vec<EnclosingLock>,
 }
 
 /// A lock that stays taken while a call waits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Held {
+pub(crate) struct EnclosingLock {
     /// The id of the `Hold` that the store granted.
     grant: u64,
     /// The id of the `Hold` of the enclosing call that has the lock.
@@ -60,7 +60,7 @@ pub(crate) struct Held {
     is_guessed: bool,
 }
 
-impl Held {
+impl EnclosingLock {
     pub(crate) fn by_call(lock: &Hold, call: &Hold) -> Self {
         Self { grant: lock.root_id(), call: call.id(), is_kept: false, is_guessed: false }
     }
@@ -89,7 +89,7 @@ impl WaitGraph {
     /// or when its future moves inside other locks.
     pub(crate) fn register(
         self: &Arc<Self>,
-        enclosing: Vec<Held>,
+        enclosing: Vec<EnclosingLock>,
         path: &LockPath,
         function: &'static str,
         since: Tick,
@@ -161,7 +161,12 @@ impl Graph {
     /// Checks whether a call would deadlock by waiting for `path`, and returns the paths of the
     /// cycle if so, and whether one of them is kept on a guess.
     /// `enclosing` has the locks that the call already holds.
-    fn cycle(&self, store: &dyn Store, enclosing: &[Held], path: &LockPath) -> Option<(Vec<LockPath>, bool)> {
+    fn cycle(
+        &self,
+        store: &dyn Store,
+        enclosing: &[EnclosingLock],
+        path: &LockPath,
+    ) -> Option<(Vec<LockPath>, bool)> {
         if enclosing.is_empty() {
             return None;
         }
@@ -171,7 +176,7 @@ impl Graph {
         while let Some((route, waiter, is_guessed)) = routes.pop() {
             let on = |path| store.holder(path).or_else(|| self.holders.get(path).map(|(id, _)| *id));
             let Some(holder) = route.last().and_then(on) else { continue };
-            let obstacle = |locks: &[Held]| {
+            let obstacle = |locks: &[EnclosingLock]| {
                 locks.iter().copied().find(|held| held.grant == holder && held.blocks(waiter))
             };
             if let Some(held) = obstacle(enclosing) {
@@ -212,7 +217,7 @@ impl Registration {
 
     /// Updates which locks a waiting call holds, after its future has moved, for example to another
     /// task. Returns `Error::Deadlock` if the wait now completes a cycle.
-    pub(crate) fn set_enclosing(&self, enclosing: Vec<Held>) -> Result<(), Error> {
+    pub(crate) fn set_enclosing(&self, enclosing: Vec<EnclosingLock>) -> Result<(), Error> {
         let mut graph = self.wait_graph.graph.lock();
         let Some(waiting) = graph.waiting.remove(&self.id) else { return Ok(()) };
         graph.enter(&*self.wait_graph.store, self.id, Waiting { enclosing, ..waiting })

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Hold, State, transactions::OpenTransaction};
+use super::{Hold, State, transactions::AttachedTransaction};
 use crate::{background::clock::Tick, error::LostReason, observe::log, path::LockPath};
 
 /// An outer call whose transaction keeps the lock of an inner call.
@@ -46,7 +46,8 @@ impl Hold {
     pub(crate) fn keep(self: &Arc<Self>, inner: &Arc<Self>, certainty: Certainty) {
         // Use the first transaction in the list. That transaction is this call's own, because inner
         // calls begin theirs later.
-        let Some(OpenTransaction { id, stop, .. }) = self.slot.lock().transactions().first().cloned() else {
+        let Some(AttachedTransaction { id, stop, .. }) = self.slot.lock().transactions().first().cloned()
+        else {
             return;
         };
         for hold in std::iter::once(inner).chain(inner.outer()) {
@@ -60,7 +61,7 @@ impl Hold {
                 continue;
             }
             let keeper = Some(Keeper { hold: Arc::downgrade(self), certainty });
-            slot.work().transactions.push(OpenTransaction { id, stop: stop.clone(), keeper });
+            slot.work().transactions.push(AttachedTransaction { id, stop: stop.clone(), keeper });
             drop(slot);
             self.slot.lock().work().joined.push((id, hold.clone()));
         }

@@ -51,7 +51,7 @@ use self::{
     entry::StoreEntry,
     life::AtomicLife,
     nesting::Parents,
-    transactions::{OpenTransaction, Work},
+    transactions::{AttachedTransaction, Work},
 };
 #[cfg(feature = "sqlx")]
 pub(crate) use self::{kept::Certainty, transactions::Attached};
@@ -314,7 +314,7 @@ impl Slot {
         self.work.get_or_insert_default()
     }
 
-    fn transactions(&self) -> &[OpenTransaction] {
+    fn transactions(&self) -> &[AttachedTransaction] {
         self.work.as_ref().map_or(&[], |work| &work.transactions)
     }
 

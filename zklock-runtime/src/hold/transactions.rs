@@ -36,7 +36,7 @@ pub(super) struct Work {
     /// The open transactions that must end before this lock is released. The holder or a reentrant
     /// inner call began them. If one of those calls wrote in an outer call's transaction, that
     /// transaction is listed too.
-    pub(super) transactions: Vec<OpenTransaction>,
+    pub(super) transactions: Vec<AttachedTransaction>,
     /// The locks of inner calls that wrote in one of the `transactions`, each paired with that
     /// transaction's id.
     pub(super) joined: Vec<(u64, Arc<Hold>)>,
@@ -53,7 +53,7 @@ pub(super) struct Work {
 
 /// An open transaction that keeps a lock from being released.
 #[derive(Clone)]
-pub(super) struct OpenTransaction {
+pub(super) struct AttachedTransaction {
     pub(super) id: u64,
     pub(super) stop: Arc<dyn Stop>,
     /// The outer call that began the transaction, unless the transaction runs under this lock.
@@ -70,7 +70,7 @@ impl Hold {
         static IDS: AtomicU64 = AtomicU64::new(1);
         let id = IDS.fetch_add(1, Ordering::Relaxed);
         for hold in std::iter::once(self).chain(self.outer()) {
-            hold.slot.lock().work().transactions.push(OpenTransaction {
+            hold.slot.lock().work().transactions.push(AttachedTransaction {
                 id,
                 stop: transaction.clone(),
                 keeper: None,

@@ -52,7 +52,7 @@ mod sqlite;
 pub(crate) mod zookeeper;
 
 #[cfg(any(feature = "postgres", feature = "mysql"))]
-pub(crate) use self::queue::reservation::{Expected, Reservation, Turn};
+pub(crate) use self::queue::reservation::{Expected, Reservation, ReservationStep};
 pub use crate::observe::{Deletes, QueueEntry};
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

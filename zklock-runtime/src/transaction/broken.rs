@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     abort::Running,
-    database::{Database, Verdict},
+    database::{CommitOutcome, Database},
     lost_commit,
 };
 use crate::{
@@ -46,8 +46,8 @@ pub(crate) async fn break_error<DB: Database>(
         None if DB::ENDS_SILENTLY => false,
         None => match lost_commit::resolve(&running).await {
             // The body sent a COMMIT of its own just before the break.
-            Some(Verdict::Committed) => return None,
-            verdict => verdict == Some(Verdict::NotCommitted),
+            Some(CommitOutcome::Committed) => return None,
+            outcome => outcome == Some(CommitOutcome::NotCommitted),
         },
     };
     Some(Error::Lost { path: path.unshared(), reason: LostReason::NodeGone, rolled_back })

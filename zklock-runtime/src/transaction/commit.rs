@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use super::{
     Inner, Tx,
-    database::{Database, GUARD, Verdict},
+    database::{CommitOutcome, Database, GUARD},
     lost_commit,
     once::{Claim, PendingResult},
     rollback,
@@ -159,12 +159,12 @@ const TOO_LATE: &str = "the database did not answer in time";
 async fn unanswered<DB: Database>(session: Box<OwnTransaction<DB>>, source: Source) -> Result<(), Error> {
     let (hold, running) = (session.hold().clone(), session.running().clone());
     match close_and_look_up(session).await {
-        Some(Verdict::Committed) => Ok(()),
-        Some(Verdict::NotCommitted) => {
+        Some(CommitOutcome::Committed) => Ok(()),
+        Some(CommitOutcome::NotCommitted) => {
             running.mark_severed();
             Err(not_committed(&hold, source))
         }
-        Some(Verdict::MaybePartial | Verdict::Unknown) | None => Err(unknown(&hold, source)),
+        Some(CommitOutcome::MaybePartial | CommitOutcome::Unknown) | None => Err(unknown(&hold, source)),
     }
 }
 
@@ -173,19 +173,19 @@ async fn unanswered<DB: Database>(session: Box<OwnTransaction<DB>>, source: Sour
 async fn unchecked<DB: Database>(session: Box<OwnTransaction<DB>>, source: Source) -> Error {
     let (hold, running) = (session.hold().clone(), session.running().clone());
     let (is_counted, has_key) = (session.is_counted(), session.claim.is_some());
-    let verdict = close_and_look_up(session).await;
-    if verdict.is_some_and(|verdict| verdict != Verdict::Committed) {
+    let outcome = close_and_look_up(session).await;
+    if outcome.is_some_and(|outcome| outcome != CommitOutcome::Committed) {
         running.mark_severed();
     }
-    match verdict {
+    match outcome {
         // Only the body can have committed the transaction, or made sqlx roll it back.
-        _ if verdict == Some(Verdict::Committed) || !is_counted => ended(&hold, source),
+        _ if outcome == Some(CommitOutcome::Committed) || !is_counted => ended(&hold, source),
         // The transaction was rolled back, and this database never continues outside a transaction
         // by itself. A ROLLBACK from the body would go unnoticed, as `Error::NotCommitted` documents.
-        Some(Verdict::NotCommitted) if !DB::ENDS_SILENTLY => not_committed(&hold, source),
+        Some(CommitOutcome::NotCommitted) if !DB::ENDS_SILENTLY => not_committed(&hold, source),
         // The rollback is not proven. A call with a key can still be repeated, because a commit by
         // the body would have included the key's record.
-        Some(Verdict::NotCommitted | Verdict::Unknown) | None if has_key => {
+        Some(CommitOutcome::NotCommitted | CommitOutcome::Unknown) | None if has_key => {
             not_committed(&hold, source).with_possible_commits()
         }
         _ => interrupted(&hold, source),
@@ -197,13 +197,13 @@ async fn unchecked<DB: Database>(session: Box<OwnTransaction<DB>>, source: Sourc
 ///
 /// This consumes the session. While the session exists, the lock's timeout is suspended for the
 /// commit, so the caller must not resume before the session is dropped.
-async fn close_and_look_up<DB: Database>(mut session: Box<OwnTransaction<DB>>) -> Option<Verdict> {
+async fn close_and_look_up<DB: Database>(mut session: Box<OwnTransaction<DB>>) -> Option<CommitOutcome> {
     session.cut();
-    let verdict = lost_commit::resolve(session.running()).await;
-    if verdict.is_some() {
+    let outcome = lost_commit::resolve(session.running()).await;
+    if outcome.is_some() {
         session.conclude();
     }
-    verdict
+    outcome
 }
 
 type Source = Box<dyn std::error::Error + Send + Sync>;

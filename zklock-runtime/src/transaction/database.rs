@@ -328,7 +328,7 @@ pub trait Abort: Driver {
         options: &Options<Self>,
         identity: &Self::Identity,
         row: &Row,
-    ) -> impl SqlFuture<Option<Verdict>>;
+    ) -> impl SqlFuture<Option<CommitOutcome>>;
 }
 
 /// The settings that BEGIN applies to a transaction.
@@ -391,7 +391,7 @@ pub struct ReadCounters {
 
 /// The outcome of a transaction whose COMMIT got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CommitOutcome {
     /// The transaction was committed.
     Committed,
     /// The transaction was not committed, and can no longer be.

@@ -85,7 +85,7 @@ pub(crate) use self::{
     source::Origin,
     sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
     tables::pool_id,
-    test_transaction::{Outer, WeakTestTransaction},
+    test_transaction::{OuterConnection, WeakTestTransaction},
 };
 pub use self::{
     database::Database,
@@ -173,7 +173,7 @@ enum Inner<'a, DB: Database> {
 impl<'a, DB: Database> Tx<'a, DB> {
     /// Joins the caller's transaction by setting a savepoint in it.
     pub(crate) fn join<'f>(
-        connection: Outer<'a, DB>,
+        connection: OuterConnection<'a, DB>,
         hold: &'f Arc<Hold>,
         spec: TxSpec,
         fence: &'f Arc<Fence>,

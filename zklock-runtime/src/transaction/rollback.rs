@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::{
     abort::Running,
-    database::{Database, GUARD, Verdict, unwind},
+    database::{CommitOutcome, Database, GUARD, unwind},
     lost_commit,
     savepoint::{SavepointState, probe_savepoint_with_retries},
     session::{OwnTransaction, Phase},
@@ -167,7 +167,7 @@ async fn is_deadlock_victim<DB: Database>(connection: &mut DB::Connection, runni
         return false;
     }
     let stored = DB::read_row(connection, &row.table, &row.key).await;
-    matches!(stored, Ok(Some(stored)) if row.verdict(&stored) == Verdict::NotCommitted)
+    matches!(stored, Ok(Some(stored)) if row.commit_outcome(&stored) == CommitOutcome::NotCommitted)
 }
 
 /// The result of a rollback on the transaction's own connection.

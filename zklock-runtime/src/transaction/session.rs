@@ -10,7 +10,7 @@ use super::{
     abort::{Running, Stopper},
     database::Database,
     once::Claim,
-    writer_queue::Turn,
+    writer_queue::WriterPermit,
 };
 use crate::{
     backoff::Backoff,
@@ -43,7 +43,7 @@ pub(crate) struct OwnTransaction<DB: Database> {
     pub(crate) claim: Option<Claim>,
     /// Lets this transaction write while the pool's other transactions wait. Only SQLite uses it,
     /// because SQLite allows one writer at a time.
-    pub(super) turn: Option<Turn>,
+    pub(super) turn: Option<WriterPermit>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

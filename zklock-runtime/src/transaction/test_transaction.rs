@@ -84,7 +84,7 @@ impl<DB: Database> WeakTestTransaction<DB> {
 
     /// Waits for exclusive use of the test's connection. Fails if the lock `hold` is lost or times
     /// out first.
-    pub(crate) async fn borrow<'a>(&self, hold: &Arc<Hold>) -> Result<Outer<'a, DB>, Error> {
+    pub(crate) async fn borrow<'a>(&self, hold: &Arc<Hold>) -> Result<OuterConnection<'a, DB>, Error> {
         let transaction = self.transaction.upgrade().ok_or_else(|| {
             Error::config("the `TestTransaction` of this `Locks` was dropped; keep it until the test ends")
         })?;
@@ -92,7 +92,7 @@ impl<DB: Database> WeakTestTransaction<DB> {
             biased;
             transaction = transaction.lock_owned() => {
                 let attached = hold.attach(&(Arc::new(Unstoppable) as Arc<dyn Stop>));
-                Ok(Outer::Test { transaction, _attached: attached })
+                Ok(OuterConnection::Test { transaction, _attached: attached })
             }
             reason = session::over(hold) => Err(match reason {
                 LostReason::Overrun => failed(hold, IN_USE),
@@ -106,7 +106,7 @@ const IN_USE: &str = "the `TestTransaction` was in use for the whole `timeout`; 
                       `connection()` returned before making the call";
 
 /// The connection of the transaction that a call joins.
-pub(crate) enum Outer<'a, DB: Database> {
+pub(crate) enum OuterConnection<'a, DB: Database> {
     /// A connection that the caller passed as an argument.
     Given(&'a mut DB::Connection),
     /// The connection of a `TestTransaction`, used instead of beginning a new transaction.
@@ -118,7 +118,7 @@ pub(crate) enum Outer<'a, DB: Database> {
     },
 }
 
-impl<DB: Database> Deref for Outer<'_, DB> {
+impl<DB: Database> Deref for OuterConnection<'_, DB> {
     type Target = DB::Connection;
 
     fn deref(&self) -> &Self::Target {
@@ -129,7 +129,7 @@ impl<DB: Database> Deref for Outer<'_, DB> {
     }
 }
 
-impl<DB: Database> DerefMut for Outer<'_, DB> {
+impl<DB: Database> DerefMut for OuterConnection<'_, DB> {
     fn deref_mut(&mut self) -> &mut Self::Target {
         match self {
             Self::Given(connection) => connection,

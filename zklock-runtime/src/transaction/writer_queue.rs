@@ -22,12 +22,12 @@ const MAX_WAIT: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub(super) struct WriterQueues(Mutex<HashMap<usize, Weak<Queue<()>>>>);
 
-pub(super) type Turn = OwnedMutexGuard<()>;
+pub(super) type WriterPermit = OwnedMutexGuard<()>;
 
 impl WriterQueues {
     /// Waits for this transaction's turn, or returns `None` after `MAX_WAIT`. This method is
     /// cancel-safe.
-    pub(super) async fn turn(&self, pool: usize) -> Option<Turn> {
+    pub(super) async fn turn(&self, pool: usize) -> Option<WriterPermit> {
         tokio::time::timeout(MAX_WAIT, self.queue(pool).lock_owned()).await.ok()
     }
 

@@ -18,8 +18,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, BoxFuture, Database, JoinStart, Once, Outer, OuterOwner, RowWait, Running, Tx, TxSpec,
-        WeakTestTransaction,
+        self, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowWait, Running, Tx,
+        TxSpec, WeakTestTransaction,
     },
 };
 
@@ -43,7 +43,7 @@ pub(super) async fn join<'a, DB: Database>(
     let fence = call.guard.locks().databases().fence().clone();
     // On SQLite, zklock's own transactions have the write lock from the start.
     let may_be_blocked = !spec.unfenced && (!DB::ONE_WRITER || matches!(owner, OuterOwner::Manual(_)));
-    let start = JoinStart::new(Outer::Given(outer), call.guard.hold(), spec, &fence, owner, once);
+    let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, &fence, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
     let first = FirstGrant::Granted(call.guard.hold().clone());
     if let Some(admission) = take_admission::<DB>(call).filter(|_| may_be_blocked)

@@ -37,7 +37,7 @@ use crate::{
             function::{Arguments, Outcome, Target},
             held::{self, Entry, MOST_HELD},
             holder,
-            install::{Installed, install},
+            install::{InstallOutcome, install},
             outside,
             watch::{Watched, watch},
         },
@@ -119,7 +119,7 @@ impl Locking<'_> {
             let missing = Paths::new(missing)?;
             let left =
                 survey.seconds_left.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or_default());
-            let outer = nested_wait::Outer {
+            let outer = nested_wait::OuterLocks {
                 end: left.map_or(Tick::NEVER, |left| self.asked + left),
                 is_out_of_order: *missing.first().as_str() < *survey.highest,
             };
@@ -151,13 +151,13 @@ impl Locking<'_> {
         loop {
             let installed = install(self.tx, locks.databases(), &survey, ensemble, needs_once).await;
             match installed.map_err(|error| self.failed(error))? {
-                Installed::Done => return Ok(survey),
-                Installed::Busy if locks.clock().now() < until => {}
-                Installed::Busy => {
+                InstallOutcome::Done => return Ok(survey),
+                InstallOutcome::Busy if locks.clock().now() < until => {}
+                InstallOutcome::Busy => {
                     let holder = "a transaction that is creating zklock's tables".to_owned();
                     return Err(self.busy(paths.first().clone(), Some(holder)));
                 }
-                Installed::Refused(reason) => {
+                InstallOutcome::Refused(reason) => {
                     return Err(Error::config(format!(
                         "a function or a table that `until_commit` needs for lock \"{}\" is missing and cannot \
                          be created ({reason}); run the SQL of `zklock::until_commit_function_sql`, \

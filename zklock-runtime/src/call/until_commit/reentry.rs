@@ -7,7 +7,7 @@ use sqlx::{PgConnection, Postgres};
 use super::joined::is_enclosing;
 use crate::{
     call::{acquire::LockRequest, chain},
-    transaction::until_commit::held::{self, Held},
+    transaction::until_commit::held::{self, HeldPaths},
 };
 
 /// Returns `true` if the transaction on `connection` has a transaction lock on a path of `request`, which
@@ -18,8 +18,8 @@ pub(crate) async fn holds_any(connection: &mut PgConnection, request: &LockReque
         return false;
     }
     let Some(session) = locks.store().expected(paths) else { return false };
-    let read = tokio::time::timeout(options.timeout.unwrap_or(Duration::MAX), Held::read(connection));
-    let Ok(Ok(Held(held))) = read.await else { return false };
+    let read = tokio::time::timeout(options.timeout.unwrap_or(Duration::MAX), HeldPaths::read(connection));
+    let Ok(Ok(HeldPaths(held))) = read.await else { return false };
     paths
         .iter()
         .filter(|path| chain::current().is_none_or(|frame| frame.hold_of(locks.id(), path).is_none()))

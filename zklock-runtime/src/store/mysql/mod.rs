@@ -54,8 +54,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, Heartbeat, Inspected, Purpose, Reply, Server, SessionRow, Status,
-            Survey, Surveyed, Token, Turn,
+            Amendment, Batch, Connecting, GrantState, Heartbeat, Inspected, Purpose, Reply, Server,
+            SessionRow, Status, Survey, Surveyed, Token,
         },
         sql::{kinds, options::Options},
     },
@@ -166,9 +166,11 @@ impl Server for MySql {
         }
         let tries = kinds::tries(&batch.joins);
         let is_refused = |status: &&Status| match status.turn {
-            Turn::Behind { .. } | Turn::Blocked | Turn::BlockedBy(_) => tries.contains(&status.entry),
-            Turn::Disagrees(_) => true,
-            Turn::Granted(_) => false,
+            GrantState::Behind { .. } | GrantState::Blocked | GrantState::BlockedBy(_) => {
+                tries.contains(&status.entry)
+            }
+            GrantState::Disagrees(_) => true,
+            GrantState::Granted(_) => false,
         };
         let behind: Vec<i64> = reply.statuses.iter().filter(is_refused).map(|status| status.entry).collect();
         if !behind.is_empty() {
@@ -353,8 +355,8 @@ async fn name_holders(
         let Some(label) = taken.get(entry).and_then(|path| labels.get(&label::hash(path))) else { continue };
         let name = format!("{} in {}", label.identity, label.function);
         match turn {
-            Turn::Blocked => *turn = Turn::BlockedBy(name),
-            Turn::Behind { holder, .. } => *holder = name,
+            GrantState::Blocked => *turn = GrantState::BlockedBy(name),
+            GrantState::Behind { holder, .. } => *holder = name,
             _ => {}
         }
     }
@@ -366,12 +368,12 @@ fn status(row: &MySqlRow, batch: &Batch, taken: &Taken<'_>, tokens: &mut Tokens)
     let entry = row.try_get(1)?;
     let turn = match (row.try_get(3)?, row.try_get::<Option<u64>, _>(5)?) {
         (Some(ahead), _) => {
-            Turn::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
+            GrantState::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
         }
         (None, Some(id)) if !taken.contains_key(&entry) => {
-            tokens.token(id)?.map_or(Turn::Blocked, Turn::Granted)
+            tokens.token(id)?.map_or(GrantState::Blocked, GrantState::Granted)
         }
-        (None, _) => Turn::Blocked,
+        (None, _) => GrantState::Blocked,
     };
     let turn = kinds::disagreement(batch, entry, row.try_get(6)?).unwrap_or(turn);
     Ok(Status { entry, ticket: row.try_get(2)?, turn })

@@ -54,8 +54,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, Heartbeat, Inspected, Purpose, Reply, Server, SessionRow, Status,
-            Survey, Surveyed, Token, Turn,
+            Amendment, Batch, Connecting, GrantState, Heartbeat, Inspected, Purpose, Reply, Server,
+            SessionRow, Status, Survey, Surveyed, Token,
         },
         sql::{kinds, options::Options},
     },
@@ -194,9 +194,9 @@ impl Server for Postgres {
                     // still have reported it as granted, if `set_permits` ran in between. Discard
                     // that grant, because the request no longer has a row.
                     let entry: i64 = row.try_get(1)?;
-                    reply
-                        .statuses
-                        .retain(|status| status.entry != entry || !matches!(status.turn, Turn::Granted(_)));
+                    reply.statuses.retain(|status| {
+                        status.entry != entry || !matches!(status.turn, GrantState::Granted(_))
+                    });
                 }
                 statements::ENTRY => reply.entries.push(row.try_get(1)?),
                 statements::HEARTBEAT => reply.heartbeats.push(heartbeat(&row)?),
@@ -214,7 +214,7 @@ impl Server for Postgres {
         if !has_run && connection.begin_run().await? != Some(connection.ensemble) {
             return Ok(Reply { is_expired: true, ..Reply::default() });
         }
-        if reply.statuses.iter().any(|status| matches!(status.turn, Turn::BlockedBy(_))) {
+        if reply.statuses.iter().any(|status| matches!(status.turn, GrantState::BlockedBy(_))) {
             connection.terminate_expired_holders().await?;
         }
         Ok(reply)
@@ -344,9 +344,9 @@ fn status(row: &PgRow, batch: &Batch, has_run: &mut bool) -> sqlx::Result<Status
     *has_run &= run.is_some();
     let holder: Option<String> = row.try_get(4)?;
     let turn = match (row.try_get(3)?, row.try_get::<Option<i64>, _>(5)?, run) {
-        (Some(ahead), _, _) => Turn::Behind { ahead, holder: holder.unwrap_or_default() },
-        (None, Some(number), Some(run)) => Turn::Granted(token(run, number)?),
-        (None, _, _) => holder.map_or(Turn::Blocked, Turn::BlockedBy),
+        (Some(ahead), _, _) => GrantState::Behind { ahead, holder: holder.unwrap_or_default() },
+        (None, Some(number), Some(run)) => GrantState::Granted(token(run, number)?),
+        (None, _, _) => holder.map_or(GrantState::Blocked, GrantState::BlockedBy),
     };
     let entry = row.try_get(1)?;
     let turn = kinds::disagreement(batch, entry, row.try_get(7)?).unwrap_or(turn);

@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::{
     driver::{Driver, End},
     expiry::longest_nap,
-    server::{Batch, Failure, Reply, Server, Turn},
+    server::{Batch, Failure, GrantState, Reply, Server},
     session::{convert_error, request_timeout},
 };
 use crate::{background::clock::Tick, observe::log, path::LockPath};
@@ -127,8 +127,8 @@ impl<S: Server> Driver<S> {
 /// Returns a path whose first entry has no session, if the reply has found one.
 fn orphaned_path<'a>(batch: &'a Batch, reply: &Reply) -> Option<&'a LockPath> {
     let mut statuses = reply.statuses.iter();
-    let status =
-        statuses.find(|status| matches!(&status.turn, Turn::Behind { holder, .. } if holder.is_empty()))?;
+    let status = statuses
+        .find(|status| matches!(&status.turn, GrantState::Behind { holder, .. } if holder.is_empty()))?;
     let joins = batch.joins.iter().map(|join| (join.entry, &join.path));
     let mut entries = joins.chain(batch.checks.iter().map(|check| (check.entry, &check.path)));
     entries.find(|(entry, _)| *entry == status.entry).map(|(_, path)| path)

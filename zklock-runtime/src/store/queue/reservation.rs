@@ -49,7 +49,7 @@ pub(crate) struct Reservation {
 }
 
 /// What a call with a [`Reservation`] should do next.
-pub(crate) enum Turn {
+pub(crate) enum ReservationStep {
     /// The call may ask the database. `is_held` says that another call of this process holds one of
     /// the paths, so that an attempt would have to wait.
     Attempt { expected: Expected, is_held: bool },
@@ -91,24 +91,24 @@ impl Reservation {
         Some(Standby { reservation: Arc::new(Self { shared: shared.clone(), paths, id, changed }), receiver })
     }
 
-    pub(crate) fn turn(&self) -> Turn {
+    pub(crate) fn next_step(&self) -> ReservationStep {
         let state = self.shared.lock();
         let reserved = |path| state.reservations.paths.get(path);
         let candidates = reserved(self.paths.first()).map(|reserved| &reserved.candidates);
         let Some(candidates) = candidates.filter(|candidates| candidates.contains_key(&self.id)) else {
-            return Turn::Queue;
+            return ReservationStep::Queue;
         };
         if state.must_queue() {
-            return Turn::Queue;
+            return ReservationStep::Queue;
         }
         if candidates.keys().next() != Some(&self.id) {
-            return Turn::Wait;
+            return ReservationStep::Wait;
         }
         if self.paths.iter().any(|path| state.queues.is_wanted(path)) {
-            return Turn::HoldBack;
+            return ReservationStep::HoldBack;
         }
         let leaving = self.paths.iter().flat_map(|path| state.queues.leaving_from(path)).collect();
-        Turn::Attempt {
+        ReservationStep::Attempt {
             expected: Expected { session: state.session, ensemble: state.ensemble, leaving },
             is_held: self.paths.iter().filter_map(reserved).any(|reserved| !reserved.holders.is_empty()),
         }
@@ -125,7 +125,7 @@ impl Reservation {
     }
 
     /// Completes when an earlier reservation on the first path has been granted or has ended, or
-    /// when the standby request has joined the queue. Other changes of the [`turn`](Self::turn) must
+    /// when the standby request has joined the queue. Other changes of the [`next_step`](Self::next_step) must
     /// be polled for.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;

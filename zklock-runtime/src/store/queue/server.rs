@@ -371,12 +371,12 @@ pub(crate) struct Reply {
 pub(crate) struct Status {
     pub(crate) entry: i64,
     pub(crate) ticket: i64,
-    pub(crate) turn: Turn,
+    pub(crate) turn: GrantState,
 }
 
 /// Whether an entry holds the lock, and if it does not, why.
 #[derive(Debug)]
-pub(crate) enum Turn {
+pub(crate) enum GrantState {
     /// The entry holds the lock: no entry ahead conflicts with it, and no transaction lock holds
     /// the path.
     Granted(Token),

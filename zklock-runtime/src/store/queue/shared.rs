@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::reservation::Reservations;
 use super::{
     limits::Limits,
-    server::{Amendment, Batch, Reply, Turn},
+    server::{Amendment, Batch, GrantState, Reply},
     state::{self, QueueState, Refusal},
     waiters::Waiter,
 };
@@ -212,8 +212,8 @@ impl Shared {
             // this session. Granting a lock would be unsafe. Keep the requests waiting, and let a
             // later reply report their grants again.
             for status in &mut reply.statuses {
-                if let Turn::Granted(_) = status.turn {
-                    status.turn = Turn::Blocked;
+                if let GrantState::Granted(_) = status.turn {
+                    status.turn = GrantState::Blocked;
                 }
             }
         }

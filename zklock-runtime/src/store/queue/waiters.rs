@@ -60,7 +60,7 @@ impl Shared {
         lease: &'a Arc<Lease>,
         ensemble: Ensemble,
         untaken: &'a mut Vec<Arc<Hold>>,
-    ) -> impl state::Grant<Waiter, Holder> + 'a {
+    ) -> impl state::GrantFn<Waiter, Holder> + 'a {
         move |path: &LockPath, granted: Granted, waiter: Waiter| {
             let Waiter { request, turn } = waiter;
             if turn.is_closed() {

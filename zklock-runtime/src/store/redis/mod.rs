@@ -40,8 +40,8 @@ use super::{
     queue::{
         Connect,
         server::{
-            Amendment, Batch, Connecting, Failure, Heartbeat, Inspected, Join, MAX_WATCHED, Purpose, Reply,
-            Server, SessionRow, Status, Survey, Surveyed, Token, Turn, valid_for,
+            Amendment, Batch, Connecting, Failure, GrantState, Heartbeat, Inspected, Join, MAX_WATCHED,
+            Purpose, Reply, Server, SessionRow, Status, Survey, Surveyed, Token, valid_for,
         },
     },
 };
@@ -147,8 +147,12 @@ impl Server for Redis {
         });
         let reported = reported.into_iter().map(|(entry, ticket, verdict, holder)| match verdict {
             0 => granted(entry, ticket),
-            1.. => Status { entry, ticket, turn: Turn::Behind { ahead: verdict, holder } },
-            _ => Status { entry, ticket, turn: Turn::Disagrees(u32::try_from(-verdict).unwrap_or(u32::MAX)) },
+            1.. => Status { entry, ticket, turn: GrantState::Behind { ahead: verdict, holder } },
+            _ => Status {
+                entry,
+                ticket,
+                turn: GrantState::Disagrees(u32::try_from(-verdict).unwrap_or(u32::MAX)),
+            },
         });
         statuses.extend(reported);
         Ok(Reply { is_expired: false, statuses, entries, heartbeats: heartbeats.collect() })
@@ -357,7 +361,7 @@ fn granted(entry: i64, ticket: i64) -> Status {
         run: u16::from_be_bytes([high, low]).into(),
         number: ticket.unsigned_abs() & ((1 << 48) - 1),
     };
-    Status { entry, ticket, turn: Turn::Granted(token) }
+    Status { entry, ticket, turn: GrantState::Granted(token) }
 }
 
 #[cfg(all(test, feature = "sqlx"))]

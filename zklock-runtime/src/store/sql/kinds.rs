@@ -5,7 +5,7 @@
 //! Each request is a row of `zklock_line`, and its ticket number orders it in the queue. In each
 //! expression, `l` is the row being judged.
 
-use super::server::{Batch, Join, Turn};
+use super::server::{Batch, GrantState, Join};
 use crate::kind::Kind;
 
 /// An SQL expression for the kind of the lock request in row `l`: 0 for exclusive, -1 for a reader,
@@ -64,12 +64,12 @@ impl Rule {
     }
 }
 
-/// Returns `Turn::Disagrees` if the semaphore request `entry` must be rejected because other
+/// Returns `GrantState::Disagrees` if the semaphore request `entry` must be rejected because other
 /// requests for its path use a different number of permits. `theirs` is that number, or `None` if
 /// there is no conflict. Only a request that `batch` has just added is rejected.
-pub(in crate::store) fn disagreement(batch: &Batch, entry: i64, theirs: Option<i64>) -> Option<Turn> {
+pub(in crate::store) fn disagreement(batch: &Batch, entry: i64, theirs: Option<i64>) -> Option<GrantState> {
     let theirs = u32::try_from(theirs?).ok()?;
-    batch.joins.iter().any(|join| join.entry == entry).then_some(Turn::Disagrees(theirs))
+    batch.joins.iter().any(|join| join.entry == entry).then_some(GrantState::Disagrees(theirs))
 }
 
 /// Returns the ids of the new lock requests that must be granted immediately or not at all.

@@ -47,8 +47,8 @@ use crate::{
     store::{
         QueueEntry,
         queue::server::{
-            Amendment, Batch, Connecting, Heartbeat, Inspected, Purpose, Reply, Server, SessionRow, Status,
-            Survey, Surveyed, Token, Turn,
+            Amendment, Batch, Connecting, GrantState, Heartbeat, Inspected, Purpose, Reply, Server,
+            SessionRow, Status, Survey, Surveyed, Token,
         },
         sql::kinds,
     },
@@ -289,11 +289,11 @@ fn uuid(text: &str) -> sqlx::Result<Uuid> {
 fn status(row: &SqliteRow, batch: &Batch) -> sqlx::Result<Status> {
     let ticket: i64 = row.try_get(2)?;
     let turn = if let Some(ahead) = row.try_get(3)? {
-        Turn::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
+        GrantState::Behind { ahead, holder: row.try_get::<Option<String>, _>(4)?.unwrap_or_default() }
     } else {
         let run = u32::try_from(row.try_get::<i64, _>(5)?);
         let run = run.map_err(|error| sqlx::Error::Decode(error.into()))?;
-        Turn::Granted(Token { run, number: ticket.unsigned_abs() })
+        GrantState::Granted(Token { run, number: ticket.unsigned_abs() })
     };
     let entry = row.try_get(1)?;
     let turn = kinds::disagreement(batch, entry, row.try_get(6)?).unwrap_or(turn);

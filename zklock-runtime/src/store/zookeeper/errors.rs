@@ -6,7 +6,7 @@ use crate::{background::clock::Tick, error::Error, path::LockPath};
 
 /// What an error of the client library implies about the request that caused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ErrorClass {
     /// The server received the request and did not apply it.
     Refusal,
     /// The request may or may not have been applied, because the reply was lost or is unreadable.
@@ -18,9 +18,11 @@ pub(crate) enum Kind {
 /// Classifies an error of the client library. Any error that is not a known refusal counts as
 /// unknown, because a lost reply has many forms, such as `ConnectionLoss` and `Custom` (a broken or
 /// silent connection).
-pub(crate) fn kind(error: &zk::Error) -> Kind {
+pub(crate) fn kind(error: &zk::Error) -> ErrorClass {
     match error {
-        zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => Kind::SessionOver,
+        zk::Error::SessionExpired | zk::Error::AuthFailed | zk::Error::ClientClosed => {
+            ErrorClass::SessionOver
+        }
         zk::Error::NoNode
         | zk::Error::NoAuth
         | zk::Error::BadVersion
@@ -35,17 +37,17 @@ pub(crate) fn kind(error: &zk::Error) -> Kind {
         | zk::Error::Throttled
         | zk::Error::MarshallingError
         | zk::Error::Unimplemented
-        | zk::Error::ReconfigDisabled => Kind::Refusal,
+        | zk::Error::ReconfigDisabled => ErrorClass::Refusal,
         // This includes `SessionMoved`. The server did not apply such a request, but we must retry
         // it as if the reply had been lost.
-        _ => Kind::Unknown,
+        _ => ErrorClass::Unknown,
     }
 }
 
 /// Returns whether the server refused a request, and would refuse it again. A server that throttles
 /// refuses only while it is overloaded.
 pub(crate) fn is_lasting_refusal(error: &zk::Error) -> bool {
-    kind(error) == Kind::Refusal && *error != zk::Error::Throttled
+    kind(error) == ErrorClass::Refusal && *error != zk::Error::Throttled
 }
 
 /// Returns whether `error` is an [`Error::Unavailable`] whose source is `cause`.
@@ -145,13 +147,13 @@ mod tests {
 
     #[test]
     fn an_ambiguous_error_has_an_unknown_outcome() {
-        assert_eq!(kind(&zk::Error::ConnectionLoss), Kind::Unknown);
-        assert_eq!(kind(&zk::Error::Timeout), Kind::Unknown);
-        assert_eq!(kind(&zk::Error::SessionMoved), Kind::Unknown);
-        assert_eq!(kind(&zk::Error::RuntimeInconsistent), Kind::Unknown);
-        assert_eq!(kind(&zk::Error::UnexpectedErrorCode(-4)), Kind::Unknown);
-        assert_eq!(kind(&zk::Error::NoNode), Kind::Refusal);
-        assert_eq!(kind(&zk::Error::SessionExpired), Kind::SessionOver);
+        assert_eq!(kind(&zk::Error::ConnectionLoss), ErrorClass::Unknown);
+        assert_eq!(kind(&zk::Error::Timeout), ErrorClass::Unknown);
+        assert_eq!(kind(&zk::Error::SessionMoved), ErrorClass::Unknown);
+        assert_eq!(kind(&zk::Error::RuntimeInconsistent), ErrorClass::Unknown);
+        assert_eq!(kind(&zk::Error::UnexpectedErrorCode(-4)), ErrorClass::Unknown);
+        assert_eq!(kind(&zk::Error::NoNode), ErrorClass::Refusal);
+        assert_eq!(kind(&zk::Error::SessionExpired), ErrorClass::SessionOver);
     }
 
     #[test]

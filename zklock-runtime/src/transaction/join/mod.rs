@@ -24,7 +24,7 @@ use super::{
     savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
     session,
     stale_read::stale_read_error,
-    test_transaction::Outer,
+    test_transaction::OuterConnection,
 };
 use crate::{
     error::{Cause, Error},
@@ -38,7 +38,7 @@ use crate::{
 /// The fence row stays locked until the outer transaction ends. If the lock is released or lost
 /// before then, the row lock makes the next holder's transaction wait.
 pub(crate) struct Joined<'a, DB: Database> {
-    connection: Outer<'a, DB>,
+    connection: OuterConnection<'a, DB>,
     hold: Arc<Hold>,
     /// sqlx's transaction depth before this savepoint was set.
     outer_depth: usize,
@@ -75,7 +75,7 @@ pub(crate) enum OuterOwner<DB: Database> {
 impl<'a, DB: Database> Joined<'a, DB> {
     /// Joins without a limit on the wait for the fence rows, other than the lock's `timeout`.
     pub(crate) async fn begin(
-        connection: Outer<'a, DB>,
+        connection: OuterConnection<'a, DB>,
         hold: &Arc<Hold>,
         spec: TxSpec,
         fence: &Fence,
@@ -298,7 +298,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     }
 
     pub(crate) fn is_test_transaction(&self) -> bool {
-        matches!(self.connection, Outer::Test { .. })
+        matches!(self.connection, OuterConnection::Test { .. })
     }
 
     pub(crate) fn hold(&self) -> &Arc<Hold> {

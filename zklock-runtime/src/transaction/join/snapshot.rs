@@ -8,7 +8,7 @@ use crate::{
     hold::{Certainty, Hold},
     transaction::{
         Running, Tx, TxSpec, commit::not_committed, database::Database, fence::Fence, second_connection,
-        test_transaction::Outer,
+        test_transaction::OuterConnection,
     },
 };
 
@@ -77,7 +77,8 @@ pub(crate) async fn compare<DB: Database>(
     }
     let outer_owner = OuterOwner::Ours(outer.pool().clone());
     let mut joined =
-        Joined::<DB>::begin(Outer::Given(connection), hold, FENCED, fence, outer_owner, None).await?;
+        Joined::<DB>::begin(OuterConnection::Given(connection), hold, FENCED, fence, outer_owner, None)
+            .await?;
     let stale_since = joined.stale_since.take();
     if let Some(since) = stale_since {
         outer.stale_since.get_or_init(|| since);

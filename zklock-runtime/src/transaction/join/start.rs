@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        Database, Once, Outer, TxSpec, failed,
+        Database, Once, OuterConnection, TxSpec, failed,
         fence::{Fence, Row, list::SHORT_LIST},
         rollback,
         row_wait::{Creation, RowWait, TimeLeft},
@@ -37,7 +37,7 @@ pub(crate) struct JoinStart<'a, DB: Database> {
 impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Sets the savepoint, finds zklock's tables, and prepares the fence rows of new paths.
     pub(crate) async fn new(
-        mut connection: Outer<'a, DB>,
+        mut connection: OuterConnection<'a, DB>,
         hold: &Arc<Hold>,
         spec: TxSpec,
         fence: &Fence,

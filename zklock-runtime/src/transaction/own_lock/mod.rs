@@ -32,7 +32,7 @@ use crate::{
     kind::Kind,
     options::LockOptions,
     path::list::Paths,
-    store::{Granting, Request, Reservation, Store, Turn},
+    store::{Granting, Request, Reservation, ReservationStep, Store},
 };
 
 /// How long a fair call waits before it joins the store's queue. Until then, a later call of another
@@ -160,11 +160,11 @@ impl<DB: OwnLock> Contest<DB> {
     async fn contend(&self, reply: &Sender<Arc<Hold>>) -> Option<Arc<Hold>> {
         let (mut backoff, mut until, mut has_held_back) = (HOLD_BACK, self.until, false);
         loop {
-            let must_hold_back = match self.reservation.turn() {
-                Turn::Queue => break,
-                Turn::Wait => false,
-                Turn::HoldBack => true,
-                Turn::Attempt { expected, is_held } => {
+            let must_hold_back = match self.reservation.next_step() {
+                ReservationStep::Queue => break,
+                ReservationStep::Wait => false,
+                ReservationStep::HoldBack => true,
+                ReservationStep::Attempt { expected, is_held } => {
                     // A waiter needs one free connection, and must leave another one for the bodies.
                     let waiters = self.waiters.as_ref().filter(|_| self.free_connections() > 1);
                     let permit =

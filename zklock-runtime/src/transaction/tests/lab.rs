@@ -24,7 +24,9 @@ use crate::{
     options::LockOptions,
     path::LockPath,
     token::{Ensemble, FencingToken},
-    transaction::{Begin, Connected, Fence, Origin, Outer, OuterOwner, Tx, TxSpec, database::Options},
+    transaction::{
+        Begin, Connected, Fence, Origin, OuterConnection, OuterOwner, Tx, TxSpec, database::Options,
+    },
 };
 
 pub(super) const FENCED: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
@@ -242,7 +244,7 @@ impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
     {
         match origin {
             Origin::Outer(outer) => {
-                Self::join(Outer::Given(outer), hold, spec, fence, OuterOwner::Manual(None), None)
+                Self::join(OuterConnection::Given(outer), hold, spec, fence, OuterOwner::Manual(None), None)
             }
             Origin::Pool(pool) => Box::pin(async move {
                 let connected = Connected::to(&pool, hold, fence).await?;

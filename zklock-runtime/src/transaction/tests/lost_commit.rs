@@ -150,8 +150,8 @@ async fn a_row_missing_on_another_server_does_not_prove_a_rollback() {
     let tx = lab.begin(&hold).await.unwrap();
     let Inner::Own(Some(session)) = &tx.0 else { panic!("{tx:?}") };
     let running = session.running().clone();
-    let verdict = Db::resolve(&beside.options, &running.identity, running.row.as_ref().unwrap());
-    assert_eq!(soon(verdict).await.unwrap(), None);
+    let outcome = Db::resolve(&beside.options, &running.identity, running.row.as_ref().unwrap());
+    assert_eq!(soon(outcome).await.unwrap(), None);
     let stopped = Db::stop(&beside.options, &running.identity, running.row.as_ref());
     assert!(!soon(stopped).await.unwrap(), "it is taken for ended");
     soon(tx.commit()).await.unwrap();
@@ -267,8 +267,8 @@ async fn a_missing_fence_row_does_not_prove_a_rollback<DB: TestDatabase>() {
         let Inner::Own(Some(session)) = &tx.0 else { panic!("{tx:?}") };
         let running = session.running();
         let options = running.options();
-        let verdict = DB::resolve(&options, &running.identity, running.row.as_ref().unwrap());
-        assert_eq!(soon(verdict).await.unwrap(), None);
+        let outcome = DB::resolve(&options, &running.identity, running.row.as_ref().unwrap());
+        assert_eq!(soon(outcome).await.unwrap(), None);
     }
     soon(tx.commit()).await.unwrap();
 }
@@ -549,7 +549,7 @@ async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
 async fn g12_sqlite_distinguishes_a_rollback_from_a_swept_commit() {
     use crate::{
         token::Ensemble,
-        transaction::{clean_up, database::Verdict},
+        transaction::{clean_up, database::CommitOutcome},
     };
 
     let lab = Lab::<sqlx::Sqlite>::new().await;
@@ -562,12 +562,12 @@ async fn g12_sqlite_distinguishes_a_rollback_from_a_swept_commit() {
         let resolve = async || soon(sqlx::Sqlite::resolve(&options, &running.identity, row)).await.unwrap();
         if commits {
             tx.commit().await.unwrap();
-            assert_eq!(resolve().await, Some(Verdict::Committed));
+            assert_eq!(resolve().await, Some(CommitOutcome::Committed));
             soon(clean_up(&lab.pool, Ensemble::MEMORY, Duration::ZERO)).await.unwrap();
-            assert_eq!(resolve().await, Some(Verdict::Unknown));
+            assert_eq!(resolve().await, Some(CommitOutcome::Unknown));
         } else {
             tx.rollback().await;
-            assert_eq!(resolve().await, Some(Verdict::NotCommitted));
+            assert_eq!(resolve().await, Some(CommitOutcome::NotCommitted));
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::{
     path::LockPath,
     store::queue::{
         server::{
-            Amendment, Batch, Connecting, ENDED, Failure, Heartbeat, Inspected, Reconcile, Reply, Server,
-            SessionRow, Status, Survey, Surveyed, Token, Turn,
+            Amendment, Batch, Connecting, ENDED, Failure, GrantState, Heartbeat, Inspected, Reconcile, Reply,
+            Server, SessionRow, Status, Survey, Surveyed, Token,
         },
         session::convert_error,
     },
@@ -93,7 +93,7 @@ impl World {
                 function: join.function,
             });
             let status = self.status(session, join.entry).unwrap();
-            if join.is_try && !matches!(status.turn, Turn::Granted(_)) {
+            if join.is_try && !matches!(status.turn, GrantState::Granted(_)) {
                 self.rows.entries.pop();
             }
             reply.statuses.push(status);
@@ -118,12 +118,12 @@ impl World {
         let turn =
             if own.kind.may_hold(ahead.len(), ahead.iter().all(|entry| entry.kind.shares_with(own.kind))) {
                 self.last_number += 1;
-                Turn::Granted(Token { run: 1, number: self.last_number.unsigned_abs() })
+                GrantState::Granted(Token { run: 1, number: self.last_number.unsigned_abs() })
             } else {
-                Turn::Behind { ahead: ahead.last()?.ticket, holder: "a process".to_owned() }
+                GrantState::Behind { ahead: ahead.last()?.ticket, holder: "a process".to_owned() }
             };
         let own = &mut self.rows.entries[index];
-        own.is_granted |= matches!(turn, Turn::Granted(_));
+        own.is_granted |= matches!(turn, GrantState::Granted(_));
         Some(Status { entry: id, ticket: own.ticket, turn })
     }
 

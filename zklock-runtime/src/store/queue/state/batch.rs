@@ -6,13 +6,13 @@ use std::{
     ops::Bound,
 };
 
-use super::{Entry, Grant, Granted, Leaving, QueueState, Stage};
+use super::{Entry, GrantFn, Granted, Leaving, QueueState, Stage};
 use crate::{
     background::clock::Tick,
     path::LockPath,
     store::queue::{
         limits::{Limits, Part},
-        server::{Batch, Check, Join, Reconcile, Reply, Status, Turn},
+        server::{Batch, Check, GrantState, Join, Reconcile, Reply, Status},
     },
 };
 
@@ -191,7 +191,7 @@ impl<W, H, D> QueueState<W, H, D> {
         now: Tick,
         batch: &Batch,
         reply: Reply,
-        mut grant: impl Grant<W, H>,
+        mut grant: impl GrantFn<W, H>,
     ) -> Outcome<W, H, D> {
         let left = batch.leaves.iter().filter_map(|entry_id| self.leaving.remove(entry_id)?.done).collect();
         let mut outcome = Outcome { left, refused: Vec::new(), lost: Vec::new(), has_turn: false };
@@ -213,7 +213,7 @@ impl<W, H, D> QueueState<W, H, D> {
         now: Tick,
         status: Status,
         outcome: &mut Outcome<W, H, D>,
-        grant: &mut impl Grant<W, H>,
+        grant: &mut impl GrantFn<W, H>,
     ) {
         let Status { entry: entry_id, ticket, turn } = status;
         // If the entry is unknown, its waiter left while the batch was in flight, and its removal
@@ -226,7 +226,7 @@ impl<W, H, D> QueueState<W, H, D> {
         }
         let path = entry.path.clone();
         let (ahead, holder) = match turn {
-            Turn::Granted(token) => {
+            GrantState::Granted(token) => {
                 self.last_change = now;
                 let has_waited = matches!(entry.stage, Stage::Queued { .. });
                 outcome.has_turn |= has_waited;
@@ -245,10 +245,12 @@ impl<W, H, D> QueueState<W, H, D> {
                 }
                 return;
             }
-            Turn::Disagrees(theirs) => return self.refuse(entry_id, &Refusal::Disagrees(theirs), outcome),
-            Turn::Blocked => (None, "a transaction".to_owned()),
-            Turn::BlockedBy(holder) => (None, holder),
-            Turn::Behind { ahead, holder } => (Some(ahead), holder),
+            GrantState::Disagrees(theirs) => {
+                return self.refuse(entry_id, &Refusal::Disagrees(theirs), outcome);
+            }
+            GrantState::Blocked => (None, "a transaction".to_owned()),
+            GrantState::BlockedBy(holder) => (None, holder),
+            GrantState::Behind { ahead, holder } => (Some(ahead), holder),
         };
         if entry.is_try {
             return self.refuse(entry_id, &Refusal::Busy(holder), outcome);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Entry, Grant, Granted, Leaving, QueueState, Stage};
+use super::{Entry, GrantFn, Granted, Leaving, QueueState, Stage};
 use crate::{background::clock::Tick, kind::Kind, path::LockPath};
 
 /// The longest time for which an unfair lock passes between local tasks before other processes get
@@ -33,7 +33,7 @@ impl<W, H, D> QueueState<W, H, D> {
         entry_id: i64,
         done: D,
         may_pass: bool,
-        mut grant: impl Grant<W, H>,
+        mut grant: impl GrantFn<W, H>,
     ) -> Option<D> {
         let Some(entry) = self.entries.get(&entry_id) else { return Some(done) };
         let Stage::Held { ticket, grant: last, first, .. } = entry.stage else { return Some(done) };
@@ -110,7 +110,7 @@ impl<W, H, D> QueueState<W, H, D> {
         ticket: i64,
         next: Granted,
         now: Tick,
-        grant: &mut impl Grant<W, H>,
+        grant: &mut impl GrantFn<W, H>,
     ) -> bool {
         while let Some((entry_id, entry)) = self.first(path) {
             let Stage::Queued { ticket: own, ahead: Some(ahead), .. } = entry.stage else { return false };
@@ -138,7 +138,7 @@ impl<W, H, D> QueueState<W, H, D> {
         ticket: i64,
         granted: Granted,
         first: Tick,
-        grant: &mut impl Grant<W, H>,
+        grant: &mut impl GrantFn<W, H>,
     ) -> bool {
         let Some(entry) = self.entries.get_mut(&entry_id) else { return false };
         while let Some((id, waiter)) = entry.waiters.pop_front() {

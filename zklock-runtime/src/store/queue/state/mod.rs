@@ -117,8 +117,8 @@ pub(super) struct Granted {
 }
 
 /// A function that gives the lock to a waiter. It returns `None` if the waiter has already left.
-pub(super) trait Grant<W, H>: FnMut(&LockPath, Granted, W) -> Option<H> {}
-impl<W, H, F: FnMut(&LockPath, Granted, W) -> Option<H>> Grant<W, H> for F {}
+pub(super) trait GrantFn<W, H>: FnMut(&LockPath, Granted, W) -> Option<H> {}
+impl<W, H, F: FnMut(&LockPath, Granted, W) -> Option<H>> GrantFn<W, H> for F {}
 
 impl<W, H, D> QueueState<W, H, D> {
     pub(super) fn new() -> Self {

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::{
-    super::server::{Batch, Heartbeat, Join, Reply, Status, Turn},
+    super::server::{Batch, GrantState, Heartbeat, Join, Reply, Status},
     batch::MAX_RECONCILED,
     handover::{BACKLOG, TIME_SLICE},
     *,
@@ -89,10 +89,10 @@ impl FakeServer {
             };
             let ahead = self.rows.iter().filter(|row| row.0 == path && row.1 < ticket).map(|row| row.1).max();
             let turn = if let Some(ahead) = ahead {
-                Turn::Behind { ahead, holder: "somebody".to_owned() }
+                GrantState::Behind { ahead, holder: "somebody".to_owned() }
             } else {
                 self.last_ticket += 1;
-                Turn::Granted(Token { run: 1, number: self.last_ticket.unsigned_abs() })
+                GrantState::Granted(Token { run: 1, number: self.last_ticket.unsigned_abs() })
             };
             if is_try && ahead.is_some() {
                 self.rows.retain(|row| row.1 != ticket);

@@ -4,12 +4,12 @@ use zookeeper_client as zk;
 
 use super::{
     Action, State,
-    contender::{Birth, Own, Phase, Turn},
+    contender::{Birth, Own, Phase, WaiterStep},
     decide::{Decision, decide},
     server::{Name, Node, Part},
     setup::{Mutation, Proof, Setup},
 };
-use crate::store::zookeeper::errors::{self, Kind};
+use crate::store::zookeeper::errors::{self, ErrorClass};
 
 impl State {
     pub(super) fn acquire_actions(&self, setup: &Setup, actions: &mut Vec<Action>) {
@@ -34,14 +34,21 @@ impl State {
                     Birth::Made { .. } => actions.push(Action::Deliver(who)),
                 },
                 Phase::Queue { own, turn } => match turn {
-                    Turn::Look { .. } | Turn::Transactions | Turn::Watch { .. } if is_answered => {
+                    WaiterStep::Look { .. } | WaiterStep::Transactions | WaiterStep::Watch { .. }
+                        if is_answered =>
+                    {
                         actions.push(Action::Execute(who));
                     }
-                    Turn::First | Turn::Next | Turn::Behind { .. } | Turn::Missing => {
+                    WaiterStep::First
+                    | WaiterStep::Next
+                    | WaiterStep::Behind { .. }
+                    | WaiterStep::Missing => {
                         actions.push(Action::Deliver(who));
                     }
-                    Turn::Unconfirmed if self.is_valid(client) => actions.push(Action::Deliver(who)),
-                    Turn::Waits { .. } | Turn::Memory { .. } if is_alive && !self.shows(client, own) => {
+                    WaiterStep::Unconfirmed if self.is_valid(client) => actions.push(Action::Deliver(who)),
+                    WaiterStep::Waits { .. } | WaiterStep::Memory { .. }
+                        if is_alive && !self.shows(client, own) =>
+                    {
                         actions.push(Action::OwnGone(who));
                     }
                     _ => {}
@@ -84,9 +91,9 @@ impl State {
             Phase::Birth { step: Birth::Find, cancelled } => self.find(setup, who, cancelled),
             Phase::Queue { own, turn } => {
                 let (own, turn) = match turn {
-                    Turn::Look { synced } => self.look(setup, client, own, synced),
-                    Turn::Transactions => (own, self.ask_transactions(client, own)),
-                    Turn::Watch { before, next } => (own, self.watch(setup, client, before, next)),
+                    WaiterStep::Look { synced } => self.look(setup, client, own, synced),
+                    WaiterStep::Transactions => (own, self.ask_transactions(client, own)),
+                    WaiterStep::Watch { before, next } => (own, self.watch(setup, client, before, next)),
                     turn => unreachable!("{turn:?} asks for nothing"),
                 };
                 self.contenders[who].phase = Phase::Queue { own, turn };
@@ -108,7 +115,7 @@ impl State {
                 self.contenders[who].phase = Phase::Birth { step: Birth::Made { own, alone }, cancelled };
             }
             Err((part, error)) => {
-                debug_assert_eq!(errors::kind(&error), Kind::Refusal);
+                debug_assert_eq!(errors::kind(&error), ErrorClass::Refusal);
                 match part {
                     Part::Directory => self.clients[client].directory_exists = true,
                     Part::Contender => self.clients[client].directory_is_missing(),
@@ -126,16 +133,16 @@ impl State {
     /// Handles a connection loss while `who` waits for the reply to its create.
     pub(super) fn lose_create(&mut self, setup: &Setup, who: usize, cancelled: bool) {
         match errors::kind(&zk::Error::ConnectionLoss) {
-            Kind::Unknown if setup.has(Mutation::LostCreateForgotten) => {
+            ErrorClass::Unknown if setup.has(Mutation::LostCreateForgotten) => {
                 if cancelled {
                     self.leave(who);
                 } else {
                     self.contenders[who].restart();
                 }
             }
-            Kind::Unknown => self.contenders[who].phase = Phase::Birth { step: Birth::Find, cancelled },
+            ErrorClass::Unknown => self.contenders[who].phase = Phase::Birth { step: Birth::Find, cancelled },
             // The caller gets an error.
-            Kind::Refusal | Kind::SessionOver => self.leave(who),
+            ErrorClass::Refusal | ErrorClass::SessionOver => self.leave(who),
         }
     }
 
@@ -195,16 +202,17 @@ impl State {
                 }
                 self.born(setup, who, own, alone, cancelled);
             }
-            Phase::Queue { own, turn: Turn::First | Turn::Next } => self.grant(setup, who, own),
-            Phase::Queue { own, turn: Turn::Unconfirmed } => {
-                self.contenders[who].phase = Phase::Queue { own, turn: Turn::Look { synced: false } };
+            Phase::Queue { own, turn: WaiterStep::First | WaiterStep::Next } => self.grant(setup, who, own),
+            Phase::Queue { own, turn: WaiterStep::Unconfirmed } => {
+                self.contenders[who].phase = Phase::Queue { own, turn: WaiterStep::Look { synced: false } };
             }
-            Phase::Queue { own, turn: Turn::Behind { before, next } } => {
+            Phase::Queue { own, turn: WaiterStep::Behind { before, next } } => {
                 let is_local = setup.hand_over && self.is_in_memory(setup, client, before);
-                let turn = if is_local { Turn::Memory { before } } else { Turn::Watch { before, next } };
+                let turn =
+                    if is_local { WaiterStep::Memory { before } } else { WaiterStep::Watch { before, next } };
                 self.contenders[who].phase = Phase::Queue { own, turn };
             }
-            Phase::Queue { turn: Turn::Missing, .. } => self.own_gone(setup, who),
+            Phase::Queue { turn: WaiterStep::Missing, .. } => self.own_gone(setup, who),
             phase => unreachable!("{phase:?} waits for no answer"),
         }
     }
@@ -226,8 +234,8 @@ impl State {
             self.grant(setup, who, own);
         } else {
             let turn = match self.neighbour_before(setup, who, own) {
-                Some(before) => Turn::Memory { before },
-                None => Turn::Look { synced: false },
+                Some(before) => WaiterStep::Memory { before },
+                None => WaiterStep::Look { synced: false },
             };
             self.contenders[who].phase = Phase::Queue { own, turn };
         }
@@ -239,7 +247,7 @@ impl State {
         if is_valid || setup.has(Mutation::GrantWithoutValidity) {
             self.hold(who, own);
         } else {
-            self.contenders[who].phase = Phase::Queue { own, turn: Turn::Unconfirmed };
+            self.contenders[who].phase = Phase::Queue { own, turn: WaiterStep::Unconfirmed };
         }
     }
 
@@ -250,7 +258,7 @@ impl State {
     }
 
     /// Lists the directory and decides the contender's next step.
-    fn look(&mut self, setup: &Setup, client: usize, mut own: Own, synced: bool) -> (Own, Turn) {
+    fn look(&mut self, setup: &Setup, client: usize, mut own: Own, synced: bool) -> (Own, WaiterStep) {
         if synced && self.clients[client].at_follower && !self.server.is_deserted {
             self.catch_up();
         }
@@ -258,34 +266,34 @@ impl State {
         let nodes = *self.view(client);
         own.alone = nodes.len() <= 1;
         let turn = match decide(setup.mutation, &nodes, own.name, false) {
-            Decision::First => Turn::First,
-            Decision::Unclear => Turn::Transactions,
-            Decision::Behind { before, next } => Turn::Behind { before, next },
-            Decision::Missing if synced => Turn::Missing,
-            Decision::Missing => Turn::Look { synced: true },
+            Decision::First => WaiterStep::First,
+            Decision::Unclear => WaiterStep::Transactions,
+            Decision::Behind { before, next } => WaiterStep::Behind { before, next },
+            Decision::Missing if synced => WaiterStep::Missing,
+            Decision::Missing => WaiterStep::Look { synced: true },
         };
         (own, turn)
     }
 
-    fn ask_transactions(&mut self, client: usize, own: Own) -> Turn {
+    fn ask_transactions(&mut self, client: usize, own: Own) -> WaiterStep {
         self.note_read(client);
         match decide(None, self.view(client), own.name, true) {
-            Decision::First => Turn::First,
-            Decision::Behind { before, next } => Turn::Behind { before, next },
-            Decision::Missing | Decision::Unclear => Turn::Look { synced: true },
+            Decision::First => WaiterStep::First,
+            Decision::Behind { before, next } => WaiterStep::Behind { before, next },
+            Decision::Missing | Decision::Unclear => WaiterStep::Look { synced: true },
         }
     }
 
     /// Reads and watches the predecessor's node in one step.
-    fn watch(&mut self, setup: &Setup, client: usize, before: Name, next: bool) -> Turn {
+    fn watch(&mut self, setup: &Setup, client: usize, before: Name, next: bool) -> WaiterStep {
         self.note_read(client);
         let is_there = self.view(client).iter().any(|node| node.name == before);
         if is_there || setup.has(Mutation::WatchUnread) {
-            Turn::Waits { before, next, armed: is_there }
+            WaiterStep::Waits { before, next, armed: is_there }
         } else if next && setup.hand_over {
-            Turn::Next
+            WaiterStep::Next
         } else {
-            Turn::Look { synced: false }
+            WaiterStep::Look { synced: false }
         }
     }
 

@@ -20,7 +20,7 @@ pub(super) enum Phase {
     },
     Queue {
         own: Own,
-        turn: Turn,
+        turn: WaiterStep,
     },
     /// The lock was granted and not yet released. It counts as held only while the lease is valid.
     Held(Own),
@@ -42,7 +42,7 @@ pub(super) enum Birth {
 
 /// A waiting contender's next step.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) enum Turn {
+pub(super) enum WaiterStep {
     /// List the directory, after a `sync` if the last listing omitted our node.
     Look { synced: bool },
     /// Read which transactions created the nodes.

@@ -48,7 +48,7 @@ mod tests;
 
 use self::{
     client::Client,
-    contender::{Contender, Job, Phase, Turn},
+    contender::{Contender, Job, Phase, WaiterStep},
     fixed::Fixed,
     server::{Directory, Nodes, Server, SessionId, Zxid},
     setup::{Faults, Setup},
@@ -240,11 +240,15 @@ impl State {
     /// uses.
     fn fire_watches(&mut self, setup: &Setup) {
         for who in 0..self.contenders.len() {
-            if let Phase::Queue { own, turn: Turn::Waits { before, next, armed: true } } =
+            if let Phase::Queue { own, turn: WaiterStep::Waits { before, next, armed: true } } =
                 self.contenders[who].phase
                 && !self.view(setup.client_of[who].into()).iter().any(|node| node.name == before)
             {
-                let turn = if next && setup.hand_over { Turn::Next } else { Turn::Look { synced: false } };
+                let turn = if next && setup.hand_over {
+                    WaiterStep::Next
+                } else {
+                    WaiterStep::Look { synced: false }
+                };
                 self.contenders[who].phase = Phase::Queue { own, turn };
             }
         }

@@ -5,11 +5,11 @@ use zookeeper_client as zk;
 use super::{
     Action, State,
     client::Client,
-    contender::{Job, Own, Phase, Turn},
+    contender::{Job, Own, Phase, WaiterStep},
     server::Name,
     setup::{Mutation, Setup},
 };
-use crate::store::zookeeper::errors::{self, Kind};
+use crate::store::zookeeper::errors::{self, ErrorClass};
 
 impl State {
     pub(super) fn release_actions(&self, actions: &mut Vec<Action>) {
@@ -116,7 +116,7 @@ impl State {
         match self.server.delete(job.name, job.with_directory) {
             Ok(()) | Err((_, zk::Error::NoNode)) => {}
             Err((_, error)) => {
-                debug_assert_eq!(errors::kind(&error), Kind::Refusal);
+                debug_assert_eq!(errors::kind(&error), ErrorClass::Refusal);
                 job.with_directory = false;
                 self.jobs.push(job);
             }
@@ -159,7 +159,9 @@ impl State {
     fn neighbour_behind(&self, setup: &Setup, before: Name) -> Option<(usize, Own)> {
         let client = usize::from(setup.client_of[usize::from(before.who)]);
         setup.contenders_of(client).find_map(|who| match self.contenders[who].phase {
-            Phase::Queue { own, turn: Turn::Memory { before: its } } if its == before => Some((who, own)),
+            Phase::Queue { own, turn: WaiterStep::Memory { before: its } } if its == before => {
+                Some((who, own))
+            }
             _ => None,
         })
     }
@@ -173,11 +175,12 @@ impl State {
     pub(super) fn forget_neighbour(&mut self, setup: &Setup, who: usize) {
         let client = usize::from(setup.client_of[who]);
         for behind in setup.contenders_of(client) {
-            if let Phase::Queue { own, turn: Turn::Memory { before } } = self.contenders[behind].phase
+            if let Phase::Queue { own, turn: WaiterStep::Memory { before } } = self.contenders[behind].phase
                 && !self.is_in_memory(setup, client, before)
                 && !(setup.has(Mutation::HandOverByRevoked) && self.is_ended(before))
             {
-                self.contenders[behind].phase = Phase::Queue { own, turn: Turn::Look { synced: false } };
+                self.contenders[behind].phase =
+                    Phase::Queue { own, turn: WaiterStep::Look { synced: false } };
             }
         }
     }

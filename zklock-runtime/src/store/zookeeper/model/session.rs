@@ -5,11 +5,11 @@ use zookeeper_client as zk;
 use super::{
     Action, State,
     client::Client,
-    contender::{Birth, Phase, Turn},
+    contender::{Birth, Phase, WaiterStep},
     server::SessionId,
     setup::{Mutation, Proof, Setup},
 };
-use crate::store::zookeeper::errors::{self, Kind};
+use crate::store::zookeeper::errors::{self, ErrorClass};
 
 impl State {
     pub(super) fn session_actions(&self, setup: &Setup, actions: &mut Vec<Action>) {
@@ -123,8 +123,12 @@ impl State {
                 Phase::Birth { step: Birth::Ask { .. } | Birth::Made { .. }, cancelled } => {
                     self.lose_create(setup, who, cancelled);
                 }
-                Phase::Queue { own, turn: Turn::First | Turn::Behind { .. } | Turn::Missing } => {
-                    self.contenders[who].phase = Phase::Queue { own, turn: Turn::Look { synced: false } };
+                Phase::Queue {
+                    own,
+                    turn: WaiterStep::First | WaiterStep::Behind { .. } | WaiterStep::Missing,
+                } => {
+                    self.contenders[who].phase =
+                        Phase::Queue { own, turn: WaiterStep::Look { synced: false } };
                 }
                 _ => {}
             }
@@ -181,7 +185,7 @@ impl State {
 
     /// Ends a client's session. All its holds end, and its waiters start again on the next session.
     pub(super) fn start_over(&mut self, setup: &Setup, client: usize) {
-        if errors::kind(&zk::Error::SessionExpired) != Kind::SessionOver {
+        if errors::kind(&zk::Error::SessionExpired) != ErrorClass::SessionOver {
             return;
         }
         let before = self.clients[client];

@@ -23,7 +23,7 @@ use crate::{
                 self,
                 write::{Failure, Step, Write, Written},
             },
-            errors::{AttemptError, Kind, kind, undeletable},
+            errors::{AttemptError, ErrorClass, kind, undeletable},
             mutex::unfair::local_queue::Going,
             session::Session,
         },
@@ -231,25 +231,25 @@ impl Job {
         };
         let Err(Failure { step, error, .. }) = answer else { return Outcome::Done };
         match kind(&error) {
-            Kind::SessionOver => Outcome::Done,
+            ErrorClass::SessionOver => Outcome::Done,
             // The directory is no longer empty, or we may not delete it. Delete only the node, and
             // let the server remove the container later.
-            Kind::Refusal if step == Step::Directory => {
+            ErrorClass::Refusal if step == Step::Directory => {
                 if let Some(directory) = directory {
                     self.session.directories.mark_shared(&directory);
                 }
                 Outcome::Otherwise
             }
-            Kind::Refusal if error == zk::Error::NoNode => Outcome::Done,
+            ErrorClass::Refusal if error == zk::Error::NoNode => Outcome::Done,
             // Either the node is another holder's, or another client wrote to ours. Check which
             // before retrying.
-            Kind::Refusal if error == zk::Error::BadVersion => {
+            ErrorClass::Refusal if error == zk::Error::BadVersion => {
                 self.is_certain = false;
                 Outcome::Otherwise
             }
-            Kind::Refusal if error == zk::Error::Throttled => Outcome::NotDone,
-            Kind::Refusal => Outcome::Refused(error),
-            Kind::Unknown => {
+            ErrorClass::Refusal if error == zk::Error::Throttled => Outcome::NotDone,
+            ErrorClass::Refusal => Outcome::Refused(error),
+            ErrorClass::Unknown => {
                 self.is_certain = false;
                 Outcome::Unknown
             }

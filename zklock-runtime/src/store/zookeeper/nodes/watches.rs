@@ -28,7 +28,7 @@ pub(crate) struct Watched(Option<(Arc<str>, BoxFuture<zk::EventType>)>);
 /// Selects the kind of watch, and so its priority. The server notifies data watches before child
 /// watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum WatchPriority {
     /// A data watch, for a node whose deletion may give us the lock.
     First,
     /// A child watch, for a node whose deletion gives the lock to another waiter, which should be
@@ -43,7 +43,7 @@ impl Watched {
         &mut self,
         attempt: &Attempt<'_>,
         name: Option<&Arc<str>>,
-        turn: Turn,
+        priority: WatchPriority,
     ) -> Result<bool, AttemptError> {
         let Some(name) = name else {
             self.0 = None;
@@ -54,10 +54,10 @@ impl Watched {
         }
         let (session, node) = (attempt.session, format!("{}/{name}", attempt.node()));
         let event = match session.watch_budget.others.try_take(session.length_from_root(&node)) {
-            Some(permit) => watch(session, &node, turn, permit).await?.map_err(|error| {
+            Some(permit) => watch(session, &node, priority, permit).await?.map_err(|error| {
                 AttemptError::from(refused(Some(attempt.path()), "READ", &attempt.full(&node), error))
             })?,
-            None => Some(Box::pin(watch_later(session.clone(), node, turn)) as _),
+            None => Some(Box::pin(watch_later(session.clone(), node, priority)) as _),
         };
         self.0 = event.map(|event| (name.clone(), event));
         Ok(self.0.is_some())
@@ -158,17 +158,17 @@ async fn is_ready<T>(future: impl Future<Output = T>) -> Option<T> {
 async fn watch(
     session: &Arc<Session>,
     node: &str,
-    turn: Turn,
+    priority: WatchPriority,
     permit: WatchPermit,
 ) -> Result<Result<Option<BoxFuture<zk::EventType>>, zk::Error>, AttemptError> {
     // Set the watch with a read request. An `exists` request would leave a watch on the server even
     // if the node is gone.
     let read = session.ask(|client| async move {
-        match turn {
-            Turn::First => {
+        match priority {
+            WatchPriority::First => {
                 client.get_and_watch_data(node).await.map(|(_, _, watcher)| client.wrap_watcher(watcher))
             }
-            Turn::Later => {
+            WatchPriority::Later => {
                 client.list_and_watch_children(node).await.map(|(_, watcher)| client.wrap_watcher(watcher))
             }
         }
@@ -193,14 +193,14 @@ async fn watch(
 
 /// Waits for an event on a node when the session has reached its limit for watches. Polls the node
 /// until a watch becomes available.
-async fn watch_later(session: Arc<Session>, node: String, turn: Turn) -> zk::EventType {
+async fn watch_later(session: Arc<Session>, node: String, priority: WatchPriority) -> zk::EventType {
     let path = &*node;
     let permit = match wait_for_permit(&session, &session.watch_budget.others, path, None).await {
         Ok(Some(permit)) => permit,
         Ok(None) => return zk::EventType::NodeDeleted,
         Err(_) => return zk::EventType::Session,
     };
-    match watch(&session, path, turn, permit).await {
+    match watch(&session, path, priority, permit).await {
         Ok(Ok(Some(event))) => event.await,
         Ok(Ok(None)) => zk::EventType::NodeDeleted,
         // The watch could not be set. Report a generic event, so that the waiter lists the

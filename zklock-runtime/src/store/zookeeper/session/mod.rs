@@ -57,7 +57,7 @@ use self::{
 use super::{
     batch::Batcher,
     config::Config,
-    errors::{AttemptError, Kind, is_lasting_refusal, kind, parent, refused},
+    errors::{AttemptError, ErrorClass, is_lasting_refusal, kind, parent, refused},
     mutex::{fair::directories::Directories, unfair::local_queue::LocalQueues},
     nodes::{exists, janitor::Janitor, node::Node},
 };
@@ -243,9 +243,9 @@ impl Session {
             match self.answer(question(client)).await.ok_or(AttemptError::SessionOver)? {
                 Ok(answer) => return Ok(Ok(answer)),
                 Err(error) => match kind(&error) {
-                    Kind::SessionOver => return Err(AttemptError::SessionOver),
-                    Kind::Refusal if error != zk::Error::Throttled => return Ok(Err(error)),
-                    Kind::Refusal | Kind::Unknown => backoff.pause().await,
+                    ErrorClass::SessionOver => return Err(AttemptError::SessionOver),
+                    ErrorClass::Refusal if error != zk::Error::Throttled => return Ok(Err(error)),
+                    ErrorClass::Refusal | ErrorClass::Unknown => backoff.pause().await,
                 },
             }
         }

@@ -66,7 +66,7 @@ impl Pair {
                 Err(zk::Error::NoNode) => with_directory = true,
                 Err(zk::Error::NodeExists) if with_directory => with_directory = false,
                 Err(zk::Error::Throttled) => backoff.pause().await,
-                Err(error) if errors::kind(&error) == errors::Kind::Refusal => {
+                Err(error) if errors::kind(&error) == errors::ErrorClass::Refusal => {
                     return Err(not_created(attempt, with_directory, error));
                 }
                 Err(_) => match Self::find(session, path, uuid).await {

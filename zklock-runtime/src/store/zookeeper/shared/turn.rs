@@ -9,7 +9,7 @@ use crate::{
         call::{attempt::Attempt, progress::Stage},
         errors::AttemptError,
         mutex::fair::order::is_in_order,
-        nodes::watches::{Turn, Watched},
+        nodes::watches::{WatchPriority, Watched},
         session::Session,
         ttl::record::expire,
     },
@@ -111,8 +111,8 @@ async fn wait_for(attempt: &Attempt<'_>, blocker: &Entry) -> Result<(), AttemptE
     attempt.must_wait(None)?;
     attempt.set_stage(Stage::Queueing);
     let mut watched = Watched::default();
-    // `Turn::Later` sets a child watch, which fires on a delete but not on a TTL renewal.
-    if watched.ensure_watch(attempt, Some(&Arc::from(blocker.telling_name())), Turn::Later).await? {
+    // `WatchPriority::Later` sets a child watch, which fires on a delete but not on a TTL renewal.
+    if watched.ensure_watch(attempt, Some(&Arc::from(blocker.telling_name())), WatchPriority::Later).await? {
         let _ = tokio::time::timeout(left, watched.changed()).await;
     }
     Ok(())

@@ -7,13 +7,13 @@ use sqlx::{
     query, raw_sql,
 };
 
-use super::{IDENTIFY, Identity, Origin};
+use super::{IDENTIFY, Identity, ServerInfo};
 use crate::{
     background::clock::Tick,
     error::code::my,
     store::mysql::SETTINGS,
     transaction::{
-        database::{Abort, Options, Verdict},
+        database::{Abort, CommitOutcome, Options},
         fence::{Row, Stored},
     },
 };
@@ -75,15 +75,15 @@ impl Abort for MySql {
         options: &Options<Self>,
         identity: &Identity,
         row: &Row,
-    ) -> sqlx::Result<Option<Verdict>> {
+    ) -> sqlx::Result<Option<CommitOutcome>> {
         let Some(origin) = identity.origin.lock().clone() else { return Ok(None) };
         let mut connection = connect(options).await?;
         let stored = locked(&mut connection, row, origin.database.as_deref()).await?;
         let reached = reach(&mut connection, &origin).await?;
         // If the fence row was not found, for example because this is another database, the locking
         // read did not wait for the transaction. The outcome then stays unknown.
-        let mut verdict = stored.map(|stored| row.verdict(&stored));
-        if verdict == Some(Verdict::Committed) {
+        let mut outcome = stored.map(|stored| row.commit_outcome(&stored));
+        if outcome == Some(CommitOutcome::Committed) {
             // InnoDB shows a commit and releases its locks before the commit is on disk or replicated.
             let committing = format!(
                 "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {} AND INFO = 'COMMIT'",
@@ -94,11 +94,11 @@ impl Abort for MySql {
             {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
-        } else if verdict.is_some() && has_nontransactional_tables(&mut connection).await? {
-            verdict = Some(Verdict::MaybePartial);
+        } else if outcome.is_some() && has_nontransactional_tables(&mut connection).await? {
+            outcome = Some(CommitOutcome::MaybePartial);
         }
         let _ = connection.close().await;
-        Ok(verdict.filter(|&verdict| verdict == Verdict::Committed || reached != Reach::Nothing))
+        Ok(outcome.filter(|&outcome| outcome == CommitOutcome::Committed || reached != Reach::Nothing))
     }
 }
 
@@ -126,8 +126,8 @@ enum Reach {
     Nothing,
 }
 
-async fn reach(connection: &mut MySqlConnection, origin: &Origin) -> sqlx::Result<Reach> {
-    let own = Origin::read(&raw_sql(IDENTIFY).fetch_one(&mut *connection).await?, Tick::now())?;
+async fn reach(connection: &mut MySqlConnection, origin: &ServerInfo) -> sqlx::Result<Reach> {
+    let own = ServerInfo::read(&raw_sql(IDENTIFY).fetch_one(&mut *connection).await?, Tick::now())?;
     if own.server != origin.server {
         return Ok(Reach::Nothing);
     }

@@ -36,7 +36,7 @@ mod snapshot;
 /// `KILL` may be on its way.
 #[derive(Debug)]
 pub struct Identity {
-    origin: Mutex<Option<Origin>>,
+    origin: Mutex<Option<ServerInfo>>,
     /// A transaction that takes its own lock inserts a temporary row that names the holder. This is
     /// the statement that deletes that row before COMMIT.
     delete_label: Mutex<Option<String>>,
@@ -48,7 +48,7 @@ pub struct Identity {
 }
 
 #[derive(Clone, Debug)]
-struct Origin {
+struct ServerInfo {
     connection: u64,
     /// The server's host name, port and server id. MariaDB has no globally unique id, so this is
     /// the best available.
@@ -260,7 +260,7 @@ const IDENTIFY: &str =
     "SELECT CONNECTION_ID(), DATABASE(), CONCAT_WS(' ', @@hostname, @@port, @@server_id), UUID_SHORT()";
 
 /// An expression that identifies the connection's server and its current database. The server's start
-/// time (see [`Origin::started`]) separates servers that have the same name.
+/// time (see [`ServerInfo::started`]) separates servers that have the same name.
 const LOCATION: &str =
     "CAST(CONCAT_WS(' ', @@hostname, @@port, @@server_id, UUID_SHORT() >> 24, HEX(DATABASE())) AS BINARY)";
 
@@ -292,7 +292,7 @@ async fn identify(
         match reply? {
             Either::Right(row) => {
                 if let Some(identity) = identity {
-                    *identity.origin.lock() = Some(Origin::read(&row, since)?);
+                    *identity.origin.lock() = Some(ServerInfo::read(&row, since)?);
                 }
             }
             Either::Left(done) => matched = done.rows_affected(),
@@ -323,7 +323,7 @@ async fn replies(connection: &mut MySqlConnection, text: String) -> sqlx::Result
     Ok(all)
 }
 
-impl Origin {
+impl ServerInfo {
     /// Decodes a row with the columns of [`IDENTIFY`].
     fn read(row: &MySqlRow, since: Tick) -> sqlx::Result<Self> {
         Ok(Self {

@@ -25,7 +25,7 @@ use sqlx::{
 };
 use sqlx_core::transaction::TransactionManager;
 
-use super::{Hex, IDENTIFY, Origin, fence::insert_row, once, set_limits, update};
+use super::{Hex, IDENTIFY, ServerInfo, fence::insert_row, once, set_limits, update};
 use crate::{
     background::clock::Tick,
     error::code::my,
@@ -85,7 +85,7 @@ impl OwnLock for MySql {
             }
             updates.extend(["; ", &update(&row)]);
         }
-        let origin = Origin::read(status, since)?;
+        let origin = ServerInfo::read(status, since)?;
         *attempt.identity.origin.lock() = Some(origin.clone());
         let is_claimed = write(connection, attempt, status, &origin, &updates).await?;
         Ok(TakeOutcome::Taken { token, is_claimed })
@@ -130,7 +130,7 @@ async fn write(
     connection: &mut MySqlConnection,
     attempt: &Attempt<'_, MySql>,
     status: &MySqlRow,
-    origin: &Origin,
+    origin: &ServerInfo,
     updates: &str,
 ) -> sqlx::Result<bool> {
     let &Attempt { targets, identity, once, process, function, .. } = attempt;

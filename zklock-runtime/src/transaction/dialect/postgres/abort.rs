@@ -7,12 +7,12 @@ use sqlx::{
     query, query_scalar, raw_sql,
 };
 
-use super::{Identity, Origin};
+use super::{Identity, ServerInfo};
 use crate::{
     error::code::pg,
     store::postgres::signal::{Delivery, Signal},
     transaction::{
-        database::{Abort, Options, Verdict},
+        database::{Abort, CommitOutcome, Options},
         fence::{FenceTable, Row, Stored},
     },
 };
@@ -33,7 +33,7 @@ impl Abort for Postgres {
         // exclusive holder, and would otherwise terminate this connection.
         query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key).execute(&mut connection).await?;
         let origin = identity.origin.lock().clone();
-        if let (true, Some(Origin { xid: Some(xid), .. })) = (is_found, &origin) {
+        if let (true, Some(ServerInfo { xid: Some(xid), .. })) = (is_found, &origin) {
             // The transaction was still open when it was terminated, so the user's function had not
             // committed it. The status `aborted` then proves that all of the function's writes were
             // undone.
@@ -41,7 +41,7 @@ impl Abort for Postgres {
             identity.undone.store(is_undone, Ordering::Relaxed);
         }
         let confirmed = match origin {
-            Some(Origin { server, .. }) if !is_found => server == started(&mut connection).await?,
+            Some(ServerInfo { server, .. }) if !is_found => server == started(&mut connection).await?,
             // There are two cases here. Either the transaction was found and has now ended, or its
             // first statement never returned. In the second case, the user's function never started and
             // so wrote nothing.
@@ -64,10 +64,10 @@ impl Abort for Postgres {
         options: &Options<Self>,
         identity: &Identity,
         row: &Row,
-    ) -> sqlx::Result<Option<Verdict>> {
+    ) -> sqlx::Result<Option<CommitOutcome>> {
         let Some(origin) = identity.origin.lock().clone() else { return Ok(None) };
         let mut connection = connect(options).await?;
-        let mut verdict = None;
+        let mut outcome = None;
         let is_original = origin.server == started(&mut connection).await?;
         if let Some(xid) = origin.xid.filter(|_| is_original) {
             // The transaction holds this advisory lock until it ends, so this statement waits for its
@@ -77,31 +77,31 @@ impl Abort for Postgres {
                 Err(error) if pg::is(&error, &[pg::LOCK_NOT_AVAILABLE]) => return Ok(None),
                 outcome => outcome.map(drop)?,
             }
-            verdict = match status(&mut connection, xid).await?.as_deref() {
+            outcome = match status(&mut connection, xid).await?.as_deref() {
                 Some("committed") if predates(&mut connection, LAST_CRASH, identity).await? => {
-                    Some(Verdict::Committed)
+                    Some(CommitOutcome::Committed)
                 }
-                Some("aborted") => Some(Verdict::NotCommitted),
+                Some("aborted") => Some(CommitOutcome::NotCommitted),
                 _ => None,
             };
         }
-        if verdict.is_none() {
+        if outcome.is_none() {
             // The transaction id did not reveal the outcome, so read the fence row, which the
             // transaction kept locked until it ended. If the row is not found, the read did not wait
             // for the transaction, and the outcome stays unknown.
-            verdict = locked(&mut connection, row, &origin).await?.map(|stored| row.verdict(&stored));
+            outcome = locked(&mut connection, row, &origin).await?.map(|stored| row.commit_outcome(&stored));
         }
         // A server with another start time is either the original one after a restart, or a different
         // server. If it was running before the transaction began, it is a different one, and may have
         // missed the commit.
         if !is_original
-            && verdict != Some(Verdict::Committed)
+            && outcome != Some(CommitOutcome::Committed)
             && predates(&mut connection, "pg_postmaster_start_time()", identity).await?
         {
-            verdict = None;
+            outcome = None;
         }
         leave(connection).await;
-        Ok(verdict)
+        Ok(outcome)
     }
 }
 
@@ -118,7 +118,7 @@ async fn predates(connection: &mut PgConnection, time: &str, identity: &Identity
     Ok(age.is_some_and(|age| age > identity.since.elapsed().as_secs_f64()))
 }
 
-/// Returns the server's start time, in the format of [`Origin`]'s `server` field.
+/// Returns the server's start time, in the format of [`ServerInfo`]'s `server` field.
 async fn started(connection: &mut PgConnection) -> sqlx::Result<i64> {
     query("SELECT pg_postmaster_start_time()").fetch_one(connection).await?.try_get_unchecked(0)
 }
@@ -179,7 +179,11 @@ async fn status(connection: &mut PgConnection, xid: i64) -> sqlx::Result<Option<
 /// Reads the fence row with `FOR UPDATE`, which waits until no other transaction has it locked. It
 /// uses the table and role that `origin` recorded, because this connection lacks the pool's search
 /// path and role.
-async fn locked(connection: &mut PgConnection, row: &Row, origin: &Origin) -> sqlx::Result<Option<Stored>> {
+async fn locked(
+    connection: &mut PgConnection,
+    row: &Row,
+    origin: &ServerInfo,
+) -> sqlx::Result<Option<Stored>> {
     // Select the role first, because it decides how the table's name must be qualified.
     let role = origin.role.as_deref().unwrap_or("none");
     query("SELECT set_config('role', $1, true)").bind(role).execute(&mut *connection).await?;

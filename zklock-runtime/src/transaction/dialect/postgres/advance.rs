@@ -11,7 +11,7 @@ use sqlx::{
 };
 
 use super::{
-    Identity, Origin,
+    Identity, ServerInfo,
     limits::PendingLimits,
     plans::FRESH_PLAN,
     schemas::{IS_SPLIT, lock_key},
@@ -76,7 +76,7 @@ pub(super) fn record(identity: &Identity, advanced: &PgRow) -> sqlx::Result<()> 
     record_default(identity.by_index.load(Ordering::Relaxed), isolation == "serializable");
     identity.lock_order.lock().record(isolation, advanced.try_get(6)?);
     let role = Some(advanced.try_get::<&str, _>(5)?).filter(|role| *role != "none").map(str::to_owned);
-    let origin = Origin {
+    let origin = ServerInfo {
         xid: Some(advanced.try_get(2)?),
         table: Some(advanced.try_get(3)?),
         role,
@@ -107,11 +107,15 @@ pub(super) fn record_identity(identity: &Identity, told: &PgRow) -> sqlx::Result
     Ok(())
 }
 
-fn origin(first: &PgRow) -> sqlx::Result<Origin> {
-    Ok(Origin { server: first.try_get_unchecked(0)?, database: first.try_get(1)?, ..Origin::default() })
+fn origin(first: &PgRow) -> sqlx::Result<ServerInfo> {
+    Ok(ServerInfo {
+        server: first.try_get_unchecked(0)?,
+        database: first.try_get(1)?,
+        ..ServerInfo::default()
+    })
 }
 
-fn conclude(identity: &Identity, origin: Origin) {
+fn conclude(identity: &Identity, origin: ServerInfo) {
     *identity.origin.lock() = Some(origin);
     // The first statement has now run, so clear the pending timeouts in `identity`. Otherwise the
     // UPDATE for each further locked path would set the timeouts again.

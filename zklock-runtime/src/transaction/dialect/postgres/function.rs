@@ -23,7 +23,7 @@ use sqlx::{
 };
 
 use super::{
-    Identity, Origin, advance::record_default, fence::Text, limits::PendingLimits, row_wait,
+    Identity, ServerInfo, advance::record_default, fence::Text, limits::PendingLimits, row_wait,
     schemas::IS_SPLIT, start_time,
 };
 use crate::{
@@ -160,7 +160,7 @@ pub(super) async fn call(
     record_default(identity.by_index.load(Ordering::Relaxed), isolation == "serializable");
     // The first version of the function does not report whether there are several sets of tables.
     identity.lock_order.lock().record(isolation, values.get(9) == Some(&"true"));
-    *identity.origin.lock() = Some(Origin {
+    *identity.origin.lock() = Some(ServerInfo {
         server: parse::<i64>(started)? - WIRE_EPOCH,
         database: database.to_owned(),
         xid: Some(parse(xid)?),

@@ -74,7 +74,7 @@ pub struct Identity {
     by_index: AtomicBool,
     limits: Mutex<PendingLimits>,
     lock_order: Mutex<LockOrder>,
-    origin: Mutex<Option<Origin>>,
+    origin: Mutex<Option<ServerInfo>>,
     /// Set when an abort found the transaction open and confirmed that it was rolled back.
     undone: AtomicBool,
     /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
@@ -85,7 +85,7 @@ pub struct Identity {
 
 /// Where a transaction runs, as reported by its first statement.
 #[derive(Clone, Debug, Default)]
-struct Origin {
+struct ServerInfo {
     /// The server's start time, which distinguishes it from another server behind the same address.
     server: i64,
     database: String,

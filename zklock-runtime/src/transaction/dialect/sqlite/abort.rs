@@ -6,7 +6,7 @@ use sqlx::{ConnectOptions, Connection, Sqlite, raw_sql};
 
 use super::Identity;
 use crate::transaction::{
-    database::{Abort, Driver, Options, Verdict},
+    database::{Abort, CommitOutcome, Driver, Options},
     fence::{FenceTable, Row},
 };
 
@@ -25,7 +25,11 @@ impl Abort for Sqlite {
     }
 
     /// Looks up the outcome of a transaction. The proof is the fence row, read with the write lock held.
-    async fn resolve(options: &Options<Self>, _: &Identity, row: &Row) -> sqlx::Result<Option<Verdict>> {
+    async fn resolve(
+        options: &Options<Self>,
+        _: &Identity,
+        row: &Row,
+    ) -> sqlx::Result<Option<CommitOutcome>> {
         let mut connection = options.clone().busy_timeout(WAIT).connect().await?;
         raw_sql("BEGIN IMMEDIATE").execute(&mut connection).await?;
         let mut stored = Self::read_row(&mut connection, &row.table, &row.key).await?;
@@ -37,6 +41,6 @@ impl Abort for Sqlite {
         }
         let _ = connection.close().await;
         // Getting the write lock proves that the transaction has ended, even if its fence row is missing.
-        Ok(Some(stored.map_or(Verdict::Unknown, |stored| row.verdict(&stored))))
+        Ok(Some(stored.map_or(CommitOutcome::Unknown, |stored| row.commit_outcome(&stored))))
     }
 }

@@ -23,7 +23,7 @@ use crate::{
             write::{self, Created, Failure, Step, Write, Written},
         },
         call::{attempt::Attempt, claim::Claimant, progress::Stage},
-        errors::{AttemptError, Kind, kind, refused},
+        errors::{AttemptError, ErrorClass, kind, refused},
         nodes::{
             exists::is_held,
             names::{self, Name},
@@ -40,7 +40,7 @@ type Tried = Result<CreateOutcome, AttemptError>;
 
 /// Creates the caller's node in the lock's queue, and the lock's directory if that is missing.
 /// Cancel-safe.
-pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<Contender, AttemptError> {
+pub(crate) async fn enter(attempt: &Attempt<'_>) -> Result<CreatedNode, AttemptError> {
     attempt.set_stage(Stage::Asking);
     let session = attempt.session;
     let path = attempt.path();
@@ -135,7 +135,7 @@ async fn check_for_data(session: &Session, presence: &Presence) -> Result<(), At
 }
 
 enum CreateOutcome {
-    Created(Contender),
+    Created(CreatedNode),
     Refused(Step, zk::Error),
     /// The reply was lost, and the node was not created.
     NotMade,
@@ -144,7 +144,7 @@ enum CreateOutcome {
 }
 
 /// A caller's node in the queue of a fair lock, just after the server has created it.
-pub(crate) struct Contender {
+pub(crate) struct CreatedNode {
     pub(crate) own: OwnNode,
     pub(crate) queue: Arc<FairQueue<Claimant>>,
     pub(crate) name: Name,
@@ -194,7 +194,7 @@ impl NewNode {
         let queue = queue.filter(|_| is_known).unwrap_or_else(alone);
         let membership = Membership::Fair { presence, queue: queue.clone(), sequence };
         let own = OwnNode::new(session, node, membership);
-        Ok(CreateOutcome::Created(Contender { own, queue, name, is_alone: self.is_alone }))
+        Ok(CreateOutcome::Created(CreatedNode { own, queue, name, is_alone: self.is_alone }))
     }
 }
 
@@ -220,9 +220,9 @@ fn send_create(
             drop(reserved);
         }
         Err(Failure { step, error, slot }) => match kind(&error) {
-            Kind::SessionOver => then(Err(AttemptError::SessionOver)),
-            Kind::Refusal => then(Ok(CreateOutcome::Refused(step, error))),
-            Kind::Unknown => {
+            ErrorClass::SessionOver => then(Err(AttemptError::SessionOver)),
+            ErrorClass::Refusal => then(Ok(CreateOutcome::Refused(step, error))),
+            ErrorClass::Unknown => {
                 debug!(target: "zklock", directory = &*presence.path, %error, "the reply to a create \
                     request was lost; zklock checks whether the node exists");
                 asking.tasks.clone().spawn(async move {

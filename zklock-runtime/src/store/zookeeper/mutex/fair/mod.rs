@@ -18,7 +18,7 @@ use tracing::debug;
 use zookeeper_client as zk;
 
 use self::{
-    create::Contender,
+    create::CreatedNode,
     order::{Ahead, Before, Theirs, is_in_order},
     position::Position,
     queue::{FairQueue, QueueHandle, Status},
@@ -31,7 +31,7 @@ use crate::{
         errors::{AttemptError, refused},
         nodes::{
             node::Node,
-            watches::{self, Own, Turn, Watched},
+            watches::{self, Own, WatchPriority, Watched},
         },
         session::Session,
     },
@@ -62,8 +62,8 @@ struct Waiter {
 
 /// Adds a caller's newly created node to this session's in-memory queue for the lock. If the node
 /// is first, the lock is granted at once.
-fn enter(attempt: &Attempt<'_>, contender: Contender) -> Waiter {
-    let Contender { own, queue, name, is_alone } = contender;
+fn enter(attempt: &Attempt<'_>, contender: CreatedNode) -> Waiter {
+    let CreatedNode { own, queue, name, is_alone } = contender;
     let node = own.node().clone();
     let claim = attempt.call.claim(name.uuid);
     let handle = queue.enter(name.sequence, is_alone, Claimant { claim, own });
@@ -132,8 +132,8 @@ async fn queue_up(attempt: &Attempt<'_>, waiter: &Waiter) -> Result<bool, Attemp
                 // Watch three nodes: our predecessor, the node ahead of that one, and our own. The
                 // requests run concurrently, so they take one round trip.
                 let (next_stands, ahead_stands, ()) = tokio::try_join!(
-                    next.ensure_watch(attempt, Some(&theirs.name), Turn::First),
-                    ahead.ensure_watch(attempt, theirs.ahead(), Turn::Later),
+                    next.ensure_watch(attempt, Some(&theirs.name), WatchPriority::First),
+                    ahead.ensure_watch(attempt, theirs.ahead(), WatchPriority::Later),
                     own.watch(attempt.session, node),
                 )?;
                 if own.is_watched() {

@@ -29,7 +29,7 @@ use crate::{
                 write::{Created, Failure, Step, Write, Written},
             },
             call::{attempt::Attempt, progress::Stage},
-            errors::{AttemptError, Kind, kind, refused},
+            errors::{AttemptError, ErrorClass, kind, refused},
             nodes::{
                 exists::{self, is_held},
                 node::Node,
@@ -340,9 +340,9 @@ impl Pending {
             Err(failure) => failure,
         };
         match kind(&error) {
-            Kind::SessionOver => self.finish(Err(AttemptError::SessionOver)),
-            Kind::Refusal => self.finish(Ok(CreateOutcome::Refused(error))),
-            Kind::Unknown => {
+            ErrorClass::SessionOver => self.finish(Err(AttemptError::SessionOver)),
+            ErrorClass::Refusal => self.finish(Ok(CreateOutcome::Refused(error))),
+            ErrorClass::Unknown => {
                 debug!(target: "zklock", node = &*self.path, %error, "the reply to a create request was \
                     lost; zklock checks whether the node exists");
                 self.session.tasks.clone().spawn(async move {

@@ -23,7 +23,7 @@ pub(crate) const MOST_HELD: usize = 16;
 /// Maps the [`id`] of each listed path to its entry.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(from = "String")]
-pub(crate) struct Held(pub(crate) BTreeMap<String, Entry>);
+pub(crate) struct HeldPaths(pub(crate) BTreeMap<String, Entry>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
@@ -34,7 +34,7 @@ pub(crate) struct Entry {
     pub(crate) is_transaction_lock: bool,
 }
 
-impl Held {
+impl HeldPaths {
     /// Reads the list, or returns an empty one if `application_name` lacks the `zk:` label that every
     /// transaction lock sets.
     pub(crate) async fn read(connection: &mut PgConnection) -> sqlx::Result<Self> {
@@ -74,7 +74,7 @@ pub(super) fn parse_token(ensemble: Ensemble, digits: &str) -> Option<FencingTok
 }
 
 /// A path with an unreadable entry counts as not held.
-impl From<String> for Held {
+impl From<String> for HeldPaths {
     fn from(setting: String) -> Self {
         let entry = |words: &[&str]| {
             let mut fields = words.get(1)?.split(':');
@@ -86,7 +86,7 @@ impl From<String> for Held {
     }
 }
 
-impl fmt::Display for Held {
+impl fmt::Display for HeldPaths {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut separator = "";
         for (id, Entry { token, attempt, is_transaction_lock }) in &self.0 {
@@ -116,8 +116,8 @@ mod tests {
                 let token = FencingToken::new(Ensemble::new(Uuid::from_u128(number)), sequence, index, handover);
                 (number.to_string(), Entry { token, attempt: Uuid::from_u128(!number), is_transaction_lock })
             };
-            let held = Held(entries.into_iter().map(entry).collect());
-            prop_assert_eq!(Held::from(format!("{held} {noise}")), held);
+            let held = HeldPaths(entries.into_iter().map(entry).collect());
+            prop_assert_eq!(HeldPaths::from(format!("{held} {noise}")), held);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-pub(crate) enum Installed {
+pub(crate) enum InstallOutcome {
     Done,
     /// Another transaction is creating the same objects.
     Busy,
@@ -33,17 +33,17 @@ pub(crate) async fn install(
     survey: &Survey,
     ensemble: Ensemble,
     needs_once: bool,
-) -> Result<Installed, SqlError> {
+) -> Result<InstallOutcome, SqlError> {
     if !databases.fence().migrates() {
-        return Ok(Installed::Refused("automatic table creation is turned off".to_owned()));
+        return Ok(InstallOutcome::Refused("automatic table creation is turned off".to_owned()));
     }
     let separately = outside::within_time_limit(async {
         let mut own = outside::begin(databases, survey).await?;
         let installed = create(&mut *own, ensemble, needs_once).await.ok()?;
         own.commit().await.ok().map(|()| installed)
     });
-    if let Some(Installed::Busy) = separately.await {
-        return Ok(Installed::Busy);
+    if let Some(InstallOutcome::Busy) = separately.await {
+        return Ok(InstallOutcome::Busy);
     }
     // If the objects exist by now, this only makes the caller's backend notice them.
     create(tx, ensemble, needs_once).await
@@ -53,7 +53,7 @@ async fn create(
     tx: &mut dyn DynTransaction,
     ensemble: Ensemble,
     needs_once: bool,
-) -> Result<Installed, SqlError> {
+) -> Result<InstallOutcome, SqlError> {
     let mut objects = vec![[TABLE, companions::FENCE_TABLE], [NAME, DEFINITION]];
     objects.extend(needs_once.then_some([ONCE_TABLE, companions::ONCE_TABLE]));
     let pass_arguments = format!(
@@ -66,8 +66,8 @@ async fn create(
     tx.query(include_str!("install.sql"), &[]).await?;
     let result = tx.query("SELECT current_setting($1::text) AS value", &["zklock.install"]).await?;
     Ok(match result.as_deref().ok_or_else(unexpected_reply)? {
-        "done" => Installed::Done,
-        "busy" => Installed::Busy,
-        message => Installed::Refused(message.to_owned()),
+        "done" => InstallOutcome::Done,
+        "busy" => InstallOutcome::Busy,
+        message => InstallOutcome::Refused(message.to_owned()),
     })
 }

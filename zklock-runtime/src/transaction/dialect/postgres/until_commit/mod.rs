@@ -117,7 +117,7 @@ pub(crate) struct Survey {
     /// Whether the function and the needed tables are on the search path.
     pub(crate) is_installed: bool,
     has_once_table: bool,
-    pub(crate) held: held::Held,
+    pub(crate) held: held::HeldPaths,
     /// Of the paths that the transaction has locked, the one that sorts last.
     pub(crate) highest: String,
     /// How long the transaction may stay idle before the server ends it.
