@@ -1,0 +1,80 @@
+//! Lists the locks that the calls of a chain hold, for re-entry (G10) and for deadlock detection.
+
+use std::sync::{Arc, Weak};
+
+use super::{Body, Frame, current};
+use crate::{handle::deadlock::EnclosingLock, hold::Hold, path::LockPath};
+
+impl Frame {
+    /// Returns the lock on `path` if this call or an enclosing call already holds it. Only locks
+    /// from the `Locks` whose id is `locks` count.
+    pub(crate) fn hold_of(&self, locks: u64, path: &LockPath) -> Option<Arc<Hold>> {
+        let bodies = self.bodies().filter(|body| body.locks.id() == locks);
+        bodies.flat_map(|body| body.hold.parts()).find(|part| part.path() == path).cloned()
+    }
+
+    /// Returns the locks on `path` that the enclosing transactions keep for their inner calls. Only
+    /// locks from the `Locks` whose id is `locks` count.
+    pub(crate) fn kept_locks(&self, locks: u64, path: &LockPath) -> Vec<Arc<Hold>> {
+        let kept = |body: &Body| body.transaction.lock().as_ref()?.kept.get(&(locks, path.clone())).cloned();
+        self.bodies().filter_map(kept).flatten().collect()
+    }
+
+    /// Returns the locks of this call and of the enclosing calls, if they have an open transaction.
+    pub(crate) fn transaction_owners(&self) -> impl Iterator<Item = &Arc<Hold>> {
+        self.bodies().filter(|body| body.transaction.lock().is_some()).map(|body| &body.hold)
+    }
+
+    /// Returns the locks that this call and its enclosing calls hold, innermost first. None of these
+    /// locks is released before the innermost call ends.
+    pub(crate) fn enclosing_holds(&self) -> Vec<EnclosingLock> {
+        let mut enclosing = Vec::new();
+        for body in self.bodies() {
+            enclosing.extend(body.hold.parts().iter().map(|part| EnclosingLock::by_call(part, &body.hold)));
+            if let Some(open) = &*body.transaction.lock() {
+                enclosing.extend(
+                    open.kept.values().flatten().map(|kept| EnclosingLock::by_transaction(kept, &body.hold)),
+                );
+            }
+        }
+        enclosing
+    }
+
+    /// Calls `visit` for each lock that this call or an enclosing call holds. This includes the
+    /// locks of nested calls that have returned, but whose locks stay held until an enclosing
+    /// call's transaction ends.
+    pub(crate) fn each_hold(&self, mut visit: impl FnMut(&Hold)) {
+        let mut each = |hold: &Arc<Hold>| hold.parts().iter().for_each(|part| visit(part));
+        for body in self.bodies() {
+            each(&body.hold);
+            body.transaction.lock().iter().flat_map(|open| &open.joined).for_each(|guard| each(guard.hold()));
+        }
+    }
+}
+
+/// Identifies the locked calls that enclosed a waiting call when it was last polled. This is a weak
+/// reference to the innermost of their frames.
+#[derive(Clone, Debug)]
+pub(crate) struct Chain(Weak<Frame>);
+
+impl Chain {
+    pub(crate) fn of(frame: Option<&Arc<Frame>>) -> Self {
+        Self(frame.map_or_else(Weak::new, Arc::downgrade))
+    }
+
+    /// Checks whether the waiting future has moved since its last poll, for example to another
+    /// task. If so, this returns the locks that its new enclosing calls hold. Otherwise
+    /// it returns `None`.
+    pub(crate) fn follow(&mut self) -> Option<Vec<EnclosingLock>> {
+        let now = Self::of(current().as_ref());
+        let is_same = self.0.ptr_eq(&now.0);
+        *self = now;
+        (!is_same).then(|| self.enclosing_holds())
+    }
+
+    /// Returns the locks that the enclosing calls hold. None of these locks is released
+    /// while the nested call is waiting.
+    pub(crate) fn enclosing_holds(&self) -> Vec<EnclosingLock> {
+        self.0.upgrade().map_or_else(Vec::new, |frame| frame.enclosing_holds())
+    }
+}

@@ -1,0 +1,78 @@
+//! Records that a nested call may have committed a transaction of its own. A rollback of an enclosing
+//! call does not undo that transaction, so its error must not claim a complete rollback (G12).
+
+use std::sync::{Arc, atomic::Ordering};
+
+#[cfg(feature = "sqlx")]
+use super::polling::is_current;
+use super::{Body, Frame, current};
+use crate::error::Error;
+
+/// Tells the enclosing locked calls that a nested call's transaction may have been committed.
+///
+/// Dropping this value sets the `may_have_committed` flag of every enclosing call, so that none of them
+/// reports `rolled_back: true` later. The flag is not set if `undone` has confirmed a rollback.
+/// Using `Drop` covers every way in which the nested call can end.
+#[cfg_attr(not(feature = "sqlx"), expect(dead_code, reason = "no database, no transaction"))]
+pub(crate) struct Inside {
+    outer: Option<Arc<Frame>>,
+    is_undone: bool,
+}
+
+#[cfg(feature = "sqlx")]
+impl Inside {
+    /// Creates the value for the transaction that the call `frame` has begun.
+    pub(super) fn of(frame: &Frame) -> Self {
+        Self { outer: frame.outer().cloned(), is_undone: false }
+    }
+
+    /// Records that the nested transaction was rolled back completely, so the enclosing calls need
+    /// not be flagged.
+    pub(crate) fn undone(mut self) {
+        self.is_undone = true;
+    }
+}
+
+#[cfg(feature = "sqlx")]
+impl Drop for Inside {
+    fn drop(&mut self) {
+        if self.is_undone {
+            return;
+        }
+        // The nested call's future may have moved since its transaction began, for example to
+        // another task. In that case, flag both the calls that enclosed it originally and the calls
+        // that enclose it now.
+        let here = current().filter(|_| !is_current(self.outer.as_ref()));
+        for body in self.outer.iter().chain(&here).flat_map(|outer| outer.bodies()) {
+            body.may_have_committed.store(true, Ordering::Release);
+        }
+    }
+}
+
+#[cfg(feature = "sqlx")]
+impl Frame {
+    pub(in crate::call) fn mark_as_transactional(&self) {
+        if let Some(body) = self.as_body() {
+            body.is_transactional.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns `true` if a call nested in this body had its own transaction that may have been
+    /// committed.
+    pub(crate) fn may_have_committed(&self) -> bool {
+        self.bodies().next().is_some_and(|body| body.may_have_committed.load(Ordering::Acquire))
+    }
+}
+
+/// Marks the `error` of a nested call if a retry of an enclosing transaction would repeat a commit.
+/// Enclosing calls without a transaction do not count, because they commit step by step on purpose.
+pub(crate) fn note_inner_commits(error: Error) -> Error {
+    let is_partly_committed = |body: &Body| {
+        body.is_transactional.load(Ordering::Relaxed) && body.may_have_committed.load(Ordering::Acquire)
+    };
+    if current().is_some_and(|frame| frame.bodies().any(is_partly_committed)) {
+        error.after_inner_commit()
+    } else {
+        error
+    }
+}

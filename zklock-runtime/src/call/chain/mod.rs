@@ -1,0 +1,246 @@
+//! Tracks which locks and transactions the running future is nested in.
+//!
+//! A call chain is a linked list of `Frame`s, from the innermost locked call to the outermost.
+//! While a future is polled, its frame is installed in a thread-local variable, so the chain
+//! follows the future from thread to thread. A spawned task starts with an empty chain.
+//!
+//! The chain makes locks reentrant (G10), tells deadlock detection which locks a waiting call
+//! holds, and lets a nested call find the open transaction of an outer one.
+//!
+//! This file defines the frames and their links, and `polling` installs a frame during a poll. The other
+//! files each add one fact to a frame:
+//!
+//! - `holds` lists the locks of the enclosing calls.
+//! - `open_transaction` has the transaction that a call has begun, and `borrowers` the nested calls that
+//!   use it without a savepoint.
+//! - `inner_commits` records that a nested call may have committed a transaction of its own.
+
+#[cfg(feature = "sqlx")]
+pub(crate) mod borrowers;
+mod holds;
+mod inner_commits;
+mod open_transaction;
+mod polling;
+
+use std::{
+    ops::Deref,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+pub(crate) use self::{
+    holds::Chain,
+    inner_commits::note_inner_commits,
+    open_transaction::OpenTransaction,
+    polling::{InFrame, current, scoped_locks},
+};
+#[cfg(feature = "sqlx")]
+use super::transaction_turn::TransactionTurn;
+#[cfg(feature = "sqlx")]
+use super::transactional::after_commit::WorkList;
+use crate::{handle::locks::Locks, hold::Hold, sync::Mutex};
+
+/// One element of a call chain: a locked call or a `Locks::scope`, with a link to the enclosing
+/// frame.
+pub(crate) struct Frame {
+    outer: Parent,
+    kind: FrameKind,
+}
+
+/// The link from a frame to its enclosing frame. The outermost frame links to `None`.
+enum Parent {
+    Known(Option<Arc<Frame>>),
+    /// The enclosing frame is not known until the future is first polled, because a future may be
+    /// created in one task and run in another.
+    AtFirstPoll(OnceLock<Option<Arc<Frame>>>),
+}
+
+enum FrameKind {
+    /// A `Locks::scope`, which supplies the `Locks` for annotated functions that do not name one.
+    Scope(Locks),
+    /// The body of a locked call.
+    Body(Body),
+    /// Stands for a future that was started inside one locked call or task and is now polled inside
+    /// another. The value is the frame that the future had originally.
+    Moved(Arc<Frame>),
+}
+
+struct Body {
+    locks: Locks,
+    hold: Arc<Hold>,
+    just_granted: AtomicBool,
+    /// Set if a nested call ran a separate transaction that may have been committed. A rollback of
+    /// the enclosing call then cannot undo everything that the user's function wrote.
+    may_have_committed: AtomicBool,
+    /// Set if the call writes in a transaction, whether zklock or the application began that transaction.
+    is_transactional: AtomicBool,
+    /// Set if the call has `until_commit = false`, so that no outer transaction keeps its lock.
+    #[cfg(feature = "sqlx")]
+    releases_on_return: AtomicBool,
+    /// Makes concurrent `until_commit` calls wait for this call, if they all use one transaction
+    /// through shared references.
+    #[cfg(feature = "sqlx")]
+    turn: Mutex<Option<Box<TransactionTurn>>>,
+    /// The call's open transaction. It is boxed to keep the frames of calls without a transaction
+    /// small.
+    transaction: Mutex<Option<Box<OpenTransaction>>>,
+    /// The work to run after the commit. This is unset if the call cannot register any.
+    #[cfg(feature = "sqlx")]
+    work_list: OnceLock<Arc<WorkList>>,
+}
+
+/// The reference that a locked call keeps to its own `Frame`. Nested calls that joined the call's
+/// transaction keep their locks until this value is dropped.
+///
+/// The `Frame` itself can outlive the call, for example if the user's function moves a future to
+/// another task. Such a future must not keep those locks held.
+#[derive(Debug)]
+pub(crate) struct OwnedFrame(pub(crate) Arc<Frame>);
+
+impl Deref for OwnedFrame {
+    type Target = Arc<Frame>;
+
+    fn deref(&self) -> &Arc<Frame> {
+        &self.0
+    }
+}
+
+impl Drop for OwnedFrame {
+    fn drop(&mut self) {
+        let open = self.as_body().and_then(|body| body.transaction.lock().take());
+        drop(open);
+        #[cfg(feature = "sqlx")]
+        self.set_turn(None);
+    }
+}
+
+impl Frame {
+    pub(crate) fn scope(locks: Locks) -> Arc<Self> {
+        Arc::new(Self { outer: Parent::AtFirstPoll(OnceLock::new()), kind: FrameKind::Scope(locks) })
+    }
+
+    /// Creates the frame for code that runs under the lock `hold`. The frame is linked to its
+    /// enclosing locked calls later, when that code is first polled.
+    pub(crate) fn body(locks: Locks, hold: Arc<Hold>) -> Arc<Self> {
+        let body = Body::new(locks, hold, false);
+        Arc::new(Self { outer: Parent::AtFirstPoll(OnceLock::new()), kind: FrameKind::Body(body) })
+    }
+
+    /// Creates the frame for code that runs under the lock `hold`, and links the frame to the
+    /// enclosing locked calls immediately.
+    ///
+    /// `just_granted` is `true` if the lock was granted during the poll that is still running.
+    pub(crate) fn call(locks: Locks, hold: Arc<Hold>, just_granted: bool) -> Arc<Self> {
+        let body = Body::new(locks, hold, just_granted);
+        Arc::new(Self { outer: Parent::Known(current()), kind: FrameKind::Body(body) })
+    }
+
+    fn outer(&self) -> Option<&Arc<Self>> {
+        match &self.outer {
+            Parent::Known(outer) => outer.as_ref(),
+            Parent::AtFirstPoll(outer) => outer.get()?.as_ref(),
+        }
+    }
+
+    /// Returns `true` if the body starts during the same poll in which its lock was granted.
+    pub(crate) fn is_just_granted(&self) -> bool {
+        self.as_body().is_some_and(|body| body.just_granted.load(Ordering::Relaxed))
+    }
+
+    fn default_locks(&self) -> Option<Locks> {
+        self.chain().find_map(|frame| match frame.kind() {
+            FrameKind::Scope(locks) => Some(locks.clone()),
+            FrameKind::Body(_) | FrameKind::Moved(_) => None,
+        })
+    }
+
+    fn bodies(&self) -> impl Iterator<Item = &Body> {
+        self.chain().filter_map(Self::as_body)
+    }
+
+    fn chain(&self) -> impl Iterator<Item = &Self> {
+        std::iter::successors(Some(self), |frame| frame.outer().map(|outer| &**outer))
+    }
+
+    fn as_body(&self) -> Option<&Body> {
+        match self.kind() {
+            FrameKind::Body(body) => Some(body),
+            FrameKind::Scope(_) | FrameKind::Moved(_) => None,
+        }
+    }
+
+    fn kind(&self) -> &FrameKind {
+        if let FrameKind::Moved(first) = &self.kind { &first.kind } else { &self.kind }
+    }
+}
+
+impl Body {
+    fn new(locks: Locks, hold: Arc<Hold>, just_granted: bool) -> Self {
+        Self {
+            locks,
+            hold,
+            just_granted: AtomicBool::new(just_granted),
+            may_have_committed: AtomicBool::new(false),
+            is_transactional: AtomicBool::new(false),
+            #[cfg(feature = "sqlx")]
+            releases_on_return: AtomicBool::new(false),
+            #[cfg(feature = "sqlx")]
+            turn: Mutex::new(None),
+            transaction: Mutex::new(None),
+            #[cfg(feature = "sqlx")]
+            work_list: OnceLock::new(),
+        }
+    }
+}
+
+#[cfg(feature = "sqlx")]
+impl Frame {
+    /// Stores this call's exclusive right to use a transaction that concurrent calls share. `None`
+    /// gives that right up.
+    pub(super) fn set_turn(&self, turn: Option<TransactionTurn>) {
+        if let Some(body) = self.as_body() {
+            *body.turn.lock() = turn.map(Box::new);
+        }
+    }
+
+    /// Counts this call and the enclosing ones.
+    pub(super) fn depth(&self) -> usize {
+        self.bodies().count()
+    }
+
+    /// Counts the calls of this chain that have a `TransactionTurn` for the transaction with the
+    /// address `transaction`.
+    pub(super) fn turns_in(&self, transaction: usize) -> usize {
+        self.bodies()
+            .filter(|body| body.turn.lock().as_ref().is_some_and(|turn| turn.transaction == transaction))
+            .count()
+    }
+
+    /// Makes sure that the lock's deadline is checked before the user's function starts. That check
+    /// is normally skipped for a lock that was just granted. Call this before any await that
+    /// precedes the function, such as BEGIN, because the lock may time out there.
+    pub(crate) fn clear_just_granted(&self) {
+        if let Some(body) = self.as_body() {
+            body.just_granted.store(false, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn set_work_list(&self, list: Arc<WorkList>) {
+        if let Some(body) = self.as_body() {
+            body.work_list.get_or_init(|| list);
+        }
+    }
+
+    pub(crate) fn work_list(&self) -> Option<&Arc<WorkList>> {
+        self.as_body()?.work_list.get()
+    }
+
+    /// Returns the lists of `after_commit` work of this call and of the enclosing calls, innermost first.
+    pub(crate) fn work_lists(&self) -> impl Iterator<Item = &Arc<WorkList>> {
+        self.chain().filter_map(Self::work_list)
+    }
+}
+
+impl_debug!(Frame, |frame| enclosing_holds: frame.enclosing_holds());
