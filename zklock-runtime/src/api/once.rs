@@ -6,9 +6,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     api::lock::Lock,
-    call::transactional::{
+    call::{
         closure,
-        once::{IS_REPLAYED, answers, set_replayed},
+        transactional::once::{IS_REPLAYED, answers, set_replayed},
     },
     error::Error,
     transaction::{Database, Once, Source},

@@ -2,7 +2,7 @@
 
 use crate::{
     api::lock::Lock,
-    call::transactional::closure,
+    call::closure,
     error::Error,
     transaction::{Database, Installed, Source},
 };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::{
     call::admission::Admission,
     hold::Hold,
-    transaction::{Once, Record},
+    transaction::{Database, Once, Record},
 };
 use crate::{
     call::chain::{Frame, OwnedFrame, note_inner_commits},
@@ -45,6 +45,15 @@ impl Call {
             #[cfg(feature = "sqlx")]
             repeats: None,
         }
+    }
+
+    /// Takes the state with which this call can ask for its lock again, because the call is about to begin a
+    /// transaction on `DB`. A call without a `timeout` may wait for its fence rows for `DB::USUAL_WAIT`.
+    #[cfg(feature = "sqlx")]
+    pub(super) fn take_admission<DB: Database>(&mut self) -> Option<Box<Admission>> {
+        let mut admission = self.admission.take()?;
+        admission.deadline.extension = admission.deadline.extension.or(DB::USUAL_WAIT);
+        Some(admission)
     }
 
     /// Continues under `hold`, which may be a new grant of the same paths. The body must not have started.

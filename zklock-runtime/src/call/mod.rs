@@ -17,8 +17,12 @@ pub(crate) mod acquire;
 #[cfg(feature = "sqlx")]
 mod admission;
 pub(crate) mod chain;
+#[cfg(feature = "sqlx")]
+pub(crate) mod closure;
 pub(crate) mod granted;
 pub(crate) mod install;
+#[cfg(feature = "sqlx")]
+pub(crate) mod joining;
 pub(crate) mod nested_wait;
 pub(crate) mod run_body;
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]

@@ -192,6 +192,6 @@ fn watch<'a, DB: Database>(
 ) -> super::Boxed<'a, Result<(), Error>> {
     Box::pin(async move {
         let watched = crate::call::snapshot::watch_snapshot::<DB>(connection, &call.frame).await;
-        watched.map_err(crate::call::transactional::begin::before_the_body)
+        watched.map_err(crate::call::transactional::errors::before_the_body)
     })
 }

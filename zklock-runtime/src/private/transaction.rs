@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use super::{Boxed, Call, Interrupted, Kind, Locks, Paths, Spec, Via, end};
 use crate::{
-    call::acquire::LockRequest,
     call::transactional::{
         self,
         after_commit::begin_with_list,
         verdict::{End, judge},
     },
+    call::{acquire::LockRequest, joining::acquire_in},
     error::Error,
     transaction::Once,
 };
@@ -74,7 +74,7 @@ where
     S: Connections<'a, T::Database>,
 {
     match request.0 {
-        Ok(request) => transactional::acquire_in::<T::Database>(request, via, source.outer_connection()),
+        Ok(request) => acquire_in::<T::Database>(request, via, source.outer_connection()),
         Err(error) => Box::pin(std::future::ready(Err(error))),
     }
 }

@@ -14,6 +14,7 @@
 //! - `open_transaction` has the transaction that a call has begun, and `borrowers` the nested calls that
 //!   use it without a savepoint.
 //! - `inner_commits` records that a nested call may have committed a transaction of its own.
+//! - `work_list` has the work that must start after the commit.
 
 #[cfg(feature = "sqlx")]
 pub(crate) mod borrowers;
@@ -21,6 +22,8 @@ mod holds;
 mod inner_commits;
 mod open_transaction;
 mod polling;
+#[cfg(feature = "sqlx")]
+pub(crate) mod work_list;
 
 use std::{
     ops::Deref,
@@ -30,6 +33,8 @@ use std::{
     },
 };
 
+#[cfg(feature = "sqlx")]
+use self::work_list::WorkList;
 pub(crate) use self::{
     holds::Chain,
     inner_commits::note_inner_commits,
@@ -38,8 +43,6 @@ pub(crate) use self::{
 };
 #[cfg(feature = "sqlx")]
 use super::transaction_turn::TransactionTurn;
-#[cfg(feature = "sqlx")]
-use super::transactional::after_commit::WorkList;
 use crate::{handle::locks::Locks, hold::Hold, sync::Mutex};
 
 /// One element of a call chain: a locked call or a `Locks::scope`, with a link to the enclosing
@@ -225,21 +228,6 @@ impl Frame {
         if let Some(body) = self.as_body() {
             body.just_granted.store(false, Ordering::Relaxed);
         }
-    }
-
-    pub(crate) fn set_work_list(&self, list: Arc<WorkList>) {
-        if let Some(body) = self.as_body() {
-            body.work_list.get_or_init(|| list);
-        }
-    }
-
-    pub(crate) fn work_list(&self) -> Option<&Arc<WorkList>> {
-        self.as_body()?.work_list.get()
-    }
-
-    /// Returns the lists of `after_commit` work of this call and of the enclosing calls, innermost first.
-    pub(crate) fn work_lists(&self) -> impl Iterator<Item = &Arc<WorkList>> {
-        self.chain().filter_map(Self::work_list)
     }
 }
 

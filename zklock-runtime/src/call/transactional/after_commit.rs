@@ -12,7 +12,10 @@ use sqlx_core::transaction::TransactionManager;
 use super::begin::begin;
 use crate::{
     call::{
-        chain::{self, OpenTransaction},
+        chain::{
+            OpenTransaction,
+            work_list::{Work, WorkList, WorkState},
+        },
         granted::Call,
     },
     error::Error,
@@ -23,32 +26,6 @@ use crate::{
         BoxFuture, Database, Once, Origin, Tx, TxSpec, after_rollback, commit::not_committed, connection_id,
     },
 };
-
-/// The work that depends on the writes of one call.
-pub(crate) struct WorkList {
-    /// The id of the call's connection, or `None` for a list that only makes `after_commit` fail (see
-    /// `refuse`).
-    connection: Option<usize>,
-    /// The list of the call that this call has joined.
-    outer: Option<Arc<WorkList>>,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    work: Vec<Work>,
-    /// sqlx's transaction depth in the body. At a greater depth, the body has set its own savepoint,
-    /// whose rollback zklock would not notice.
-    depth: usize,
-    /// Whether the body last got its connection from a SeaORM savepoint, which `depth` does not count.
-    is_in_orm_savepoint: bool,
-    /// Whether a joined call with work was interrupted while it released its savepoint. Its writes
-    /// may or may not be part of the transaction, so this call must not commit.
-    is_uncertain: bool,
-}
-
-/// A registered future, which returns a message if it fails.
-type Work = BoxFuture<'static, Option<String>>;
 
 /// Begins or joins the transaction for a body, and gives `call` a list if zklock will learn whether
 /// the body's writes are committed. `is_nested` says that the body gets a nested `sqlx::Transaction`.
@@ -65,7 +42,7 @@ pub(crate) async fn begin_with_list<'a, DB: Database>(
     let (connection, depth) = position::<DB>(tx.connection()?);
     let outer = WorkList::find(connection).filter(|outer| !is_own && outer.accepts(depth.saturating_sub(1)));
     if is_own || outer.is_some() {
-        let state = Mutex::new(State { depth: depth + usize::from(is_nested), ..State::default() });
+        let state = Mutex::new(WorkState { depth: depth + usize::from(is_nested), ..WorkState::default() });
         call.frame.set_work_list(Arc::new(WorkList { connection: Some(connection), outer, state }));
     }
     Ok(tx)
@@ -120,7 +97,7 @@ pub(super) fn commit<'a, DB: Database>(
     tx: Tx<'a, DB>,
 ) -> BoxFuture<'a, Result<(), Error>> {
     let Some(list) = call.frame.work_list() else { return tx.commit() };
-    let State { work, is_uncertain, .. } = mem::take(&mut *list.state.lock());
+    let WorkState { work, is_uncertain, .. } = mem::take(&mut *list.state.lock());
     if is_uncertain {
         let hold = call.guard.hold().clone();
         let reason = "a joined call that used `after_commit` was interrupted while it released its savepoint, \
@@ -176,19 +153,4 @@ async fn release<DB: Database>(tx: Tx<'_, DB>, work: Vec<Work>, outer: Arc<WorkL
 /// Returns the id of `connection` and sqlx's transaction depth on it.
 fn position<DB: Database>(connection: &DB::Connection) -> (usize, usize) {
     (connection_id::<DB>(connection), DB::TransactionManager::get_transaction_depth(connection))
-}
-
-impl WorkList {
-    fn find(connection: usize) -> Option<Arc<Self>> {
-        chain::current()?
-            .work_lists()
-            .find(|list| list.connection.is_none_or(|own| own == connection))
-            .cloned()
-    }
-
-    /// Returns whether a write at `depth` commits exactly if the call of this list does.
-    fn accepts(&self, depth: usize) -> bool {
-        let state = self.state.lock();
-        self.connection.is_some() && state.depth == depth && !state.is_in_orm_savepoint
-    }
 }

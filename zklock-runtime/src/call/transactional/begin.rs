@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     call::granted::Call,
-    error::{Cause, Error},
+    error::Error,
     transaction::{Database, Once, Origin, Tx, TxSpec},
 };
 
@@ -45,22 +45,5 @@ pub(crate) async fn begin<'a, DB: Database>(
             Box::pin(join(call, spec, outer.await?, once)).await.map_err(Error::in_callers_transaction)
         }
         Route::Test(test_transaction) => Box::pin(begin_in_test(call, spec, test_transaction, once)).await,
-    }
-}
-
-/// Adjusts an error that occurred before the user's function started. `Overrun` becomes
-/// `Error::Database`, because the lock's time was spent waiting for the database. Other errors are
-/// marked as rolled back, because the function has written nothing.
-pub(crate) fn before_the_body(error: Error) -> Error {
-    match error {
-        Error::Overrun { path, held, .. } => Error::Database {
-            path,
-            source: Cause::new(format!(
-                "the transaction did not start within the {held:.1?} that the lock may be held. Possible \
-                 causes: the connection got no reply, as after a failover, or an older transaction on the \
-                 same path was still open; retry, or allow a longer `timeout`"
-            )),
-        },
-        error => error.with_rolled_back(true),
     }
 }

@@ -3,10 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    begin::before_the_body,
+    errors::before_the_body,
     nesting::{UNSEEN, check_joining},
     once::note_repeat,
-    take_admission,
 };
 use crate::{
     background::clock::Tick,
@@ -46,7 +45,7 @@ pub(super) async fn join<'a, DB: Database>(
     let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, &fence, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
     let first = FirstGrant::Granted(call.guard.hold().clone());
-    if let Some(admission) = take_admission::<DB>(call).filter(|_| may_be_blocked)
+    if let Some(admission) = call.take_admission::<DB>().filter(|_| may_be_blocked)
         && let Err(error) = admission.run(first, &mut JoinAttempts { call, start: &mut start }).await
     {
         if matches!(error, Error::Busy { .. }) {

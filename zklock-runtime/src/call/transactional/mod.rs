@@ -9,12 +9,12 @@
 //! 5. `finish` commits or rolls back, and then releases the lock (G4, G12).
 //! 6. `after_commit` starts the work that the body has registered.
 //!
-//! `closure` runs these steps around a closure. The attribute's generated code calls the same steps
+//! `call::closure` runs these steps around a closure. The attribute's generated code calls the same steps
 //! through `private`, so that it can await its body in place.
 
 pub(crate) mod after_commit;
 pub(crate) mod begin;
-pub(crate) mod closure;
+pub(crate) mod errors;
 pub(crate) mod finish;
 mod join;
 mod nesting;
@@ -31,7 +31,6 @@ use crate::{
         granted::Call,
     },
     error::Error,
-    transaction::{BoxFuture, Database},
 };
 
 /// Acquires the locks of a transactional call.
@@ -47,39 +46,4 @@ pub(crate) async fn acquire(request: LockRequest, via: Via) -> Result<Call, Erro
     let guard = if has_connection { with_connection(granted).await? } else { granted.await? };
     let deadline = Deadline::extended(&request, asked);
     Ok(Call { admission: Some(Box::new(Admission::new(request, deadline))), ..Call::new(guard, false) })
-}
-
-/// Takes the state with which `call` can ask for its lock again, because the call is about to begin a
-/// transaction on `DB`. A call without a `timeout` may wait for its fence rows for `DB::USUAL_WAIT`.
-fn take_admission<DB: Database>(call: &mut Call) -> Option<Box<Admission>> {
-    let mut admission = call.admission.take()?;
-    admission.deadline.extension = admission.deadline.extension.or(DB::USUAL_WAIT);
-    Some(admission)
-}
-
-/// Acquires the locks of a call that may join the transaction on `outer`. If that transaction has locked
-/// one of the paths with `until_commit`, the queue would grant the path only after the commit.
-#[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has such locks"))]
-pub(crate) fn acquire_in<DB: Database>(
-    request: LockRequest,
-    via: Via,
-    outer: Option<&mut DB::Connection>,
-) -> BoxFuture<'_, Result<Call, Error>> {
-    #[cfg(feature = "postgres")]
-    if let Some(outer) = outer.and_then(|outer| (outer as &mut dyn std::any::Any).downcast_mut()) {
-        use super::until_commit::{Purpose, lock, reentry::holds_any};
-        return Box::pin(async move {
-            if holds_any(outer, &request).await {
-                // A joined call must not change the time limits of its caller's transaction. After
-                // that transaction's first lock, `lock` changes those limits only for a `timeout`
-                // that the caller chose, so mark this one as the default.
-                let mut request = request;
-                request.written.timeout_is_default = true;
-                lock(request, outer, Purpose::Body).await
-            } else {
-                acquire(request, via).await
-            }
-        });
-    }
-    Box::pin(acquire(request, via))
 }

@@ -9,9 +9,8 @@ use tokio::{
 };
 
 use super::{
-    begin::before_the_body,
+    errors::before_the_body,
     nesting::{check_nesting, explain_exhausted_pool, nesting_error},
-    take_admission,
 };
 use crate::{
     call::{
@@ -39,7 +38,7 @@ pub(super) async fn begin_own<'a, DB: Database>(
     let fence = locks.databases().fence();
     // Neither `ok_or` below can fail: only a joined call can lack an `Admission`, and a successful
     // attempt always sets `attempts.tx`.
-    let admission = take_admission::<DB>(call).ok_or(Error::Closed)?;
+    let admission = call.take_admission::<DB>().ok_or(Error::Closed)?;
     let mut attempts =
         OwnAttempts { call, spec, pool, once, is_try: admission.is_try(), kept: None, tx: None };
     admission.run(first, &mut attempts).await?;

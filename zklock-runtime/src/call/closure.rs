@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use super::{
-    acquire_in,
-    after_commit::begin_with_list,
-    finish::finish,
-    once::{Answers, abandon, earlier, note, replay_without_lock},
-    route,
-    verdict::judge,
+    acquire::LockRequest,
+    granted::end,
+    joining::acquire_in,
+    transactional::{
+        after_commit::begin_with_list,
+        finish::finish,
+        once::{Answers, abandon, earlier, note, replay_without_lock},
+        route,
+        verdict::judge,
+    },
 };
 use crate::{
-    call::{acquire::LockRequest, granted::end},
     error::Error,
     observe::Refusal,
     transaction::{BoxFuture, Database, Once, Source, TxSpec},

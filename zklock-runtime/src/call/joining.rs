@@ -1,0 +1,39 @@
+//! Acquires the locks of a transactional call that may be given an open transaction. This step is above
+//! `transactional` and `until_commit`, because it can continue in either.
+
+use super::{
+    acquire::{LockRequest, Via},
+    granted::Call,
+    transactional::acquire,
+};
+use crate::{
+    error::Error,
+    transaction::{BoxFuture, Database},
+};
+
+/// Acquires the locks of a call that may join the transaction on `outer`. If that transaction has locked
+/// one of the paths with `until_commit`, the queue would grant the path only after the commit.
+#[cfg_attr(not(feature = "postgres"), expect(unused_variables, reason = "only PostgreSQL has such locks"))]
+pub(crate) fn acquire_in<DB: Database>(
+    request: LockRequest,
+    via: Via,
+    outer: Option<&mut DB::Connection>,
+) -> BoxFuture<'_, Result<Call, Error>> {
+    #[cfg(feature = "postgres")]
+    if let Some(outer) = outer.and_then(|outer| (outer as &mut dyn std::any::Any).downcast_mut()) {
+        use super::until_commit::{Purpose, lock, reentry::holds_any};
+        return Box::pin(async move {
+            if holds_any(outer, &request).await {
+                // A joined call must not change the time limits of its caller's transaction. After
+                // that transaction's first lock, `lock` changes those limits only for a `timeout`
+                // that the caller chose, so mark this one as the default.
+                let mut request = request;
+                request.written.timeout_is_default = true;
+                lock(request, outer, Purpose::Body).await
+            } else {
+                acquire(request, via).await
+            }
+        });
+    }
+    Box::pin(acquire(request, via))
+}
