@@ -78,8 +78,9 @@ pub(crate) use self::{
     fence::{Fence, adopt, clean_up},
     join::{JoinStart, OuterOwner},
     once::{
-        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, finished_record,
-        finished_record_beside, keep, replay, serialize,
+        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, digest, digest_of_option,
+        error_text, finished_record, finished_record_beside, json_if_equal, keep, replay, serialize,
+        stored_error,
     },
     row_wait::RowWait,
     source::Origin,

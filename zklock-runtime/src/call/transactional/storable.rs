@@ -59,6 +59,12 @@ impl<T: Serialize + DeserializeOwned> StorableValue<Serde> for T {
     }
 }
 
+/// Returns the text to store for a response with `status`, given the JSON of its body.
+#[cfg(feature = "axum")]
+pub(crate) fn with_status(status: axum::http::StatusCode, body: &str) -> String {
+    format!("[{},{body}]", status.as_str())
+}
+
 /// `Json<T>` is stored as a `T` and `StatusCode` as a `u16`, so a handler can replace a function
 /// that returned those types and keep its records.
 #[cfg(feature = "axum")]
@@ -66,7 +72,7 @@ mod responses {
     use axum::{Json, http::StatusCode};
     use serde::de::Error as _;
 
-    use super::{NotStorable, Record, Serde, StorableResult, StorableValue, keep};
+    use super::{NotStorable, Record, Serde, StorableResult, StorableValue, keep, with_status};
     use crate::transaction::NOTHING;
 
     /// Selects the implementations for axum's types. `Inner` selects the one for their contents.
@@ -110,7 +116,7 @@ mod responses {
 
     impl<T: StorableValue<Inner>, Inner> StorableValue<Axum<Inner>> for (StatusCode, T) {
         fn to_json(&self) -> Result<String, NotStorable> {
-            Ok(format!("[{},{}]", self.0.to_json()?, self.1.to_json()?))
+            Ok(with_status(self.0, &self.1.to_json()?))
         }
 
         fn from_json(json: &str) -> serde_json::Result<Self> {

@@ -8,8 +8,13 @@
 use axum::{Json, http::StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Answers, Replay, Returns, returns::ERROR};
-use crate::call::transactional::once::IfEqual;
+use super::{Answers, Replay, Returns};
+#[cfg(feature = "axum")]
+use crate::call::transactional::storable::with_status;
+use crate::{
+    call::transactional::once::IfEqual,
+    transaction::{error_text, json_if_equal},
+};
 
 /// Makes `answers` store each result that one of `if_equal` accepts.
 pub fn or_equal<R>(mut answers: Answers<R>, if_equal: [IfEqual<R>; 2]) -> Answers<R> {
@@ -49,7 +54,7 @@ where
     fn equal_value(&self) -> IfEqual<Result<(StatusCode, Json<T>), E>> {
         |result| {
             let (status, Json(body)) = result.as_ref().ok()?;
-            Some(format!("[{},{}]", status.as_str(), json_if_equal(body)?))
+            Some(with_status(*status, &json_if_equal(body)?))
         }
     }
 }
@@ -66,7 +71,7 @@ where
     E: Serialize + DeserializeOwned + PartialEq,
 {
     fn equal_error(&self) -> IfEqual<Result<T, E>> {
-        |result| Some(format!("{ERROR}{}", json_if_equal(result.as_ref().err()?)?))
+        |result| Some(error_text(&json_if_equal(result.as_ref().err()?)?))
     }
 }
 
@@ -84,8 +89,3 @@ pub trait ZklockCannotCompare<R> {
 }
 
 impl<R> ZklockCannotCompare<R> for Returns<R> {}
-
-fn json_if_equal<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
-    let text = serde_json::to_string(value).ok()?;
-    (serde_json::from_str::<T>(&text).ok()? == *value).then_some(text)
-}

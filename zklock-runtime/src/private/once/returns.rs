@@ -4,11 +4,10 @@
 //! traits in the order of this file.
 
 use super::{Answers, Returns, answers};
-use crate::call::transactional::storable::{StorableResult, StorableValue};
-
-/// Precedes the JSON of a stored error. No JSON starts like this, so an earlier release cannot mistake
-/// the error for a success.
-pub(super) const ERROR: &str = "Err:";
+use crate::{
+    call::transactional::storable::{StorableResult, StorableValue},
+    transaction::{error_text, stored_error},
+};
 
 /// Applies to a `Result` whose error can be stored.
 pub trait ZklockStoresErrors<R, Via> {
@@ -25,9 +24,9 @@ where
         Answers {
             keep: |result| match result {
                 Ok(_) => result.store(),
-                Err(error) => Ok(format!("{ERROR}{}", error.to_json()?)),
+                Err(error) => Ok(error_text(&error.to_json()?)),
             },
-            replay: |record| match record.answer.as_deref().and_then(|answer| answer.strip_prefix(ERROR)) {
+            replay: |record| match stored_error(record) {
                 Some(error) => E::from_json(error).map(Err),
                 None => Result::restore(record),
             },

@@ -7,10 +7,12 @@
 use std::{fmt::Display, ops::Deref};
 
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 
 use super::Same;
-use crate::error::Error;
+use crate::{
+    error::Error,
+    transaction::{digest, digest_of_option},
+};
 
 macro_rules! compare {
     ($name:ident, $doc:literal, [$($generics:tt)*] $($wrapper:ty),+ => |$value:ident| $text:expr) => {
@@ -38,7 +40,7 @@ macro_rules! compare {
 compare!(ZklockDisplay, "Compares a value by its `Display` text.",
     [T: Display + ?Sized] &&&&Same<'_, T> => |value| Ok(value.to_string()));
 compare!(ZklockOption, "Compares an `Option` by the `Display` text of its value.",
-    [T: Display] &&&Same<'_, Option<T>>, &&&Same<'_, &Option<T>> => |value| digest(&value.as_ref().map(T::to_string)));
+    [T: Display] &&&Same<'_, Option<T>>, &&&Same<'_, &Option<T>> => |value| digest_of_option(value.as_ref()));
 compare!(ZklockSerialize, "Compares a value by its JSON.",
     [T: Serialize + ?Sized] &&Same<'_, T> => |value| digest(value));
 compare!(ZklockDeref, "Compares a wrapper, such as `Json<T>` or `Bytes`, by the JSON of its contents.",
@@ -60,18 +62,4 @@ impl<T: ?Sized> ZklockUnsupported<T> for Same<'_, T> {
     {
         digest(self.0)
     }
-}
-
-/// Returns a hash of the JSON of `value`, because a request body may be large or confidential. The
-/// keys of objects are sorted, because two equal `HashMap`s iterate in different orders.
-fn digest<T: Serialize + ?Sized>(value: &T) -> Result<String, Error> {
-    let mut json = serde_json::to_value(value).map_err(|error| {
-        Error::config(format!(
-            "`same` cannot compare a `{}`, because it cannot be converted to JSON ({error}); name its \
-             fields in `same`, or implement `Display` for it",
-            std::any::type_name::<T>()
-        ))
-    })?;
-    json.sort_all_objects();
-    Ok(format!("json:{:x}", Sha256::digest(json.to_string())))
 }

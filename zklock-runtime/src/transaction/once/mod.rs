@@ -6,9 +6,11 @@
 //! the two calls need not hold the same lock.
 //!
 //! `key` builds the key, `record` claims it, and `in_flight` detects a nested call with the same
-//! key. `result` and `round_trip` serialize the result, and `sweep` deletes expired records.
+//! key. `digest` hashes the values of `same`, `result` and `round_trip` serialize the result, and
+//! `sweep` deletes expired records.
 //! `look_up` reads the record of a call that did not get its lock, and `vanished` reports a dropped table.
 
+mod digest;
 mod in_flight;
 mod key;
 mod look_up;
@@ -18,19 +20,20 @@ mod round_trip;
 mod sweep;
 mod vanished;
 
-pub use self::{
-    key::{Once, OnceSpec},
-    result::Replay,
-};
 pub(crate) use self::{
+    digest::{digest, digest_of_option},
     look_up::{finished_record, finished_record_beside},
     record::{
         Claim, Claimed, PendingResult, Record, Records, State, claim, finish_claim, no_table, not_written,
     },
-    result::{NOTHING, keep, replay, serialize},
+    result::{NOTHING, error_text, json_if_equal, keep, replay, serialize, stored_error},
     round_trip::NotStorable,
     sweep::clean_up_soon,
     vanished::UsedTables,
+};
+pub use self::{
+    key::{Once, OnceSpec},
+    result::Replay,
 };
 
 /// The number of expired records that are deleted at a time.

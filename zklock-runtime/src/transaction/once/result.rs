@@ -79,6 +79,20 @@ impl<T: Serialize + DeserializeOwned, E> Replay for Result<T, E> {
 /// the same.
 pub(crate) const NOTHING: &str = "null";
 
+/// Precedes the JSON of a stored error. No JSON starts like this, so an earlier release cannot mistake
+/// the error for a success.
+const ERROR: &str = "Err:";
+
+/// Returns the text to store for an `Err` that `commit_if` commits, given the JSON of the error.
+pub(crate) fn error_text(json: &str) -> String {
+    format!("{ERROR}{json}")
+}
+
+/// Returns the JSON of the error that `record` stores, or `None` if it stores no error.
+pub(crate) fn stored_error(record: &Record) -> Option<&str> {
+    record.answer.as_deref()?.strip_prefix(ERROR)
+}
+
 /// Serializes a result to JSON. It also deserializes the JSON once and compares the two values, so
 /// that the first call fails if a repeat would get no result or a different one.
 pub(crate) fn keep<R: Replay>(answer: &R) -> Result<String, NotStorable> {
@@ -98,6 +112,12 @@ pub(crate) fn serialize<T: Serialize + DeserializeOwned>(kept: &T) -> Result<Str
     let text = serde_json::to_string(kept)?;
     round_trip::check(kept, || serde_json::from_str::<T>(&text))?;
     Ok(text)
+}
+
+/// Returns the JSON of `value`, if the copy that is restored from that JSON equals `value`.
+pub(crate) fn json_if_equal<T: Serialize + DeserializeOwned + PartialEq>(value: &T) -> Option<String> {
+    let text = serde_json::to_string(value).ok()?;
+    (serde_json::from_str::<T>(&text).ok()? == *value).then_some(text)
 }
 
 pub(crate) fn replay<R: Replay>(record: &Record) -> Result<R, serde_json::Error> {
