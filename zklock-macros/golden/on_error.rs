@@ -13,7 +13,7 @@ impl Service {
             }
         };
         let kind = ::zklock::__private::Kind::Fair;
-        let via = ::zklock::__private::Via::Join;
+        let via = ::zklock::__private::via_unevaluated(true);
         let request = ::zklock::__private::request(
             kind,
             spec,

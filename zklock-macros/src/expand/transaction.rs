@@ -131,10 +131,9 @@ impl Expansion<'_> {
             let span = pool.unwrap_or_else(|| connection.span());
             let source = respan(&quote!(&#source), span);
             respan(&quote!(#rt::via::<#connection, _>(#kind, #locks, #spec, #source, #once)), span)
-        } else if transaction.source.joins() {
-            quote!(#rt::Via::Join)
         } else {
-            quote!(#rt::Via::Queue)
+            let joins = transaction.source.joins();
+            quote!(#rt::via_unevaluated(#joins))
         };
         // The `Locks` may borrow from the transaction to join, so `replay_if_busy` needs a copy.
         let own_locks = local("own_locks");

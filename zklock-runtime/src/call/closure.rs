@@ -6,11 +6,11 @@ use super::{
     acquire::LockRequest,
     granted::end,
     joining::acquire_in,
+    route,
     transactional::{
         after_commit::begin_with_list,
         finish::finish,
         once::{Answers, abandon, earlier, note, replay_without_lock},
-        route,
         verdict::judge,
     },
 };

@@ -21,9 +21,12 @@ pub(crate) fn acquire_in<DB: Database>(
 ) -> BoxFuture<'_, Result<Call, Error>> {
     #[cfg(feature = "postgres")]
     if let Some(outer) = outer.and_then(|outer| (outer as &mut dyn std::any::Any).downcast_mut()) {
-        use super::until_commit::{Purpose, lock, reentry::holds_any};
+        use super::{
+            route::reenters_until_commit,
+            until_commit::{Purpose, lock},
+        };
         return Box::pin(async move {
-            if holds_any(outer, &request).await {
+            if reenters_until_commit(outer, &request).await {
                 // A joined call must not change the time limits of its caller's transaction. After
                 // that transaction's first lock, `lock` changes those limits only for a `timeout`
                 // that the caller chose, so mark this one as the default.

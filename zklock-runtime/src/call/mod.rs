@@ -24,6 +24,8 @@ pub(crate) mod install;
 #[cfg(feature = "sqlx")]
 pub(crate) mod joining;
 pub(crate) mod nested_wait;
+#[cfg(feature = "sqlx")]
+pub(crate) mod route;
 pub(crate) mod run_body;
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
 pub(crate) mod sea_orm;

@@ -43,7 +43,7 @@ pub use self::{
     },
     transaction::{
         Connections, Installed, Isolation, Tx, TxParam, TxSpec, Verdict, abandon, begin, close,
-        enter_joining, enter_transaction, finish, open, param, request, via,
+        enter_joining, enter_transaction, finish, open, param, request, via, via_unevaluated,
     },
     watched::{NotWatched, Returning},
 };

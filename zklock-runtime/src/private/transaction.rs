@@ -10,7 +10,7 @@ use crate::{
         after_commit::begin_with_list,
         verdict::{End, judge},
     },
-    call::{acquire::LockRequest, joining::acquire_in},
+    call::{acquire::LockRequest, joining::acquire_in, route},
     error::Error,
     transaction::Once,
 };
@@ -33,7 +33,13 @@ where
 {
     // If there is no `Locks`, `enter_transaction` reports that.
     let locks = locks.cloned().map_or_else(Locks::default_of_call, Ok);
-    locks.map_or(Via::Queue, |locks| transactional::route::via(&locks, kind, *spec, source, once))
+    locks.map_or(Via::Queue, |locks| route::via(&locks, kind, *spec, source, once))
+}
+
+/// Replaces [`via`] if the `pool` expression must not be evaluated yet. `joins` says that the expression
+/// is a transaction.
+pub fn via_unevaluated(joins: bool) -> Via {
+    route::via_unevaluated(joins)
 }
 
 /// Returns a future that acquires the locks of a transactional call.

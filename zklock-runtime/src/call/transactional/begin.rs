@@ -6,10 +6,9 @@ use super::{
     join::{begin_in_test, join},
     once::look_up,
     own::begin_own,
-    route::Route,
 };
 use crate::{
-    call::granted::Call,
+    call::{granted::Call, route::Route},
     error::Error,
     transaction::{Database, Once, Origin, Tx, TxSpec},
 };

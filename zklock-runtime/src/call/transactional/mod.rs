@@ -1,6 +1,6 @@
 //! The steps of a call that runs its body in a transaction.
 //!
-//! 1. `route` chooses how the call gets its lock and its transaction.
+//! 1. `call::route` chooses how the call gets its lock and its transaction.
 //! 2. [`acquire`] gets the lock.
 //! 3. `begin` follows the route through `own` or `join`, unless `nesting` refuses the transaction. Both
 //!    make their attempts in the loop of `call::admission`.
@@ -20,7 +20,6 @@ mod join;
 mod nesting;
 pub(crate) mod once;
 mod own;
-pub(crate) mod route;
 pub(crate) mod storable;
 pub(crate) mod verdict;
 
@@ -29,6 +28,7 @@ use crate::{
         acquire::{Acquiring, LockRequest, Via, with_connection},
         admission::{Admission, Deadline, room},
         granted::Call,
+        route,
     },
     error::Error,
 };
@@ -36,7 +36,7 @@ use crate::{
 /// Acquires the locks of a transactional call.
 pub(crate) async fn acquire(request: LockRequest, via: Via) -> Result<Call, Error> {
     let (asked, has_connection) = (request.locks.clock().now(), matches!(via, Via::Join));
-    let via = if !has_connection && room::has_waiters(&request) { Via::Queue } else { via };
+    let via = route::unless_overtaking(via, &request);
     let granted = async {
         match request.clone().start(via) {
             Acquiring::Ready(guard) => guard,

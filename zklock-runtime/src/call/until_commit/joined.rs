@@ -89,10 +89,3 @@ fn join<'f, 'a: 'f, DB: Database>(
     const SPEC: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
     Box::pin(begin(call, SPEC, Origin::Outer(connection), once))
 }
-
-/// Returns whether an enclosing call has begun the transaction on `connection`.
-#[cfg(feature = "postgres")]
-pub(super) fn is_enclosing<DB: Database>(connection: &DB::Connection) -> bool {
-    let id = connection_id::<DB>(connection);
-    crate::call::chain::current().is_some_and(|frame| frame.with_transaction_on(id, |_, _| ()).is_some())
-}

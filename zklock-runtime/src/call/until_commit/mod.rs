@@ -1,5 +1,6 @@
 //! The steps of a call whose lock belongs to a transaction that its caller commits.
 //!
+//! `call::route` chooses between two ways to get the lock.
 //! On PostgreSQL, `postgres` gives the lock to a transaction of any library. `joined` serves sqlx 0.9
 //! on the other databases, and the transactions that zklock itself has begun. Both advance the fence
 //! rows, which makes later fenced calls wait for the transaction (G2, G4). `once` then claims an
@@ -11,17 +12,18 @@ mod joined;
 pub(crate) mod once;
 #[cfg(feature = "postgres")]
 mod postgres;
-#[cfg(feature = "postgres")]
-pub(super) mod reentry;
 
 use std::time::Duration;
 
 use crate::{
     background::clock::Tick,
-    call::{acquire::LockRequest, chain, granted::Call, transaction_turn::TransactionTurn},
+    call::{
+        acquire::LockRequest, chain, granted::Call, route::UntilCommitRoute,
+        transaction_turn::TransactionTurn,
+    },
     error::Error,
     kind::Kind,
-    transaction::{Backend, BoxFuture, DynTransaction, unsupported_database},
+    transaction::{BoxFuture, DynTransaction, unsupported_database},
 };
 
 /// How long a call waits at least for concurrent calls that use the same transaction. This applies
@@ -64,18 +66,20 @@ pub(crate) fn lock(
         };
         #[cfg(any(feature = "mysql", feature = "sqlite"))]
         let has_timeout = !request.written.timeout_is_default && request.options.timeout.is_some();
-        let call = match route(tx) {
+        let call = match UntilCommitRoute::choose(tx) {
             #[cfg(feature = "postgres")]
-            Backend::OtherLibrary => postgres::lock(request, tx, purpose).await,
-            #[cfg(not(feature = "postgres"))]
-            Backend::OtherLibrary => Err(unsupported_database(path, "an unknown database")),
+            UntilCommitRoute::TakeOver => postgres::lock(request, tx, purpose).await,
             #[cfg(feature = "postgres")]
-            Backend::Postgres(connection) => joined::lock::<sqlx::Postgres>(request, connection).await,
+            UntilCommitRoute::JoinPostgres(connection) => {
+                joined::lock::<sqlx::Postgres>(request, connection).await
+            }
             #[cfg(feature = "mysql")]
-            Backend::MySql(connection) => joined::lock::<sqlx::MySql>(request, connection).await,
+            UntilCommitRoute::JoinMySql(connection) => joined::lock::<sqlx::MySql>(request, connection).await,
             #[cfg(feature = "sqlite")]
-            Backend::Sqlite(connection) => joined::lock::<sqlx::Sqlite>(request, connection).await,
-            Backend::Unsupported(database) => Err(unsupported_database(path, database)),
+            UntilCommitRoute::JoinSqlite(connection) => {
+                joined::lock::<sqlx::Sqlite>(request, connection).await
+            }
+            UntilCommitRoute::Unsupported(database) => Err(unsupported_database(path, database)),
         }?;
         call.frame.set_turn(turn);
         call.frame.mark_as_transactional();
@@ -98,19 +102,5 @@ async fn take_turn(request: &LockRequest, transaction: usize) -> Result<Transact
             waited: locks.clock().elapsed(asked),
             holder: Some("another call in the same transaction".to_owned()),
         }),
-    }
-}
-
-/// Returns the connection of sqlx 0.9 if the call must take the steps of a joined call.
-///
-/// On PostgreSQL, that applies only to the transaction of an enclosing call. That call has set the time
-/// limits, and can keep the lock until it commits.
-fn route(tx: &mut dyn DynTransaction) -> Backend<'_> {
-    match tx.connection() {
-        #[cfg(feature = "postgres")]
-        Backend::Postgres(connection) if !joined::is_enclosing::<sqlx::Postgres>(connection) => {
-            Backend::OtherLibrary
-        }
-        backend => backend,
     }
 }

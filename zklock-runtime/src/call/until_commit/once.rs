@@ -5,13 +5,14 @@
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
-use super::{joined, route};
+use super::joined;
 #[cfg(feature = "postgres")]
 use crate::transaction::until_commit::once as on_postgres;
 use crate::{
     call::{
         chain,
         granted::{Call, end},
+        route::UntilCommitRoute,
         run_body::Interrupted,
         transaction_turn::TransactionTurn,
         transactional::{
@@ -80,26 +81,26 @@ fn insert<'a>(
     once: &'a Arc<Once>,
 ) -> BoxFuture<'a, Result<(ClaimedKey, Option<Record>), Error>> {
     Box::pin(async move {
-        let ((table, record), is_mysql) = match route(tx) {
+        let ((table, record), is_mysql) = match UntilCommitRoute::choose(tx) {
             #[cfg(feature = "postgres")]
-            Backend::Postgres(connection) => {
+            UntilCommitRoute::JoinPostgres(connection) => {
                 (joined::claim::<sqlx::Postgres>(call, connection, once).await?, false)
             }
             #[cfg(feature = "mysql")]
-            Backend::MySql(connection) => (joined::claim::<sqlx::MySql>(call, connection, once).await?, true),
+            UntilCommitRoute::JoinMySql(connection) => {
+                (joined::claim::<sqlx::MySql>(call, connection, once).await?, true)
+            }
             #[cfg(feature = "sqlite")]
-            Backend::Sqlite(connection) => {
+            UntilCommitRoute::JoinSqlite(connection) => {
                 (joined::claim::<sqlx::Sqlite>(call, connection, once).await?, false)
             }
             #[cfg(feature = "postgres")]
-            Backend::OtherLibrary => {
+            UntilCommitRoute::TakeOver => {
                 let claim = on_postgres::claim(tx, call.guard.locks().databases(), once);
                 (claim.await.map_err(|error| error.before_the_body(&once.first_path))?, false)
             }
             // The call has its lock, so the database is supported.
-            #[cfg(not(feature = "postgres"))]
-            Backend::OtherLibrary => return Err(Error::Closed),
-            Backend::Unsupported(_) => return Err(Error::Closed),
+            UntilCommitRoute::Unsupported(_) => return Err(Error::Closed),
         };
         Ok((ClaimedKey { once: once.clone(), table, savepoint: Savepoint::of(call), is_mysql }, record))
     })

@@ -21,11 +21,11 @@ use crate::{
         chain,
         granted::Call,
         nested_wait::{self, Wait},
+        route,
     },
     error::Error,
     handle::waiting_room::Caller,
     hold::{Contender, Done, Grant, Hold, Lease},
-    kind::Kind,
     observe::Health,
     options::LockOptions,
     path::{LockPath, list::Paths},
@@ -172,15 +172,10 @@ impl Locking<'_> {
     /// Tries to take transaction locks without a queue entry. Returns `None` if the call must queue.
     async fn take_directly(&mut self, paths: &Paths) -> Result<Option<Vec<Arc<Hold>>>, Error> {
         let LockRequest { locks, options, .. } = self.request;
+        if !route::may_lock_directly(self.request, paths) {
+            return Ok(None);
+        }
         let (context, count) = (locks.databases().until_commit(), paths.iter().count());
-        let is_reentry = chain::current()
-            .is_some_and(|frame| paths.iter().any(|path| frame.hold_of(locks.id(), path).is_some()));
-        if !context.has_home() || count > MOST_HELD || options.kind == Kind::Write || is_reentry {
-            return Ok(None);
-        }
-        if room::has_waiters(self.request) {
-            return Ok(None);
-        }
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
         let (until, mut backoff) = (self.asked + BRIEF_WAIT.min(self.until.since(self.asked) / 2), HOLD_BACK);
         while let Some(session) = self.session(paths) {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use sqlx::{PgConnection, Postgres};
+use sqlx::PgConnection;
 
-use super::joined::is_enclosing;
+use super::until_commit::is_enclosing;
 use crate::{
     call::{acquire::LockRequest, chain},
     transaction::until_commit::held::{self, HeldPaths},
@@ -12,9 +12,9 @@ use crate::{
 
 /// Returns `true` if the transaction on `connection` has a transaction lock on a path of `request`, which
 /// no enclosing call holds. If the connection fails, the later steps of the call report that.
-pub(crate) async fn holds_any(connection: &mut PgConnection, request: &LockRequest) -> bool {
+pub(crate) async fn reenters_until_commit(connection: &mut PgConnection, request: &LockRequest) -> bool {
     let LockRequest { locks, paths, options, .. } = request;
-    if !locks.databases().until_commit().is_used() || is_enclosing::<Postgres>(connection) {
+    if !locks.databases().until_commit().is_used() || is_enclosing(connection) {
         return false;
     }
     let Some(session) = locks.store().expected(paths) else { return false };

@@ -5,7 +5,11 @@ use std::{future::ready, sync::Arc};
 use sqlx::Pool;
 
 use crate::{
-    call::{acquire::Via, chain},
+    call::{
+        acquire::{LockRequest, Via},
+        admission::room,
+        chain,
+    },
     error::Error,
     handle::locks::Locks,
     kind::Kind,
@@ -13,7 +17,7 @@ use crate::{
 };
 
 /// The way in which a call gets its transaction.
-pub(super) enum Route<'a, DB: Database> {
+pub(crate) enum Route<'a, DB: Database> {
     /// The call begins its own transaction. If [`via`] has chosen a transaction lock and the call has got
     /// one, its grant carries that transaction.
     Own(Pool<DB>),
@@ -27,7 +31,7 @@ pub(super) enum Route<'a, DB: Database> {
 
 impl<'a, DB: Database> Route<'a, DB> {
     /// Chooses the route of a call whose connection comes from `origin`.
-    pub(super) fn choose(locks: &Locks, origin: Origin<'a, DB>) -> Result<Self, Error> {
+    pub(crate) fn choose(locks: &Locks, origin: Origin<'a, DB>) -> Result<Self, Error> {
         let databases = locks.databases();
         let pool = match origin {
             Origin::Outer(connection) => return Ok(Self::Join(Box::pin(ready(Ok(connection))))),
@@ -72,4 +76,16 @@ pub(crate) fn via<'a, DB: Database>(
         return Via::Transaction { once: once.cloned(), isolation: spec.isolation };
     }
     Via::Queue
+}
+
+/// Does the same as [`via`] for a call whose source cannot be examined before the lock. `joins` says that
+/// the source is a transaction. Otherwise the pool is unknown, which rules out a transaction lock.
+pub(crate) fn via_unevaluated(joins: bool) -> Via {
+    if joins { Via::Join } else { Via::Queue }
+}
+
+/// Replaces a transaction lock with the queue if that lock would overtake the calls in the waiting room of
+/// `request`.
+pub(crate) fn unless_overtaking(via: Via, request: &LockRequest) -> Via {
+    if !matches!(via, Via::Join) && room::has_waiters(request) { Via::Queue } else { via }
 }
