@@ -5,6 +5,8 @@ use std::{any::Any, collections::HashMap, sync::Arc};
 use super::inner_commits::Inside;
 #[cfg(feature = "sqlx")]
 use super::{Frame, borrowers};
+#[cfg(feature = "sqlx")]
+use crate::transaction::{Database, Running};
 use crate::{handle::guard::Guard, hold::Hold, path::LockPath};
 
 /// The open transaction of a call, as nested calls see it.
@@ -66,6 +68,14 @@ impl Frame {
     ) -> Option<R> {
         self.bodies()
             .find_map(|body| body.transaction.lock().as_ref().and_then(|open| visit(&body.hold, open)))
+    }
+
+    /// Returns the pool from which this call or an enclosing call has taken `connection` for its own
+    /// transaction.
+    pub(crate) fn pool_of<DB: Database>(&self, connection: usize) -> Option<sqlx::Pool<DB>> {
+        self.with_transaction_on(connection, |_, open| {
+            open.running.downcast_ref::<Running<DB>>().map(|running| running.pool().clone())
+        })?
     }
 
     /// Calls `visit` with the open transaction on `connection`, and returns `None` if this call

@@ -17,8 +17,8 @@ use crate::{
     handle::waiting_room::Caller,
     hold::Hold,
     transaction::{
-        self, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowWait, Running, Tx,
-        TxSpec, WeakTestTransaction,
+        self, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowWait, Tx, TxSpec,
+        WeakTestTransaction,
     },
 };
 
@@ -157,10 +157,7 @@ fn is_test_transaction<DB: Database>(call: &Call, connection: &DB::Connection) -
 /// missing.
 async fn outer_owner<DB: Database>(call: &Call, outer: usize) -> OuterOwner<DB> {
     let databases = call.guard.locks().databases();
-    let own = call.frame.with_transaction_on(outer, |_, open| {
-        open.running.downcast_ref::<Running<DB>>().map(|running| running.pool().clone())
-    });
-    if let Some(pool) = own.flatten() {
+    if let Some(pool) = call.frame.pool_of::<DB>(outer) {
         return OuterOwner::Ours(pool);
     }
     let installed = databases.pool::<DB>();

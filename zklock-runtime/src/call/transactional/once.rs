@@ -14,8 +14,8 @@ use crate::{
     error::{Cause, Error},
     handle::locks::Locks,
     transaction::{
-        BoxFuture, Database, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record, Running,
-        State, Tx, UNFINISHED, connection_id, finished_record, finished_record_beside,
+        BoxFuture, Database, JoinStart, NOTHING, NotStorable, Once, Origin, OuterOwner, Record, State, Tx,
+        UNFINISHED, connection_id, finished_record, finished_record_beside,
     },
 };
 
@@ -91,7 +91,7 @@ pub(crate) fn replay_without_lock<'f, 'a: 'f, DB: Database, R: 'f>(
             look_up_beside::<DB>(&locks, outer, false, once.clone()).await
         };
         let Some(record) = record.await else { return Err(busy) };
-        stored_result(&once, &record, answers, DB::COMMITS_BY_DDL).inspect(|_| set_replayed(true))
+        replayed(&once, &record, answers, DB::COMMITS_BY_DDL)
     })
 }
 
@@ -103,8 +103,7 @@ pub(crate) async fn abandon<R, DB: Database>(
     answers: &Answers<R>,
 ) -> Result<R, Error> {
     let Some(repeats) = call.repeats.take() else { return Err(Box::pin(end(call, error)).await) };
-    let result =
-        stored_result(&repeats.0, &repeats.1, answers, DB::COMMITS_BY_DDL).inspect(|_| set_replayed(true));
+    let result = replayed(&repeats.0, &repeats.1, answers, DB::COMMITS_BY_DDL);
     crate::observe::outcome(call.guard.span(), result.as_ref().map_or_else(Error::kind, |_| "repeated"));
     result
 }
@@ -133,11 +132,7 @@ pub(crate) fn look_up_beside<'f, DB: Database>(
     has_snapshot: bool,
     once: Arc<Once>,
 ) -> BoxFuture<'f, Option<Record>> {
-    let own_pool = chain::current().and_then(|frame| {
-        frame.with_transaction_on(connection_id::<DB>(connection), |_, open| {
-            open.running.downcast_ref::<Running<DB>>().map(|running| running.pool().clone())
-        })?
-    });
+    let own_pool = chain::current().and_then(|frame| frame.pool_of::<DB>(connection_id::<DB>(connection)));
     let owner = own_pool.map_or_else(|| OuterOwner::Manual(locks.databases().pool()), OuterOwner::Ours);
     let fence = locks.databases().fence();
     Box::pin(finished_record_beside::<DB>(connection, owner, has_snapshot, fence, once, lookup_time()))
@@ -157,12 +152,22 @@ pub(crate) fn lookup_time() -> Duration {
 /// to get its lock.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Does the same as [`stored_result`], and tells `track_replay` that the call has returned that result.
+pub(crate) fn replayed<R>(
+    once: &Once,
+    record: &Record,
+    answers: &Answers<R>,
+    commits_by_ddl: bool,
+) -> Result<R, Error> {
+    stored_result(once, record, answers, commits_by_ddl).inspect(|_| set_replayed(true))
+}
+
 /// Checks that `record` belongs to the same request as `once`, and deserializes its result.
 ///
 /// The record proves the first call's commit, because it was written in the same transaction. If
 /// `commits_by_ddl` is set, DDL in the body can commit the record early, so a record without a result
 /// belongs to an unfinished call.
-pub(crate) fn stored_result<R>(
+fn stored_result<R>(
     once: &Once,
     record: &Record,
     answers: &Answers<R>,

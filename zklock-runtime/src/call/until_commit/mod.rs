@@ -22,6 +22,7 @@ use crate::{
         transaction_turn::TransactionTurn,
     },
     error::Error,
+    handle::locks::Locks,
     kind::Kind,
     transaction::{BoxFuture, DynTransaction, unsupported_database},
 };
@@ -91,16 +92,22 @@ pub(crate) fn lock(
 
 async fn take_turn(request: &LockRequest, transaction: usize) -> Result<TransactionTurn, Error> {
     let LockRequest { locks, paths, options, .. } = request;
-    let depth = chain::current().map_or(0, |frame| frame.turns_in(transaction));
     let asked = locks.clock().now();
     let until = options.wait.map_or(Tick::NEVER, |wait| asked + wait.max(SHORTEST_TURN_WAIT));
+    wait_for_turn(locks, transaction, until).await.ok_or_else(|| Error::Busy {
+        path: paths.first().clone(),
+        waited: locks.clock().elapsed(asked),
+        holder: Some("another call in the same transaction".to_owned()),
+    })
+}
+
+/// Waits for the exclusive right to use the shared transaction with the address `transaction`. Returns
+/// `None` if concurrent calls still use that transaction at the time `until`.
+async fn wait_for_turn(locks: &Locks, transaction: usize, until: Tick) -> Option<TransactionTurn> {
+    let depth = chain::current().map_or(0, |frame| frame.turns_in(transaction));
     tokio::select! {
         biased;
-        turn = TransactionTurn::take(transaction, depth) => Ok(turn),
-        () = locks.background().sleep_until(until) => Err(Error::Busy {
-            path: paths.first().clone(),
-            waited: locks.clock().elapsed(asked),
-            holder: Some("another call in the same transaction".to_owned()),
-        }),
+        turn = TransactionTurn::take(transaction, depth) => Some(turn),
+        () = locks.background().sleep_until(until) => None,
     }
 }

@@ -5,19 +5,17 @@
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
-use super::joined;
+use super::{joined, wait_for_turn};
 #[cfg(feature = "postgres")]
 use crate::transaction::until_commit::once as on_postgres;
 use crate::{
     call::{
-        chain,
         granted::{Call, end},
         route::UntilCommitRoute,
         run_body::Interrupted,
-        transaction_turn::TransactionTurn,
         transactional::{
             after_commit,
-            once::{Answers, look_up_beside, lookup_time, serialized, set_replayed, stored_result},
+            once::{Answers, look_up_beside, lookup_time, replayed, serialized, set_replayed},
         },
     },
     error::{Cause, Error},
@@ -68,8 +66,7 @@ pub(crate) async fn claim<R>(
         }
     };
     savepoint.release(tx).await.map_err(failed)?;
-    let value = stored_result(&once, &record, answers, key.is_mysql)?;
-    set_replayed(true);
+    let value = replayed(&once, &record, answers, key.is_mysql)?;
     observe::outcome(call.guard.span(), "repeated");
     Ok(ControlFlow::Break(value))
 }
@@ -117,13 +114,7 @@ pub(crate) async fn replay_without_lock<R>(
     // In a shared transaction, the lookup must not see or undo the work of a running call.
     let _turn = match tx.shared_id() {
         Some(transaction) => {
-            let depth = chain::current().map_or(0, |frame| frame.turns_in(transaction));
-            let background = locks.background();
-            Some(tokio::select! {
-                biased;
-                turn = TransactionTurn::take(transaction, depth) => turn,
-                () = background.sleep_until(background.clock().now() + lookup_time()) => return None,
-            })
+            Some(wait_for_turn(locks, transaction, locks.background().clock().now() + lookup_time()).await?)
         }
         None => None,
     };
@@ -145,7 +136,7 @@ pub(crate) async fn replay_without_lock<R>(
         Backend::OtherLibrary => on_postgres::look_up(tx, "zklock_once", once).await,
         _ => None,
     };
-    Some(stored_result(once, &record?, answers, false).inspect(|_| set_replayed(true)))
+    Some(replayed(once, &record?, answers, false))
 }
 
 /// Stores the body's result if it `commits`. Otherwise undoes the claim and the writes of the body.

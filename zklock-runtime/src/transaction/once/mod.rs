@@ -39,6 +39,10 @@ pub use self::{
 /// The number of expired records that are deleted at a time.
 pub(super) const BATCH: u64 = 1000;
 
+/// How often a call tries to claim its idempotency key. A retry is needed if an existing record prevents
+/// the insert, but has expired or is deleted before it can be read.
+pub(super) const CLAIM_TRIES: u32 = 8;
+
 /// Stands in for the result of an `until_commit` call until its body has finished. This is not JSON, so
 /// an earlier release fails to read it instead of reporting a success.
 pub(crate) const UNFINISHED: &str = "Unfinished";

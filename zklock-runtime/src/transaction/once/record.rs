@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use sqlx::{ColumnIndex, Decode, Type};
 
-use super::{Once, in_flight::InFlight};
+use super::{CLAIM_TRIES, Once, in_flight::InFlight};
 use crate::{
     error::Error,
     hold::Hold,
@@ -235,7 +235,7 @@ pub(crate) async fn finish_claim<DB: Database>(
     once: &Arc<Once>,
 ) -> sqlx::Result<Option<Claim>> {
     let on = connection_id::<DB>(connection);
-    for _ in 0..TRIES {
+    for _ in 0..CLAIM_TRIES {
         let state = match claimed {
             // The fence row did not accept this call's token, for example because a newer holder
             // has written it. If a call with this key has already committed, its stored result is
@@ -272,10 +272,6 @@ pub(crate) fn not_written() -> sqlx::Error {
                   or trigger hides the record, and that the body does not change it";
     sqlx::Error::Configuration(reason.into())
 }
-
-/// How often a call tries to claim its idempotency key. A retry is needed if the insert finds an
-/// existing record, but that record is deleted before it can be read.
-const TRIES: u32 = 8;
 
 pub(crate) fn no_table<DB: Database>(hold: &Hold, why: Option<&sqlx::Error>) -> Error {
     let why = why.map(|error| format!(" and may not be created ({error})")).unwrap_or_default();

@@ -1,4 +1,8 @@
 //! Claims an idempotency key, and stores or looks up its result, in a transaction of any library.
+//!
+//! The result is stored by the same code as in zklock's own transactions. The claim has statements of its
+//! own, because a `SqlTransaction` binds and returns only text. This claim also marks the record as
+//! unfinished at once, because the caller can commit after the call has been dropped.
 
 use std::sync::Arc;
 
@@ -8,7 +12,8 @@ use super::{super::plans::FRESH_PLAN, from_json, outside, unexpected_reply};
 use crate::{
     error::code::pg,
     transaction::{
-        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, clean_up_soon, tables::ONCE_TABLE,
+        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, clean_up_soon, once::CLAIM_TRIES,
+        tables::ONCE_TABLE,
     },
 };
 
@@ -30,10 +35,6 @@ fn read() -> String {
     )
 }
 
-/// How often a call tries to claim its key. A retry is needed if an existing record prevents the
-/// insert, but has expired or is deleted before the read.
-const TRIES: usize = 8;
-
 /// Inserts an unfinished record. Returns the name of its table, and the record of an earlier call if
 /// there is one. This waits for any open transaction that has inserted the same key.
 pub(crate) async fn claim(
@@ -48,7 +49,7 @@ pub(crate) async fn claim(
     let Once { template, key, function, path, .. } = once;
     let parameters = serde_json::json!(once.parameters).to_string();
     let keep = once.keep.map(|keep| keep.as_micros().to_string()).unwrap_or_default();
-    for _ in 0..TRIES {
+    for _ in 0..CLAIM_TRIES {
         if let Some(claimed) =
             tx.query(INSERT, &[template, key, function, &parameters, path, UNFINISHED, &keep]).await?
         {
