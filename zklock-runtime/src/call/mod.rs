@@ -6,12 +6,13 @@
 //! 3. `run_body` polls the body only while the lock is held, and drops the body when the lock is
 //!    lost or its `timeout` elapses (G3, G6, G7).
 //!
-//! `transactional` and `until_commit` add the steps of a call that has a transaction. Both wait for their
-//! fence rows in `admission`. `granted` has the state that the steps pass on, and `sea_orm` wraps the
-//! transaction for a body that uses SeaORM.
+//! `transactional` and `until_commit` add the steps of a call that has a transaction. Both follow the
+//! choices of `route`, and wait for their fence rows in `admission`. `granted` has the state that the steps
+//! pass on. `joining` acquires the lock of a call that is given an open transaction, `closure` runs the
+//! steps around a closure, and `sea_orm` wraps the transaction for a body that uses SeaORM.
 //!
 //! `chain` connects the steps. That module records which locks and transactions the running future is
-//! nested in.
+//! nested in, and imports none of the steps. `docs/internals/architecture.md` has the order of all parts.
 
 pub(crate) mod acquire;
 #[cfg(feature = "sqlx")]

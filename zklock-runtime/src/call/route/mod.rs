@@ -10,6 +10,9 @@
 //! | `until_commit` | before the lock | [`UntilCommitRoute::choose`] | a takeover or a joined call |
 //! | `until_commit` | in a takeover | `may_lock_directly` | a transaction lock or the queue |
 //!
+//! A *transaction lock* is taken inside the database transaction, without a queue entry. In a *takeover*,
+//! the application's PostgreSQL transaction becomes the holder of the lock.
+//!
 //! One value cannot hold all these choices in advance, because the facts arrive at different times. For
 //! example, a `pool` expression that calls a function is evaluated only under the lock. A call that is
 //! allowed a transaction lock still joins the queue if its path stays taken.

@@ -1,4 +1,5 @@
-//! Lets a joined call find the transaction locks that its transaction has taken with `until_commit` (G10).
+//! Sends a joined call through the steps of `until_commit` if its transaction has already locked one of the
+//! paths in that way (G10). The queue would grant such a path only after the commit.
 
 use std::time::Duration;
 

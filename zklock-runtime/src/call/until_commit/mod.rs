@@ -1,10 +1,9 @@
 //! The steps of a call whose lock belongs to a transaction that its caller commits.
 //!
-//! `call::route` chooses between two ways to get the lock.
-//! On PostgreSQL, `postgres` gives the lock to a transaction of any library. `joined` serves sqlx 0.9
-//! on the other databases, and the transactions that zklock itself has begun. Both advance the fence
-//! rows, which makes later fenced calls wait for the transaction (G2, G4). `once` then claims an
-//! idempotency key and stores the body's result (G14).
+//! `call::route` chooses between two ways to get the lock. On PostgreSQL, `postgres` gives the lock to a
+//! transaction of any library. `joined` serves sqlx 0.9 on the other databases, and the transactions that
+//! zklock itself has begun. Both advance the fence rows, which makes later fenced calls wait for the
+//! transaction (G2, G4). `once` then claims an idempotency key and stores the body's result (G14).
 
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod caveats;
