@@ -114,11 +114,7 @@ impl WaitingRooms {
 
     /// Records that InnoDB has ended a wait at a fence row because of a deadlock.
     pub(crate) fn on_deadlock(&mut self, now: Tick) {
-        self.watch_eagerly(now, DEADLOCK_MEMORY);
-    }
-
-    fn watch_eagerly(&mut self, now: Tick, duration: Duration) {
-        self.eager_until = self.eager_until.max(now + duration);
+        self.eager_until = now + DEADLOCK_MEMORY;
     }
 
     fn get(&self, key: u64, now: Tick) -> Option<&Room> {

@@ -14,8 +14,12 @@
 //! 5. When transactions are short again, the room *drains*: each head leaves the room as soon as it
 //!    has joined the path's queue.
 
+mod retry;
+mod watch;
+
 use std::time::Duration;
 
+use self::watch::EAGER_STANDSTILL;
 use super::{Head, Room, WaitingRooms};
 use crate::{background::clock::Tick, transaction::RowWait};
 
@@ -33,19 +37,6 @@ const FIRST_WAIT_FOR_WRITER: Duration = Duration::from_secs(1);
 /// The part of [`FIRST_WAIT`] after which a call checks whether the room is empty.
 const QUICK_WAIT: Duration = Duration::from_millis(20);
 
-/// The head keeps each grant for a tenth of the time for which it has been blocked, within these limits. An
-/// owner that asks again at once then waits little, and a long transaction costs the store few requests.
-const RETRY_WAIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
-
-/// The most that the head adds to `RETRY_WAIT` after it had to wait for its grant. The addition also delays
-/// an owner, so the higher limit applies only after the head has been blocked for [`STARVING`].
-const LONGEST_EXTRA: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
-const STARVING: Duration = Duration::from_secs(3);
-
-/// The head adds nothing until it has been blocked for this long, so that a short transaction can lock its
-/// path several times without a delay.
-const EXTRA_AFTER: Duration = Duration::from_millis(300);
-
 /// The time that a new head gets to ask for the path.
 const HEAD_START: Duration = Duration::from_millis(50);
 
@@ -59,19 +50,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A head that stays for this long is stuck. A room drains if none of its calls has had a long wait
 /// at the row for this long.
 const STANDSTILL: Duration = Duration::from_secs(1);
-
-/// Replaces `CHECK_INTERVAL` and `STANDSTILL` as the limits for a stuck head, for waiters on InnoDB,
-/// after a deadlock or a frozen head.
-const EAGER_STANDSTILL: Duration = Duration::from_millis(100);
-
-/// The pause before each watch on PostgreSQL, and the shortest watch. The server looks for a deadlock
-/// once in each wait, by default after a second. With these values, one of two waiters always does so
-/// while the other one is waiting.
-const POSTGRES_WATCH: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
-
-/// The longest watch on PostgreSQL. A call that is dropped during a watch keeps its connection busy
-/// until the watch has ended.
-const LONGEST_WATCH: Duration = Duration::from_secs(3);
 
 /// The progress of one call.
 #[derive(Debug)]
@@ -305,7 +283,6 @@ impl Visit {
             return Some(self.ask(now));
         }
         match self.stage {
-            Stage::Arriving if room.is_draining => return Some(self.stay()),
             Stage::Arriving => return None,
             Stage::Staying => room.on_long_block(now),
             _ => room.is_head_blocked = true,
@@ -396,23 +373,6 @@ impl Visit {
         self.attempt(Stage::Staying, FIRST_WAIT.saturating_sub(QUICK_WAIT))
     }
 
-    fn retry(&mut self, now: Tick) -> Step {
-        let blocked = now.since(*self.retries_since.get_or_insert(now));
-        let mut limit = (blocked / 10).clamp(RETRY_WAIT[0], RETRY_WAIT[1]);
-        // Calls that ignore the room, such as those of release 0.1.3, keep their grants until they
-        // have the row. The head would always lose to them, so it keeps every second grant for longer
-        // than it has waited for that grant. If the head did that with each grant, the heads of two
-        // rooms would outbid each other.
-        self.keeps_grant_long = !self.keeps_grant_long && self.position == Position::Head;
-        if self.keeps_grant_long && blocked >= EXTRA_AFTER {
-            limit += (now.since(self.asked) / 4 * 5)
-                .min(blocked)
-                .min(LONGEST_EXTRA[usize::from(blocked >= STARVING)]);
-        }
-        self.row_time += limit;
-        self.attempt(Stage::Retrying, limit)
-    }
-
     fn enter(&mut self, now: Tick) -> Step {
         (self.position, self.stage) = (Position::Queued, Stage::Waiting);
         if self.has_probed { Step::Pause(now + EAGER_STANDSTILL) } else { self.pause(now) }
@@ -435,105 +395,5 @@ impl Visit {
             room.see(Some(Head::Remote(String::new())), now);
             room.seen = super::LONG_AGO;
         }
-    }
-
-    fn standstill_limit(&self, rooms: &WaitingRooms, now: Tick) -> Duration {
-        if self.caller == Caller::OpenOnInnoDb && now < rooms.eager_until {
-            EAGER_STANDSTILL
-        } else {
-            STANDSTILL
-        }
-    }
-
-    fn is_stuck(&self, rooms: &WaitingRooms, now: Tick) -> bool {
-        let limit = self.standstill_limit(rooms, now);
-        self.position == Position::Queued
-            && self.stage == Stage::Waiting
-            && rooms.get(self.key, now).is_some_and(|room| room.standstill() >= limit)
-    }
-
-    /// Returns the time of the call's next watch. `time_of_day` is the time since the Unix epoch.
-    pub(crate) fn next_watch(&self, rooms: &WaitingRooms, now: Tick, time_of_day: Duration) -> Tick {
-        match self.caller {
-            // A watch takes the transaction's snapshot, so it must not precede the call's first attempt. Only
-            // an `until_commit` call gets here without a grant, and that call has already run a query.
-            Caller::OpenOnPostgres if self.has_probed || self.stage == Stage::New => {
-                self.last_watch + POSTGRES_WATCH[0]
-            }
-            // These watches are short, because they can overtake the head. InnoDB sees a deadlock only
-            // while both transactions wait, so all processes watch at the same times of day.
-            Caller::OpenOnInnoDb if self.is_stuck(rooms, now) => {
-                let period = self.standstill_limit(rooms, now).as_nanos();
-                now + Duration::from_nanos(
-                    u64::try_from(period - time_of_day.as_nanos() % period).unwrap_or(0),
-                )
-            }
-            Caller::Own if self.is_stuck(rooms, now) => self.last_watch + STANDSTILL,
-            _ => Tick::NEVER,
-        }
-    }
-
-    /// Returns the step that must precede a watch which became due at `due`, if there is one. A watch on InnoDB
-    /// needs a fresh reading of the head, because it would take the row from a room that has begun to move.
-    /// All waiters of a process are due at once, so one of them reads the head while the others pause.
-    pub(crate) fn before_watch(&self, rooms: &mut WaitingRooms, due: Tick, now: Tick) -> Option<Step> {
-        let room = rooms.get_mut(self.key, now).filter(|_| self.caller == Caller::OpenOnInnoDb)?;
-        if room.has_local_head() || room.seen + PROBE >= due || now.since(due) >= CHECK_INTERVAL {
-            None
-        } else if room.asked > room.seen && now.since(room.asked) < CHECK_INTERVAL {
-            Some(Step::Pause(now + PROBE))
-        } else {
-            room.asked = now;
-            Some(Step::ReadHead)
-        }
-    }
-
-    /// Returns the time limit of a watch that is due, or `None` if the call should skip it.
-    pub(crate) fn start_watch(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Option<Duration> {
-        self.last_watch = now;
-        // The limits grow, in case `deadlock_timeout` is higher or the clocks of two machines differ.
-        let waited = now.since(self.since);
-        match self.caller {
-            Caller::OpenOnPostgres => Some((waited / 4).clamp(POSTGRES_WATCH[1], LONGEST_WATCH)),
-            Caller::OpenOnInnoDb => {
-                self.is_stuck(rooms, now).then(|| (waited / 50).clamp(QUICK_WAIT, CHECK_INTERVAL))
-            }
-            Caller::Own | Caller::Sqlite => {
-                let room = rooms.touch(self.key, now);
-                (now >= room.next_row_check).then(|| {
-                    room.next_row_check = now + FIRST_WAIT;
-                    PROBE
-                })
-            }
-        }
-    }
-
-    /// Records the result of a watch. Returns a step that replaces the current [`Step::Pause`]. `is_list`
-    /// says that the call has several paths, so that the head may be waiting for one that the call owns.
-    pub(crate) fn on_watched(
-        &mut self,
-        rooms: &mut WaitingRooms,
-        is_free: bool,
-        is_list: bool,
-        now: Tick,
-    ) -> Option<Step> {
-        self.last_watch = now;
-        if !is_free || self.position != Position::Queued {
-            return None;
-        }
-        if self.caller == Caller::OpenOnInnoDb {
-            (self.has_probed, self.probe_by) = (false, now);
-            // The watch has taken the row. If the head is frozen, the next waiter should not have to
-            // wait for `STANDSTILL` too.
-            rooms.watch_eagerly(now, STANDSTILL * 2);
-            return Some(self.ask(now));
-        }
-        if !is_list && !self.is_stuck(rooms, now) {
-            return None;
-        }
-        let room = rooms.touch(self.key, now);
-        (room.next_row_check, room.is_head_blocked) = (now, false);
-        self.suspect.clone_from(&room.head);
-        Some(Step::Pause(now + HEAD_START))
     }
 }
