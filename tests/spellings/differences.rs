@@ -12,6 +12,8 @@ pub(crate) enum Difference {
     TryWaits,
     /// The waiters are all served, but in any order.
     AnyOrder,
+    /// A waiter can overtake the others if the holder commits at an unlucky moment.
+    RarelyOvertaken,
     /// Transactions with opposite orders run one after the other, so both commit.
     NoDeadlock,
     /// The path may stay locked after a rollback to an earlier savepoint.
@@ -43,6 +45,7 @@ impl Cell {
             return Some(difference);
         }
         let is_innodb = matches!(database, Database::MariaDb | Database::MySql);
+        let waits_in_transaction = spelling.is_inner() || spelling.is_in_application();
         Some(match question {
             Question::Together if spelling == Spelling::Kept => (Difference::Unfenced, NO_FENCE),
             Question::ShortWait(_) | Question::Repeat(_)
@@ -53,6 +56,10 @@ impl Cell {
                     "released `transactional` calls may wait at a fence row until their `timeout` (G13)",
                 )
             }
+            Question::Order(_) if is_innodb && is_behind_application && waits_in_transaction => (
+                Difference::RarelyOvertaken,
+                "InnoDB gives a free row to a waiter that makes its check for deadlocks, once a second",
+            ),
             Question::OppositeOrders if spelling == Spelling::List => {
                 (Difference::NoDeadlock, "a list is locked in sorted order")
             }

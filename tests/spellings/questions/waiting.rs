@@ -13,7 +13,7 @@ use crate::{
     differences::Difference,
     request::{LONG, Request, fresh},
     site::{Running, Site, soon},
-    table::{Cell, Database},
+    table::Cell,
 };
 
 const SHORT_WAIT: Duration = Duration::from_millis(300);
@@ -21,10 +21,12 @@ const SHORT_WAIT: Duration = Duration::from_millis(300);
 /// Waiters are served in the order of their arrival, although each stays in its transaction for a while (G9).
 pub(super) async fn order(cell: Cell, site: &Site) -> Result<()> {
     let mut turns = serve_four_waiters(cell, site).await?;
-    // On InnoDB, a waiter checks for deadlocks once a second by waiting at the fence row, and takes that row
-    // if the holder commits at that moment. On a loaded machine, this happens in about one run of seventy.
-    if !turns.is_sorted() && matches!(cell.database, Database::MariaDb | Database::MySql) {
-        turns = serve_four_waiters(cell, site).await?;
+    // A random order is right in only one round of 24, so these repeats rarely hide a broken waiting room.
+    for _ in 0..if cell.differs(Difference::RarelyOvertaken) { 4 } else { 0 } {
+        if !turns.is_sorted() {
+            println!("cell {cell}: the waiters got the turns {turns:?}, so the round is repeated");
+            turns = serve_four_waiters(cell, site).await?;
+        }
     }
     ensure!(turns.is_sorted() || cell.differs(Difference::AnyOrder), "the waiters got the turns {turns:?}");
     Ok(())
