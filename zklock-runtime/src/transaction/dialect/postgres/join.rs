@@ -79,11 +79,17 @@ pub(super) async fn advance(
 /// the further steps of [`advance`].
 pub(super) async fn advance_if_free(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
     let table = &row.table;
-    let update = format!(
-        "UPDATE {table} {ASSIGNMENTS} WHERE NOT {IS_SERIALIZABLE} AND NOT {IS_SPLIT} AND {MAY_FOLLOW} AND {FRESH_PLAN} \
-         AND path = (SELECT path FROM {table} WHERE path = $1 FOR NO KEY UPDATE SKIP LOCKED) RETURNING 1"
+    // Almost every joined call runs this statement, and `FRESH_PLAN` would double its cost. Its form makes even
+    // a plan for a tiny table use the index. The planner expects 1,000 rows from the series, which it would have to
+    // sort after a table scan. The upsert never inserts, and finds the locked row through the index as well.
+    let upsert = format!(
+        "INSERT INTO {table} (path, ensemble, token, attempt, writer) SELECT path, $2, $3, $4, $5 FROM (\
+         SELECT path FROM {table} AS fence, generate_series(1, (SELECT 1)) \
+         WHERE NOT {IS_SERIALIZABLE} AND NOT {IS_SPLIT} AND path BETWEEN $1 AND $1 \
+         ORDER BY path LIMIT 1 FOR NO KEY UPDATE OF fence SKIP LOCKED) AS free \
+         ON CONFLICT (path) DO UPDATE {ASSIGNMENTS} WHERE {MAY_FOLLOW} RETURNING 1"
     );
-    Ok(bound(update, row).fetch_optional(connection).await?.is_some())
+    Ok(bound(upsert, row).fetch_optional(connection).await?.is_some())
 }
 
 const IS_SERIALIZABLE: &str = "(current_setting('transaction_isolation') = 'serializable')";
