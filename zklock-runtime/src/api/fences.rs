@@ -52,7 +52,7 @@ impl Locks {
     ) -> Result<u64, Error> {
         let ensemble = self.store().ensemble(Tick::now() + WAIT).await?;
         let deleted = transaction::clean_up(pool, ensemble, older_than).await;
-        self.databases().fence().forget_all();
+        self.databases().pool_states().forget_rows();
         deleted.map_err(failed)
     }
 

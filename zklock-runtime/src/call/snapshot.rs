@@ -35,7 +35,7 @@ pub(crate) async fn watch_snapshot<DB: Database>(
     frame.borrow_transaction(id, Certainty::Known);
     if frame.with_borrower(id, |own| own.snapshot != SnapshotCheck::Settled) == Some(true) {
         frame.clear_just_granted();
-        snapshot::compare::<DB>(connection, hold, &outer, locks.databases().fence()).await?;
+        snapshot::compare::<DB>(connection, hold, &outer, locks.databases().pool_states()).await?;
         frame.with_borrower(id, |own| own.snapshot = SnapshotCheck::Settled);
     }
     Ok(())

@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::{
     database::{Database, Options, ReadCounters},
     fence::Row,
+    pool_state::PoolState,
 };
 use crate::{
     background::thread::Background,
@@ -78,6 +79,7 @@ impl<DB: Database> Running<DB> {
     /// `identified`. Otherwise new ones are created.
     pub(crate) fn new(
         pool: &Pool<DB>,
+        state: &Arc<PoolState>,
         hold: &Arc<Hold>,
         background: &Arc<Background>,
         fence: Option<Arc<str>>,
@@ -86,7 +88,7 @@ impl<DB: Database> Running<DB> {
         let holds_own_lock = identified.is_some();
         let (writer, identity) = identified.unwrap_or_else(|| {
             let (writer, hold) = (Uuid::new_v4(), hold.clone());
-            (writer, DB::identity(writer, Arc::new(move || hold.loss().is_none())))
+            (writer, DB::identity(writer, Arc::new(move || hold.loss().is_none()), state))
         });
         let mut rows = fence
             .into_iter()

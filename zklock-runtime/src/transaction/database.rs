@@ -11,6 +11,7 @@ use super::{
     fence::{FenceTable, Row},
     function::{Arguments, Called, Version},
     once::Records,
+    pool_state::PoolState,
     row_wait::RowLocks,
     tables::Found,
 };
@@ -124,8 +125,8 @@ pub trait Driver: sqlx::Database {
         async { Ok(false) }
     }
 
-    /// Creates the identity of a transaction that is about to begin.
-    fn identity(writer: Uuid, may_run: MayRun) -> Self::Identity;
+    /// Creates the identity of a transaction that is about to begin on the pool of `state`.
+    fn identity(writer: Uuid, may_run: MayRun, state: &Arc<PoolState>) -> Self::Identity;
 
     /// Runs BEGIN, and applies the time limits and isolation level. It also sets the `GUARD`
     /// savepoint, which later shows whether the transaction is still open. If this fails or is
@@ -167,6 +168,7 @@ pub trait Driver: sqlx::Database {
         row: &Row,
         _remaining: Option<Duration>,
         _pool: Option<&sqlx::Pool<Self>>,
+        _state: &PoolState,
     ) -> impl SqlFuture<Option<Visibility>> {
         async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
     }

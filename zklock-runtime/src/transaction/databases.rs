@@ -9,11 +9,11 @@ use std::{
 use sqlx::Pool;
 use tokio::sync::Semaphore;
 
-use super::{Database, Fence, WeakTestTransaction, caveats::Caveats, tables::pool_id};
+use super::{Database, PoolStates, WeakTestTransaction, caveats::Caveats, pool_id};
 use crate::{observe::log, store::Store};
 
 /// The database state of a `Locks`: the installed pools, which `transactional` uses by default, any
-/// test transactions, and the fence cache.
+/// test transactions, and what it has learned about all pools.
 #[derive(Clone)]
 pub(crate) struct Databases {
     /// At most one `Pool<DB>` for each database type.
@@ -26,7 +26,7 @@ pub(crate) struct Databases {
     allows_transaction_locks: bool,
     /// The registered test transactions. Each is a [`WeakTestTransaction`].
     test_transaction: Vec<Arc<dyn Any + Send + Sync>>,
-    fence: Arc<Fence>,
+    pool_states: Arc<PoolStates>,
     /// Each transaction whose `after_commit` work is unfinished has a clone of this `Arc`.
     commit_work: Arc<()>,
     caveats: Arc<Caveats>,
@@ -42,7 +42,7 @@ impl Default for Databases {
             waits_in_database: true,
             allows_transaction_locks: true,
             test_transaction: Vec::new(),
-            fence: Arc::default(),
+            pool_states: Arc::new(PoolStates::new(true)),
             commit_work: Arc::default(),
             caveats: Arc::default(),
             #[cfg(feature = "postgres")]
@@ -81,7 +81,7 @@ impl Databases {
 
     /// Sets whether missing tables are created automatically. The default is `true`.
     pub(crate) fn migrate(&mut self, migrate: bool) {
-        self.fence = Arc::new(Fence::new(migrate));
+        self.pool_states = Arc::new(PoolStates::new(migrate));
     }
 
     pub(crate) fn wait_in_database(&mut self, waits: bool) {
@@ -152,7 +152,7 @@ impl Databases {
         }
     }
 
-    pub(crate) fn fence(&self) -> &Arc<Fence> {
-        &self.fence
+    pub(crate) fn pool_states(&self) -> &PoolStates {
+        &self.pool_states
     }
 }

@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
-use sqlx::Pool;
-
 use super::{
     Isolation,
     database::Database,
-    fence::{Fence, NotReady, Row},
+    fence::{NotReady, Row},
     once::{Claimed, Once},
+    pool_state::PoolState,
     tables::Function,
 };
 use crate::background::clock::Tick;
@@ -56,62 +55,61 @@ pub enum Called {
     Elsewhere,
 }
 
-impl Fence {
-    /// Returns the version of the function that transactions on `pool` can call, if any. If that is
+impl PoolState {
+    /// Returns the version of the function that transactions on the pool can call, if any. If that is
     /// not known, this looks for the function and creates it if necessary. No transaction may be open
     /// on `connection`.
     pub(super) async fn function<DB: Database>(
         &self,
         connection: &mut DB::Connection,
-        pool: &Pool<DB>,
         row: &Row,
     ) -> Result<Option<Version>, NotReady> {
-        if !DB::HAS_FUNCTION || self.lacks_function(pool) {
+        if !DB::HAS_FUNCTION || self.lacks_function() {
             return Ok(None);
         }
-        if let Function::Present { version, .. } = self.tables.function(pool) {
+        if let Function::Present { version, .. } = self.tables.function() {
             return Ok(Some(version));
         }
         // The function needs the fence table and its floor row, whose token new rows start with. Do
         // not create the path's own row. The caller may not have the lock yet, and would wait for a
         // holder that has inserted that row.
-        self.forget(pool, row);
-        self.prepare(connection, pool, &Row { key: row.floor.clone(), ..row.clone() }).await?;
-        let version = match DB::find_function(connection, &row.table, self.migrates()).await {
+        self.forget_row(row);
+        self.prepare_row::<DB>(connection, &Row { key: row.floor.clone(), ..row.clone() }).await?;
+        let version = match DB::find_function(connection, &row.table, self.common.migrates).await {
             Ok(version) => version,
             Err(sqlx::Error::Database(_)) => None,
             Err(error) => return Err(NotReady::Failed(error)),
         };
         let present = |version| Function::Present { version, has_snapshot: false };
-        self.tables.set_function(pool, version.map_or_else(absent, present));
+        self.tables.set_function(version.map_or_else(absent, present));
         Ok(version)
     }
 
-    /// Returns whether the function was recently found to be unusable on `pool`.
-    pub(super) fn lacks_function<DB: Database>(&self, pool: &Pool<DB>) -> bool {
-        matches!(self.tables.function(pool), Function::AbsentUntil(retry) if Tick::now() < retry)
+    /// Returns whether the function was recently found to be unusable on the pool.
+    pub(super) fn lacks_function(&self) -> bool {
+        matches!(self.tables.function(), Function::AbsentUntil(retry) if Tick::now() < retry)
     }
 
-    /// Returns whether a transaction on `pool` at the level `isolation` is known to use one snapshot
+    /// Returns whether a transaction on the pool at the level `isolation` is known to use one snapshot
     /// for all its statements. The function cannot create a fence row in such a transaction.
-    pub(super) fn has_snapshot<DB: Database>(&self, pool: &Pool<DB>, isolation: Option<Isolation>) -> bool {
+    pub(super) fn has_snapshot(&self, isolation: Option<Isolation>) -> bool {
         match isolation {
             Some(level) => matches!(level, Isolation::RepeatableRead | Isolation::Serializable),
-            None => matches!(self.tables.function(pool), Function::Present { has_snapshot: true, .. }),
+            None => matches!(self.tables.function(), Function::Present { has_snapshot: true, .. }),
         }
     }
 
-    /// Records what a call of the function has revealed about `pool`.
-    pub(super) fn record_call<DB: Database>(&self, pool: &Pool<DB>, called: Called) {
+    /// Records what a call of the function has revealed about the pool.
+    pub(super) fn record_call(&self, called: Called) {
         match called {
             Called::Ran(_) => {}
             Called::HasSnapshot => {
-                if let Function::Present { version, .. } = self.tables.function(pool) {
-                    self.tables.set_function(pool, Function::Present { version, has_snapshot: true });
+                if let Function::Present { version, .. } = self.tables.function() {
+                    self.tables.set_function(Function::Present { version, has_snapshot: true });
                 }
             }
-            Called::Missing => self.tables.set_function(pool, Function::Unknown),
-            Called::Elsewhere => self.tables.set_function(pool, absent()),
+            Called::Missing => self.tables.set_function(Function::Unknown),
+            Called::Elsewhere => self.tables.set_function(absent()),
         }
     }
 }

@@ -49,7 +49,7 @@ impl IdleLimit for sqlx::MySql {
     }
 }
 
-/// The limit of the installed pool, and the time at which it was read. No other pool takes transaction locks.
+/// The limit of a pool's connections, and the time at which it was read.
 #[derive(Debug, Default)]
 pub(super) struct KnownLimit(Mutex<Option<(Duration, Tick)>>);
 

@@ -17,7 +17,8 @@
 //!    `timeout`. If the connection has failed, `broken` finds out whether an operator broke the lock.
 //!
 //! BEGIN, COMMIT and ROLLBACK run to completion even if the caller is dropped. `dialect` has the
-//! SQL and error codes of each database, behind the traits that make up [`Database`].
+//! SQL and error codes of each database, behind the traits that make up [`Database`]. `pool_state` keeps
+//! what a `Locks` has learned about each pool.
 //!
 //! The outermost transaction is not a `sqlx::Transaction`, which returns its connection to the pool
 //! in any state. An `OwnTransaction` closes the connection whenever its state is uncertain.
@@ -51,6 +52,7 @@ mod once;
 mod own_lock;
 mod param;
 pub(crate) mod pool;
+mod pool_state;
 mod rollback;
 pub(crate) mod row_check;
 mod row_wait;
@@ -75,17 +77,16 @@ pub(crate) use self::{
     broken::break_error,
     commit::{after_rollback, not_stored, reconnected},
     databases::Databases,
-    fence::{Fence, adopt, clean_up},
+    fence::{adopt, clean_up},
     join::{JoinStart, OuterOwner},
     once::{
-        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, clean_up_soon, digest, digest_of_option,
-        error_text, finished_record, finished_record_beside, json_if_equal, keep, replay, serialize,
-        stored_error,
+        Claim, NOTHING, NotStorable, Record, State, UNFINISHED, digest, digest_of_option, error_text,
+        finished_record, finished_record_beside, json_if_equal, keep, replay, serialize, stored_error,
     },
+    pool_state::{PoolStates, pool_id},
     row_wait::RowWait,
     source::Origin,
     sql_transaction::{Backend, DynTransaction, no_transaction, unsupported_database},
-    tables::pool_id,
     test_transaction::{OuterConnection, WeakTestTransaction},
 };
 pub use self::{
@@ -177,7 +178,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         connection: OuterConnection<'a, DB>,
         hold: &'f Arc<Hold>,
         spec: TxSpec,
-        fence: &'f Arc<Fence>,
+        states: &'f PoolStates,
         outer_owner: OuterOwner<DB>,
         once: Option<Arc<Once>>,
     ) -> BoxFuture<'f, Result<Self, Error>>
@@ -185,7 +186,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
         'a: 'f,
     {
         Box::pin(async move {
-            let joined = Joined::begin(connection, hold, spec, fence, outer_owner, once).await;
+            let joined = Joined::begin(connection, hold, spec, states, outer_owner, once).await;
             joined.map(Self::joined)
         })
     }

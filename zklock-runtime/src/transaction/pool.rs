@@ -8,7 +8,7 @@
 //! A call that waits in vain shows that calls with the same or a shorter limit would fail too. Those
 //! calls then give up early. That failure shows nothing about calls that may wait longer.
 
-use std::{collections::HashMap, io, pin::pin, sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use sqlx::{ConnectOptions, Pool, pool::PoolConnection};
 use tokio::{
@@ -17,7 +17,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::{database::Database, run_to_completion::RunToCompletion, session, tables::pool_id};
+use super::{database::Database, run_to_completion::RunToCompletion, session};
 use crate::{
     background::clock::Tick,
     error::{Cause, Error, LostReason, code::is_connection_limit},
@@ -36,12 +36,12 @@ const OVERLOAD_DIVISOR: u32 = 10;
 /// A shorter wait for a connection or a fence row does not restart the `timeout`.
 pub(super) const NEGLIGIBLE_WAIT: Duration = Duration::from_millis(5);
 
-/// The pools that have recently failed to supply a connection, by [`pool_id`].
+/// The latest failure of a pool to supply a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Shortages(Mutex<HashMap<usize, Shortage>>);
+pub(super) struct Shortage(Mutex<Option<Failure>>);
 
 #[derive(Debug)]
-struct Shortage {
+struct Failure {
     until: Tick,
     /// The highest limit on the wait among the calls that found all connections in use.
     patience: Duration,
@@ -57,7 +57,7 @@ enum Probe {
     Failed(Cause),
 }
 
-impl Shortages {
+impl Shortage {
     /// Waits for a connection from `pool`, for a transaction under the lock `hold`.
     pub(super) async fn connection<DB: Database>(
         &self,
@@ -67,7 +67,7 @@ impl Shortages {
         let (asked, timeout) = (Tick::now(), hold.remaining());
         let patience = timeout.unwrap_or(Duration::MAX).min(pool.options().get_acquire_timeout());
         let short_wait =
-            timeout.filter(|_| self.is_overloaded(pool, patience)).map(|timeout| timeout / OVERLOAD_DIVISOR);
+            timeout.filter(|_| self.is_overloaded(patience)).map(|timeout| timeout / OVERLOAD_DIVISOR);
         let (had_room, mut is_shed) = (has_room(pool), false);
         let pool_error = tokio::select! {
             biased;
@@ -103,30 +103,29 @@ impl Shortages {
         // shedding could keep itself going forever.
         if is_overload
             && !is_shed
-            && let Some(shortage) = self.0.lock().get_mut(&pool_id(pool))
+            && let Some(failure) = self.0.lock().as_mut()
         {
-            shortage.patience = shortage.patience.max(patience);
+            failure.patience = failure.patience.max(patience);
         }
         Err(Error::Database { path: hold.path().clone(), source })
     }
 
     /// Returns whether a call that may wait for about as long as `patience` has recently found all
     /// connections in use. Calls with the same `timeout` have slightly different amounts of it left.
-    fn is_overloaded<DB: Database>(&self, pool: &Pool<DB>, patience: Duration) -> bool {
-        let applies =
-            |shortage: &Shortage| Tick::now() < shortage.until && shortage.patience > patience / 10 * 9;
-        self.0.lock().get(&pool_id(pool)).is_some_and(applies)
+    fn is_overloaded(&self, patience: Duration) -> bool {
+        let applies = |failure: &Failure| Tick::now() < failure.until && failure.patience > patience / 10 * 9;
+        self.0.lock().as_ref().is_some_and(applies)
     }
 
     /// Finds out whether the database accepts connections. The pool does not show that: while the
     /// database is down, it keeps retrying and only reports a timeout.
     async fn probe<DB: Database>(&self, pool: &Pool<DB>) -> Probe {
         let probe = {
-            let (mut all, now) = (self.0.lock(), Tick::now());
-            all.retain(|_, shortage| now < shortage.until);
+            let (mut latest, now) = (self.0.lock(), Tick::now());
+            latest.take_if(|failure| failure.until <= now);
             let new =
-                || Shortage { until: now + PROBE_LIFETIME, patience: Duration::ZERO, probe: Arc::default() };
-            all.entry(pool_id(pool)).or_insert_with(new).probe.clone()
+                || Failure { until: now + PROBE_LIFETIME, patience: Duration::ZERO, probe: Arc::default() };
+            latest.get_or_insert_with(new).probe.clone()
         };
         let connect = || async {
             if DB::IN_PROCESS {
@@ -200,17 +199,14 @@ mod tests {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let pool =
             PgPool::connect_lazy(&format!("postgres://app@{}/shop", server.local_addr().unwrap())).unwrap();
-        let shortages = Shortages::default();
-        let probe = || shortages.probe(&pool);
+        let shortage = Shortage::default();
+        let probe = || shortage.probe(&pool);
         let (one, two, three) = tokio::join!(probe(), probe(), probe());
         let causes = [one, two, three].map(|probe| match probe {
             Probe::Failed(cause) => cause,
             other => panic!("the server never responds, but the probe found {other:?}"),
         });
         assert!(causes.iter().all(|cause| std::ptr::addr_eq(cause.inner(), causes[0].inner())));
-        assert!(
-            !shortages.is_overloaded(&pool, Duration::ZERO),
-            "an unreachable database is not an overload"
-        );
+        assert!(!shortage.is_overloaded(Duration::ZERO), "an unreachable database is not an overload");
     }
 }

@@ -7,12 +7,7 @@ use sqlx::Pool;
 use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
 use uuid::Uuid;
 
-use super::{
-    BoxFuture, Database,
-    fence::{Fence, Row},
-    pool,
-    run_to_completion::RunToCompletion,
-};
+use super::{BoxFuture, Database, PoolStates, fence::Row, pool, run_to_completion::RunToCompletion};
 use crate::hold::Hold;
 
 /// How long a check waits for a connection. The call has a grant or a deadline, and can check again later.
@@ -25,11 +20,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// has failed. The call need not hold its lock.
 pub(crate) async fn are_free<DB: Database>(
     pool: &Pool<DB>,
-    fence: &Fence,
+    states: &PoolStates,
     hold: &Arc<Hold>,
     limit: Duration,
 ) -> bool {
-    let table = fence.tables.of(pool).fence;
+    let table = states.of(pool).tables.names().fence;
     let rows: Vec<_> = hold.parts().iter().map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
     let are_free = on_connection(pool, move |connection| {
         Box::pin(async move {

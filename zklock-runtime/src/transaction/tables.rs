@@ -5,15 +5,9 @@
 //! always resolved with the search path of the pool's first connection, and statements use
 //! qualified names. Missing tables are created beside the lock tables if those are on that path.
 
-use std::{
-    collections::HashMap,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Waker},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use sqlx::{ConnectOptions, Connection, Pool, pool::CloseEvent};
+use sqlx::{ConnectOptions, Connection, Pool};
 
 use super::{database::Driver, function::Version};
 use crate::{background::clock::Tick, observe::log, sync::Mutex};
@@ -27,16 +21,14 @@ pub(crate) const ONCE_TABLE: &str = "zklock_once";
 /// short because the caller may hold the pool's last connection.
 const POOL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A cache of table locations, keyed by [`pool_id`].
+/// The locations of the tables of one pool, once they are known.
 #[derive(Default)]
-pub(crate) struct Tables(Mutex<HashMap<usize, Known>>);
+pub(crate) struct Tables(Mutex<Option<Known>>);
 
 struct Known {
     found: Found,
     names: Names,
     function: Function,
-    /// Fires when the pool is closed or dropped. A new pool may then get the same id.
-    end: CloseEvent,
 }
 
 /// Whether the schema of a pool's fence table has a usable copy of zklock's database function.
@@ -85,25 +77,24 @@ pub(super) struct Needs {
 }
 
 impl Tables {
-    /// Returns the cached table names of `pool`, or the unqualified names if they have not been
-    /// located yet.
-    pub(crate) fn of<DB: Driver>(&self, pool: &Pool<DB>) -> Names {
-        self.with(pool, |known| known.names.clone()).unwrap_or_default()
+    /// Returns the cached table names, or the unqualified names if the tables have not been located yet.
+    pub(crate) fn names(&self) -> Names {
+        self.with(|known| known.names.clone()).unwrap_or_default()
     }
 
-    pub(super) fn function<DB: Driver>(&self, pool: &Pool<DB>) -> Function {
-        self.with(pool, |known| known.function).unwrap_or(Function::Unknown)
+    pub(super) fn function(&self) -> Function {
+        self.with(|known| known.function).unwrap_or(Function::Unknown)
     }
 
-    pub(super) fn set_function<DB: Driver>(&self, pool: &Pool<DB>, function: Function) {
-        self.with(pool, |known| known.function = function);
+    pub(super) fn set_function(&self, function: Function) {
+        self.with(|known| known.function = function);
     }
 
-    pub(super) fn knows<DB: Driver>(&self, pool: &Pool<DB>) -> bool {
-        self.with(pool, |_| ()).is_some()
+    pub(super) fn are_located(&self) -> bool {
+        self.0.lock().is_some()
     }
 
-    /// Returns the schema-qualified names of zklock's tables for `pool`. The cache is used only if
+    /// Returns the schema-qualified names of zklock's tables. The cache is used only if
     /// it has all the tables in `needs`. Otherwise this asks the server again, because a migration
     /// may have created the missing tables since.
     ///
@@ -113,11 +104,10 @@ impl Tables {
     pub(super) async fn locate<DB: Driver>(
         &self,
         connection: &mut DB::Connection,
-        pool: &Pool<DB>,
         needs: Needs,
     ) -> sqlx::Result<Names> {
-        let seen = self.with(pool, |Known { found, names, .. }| {
-            if found.has(needs) { Ok(names.clone()) } else { Err(found.search_path.clone()) }
+        let seen = self.with(|Known { found, names, .. }| {
+            found.has(needs).then(|| names.clone()).ok_or_else(|| found.search_path.clone())
         });
         let search_path = match seen.transpose() {
             Ok(Some(names)) => return Ok(names),
@@ -127,7 +117,7 @@ impl Tables {
         let found = DB::find_tables(connection, search_path.as_deref()).await?;
         // If no schema on the search path exists, there is no location worth caching.
         if let Some(found) = found.filter(|found| found.new.is_some()) {
-            let is_logged = self.with(pool, |known| known.found.rivals.is_some()) == Some(true);
+            let is_logged = self.with(|known| known.found.rivals.is_some()) == Some(true);
             if let Some(other_schemas) = found.rivals.as_deref().filter(|_| !is_logged) {
                 let schema = found.once.as_ref().or(found.new.as_ref());
                 log!(warn: schema, other_schemas, "services that use zklock's tables in other schemas do not \
@@ -135,15 +125,15 @@ impl Tables {
                     the same data, keep one `zklock_fence` and one `zklock_once`, in a schema that is on \
                     every `search_path`");
             }
-            self.remember(pool, found);
+            self.remember(found);
         }
-        Ok(self.of(pool))
+        Ok(self.names())
     }
 
     /// Returns the names of zklock's tables for a transaction that the application began, as found
     /// on its connection's search path. The application may have changed that path so that a needed
     /// table is missing. In that case the tables of the `installed` pool are used, provided that
-    /// the pool connects to the same database.
+    /// the pool connects to the same database. `self` must belong to that pool.
     pub(super) async fn locate_manual<DB: Driver>(
         &self,
         connection: &mut DB::Connection,
@@ -163,7 +153,7 @@ impl Tables {
     }
 
     async fn find_for_pool<DB: Driver>(&self, pool: &Pool<DB>) -> sqlx::Result<Option<Found>> {
-        if !self.knows(pool) {
+        if !self.are_located() {
             let Ok(pooled) = tokio::time::timeout(POOL_TIMEOUT, pool.acquire()).await else {
                 // The pool is exhausted, so use a fresh connection. Do not cache the result,
                 // because this connection lacks the settings that the pool applies to its own.
@@ -172,30 +162,23 @@ impl Tables {
                 let _ = fresh.close().await;
                 return found;
             };
-            self.locate(&mut *pooled?, pool, Needs { fence: false, once: false }).await?;
+            self.locate::<DB>(&mut *pooled?, Needs { fence: false, once: false }).await?;
         }
-        Ok(self.with(pool, |known| known.found.clone()))
+        Ok(self.with(|known| known.found.clone()))
     }
 
-    pub(super) fn remember<DB: Driver>(&self, pool: &Pool<DB>, found: Found) {
-        let mut all = self.0.lock();
-        all.retain(|_, known| !poll_closed(&mut known.end));
-        let end = pool.close_event();
-        let first = Known { found: found.clone(), names: Names::default(), function: Function::Unknown, end };
-        let known = all.entry(pool_id(pool)).or_insert(first);
+    pub(super) fn remember(&self, found: Found) {
+        let mut known = self.0.lock();
+        let first = || Known { found: found.clone(), names: Names::default(), function: Function::Unknown };
+        let known = known.get_or_insert_with(first);
         if known.found.search_path == found.search_path {
             known.found.add(found);
         }
         known.names = known.found.names();
     }
 
-    fn with<DB: Driver, T>(&self, pool: &Pool<DB>, work: impl FnOnce(&mut Known) -> T) -> Option<T> {
-        let mut all = self.0.lock();
-        let known = all.get_mut(&pool_id(pool))?;
-        // A new pool can reuse the id of a closed or dropped pool, so ignore names that were cached
-        // for a closed pool. If `pool` itself is closed, the names are its own. Keep using them,
-        // because its transactions may still be running.
-        (pool.is_closed() || !poll_closed(&mut known.end)).then(|| work(known))
+    fn with<T>(&self, work: impl FnOnce(&mut Known) -> T) -> Option<T> {
+        self.0.lock().as_mut().map(work)
     }
 }
 
@@ -224,34 +207,5 @@ impl Found {
 impl Default for Names {
     fn default() -> Self {
         Self { fence: TABLE.into(), once: ONCE_TABLE.into() }
-    }
-}
-
-/// Returns whether the pool of `end` has been closed or dropped.
-pub(super) fn poll_closed(end: &mut CloseEvent) -> bool {
-    Pin::new(end).poll(&mut Context::from_waker(Waker::noop())).is_ready()
-}
-
-/// Identifies a pool. All clones share the id while any of them is alive, even after the connect
-/// options change.
-pub(crate) fn pool_id<DB: sqlx::Database>(pool: &Pool<DB>) -> usize {
-    std::ptr::from_ref(pool.options()).addr()
-}
-
-#[cfg(all(test, feature = "postgres"))]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_pool_that_gets_the_id_of_one_that_is_gone_does_not_get_its_tables() {
-        let tables = Tables::default();
-        for _ in 0..100 {
-            let options = sqlx::postgres::PgPoolOptions::new().max_lifetime(None).idle_timeout(None);
-            let pool = options.connect_lazy_with(sqlx::postgres::PgConnectOptions::new());
-            assert_eq!(&*tables.of(&pool).fence, TABLE);
-            tables.remember(&pool, Found { new: Some("app".to_owned()), ..Found::default() });
-            assert_eq!(&*tables.of(&pool).fence, "app.zklock_fence");
-        }
-        assert_eq!(tables.0.lock().len(), 1);
     }
 }

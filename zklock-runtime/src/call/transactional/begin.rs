@@ -27,7 +27,7 @@ pub(crate) async fn begin<'a, DB: Database>(
     let locks = call.guard.locks();
     #[cfg(any(feature = "postgres", feature = "mysql"))]
     if let Some(database) = locks.store().takes() {
-        locks.databases().fence().local.set_store(database);
+        locks.databases().pool_states().set_store(database);
     }
     match Route::choose(locks, origin)? {
         Route::Own(pool) => {

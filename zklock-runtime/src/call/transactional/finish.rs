@@ -217,8 +217,8 @@ async fn check_snapshot<DB: Database>(
 ) -> Result<(), Error> {
     #[cfg(feature = "mysql")]
     if let Some(open) = open.filter(|open| !open.borrowers.is_empty()) {
-        let fence = call.guard.locks().databases().fence();
-        Box::pin(crate::transaction::snapshot::check_borrowers(tx, open.unchecked_locks(), fence)).await?;
+        let states = call.guard.locks().databases().pool_states();
+        Box::pin(crate::transaction::snapshot::check_borrowers(tx, open.unchecked_locks(), states)).await?;
     }
     Ok(())
 }

@@ -39,10 +39,10 @@ pub(super) async fn join<'a, DB: Database>(
         OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
         OuterOwner::Manual(None) | OuterOwner::Test => None,
     };
-    let fence = call.guard.locks().databases().fence().clone();
+    let states = call.guard.locks().databases().pool_states();
     // On SQLite, zklock's own transactions have the write lock from the start.
     let may_be_blocked = !spec.unfenced && (!DB::ONE_WRITER || matches!(owner, OuterOwner::Manual(_)));
-    let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, &fence, owner, once);
+    let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, states, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
     let first = FirstGrant::Granted(call.guard.hold().clone());
     if let Some(admission) = call.take_admission::<DB>().filter(|_| may_be_blocked)
@@ -54,12 +54,15 @@ pub(super) async fn join<'a, DB: Database>(
         }
         return Err(before_the_body(error));
     }
-    let mut tx = Tx::joined(start.finish(&fence).await.map_err(before_the_body)?);
-    if let Some(pool) = pool.as_ref().filter(|_| !spec.unfenced) {
-        drop(fence.sweep_if_due(pool, call.guard.locks().store()));
-    }
-    if let (Some(pool), Some(claim)) = (pool, tx.claim().filter(|claim| claim.once.keep.is_some())) {
-        transaction::clean_up_soon(&pool, &claim.table);
+    let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
+    if let Some(pool) = &pool {
+        let state = call.guard.locks().databases().pool_states().of(pool);
+        if !spec.unfenced {
+            drop(state.sweep_if_due(pool, call.guard.locks().store()));
+        }
+        if let Some(claim) = tx.claim().filter(|claim| claim.once.keep.is_some()) {
+            state.sweep_once_records(pool, &claim.table);
+        }
     }
     Ok(tx)
 }
@@ -125,7 +128,7 @@ pub(super) async fn begin_in_test<'a, DB: Database>(
     test_transaction: Arc<WeakTestTransaction<DB>>,
     once: Option<Arc<Once>>,
 ) -> Result<Tx<'a, DB>, Error> {
-    let (hold, fence) = (call.guard.hold(), call.guard.locks().databases().fence());
+    let (hold, states) = (call.guard.hold(), call.guard.locks().databases().pool_states());
     let around = call.frame.find_transaction(|_, open| {
         std::ptr::addr_eq(Arc::as_ptr(&open.running), Arc::as_ptr(&test_transaction)).then_some(open.function)
     });
@@ -139,7 +142,8 @@ pub(super) async fn begin_in_test<'a, DB: Database>(
     }
     let outer = test_transaction.borrow(hold).await.map_err(before_the_body)?;
     let connection = transaction::connection_id::<DB>(&outer);
-    let tx = Tx::join(outer, hold, UNFENCED, fence, OuterOwner::Test, once).await.map_err(before_the_body)?;
+    let tx =
+        Tx::join(outer, hold, UNFENCED, states, OuterOwner::Test, once).await.map_err(before_the_body)?;
     call.frame.set_transaction(test_transaction, connection);
     Ok(tx)
 }
@@ -163,7 +167,7 @@ async fn outer_owner<DB: Database>(call: &Call, outer: usize) -> OuterOwner<DB> 
     let installed = databases.pool::<DB>();
     // On MySQL, `CREATE TABLE` would commit the outer transaction, so use a separate connection.
     if let Some(pool) = installed.as_ref().filter(|_| !DB::TRANSACTIONAL_DDL) {
-        databases.fence().create_table(pool).await;
+        databases.pool_states().of(pool).ensure_fence_table(pool).await;
     }
     OuterOwner::Manual(installed)
 }

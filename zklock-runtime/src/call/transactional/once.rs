@@ -121,7 +121,7 @@ pub(super) async fn look_up<DB: Database>(
     pool: sqlx::Pool<DB>,
     once: Arc<Once>,
 ) -> Option<Record> {
-    finished_record(pool, locks.databases().fence().clone(), once, lookup_time()).await
+    finished_record(pool, locks.databases().pool_states(), once, lookup_time()).await
 }
 
 /// Does the same as [`look_up`] for a call in the open transaction on `connection`. `has_snapshot` says
@@ -134,8 +134,8 @@ pub(crate) fn look_up_beside<'f, DB: Database>(
 ) -> BoxFuture<'f, Option<Record>> {
     let own_pool = chain::current().and_then(|frame| frame.pool_of::<DB>(connection_id::<DB>(connection)));
     let owner = own_pool.map_or_else(|| OuterOwner::Manual(locks.databases().pool()), OuterOwner::Ours);
-    let fence = locks.databases().fence();
-    Box::pin(finished_record_beside::<DB>(connection, owner, has_snapshot, fence, once, lookup_time()))
+    let states = locks.databases().pool_states();
+    Box::pin(finished_record_beside::<DB>(connection, owner, has_snapshot, states, once, lookup_time()))
 }
 
 /// Returns the time limit for a lookup. Inside other locks, that is at most a quarter of their remaining

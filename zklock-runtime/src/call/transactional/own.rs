@@ -35,7 +35,6 @@ pub(super) async fn begin_own<'a, DB: Database>(
 ) -> Result<Tx<'a, DB>, Error> {
     check_nesting(call, spec, pool)?;
     let (locks, first) = (call.guard.locks().clone(), FirstGrant::Granted(call.guard.hold().clone()));
-    let fence = locks.databases().fence();
     // Neither `ok_or` below can fail: only a joined call can lack an `Admission`, and a successful
     // attempt always sets `attempts.tx`.
     let admission = call.take_admission::<DB>().ok_or(Error::Closed)?;
@@ -50,7 +49,7 @@ pub(super) async fn begin_own<'a, DB: Database>(
     }
     if let (Some(running), Some(connection)) = (tx.running().cloned(), tx.connection_id()) {
         if running.row.is_some() {
-            drop(fence.sweep_if_due(running.pool(), locks.store()));
+            drop(locks.databases().pool_states().of(pool).sweep_if_due(pool, locks.store()));
         }
         call.frame.set_transaction(running, connection);
     }
@@ -86,13 +85,13 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
         Box::pin(async move {
             self.call.continue_with(hold);
             let (call, pool, locks) = (&*self.call, self.pool, self.call.guard.locks());
-            let fence = locks.databases().fence();
+            let state = locks.databases().pool_states().of(pool);
             let connected = if let Some((connection, _permit)) = self.kept.take() {
                 Connected::Idle(connection)
             } else {
                 tokio::select! {
                     biased;
-                    connected = Connected::to(pool, hold, fence) => {
+                    connected = Connected::to(pool, hold, &state) => {
                         connected.map_err(|error| before_the_body(explain_exhausted_pool(call, pool, error)))?
                     }
                     () = starved_by_waiters(call, pool), if !self.is_try => return Ok(Attempted::NoConnection),
@@ -103,7 +102,7 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                 hold: hold.clone(),
                 spec: self.spec,
                 background: locks.background().clone(),
-                fence: fence.clone(),
+                state,
                 grace: locks.grace(),
                 once: self.once.cloned(),
                 row_wait: wait.filter(|_| !self.spec.unfenced),
@@ -118,7 +117,8 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
 
     fn watch(&mut self, limit: Duration) -> Reply<'_, bool> {
         let guard = &self.call.guard;
-        let check = row_check::are_free(self.pool, guard.locks().databases().fence(), guard.hold(), limit);
+        let check =
+            row_check::are_free(self.pool, guard.locks().databases().pool_states(), guard.hold(), limit);
         Box::pin(async move { Ok(check.await) })
     }
 

@@ -78,7 +78,7 @@ pub(super) async fn lock(
     let hold = Locking { request: &request, tx, purpose, asked: trace.asked, until }.run().await;
     let guard = trace.finish(locks.clone(), hold)?;
     if let Some(pool) = outside::pool_for_sweeps(locks.databases()) {
-        drop(locks.databases().fence().sweep_if_due(&pool, locks.store()));
+        drop(locks.databases().pool_states().of(&pool).sweep_if_due(&pool, locks.store()));
     }
     Ok(Call::new(guard, false))
 }

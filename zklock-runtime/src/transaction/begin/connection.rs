@@ -12,7 +12,7 @@ use crate::{
     hold::Hold,
     transaction::{
         database::{Database, Driver},
-        fence::Fence,
+        pool_state::PoolState,
     },
 };
 
@@ -25,14 +25,14 @@ pub(crate) enum Connected<DB: Database> {
 
 impl<DB: Database> Connected<DB> {
     /// Returns the connection that has taken the lock `hold`, or else waits for one from `pool`.
-    pub(crate) async fn to(pool: &Pool<DB>, hold: &Arc<Hold>, fence: &Fence) -> Result<Self, Error> {
+    pub(crate) async fn to(pool: &Pool<DB>, hold: &Arc<Hold>, state: &PoolState) -> Result<Self, Error> {
         if Handle::try_current().is_err() {
             let advice = "a transaction needs a Tokio runtime; call this function from within one";
             return Err(failed(hold, sqlx::Error::InvalidArgument(advice.to_owned())));
         }
         match hold.take_transaction() {
             Some(begun) => Ok(Self::Begun(Box::new(begun))),
-            None => Box::pin(fence.shortages.connection(pool, hold)).await.map(Self::Idle),
+            None => Box::pin(state.shortage.connection(pool, hold)).await.map(Self::Idle),
         }
     }
 }

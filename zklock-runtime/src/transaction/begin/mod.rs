@@ -24,8 +24,8 @@ use super::{
     Tx, TxSpec,
     abort::Running,
     database::Database,
-    fence::Fence,
     once::{self, Claim, Once},
+    pool_state::PoolState,
     rollback,
     row_wait::RowWait,
     run_to_completion::RunToCompletion,
@@ -44,7 +44,7 @@ pub(crate) struct Begin<DB: Database> {
     pub(crate) hold: Arc<Hold>,
     pub(crate) spec: TxSpec,
     pub(crate) background: Arc<Background>,
-    pub(crate) fence: Arc<Fence>,
+    pub(crate) state: Arc<PoolState>,
     /// How long zklock still waits for the reply to COMMIT after the lock has timed out.
     pub(crate) grace: Duration,
     /// The idempotency key to claim, if the call has `once`.
@@ -76,7 +76,7 @@ impl<DB: Database> Begin<DB> {
                 debug_assert!(!self.spec.unfenced);
                 let Begun { connection, writer, identity, is_claimed } = *begun;
                 // The attempt that acquired the lock has already looked up the names of zklock's tables.
-                let names = self.fence.tables.of(&self.pool);
+                let names = self.state.tables.names();
                 let session = self.session(connection, &names, Some((writer, identity)));
                 return self.start_and_reply(session, &names, Some(is_claimed), reply).await;
             }
@@ -84,7 +84,7 @@ impl<DB: Database> Begin<DB> {
         let needs = Needs { fence: !self.spec.unfenced, once: self.once.is_some() };
         let names = tokio::select! {
             biased;
-            names = self.fence.tables.locate(&mut *connection, &self.pool, needs) => names.map_err(|error| self.to_error(error)),
+            names = self.state.tables.locate::<DB>(&mut *connection, needs) => names.map_err(|error| self.to_error(error)),
             reason = session::over(&self.hold) => Err(self.hold.error(reason)),
         };
         match names {
@@ -105,7 +105,7 @@ impl<DB: Database> Begin<DB> {
         identified: Option<(Uuid, DB::Identity)>,
     ) -> Box<OwnTransaction<DB>> {
         let table = (!self.spec.unfenced).then(|| names.fence.clone());
-        let running = Running::new(&self.pool, &self.hold, &self.background, table, identified);
+        let running = Running::new(&self.pool, &self.state, &self.hold, &self.background, table, identified);
         Box::new(OwnTransaction::new(connection, running, &self.hold, self.grace))
     }
 
@@ -139,10 +139,10 @@ impl<DB: Database> Begin<DB> {
             Ok(()) => {
                 debug_assert!(session.phase == Phase::Open && session.claim.is_some() == self.once.is_some());
                 if session.claim.is_some() {
-                    self.fence.once_tables.insert(&self.pool);
+                    self.state.record_claim();
                 }
                 if let Some(claim) = session.claim.as_ref().filter(|claim| claim.once.keep.is_some()) {
-                    once::clean_up_soon(&self.pool, &claim.table);
+                    self.state.sweep_once_records(&self.pool, &claim.table);
                 }
                 let _ = reply.send(Ok(Tx::own(session)));
             }

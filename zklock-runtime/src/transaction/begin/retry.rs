@@ -20,7 +20,6 @@ use crate::{
         once,
         row_wait::{RowWait, TimeLeft},
         session::{OwnTransaction, Phase},
-        tables::pool_id,
     },
 };
 
@@ -45,7 +44,7 @@ impl<DB: Database> Begin<DB> {
         let mut backoff = CONFLICT_BACKOFF;
         let running = session.running().clone();
         if DB::ONE_WRITER {
-            session.turn = self.fence.writers.turn(pool_id(&self.pool)).await;
+            session.turn = self.state.writers.turn().await;
         }
         let mut changed = 0;
         let mut conflicts = 0;
@@ -53,7 +52,7 @@ impl<DB: Database> Begin<DB> {
         let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
         // Read this flag before claiming the `once` key, because a concurrent call may be creating
         // the table for the first time.
-        let had_once_table = self.once.is_some() && self.fence.once_tables.contains(&self.pool);
+        let had_once_table = self.once.is_some() && self.state.had_once_table();
         loop {
             // The lock may have been lost while this call waited for a connection.
             self.hold.check().map_err(|reason| self.hold.error(reason))?;
@@ -85,7 +84,7 @@ impl<DB: Database> Begin<DB> {
                 }
                 Ok(Started::NoFunction(called)) => {
                     may_call = false;
-                    self.fence.record_call(&self.pool, called);
+                    self.state.record_call(called);
                     self.undo(session).await?;
                 }
                 Ok(Started::Refused(hold, row)) => {
@@ -97,7 +96,7 @@ impl<DB: Database> Begin<DB> {
                     changed += 1;
                     self.undo(session).await?;
                     if had_once_table {
-                        self.fence.once_tables.report_missing(&self.pool, records);
+                        self.state.report_vanished(records);
                     }
                     self.create_once_table(session, records).await?;
                 }
@@ -106,8 +105,8 @@ impl<DB: Database> Begin<DB> {
                 Err(error) if DB::is_missing_table(&error) && running.row.is_some() && changed < 3 => {
                     changed += 1;
                     self.undo(session).await?;
-                    running.rows().for_each(|row| self.fence.forget(&self.pool, row));
-                    self.fence.record_call(&self.pool, Called::Missing);
+                    running.rows().for_each(|row| self.state.forget_row(row));
+                    self.state.record_call(Called::Missing);
                 }
                 // At REPEATABLE READ and SERIALIZABLE, the database fails one of two transactions
                 // that write the same row. The body has not run yet, so it is safe to retry.
@@ -161,8 +160,8 @@ impl<DB: Database> Begin<DB> {
             // Either the database function could not create the fence row, or the periodic cleanup
             // has deleted it. The rows of this call's other paths may be gone too, so remove all of
             // them from the cache of existing rows. Then create this row.
-            session.running().rows().for_each(|row| self.fence.forget(&self.pool, row));
-            let ready = self.fence.prepare(session.connection()?, &self.pool, row).await;
+            session.running().rows().for_each(|row| self.state.forget_row(row));
+            let ready = self.state.prepare_row::<DB>(session.connection()?, row).await;
             ready.map_err(|error| not_ready::<DB>(&self.hold, error))?;
         }
         Ok(())
@@ -170,7 +169,7 @@ impl<DB: Database> Begin<DB> {
 
     /// Creates the `zklock_once` table. No transaction may be open on the session.
     async fn create_once_table(&self, session: &mut OwnTransaction<DB>, table: &str) -> Result<(), Error> {
-        if !self.fence.migrates() {
+        if !self.state.common.migrates {
             return Err(once::no_table::<DB>(&self.hold, None));
         }
         match DB::create_once_table(session.connection()?, table).await {

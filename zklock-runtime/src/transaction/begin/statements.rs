@@ -40,22 +40,22 @@ impl<DB: Database> Begin<DB> {
     ) -> Result<Option<Version>, Error> {
         let Some(row) = &running.row else { return Ok(None) };
         let connection = session.connection()?;
-        let searched = self.fence.local.search_if_new(connection, &self.pool, row.ensemble).await;
+        let searched = self.state.search_for_lock_tables::<DB>(connection, row.ensemble).await;
         searched.map_err(|error| self.to_error(error))?;
         let not_ready = |error| not_ready::<DB>(&self.hold, error);
         let function = if may_call {
-            self.fence.function(connection, &self.pool, row).await.map_err(not_ready)?
+            self.state.function::<DB>(connection, row).await.map_err(not_ready)?
         } else {
             None
         };
         // The function creates the row of the first path, unless the isolation level forbids that.
-        let creates_row = function.is_some() && !self.fence.has_snapshot(&self.pool, self.spec.isolation);
+        let creates_row = function.is_some() && !self.state.has_snapshot(self.spec.isolation);
         // `Limits::row_wait` limits the wait without a round trip, but only for the current version
         // of the function or for the UPDATE of one row. Other cases need the separate check below. On
         // SQLite, the limit covers BEGIN, which locks all rows.
         let is_covered = self.hold.parts().len() == 1
             && function == DB::HAS_FUNCTION.then_some(Version::Current)
-            && (creates_row || self.fence.knows(&self.pool, row));
+            && (creates_row || self.state.knows_row(row));
         if let Some(wait) = row_wait.take_if(|wait| !DB::ONE_WRITER && (wait.was_locked || !is_covered)) {
             match DB::are_free(connection, &running.rows().collect::<Vec<_>>(), wait.limit).await {
                 // The later statements deal with a missing table, or report the error.
@@ -71,7 +71,7 @@ impl<DB: Database> Begin<DB> {
             }
         }
         let rows = running.rows().skip(usize::from(creates_row)).collect();
-        self.fence.prepare_all(connection, &self.pool, rows).await.map_err(not_ready)?;
+        self.state.prepare_rows::<DB>(connection, rows).await.map_err(not_ready)?;
         Ok(function)
     }
 
@@ -90,12 +90,12 @@ impl<DB: Database> Begin<DB> {
         let first = rows.next();
         let row = first.map(|(_, row)| row);
         let is_advanced = if let Some((row, version)) = row.zip(function) {
-            let row = &self.fence.with_server_table(&self.pool, row);
+            let row = &self.state.with_server_table(row);
             let once = self.once.as_deref().map(|once| (&**records, once));
             let called =
                 match DB::call_function(connection, identity, Arguments { version, row, once }).await? {
                     // The row was prepared before BEGIN, so it has rejected the token or was deleted since.
-                    Called::HasSnapshot if self.fence.has_snapshot(&self.pool, self.spec.isolation) => {
+                    Called::HasSnapshot if self.state.has_snapshot(self.spec.isolation) => {
                         Called::Ran(Claimed::Refused)
                     }
                     called => called,

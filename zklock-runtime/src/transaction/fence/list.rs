@@ -3,10 +3,8 @@
 //! The statements in this module only do the common case in bulk. If a row turns out to be missing
 //! or rejects our token, the caller handles that row in the same way as the row of a single path.
 
-use sqlx::Pool;
-
-use super::{CreateIn, Fence, NotReady, Row, create};
-use crate::transaction::database::Database;
+use super::{CreateIn, NotReady, Row, create};
+use crate::transaction::{database::Database, pool_state::PoolState};
 
 /// The number of rows per message. It keeps a message under one megabyte, even with long paths.
 pub(crate) const ROWS_PER_MESSAGE: usize = 250;
@@ -15,24 +13,23 @@ pub(crate) const ROWS_PER_MESSAGE: usize = 250;
 /// only once per connection, which makes them faster for a short list.
 pub(crate) const SHORT_LIST: usize = 3;
 
-impl Fence {
-    /// Does the same as [`prepare`](Self::prepare) for each of `rows`, unless the transaction can
+impl PoolState {
+    /// Does the same as [`prepare_row`](Self::prepare_row) for each of `rows`, unless the transaction can
     /// create its own rows.
-    pub(crate) async fn prepare_all<DB: Database>(
+    pub(crate) async fn prepare_rows<DB: Database>(
         &self,
         connection: &mut DB::Connection,
-        pool: &Pool<DB>,
         mut rows: Vec<&Row>,
     ) -> Result<(), NotReady> {
         if let Some(first) = rows.first().filter(|_| DB::ADVANCE_CREATES_ROW) {
-            return self.prepare_floor(connection, pool, first).await;
+            return self.prepare_floor::<DB>(connection, first).await;
         }
-        rows.retain(|row| !self.known.lock().contains(self.name(pool, &row.key)));
-        let new: Vec<_> = rows.iter().map(|&row| self.with_server_table(pool, row)).collect();
-        let within = CreateIn::NoTransaction { migrate: self.migrates() };
+        rows.retain(|row| !self.knows_row(row));
+        let new: Vec<_> = rows.iter().map(|&row| self.with_server_table(row)).collect();
+        let within = CreateIn::NoTransaction { migrate: self.common.migrates };
         create_all::<DB>(connection, &Vec::from_iter(&new), within).await?;
         for row in rows {
-            self.remember(pool, row);
+            self.remember_row(row);
         }
         Ok(())
     }

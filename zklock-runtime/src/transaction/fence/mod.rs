@@ -24,12 +24,7 @@ mod local;
 mod sweep;
 mod table;
 
-use std::{
-    collections::{HashMap, HashSet, hash_map::RandomState},
-    hash::BuildHasher,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashSet, hash::BuildHasher, sync::Arc, time::Duration};
 
 use sha2::{Digest, Sha256};
 use sqlx::{ColumnIndex, ConnectOptions, Connection, Decode, Pool, Type};
@@ -38,38 +33,20 @@ use uuid::Uuid;
 pub(crate) use self::{
     adopt::adopt,
     list::{advance_all, advance_all_joined},
+    local::LockTables,
     sweep::{clean_up, next_page},
     table::{FenceTable, Old},
 };
 use super::{
     database::Database,
-    once::UsedTables,
-    pool::Shortages,
-    tables::{Found, TABLE, Tables, pool_id},
-    writer_queue::WriterQueues,
+    pool_state::PoolState,
+    tables::{Found, TABLE},
 };
 use crate::{
     background::clock::Tick,
     hold::Hold,
-    sync::Mutex,
     token::{Ensemble, FencingToken},
 };
-
-/// What a `Locks` caches about the fence tables of its pools.
-pub(crate) struct Fence {
-    migrates: bool,
-    known: Mutex<Known>,
-    pub(crate) local: local::LocalLocks,
-    pub(crate) tables: Tables,
-    /// The time of the next sweep for each pool id.
-    pub(super) sweeps: Mutex<HashMap<usize, Tick>>,
-    pub(super) writers: WriterQueues,
-    pub(super) shortages: Shortages,
-    pub(super) once_tables: UsedTables,
-    #[cfg(any(feature = "postgres", feature = "mysql"))]
-    pub(super) idle_limit: super::idle_limit::KnownLimit,
-    hasher: RandomState,
-}
 
 /// The values that one transaction writes to the fence row of one path.
 #[derive(Clone, Debug)]
@@ -117,62 +94,33 @@ pub(crate) enum NotReady {
     Failed(sqlx::Error),
 }
 
-impl Default for Fence {
-    fn default() -> Self {
-        Self::new(true)
-    }
-}
-
-impl Fence {
-    /// Creates an empty cache. `migrate` says whether missing tables are created automatically.
-    pub(crate) fn new(migrate: bool) -> Self {
-        Self {
-            migrates: migrate,
-            known: Mutex::default(),
-            local: local::LocalLocks::default(),
-            tables: Tables::default(),
-            sweeps: Mutex::default(),
-            writers: WriterQueues::default(),
-            shortages: Shortages::default(),
-            once_tables: UsedTables::default(),
-            #[cfg(any(feature = "postgres", feature = "mysql"))]
-            idle_limit: super::idle_limit::KnownLimit::default(),
-            hasher: RandomState::new(),
-        }
-    }
-
-    /// Returns whether missing tables are created automatically.
-    pub(crate) fn migrates(&self) -> bool {
-        self.migrates
-    }
-
+impl PoolState {
     /// Creates the fence row unless it is already known to exist. This runs before BEGIN, because
     /// two transactions that insert the same row would block each other.
-    pub(crate) async fn prepare<DB: Database>(
+    pub(crate) async fn prepare_row<DB: Database>(
         &self,
         connection: &mut DB::Connection,
-        pool: &Pool<DB>,
         row: &Row,
     ) -> Result<(), NotReady> {
-        let name = self.name(pool, &row.key);
-        if self.known.lock().contains(name) {
+        let hash = self.row_hash(&row.key);
+        if self.common.rows.lock().contains(hash) {
             return Ok(());
         }
-        let row = self.with_server_table(pool, row);
-        create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: self.migrates() }).await?;
-        self.known.lock().insert(name);
+        let row = self.with_server_table(row);
+        create::<DB>(connection, &row, CreateIn::NoTransaction { migrate: self.common.migrates }).await?;
+        self.common.rows.lock().insert(hash);
         Ok(())
     }
 
-    pub(super) fn with_server_table<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> Row {
-        Row { server_table: self.local.server_table(pool, row.ensemble), ..row.clone() }
+    pub(super) fn with_server_table(&self, row: &Row) -> Row {
+        Row { server_table: self.lock_tables.server_table(row.ensemble), ..row.clone() }
     }
 
     /// Creates the fence table if it is missing, once per pool. This opens its own connection,
     /// because the pool may be exhausted. Errors are ignored, since the next statement that uses
     /// the table reports the problem.
-    pub(crate) async fn create_table<DB: Database>(&self, pool: &Pool<DB>) {
-        if !self.migrates() || self.tables.knows(pool) {
+    pub(crate) async fn ensure_fence_table<DB: Database>(&self, pool: &Pool<DB>) {
+        if !self.common.migrates || self.tables.are_located() {
             return;
         }
         let Ok(mut connection) = pool.connect_options().connect().await else { return };
@@ -183,7 +131,7 @@ impl Fence {
             looked => looked.is_ok(),
         };
         if is_there {
-            self.tables.remember(pool, Found::default());
+            self.tables.remember(Found::default());
         }
         let _ = connection.close().await;
     }
@@ -194,45 +142,38 @@ impl Fence {
     pub(crate) async fn prepare_floor<DB: Database>(
         &self,
         connection: &mut DB::Connection,
-        pool: &Pool<DB>,
         row: &Row,
     ) -> Result<(), NotReady> {
-        let name = self.name(pool, &row.floor);
-        if !self.known.lock().contains(name) {
-            self.prepare(connection, pool, row).await?;
-            self.known.lock().insert(name);
+        let hash = self.row_hash(&row.floor);
+        if !self.common.rows.lock().contains(hash) {
+            self.prepare_row::<DB>(connection, row).await?;
+            self.common.rows.lock().insert(hash);
         }
         Ok(())
     }
 
     /// Returns whether the fence row is known to exist.
-    pub(crate) fn knows<DB: Database>(&self, pool: &Pool<DB>, row: &Row) -> bool {
-        self.known.lock().contains(self.name(pool, &row.key))
+    pub(crate) fn knows_row(&self, row: &Row) -> bool {
+        self.common.rows.lock().contains(self.row_hash(&row.key))
     }
 
     /// Records that the fence row exists.
-    pub(crate) fn remember<DB: Database>(&self, pool: &Pool<DB>, row: &Row) {
-        self.known.lock().insert(self.name(pool, &row.key));
+    pub(crate) fn remember_row(&self, row: &Row) {
+        self.common.rows.lock().insert(self.row_hash(&row.key));
     }
 
     /// Removes a row from the cache after it turned out not to exist. The floor row is removed too,
     /// because the whole table may have been emptied or dropped.
-    pub(crate) fn forget<DB: Database>(&self, pool: &Pool<DB>, row: &Row) {
+    pub(crate) fn forget_row(&self, row: &Row) {
         for key in [&row.key, &row.floor] {
-            self.known.lock().remove(self.name(pool, key));
+            self.common.rows.lock().remove(self.row_hash(key));
         }
     }
 
-    /// Empties the cache, after rows have been deleted that may have been used recently.
-    pub(crate) fn forget_all(&self) {
-        *self.known.lock() = Known::default();
-    }
-
-    /// Returns the hash under which the cache records that a fence row exists. A wrong cache hit,
-    /// from a hash collision or a dropped pool, is harmless. The later UPDATE then finds no row,
-    /// and the row is created at that point.
-    fn name<DB: Database>(&self, pool: &Pool<DB>, key: &str) -> u64 {
-        self.hasher.hash_one((DB::NAME, pool_id(pool), key))
+    /// Returns the hash under which the cache records that a fence row exists. A hash collision is
+    /// harmless. The later UPDATE then finds no row, and the row is created at that point.
+    fn row_hash(&self, key: &str) -> u64 {
+        self.hasher.hash_one(key)
     }
 }
 
@@ -436,30 +377,30 @@ pub(super) fn floor(ensemble: Ensemble) -> String {
 /// `young` is full or has reached its age limit, `old` is discarded and `young` takes its place. This
 /// evicts the oldest entries without scanning.
 #[derive(Debug, Default)]
-struct Known {
+pub(super) struct KnownRows {
     young: HashSet<u64>,
     old: HashSet<u64>,
     /// The time from which the age of `young` is counted.
     since: Option<Tick>,
 }
 
-impl Known {
+impl KnownRows {
     const GENERATION: usize = 16 * 1024;
     /// An entry must expire before a sweep may delete its row, which it does after a day. Otherwise a joined
     /// call on MySQL would search for the deleted row, and lock the gap that other paths need for their rows.
     const AGE_LIMIT: Duration = Duration::from_hours(6);
 
-    fn contains(&mut self, name: u64) -> bool {
+    fn contains(&mut self, hash: u64) -> bool {
         self.expire(Tick::now());
-        self.young.contains(&name) || self.old.contains(&name)
+        self.young.contains(&hash) || self.old.contains(&hash)
     }
 
-    fn insert(&mut self, name: u64) {
+    fn insert(&mut self, hash: u64) {
         if self.young.len() >= Self::GENERATION {
             self.old = std::mem::take(&mut self.young);
         }
         self.since.get_or_insert_with(Tick::now);
-        self.young.insert(name);
+        self.young.insert(hash);
     }
 
     fn expire(&mut self, now: Tick) {
@@ -472,9 +413,9 @@ impl Known {
         }
     }
 
-    fn remove(&mut self, name: u64) {
-        self.young.remove(&name);
-        self.old.remove(&name);
+    fn remove(&mut self, hash: u64) {
+        self.young.remove(&hash);
+        self.old.remove(&hash);
     }
 }
 
@@ -485,7 +426,7 @@ mod tests {
     #[test]
     fn a_row_is_forgotten_before_a_sweep_may_delete_it() {
         for step in 1..24 {
-            let (mut known, start) = (Known::default(), Tick::now());
+            let (mut known, start) = (KnownRows::default(), Tick::now());
             known.insert(1);
             assert!(known.contains(1));
             for hours in (0..23).step_by(step).chain([23]) {

@@ -11,7 +11,7 @@ use std::{collections::HashSet, fmt::Display, future::ready, sync::Arc, time::Du
 
 use sqlx::Pool;
 
-use super::{BATCH, CLOSED, Fence, Old, Row, floor};
+use super::{BATCH, CLOSED, Old, Row, floor};
 use crate::{
     background::clock::Tick,
     store::{InUse, Store},
@@ -19,7 +19,8 @@ use crate::{
     transaction::{
         database::Database,
         maintenance::{Borrowed, within_time_limit},
-        tables::{TABLE, pool_id},
+        pool_state::PoolState,
+        tables::TABLE,
     },
 };
 
@@ -40,18 +41,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// larger duration could overflow when the database subtracts it from the current time.
 const OLDEST: Duration = Duration::from_hours(50 * 365 * 24);
 
-impl Fence {
-    /// Starts a background task that deletes old rows from the pool's fence table, if such a sweep
+impl PoolState {
+    /// Starts a background task that deletes old rows from the fence table of `pool`, if such a sweep
     /// is due. The task gives up after one hour, or when the pool is closed.
     pub(crate) fn sweep_if_due<DB: Database>(
         &self,
         pool: &Pool<DB>,
         locks: &dyn Store,
     ) -> Option<tokio::task::JoinHandle<()>> {
-        if !self.claim_sweep(pool_id(pool), Tick::now()) {
+        if !self.claim_fence_sweep(Tick::now()) {
             return None;
         }
-        let (pool, table, in_use) = (pool.clone(), self.tables.of(pool).fence, locks.in_use());
+        let (pool, table, in_use) = (pool.clone(), self.tables.names().fence, locks.in_use());
         let ensemble = locks.ensemble(Tick::now() + FIRST);
         let sweep = async move {
             // Skip the sweep for the memory store, which does not know the holders in other processes.
@@ -73,15 +74,9 @@ impl Fence {
         Some(runtime.spawn(async { tokio::time::timeout(EVERY, sweep).await.unwrap_or_default() }))
     }
 
-    fn claim_sweep(&self, pool: usize, now: Tick) -> bool {
-        let mut sweeps = self.sweeps.lock();
-        let Some(due) = sweeps.get_mut(&pool) else {
-            // This pool is new, so schedule its first sweep. Also forget the pools that have been
-            // unused for a day (`AGE`), so that the map does not grow forever.
-            sweeps.retain(|_, due| now.since(*due) < AGE);
-            sweeps.insert(pool, now + FIRST);
-            return false;
-        };
+    fn claim_fence_sweep(&self, now: Tick) -> bool {
+        let mut due = self.next_fence_sweep.lock();
+        let due = due.get_or_insert(now + FIRST);
         let is_due = *due <= now;
         if is_due {
             *due = now + EVERY;
@@ -257,10 +252,10 @@ mod tests {
 
     #[test]
     fn each_pool_is_swept_soon_after_its_first_use_and_then_hourly() {
-        let (fence, start) = (Fence::default(), Tick::now());
+        let start = Tick::now();
         let seconds = [0, 59, 60, 61, 3659, 3660, 300_000];
-        for pool in [1, 2] {
-            let due = seconds.map(|second| fence.claim_sweep(pool, start + Duration::from_secs(second)));
+        for state in [PoolState::default(), PoolState::default()] {
+            let due = seconds.map(|second| state.claim_fence_sweep(start + Duration::from_secs(second)));
             assert_eq!(due, [false, false, true, false, false, true, true]);
         }
     }

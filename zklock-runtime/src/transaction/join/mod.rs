@@ -19,8 +19,9 @@ use super::{
     begin::{failed, not_ready, refused},
     commit::{IgnoredFailure, ended, interrupted, undone},
     database::{Database, ReadCounters, Visibility, unwind},
-    fence::{self, CreateIn, Fence, NotReady, Row},
+    fence::{self, CreateIn, NotReady, Row},
     once::{self, Claim, Once},
+    pool_state::{PoolState, PoolStates},
     savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
     session,
     stale_read::stale_read_error,
@@ -58,6 +59,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     server_table: Option<Arc<str>>,
     /// The pool that probably leads to the database of the outer transaction.
     pool: Option<Pool<DB>>,
+    /// The state of `pool`.
+    state: Arc<PoolState>,
 }
 
 /// Says who began the outer transaction in which a call runs. This decides how zklock finds the
@@ -78,11 +81,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
         connection: OuterConnection<'a, DB>,
         hold: &Arc<Hold>,
         spec: TxSpec,
-        fence: &Fence,
+        states: &PoolStates,
         outer_owner: OuterOwner<DB>,
         once: Option<Arc<Once>>,
     ) -> Result<Self, Error> {
-        JoinStart::new(connection, hold, spec, fence, outer_owner, once).await?.finish(fence).await
+        JoinStart::new(connection, hold, spec, states, outer_owner, once).await?.finish().await
     }
 
     /// Returns the nesting depth of the transaction to join, and fails if there is none.
@@ -168,18 +171,18 @@ impl<'a, DB: Database> Joined<'a, DB> {
     }
 
     /// Advances the fence row of every path that the call has locked.
-    async fn advance(&mut self, fence: &Fence, table: Arc<str>) -> Result<(), Error> {
+    async fn advance(&mut self, table: Arc<str>) -> Result<(), Error> {
         let hold = self.hold.clone();
         let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
-        let mut stale_since = self.advance_one(fence, first, table.clone()).await?.then_some(first);
+        let mut stale_since = self.advance_one(first, table.clone()).await?.then_some(first);
         let rows: Vec<_> = others.iter().map(|part| Row::new(part, Uuid::new_v4(), table.clone())).collect();
         let rows: Vec<_> = rows.iter().collect();
         let remaining = fence::advance_all_joined::<DB>(&mut self.connection, &rows).await;
         for index in remaining.map_err(|error| self.to_error(error))? {
             let part = &others[index];
-            if self.advance_one(fence, part, table.clone()).await? {
+            if self.advance_one(part, table.clone()).await? {
                 stale_since = Some(part);
             }
         }
@@ -188,21 +191,22 @@ impl<'a, DB: Database> Joined<'a, DB> {
             // compares the connection's read counters before and after the user's function. Call
             // `advance_one` again to record the counters now. This leaves out zklock's own reads
             // for the other paths.
-            self.advance_one(fence, part, table).await?;
+            self.advance_one(part, table).await?;
         }
         Ok(())
     }
 
     /// Advances the fence row of one path. Returns whether the transaction's snapshot is older than
     /// the commit of that path's previous holder.
-    async fn advance_one(&mut self, fence: &Fence, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
+    async fn advance_one(&mut self, hold: &Arc<Hold>, table: Arc<str>) -> Result<bool, Error> {
         let mut row =
             Row { server_table: self.server_table.clone(), ..Row::new(hold, Uuid::new_v4(), table) };
         // Update the fence row before running any SELECT. A SELECT could make the transaction take
         // its snapshot now. The user's function would then not see what the previous holder commits
         // while this update waits for the row lock.
         for tries in 0.. {
-            match DB::advance_joined(&mut self.connection, &row, hold.remaining(), self.pool.as_ref()).await {
+            let pool = self.pool.as_ref();
+            match DB::advance_joined(&mut self.connection, &row, hold.remaining(), pool, &self.state).await {
                 Ok(Some(Visibility::Current)) => return Ok(false),
                 Ok(Some(Visibility::Stale(reads))) => {
                     self.stale_since = Some(reads);
@@ -211,7 +215,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 Ok(None) => {}
                 Err(error)
                     if DB::TRANSACTIONAL_DDL
-                        && fence.migrates()
+                        && self.state.common.migrates
                         && tries < 3
                         && DB::is_missing_table(&error) =>
                 {

@@ -7,7 +7,7 @@ use crate::{
     error::Error,
     hold::{Certainty, Hold},
     transaction::{
-        Running, Tx, TxSpec, commit::not_committed, database::Database, fence::Fence, second_connection,
+        PoolStates, Running, Tx, TxSpec, commit::not_committed, database::Database, second_connection,
         test_transaction::OuterConnection,
     },
 };
@@ -20,7 +20,7 @@ use crate::{
 pub(crate) async fn check_borrowers<DB: Database>(
     tx: &mut Tx<'_, DB>,
     holds: Vec<(Arc<Hold>, Certainty)>,
-    fence: &Fence,
+    states: &PoolStates,
 ) -> Result<(), Error> {
     let Some(outer) = tx.running().filter(|_| is_mysql::<DB>()).cloned() else { return Ok(()) };
     for (hold, certainty) in holds {
@@ -31,7 +31,7 @@ pub(crate) async fn check_borrowers<DB: Database>(
             error => error,
         };
         let connection = tx.connection().map_err(after_the_body)?;
-        if compare::<DB>(connection, &hold, &outer, fence).await.map_err(after_the_body)? {
+        if compare::<DB>(connection, &hold, &outer, states).await.map_err(after_the_body)? {
             // This check also turns off the profiling that `compare` has turned on.
             drop(tx.stale_read_error().await);
             let remedy = if certainty == Certainty::Guessed { WRONG_GUESS } else { "" };
@@ -69,7 +69,7 @@ pub(crate) async fn compare<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Arc<Hold>,
     outer: &Running<DB>,
-    fence: &Fence,
+    states: &PoolStates,
 ) -> Result<bool, Error> {
     const FENCED: TxSpec = TxSpec { isolation: None, unfenced: false, requires_new: false };
     if outer.row.is_none() || hold.kind().is_shared() {
@@ -77,7 +77,7 @@ pub(crate) async fn compare<DB: Database>(
     }
     let outer_owner = OuterOwner::Ours(outer.pool().clone());
     let mut joined =
-        Joined::<DB>::begin(OuterConnection::Given(connection), hold, FENCED, fence, outer_owner, None)
+        Joined::<DB>::begin(OuterConnection::Given(connection), hold, FENCED, states, outer_owner, None)
             .await?;
     let stale_since = joined.stale_since.take();
     if let Some(since) = stale_since {

@@ -9,8 +9,8 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        Database, Once, OuterConnection, TxSpec, failed,
-        fence::{Fence, Row, list::SHORT_LIST},
+        Database, Once, OuterConnection, PoolStates, TxSpec, failed,
+        fence::{Row, list::SHORT_LIST},
         rollback,
         row_wait::{Creation, RowWait, TimeLeft},
         session,
@@ -40,7 +40,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         mut connection: OuterConnection<'a, DB>,
         hold: &Arc<Hold>,
         spec: TxSpec,
-        fence: &Fence,
+        states: &PoolStates,
         outer_owner: OuterOwner<DB>,
         once: Option<Arc<Once>>,
     ) -> Result<Self, Error> {
@@ -52,6 +52,10 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             reason = session::over(hold) => return Err(hold.error(reason)),
         }
         let time_limit = rollback::TIMEOUT;
+        let pool = match &outer_owner {
+            OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
+            OuterOwner::Test | OuterOwner::Manual(None) => None,
+        };
         let mut joined = Joined {
             connection,
             hold: hold.clone(),
@@ -61,18 +65,16 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             claim: None,
             time_limit,
             server_table: None,
-            pool: match &outer_owner {
-                OuterOwner::Ours(pool) | OuterOwner::Manual(Some(pool)) => Some(pool.clone()),
-                OuterOwner::Test | OuterOwner::Manual(None) => None,
-            },
+            state: states.of_joined(pool.as_ref()),
+            pool,
         };
         let needs = Needs { fence: !spec.unfenced, once: once.is_some() };
         let names = async {
             match &outer_owner {
-                OuterOwner::Ours(pool) => fence.tables.locate(&mut *joined.connection, pool, needs).await,
+                OuterOwner::Ours(_) => joined.state.tables.locate::<DB>(&mut *joined.connection, needs).await,
                 OuterOwner::Test => Ok(Names::default()),
                 OuterOwner::Manual(pool) => {
-                    fence.tables.locate_manual(&mut *joined.connection, pool.as_ref(), needs).await
+                    joined.state.tables.locate_manual(&mut *joined.connection, pool.as_ref(), needs).await
                 }
             }
         };
@@ -83,14 +85,14 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         };
         // Use the cached name of `zklock_server` only if zklock began the outer transaction. A
         // transaction that the application began may be on a different database.
-        if let OuterOwner::Ours(pool) = &outer_owner {
-            joined.server_table = fence.local.server_table(pool, hold.token().ensemble().to_bytes());
+        if let OuterOwner::Ours(_) = &outer_owner {
+            joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
         }
         let mut start = Self { joined, spec, once, names, is_advanced: false, checked: 0, has_rows: false };
         if DB::LOCKS_GAPS && !spec.unfenced {
             start.has_rows = tokio::select! {
                 biased;
-                has_rows = start.create_rows(fence) => has_rows?,
+                has_rows = start.create_rows() => has_rows?,
                 reason = session::over(hold) => return Err(hold.error(reason)),
             };
         }
@@ -99,10 +101,10 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
 
     /// Creates the fence rows that this process has not seen yet, outside the caller's transaction.
     /// Returns whether all rows are expected to exist now.
-    async fn create_rows(&mut self, fence: &Fence) -> Result<bool, Error> {
+    async fn create_rows(&mut self) -> Result<bool, Error> {
         let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
         let mut rows = self.all_rows();
-        rows.retain(|row| !fence.knows(&pool, row));
+        rows.retain(|row| !self.joined.state.knows_row(row));
         if rows.is_empty() {
             return Ok(true);
         }
@@ -112,7 +114,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
         if creation != Creation::Failed {
             for row in &rows {
-                fence.remember(&pool, row);
+                self.joined.state.remember_row(row);
             }
         }
         Ok(creation == Creation::Done)
@@ -227,7 +229,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     /// Advances the fence rows, and claims the `once` key.
-    pub(crate) async fn finish(mut self, fence: &Fence) -> Result<Joined<'a, DB>, Error> {
+    pub(crate) async fn finish(mut self) -> Result<Joined<'a, DB>, Error> {
         let hold = &self.joined.hold.clone();
         if DB::LOCKS_GAPS && !self.spec.unfenced && self.checked < hold.parts().len() {
             // Create the missing rows first, because the search for a missing row would lock a gap
@@ -242,12 +244,12 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         }
         let Self { mut joined, spec, once, names, mut is_advanced, .. } = self;
         let Names { fence: table, once: records } = names;
-        let mut may_create = DB::TRANSACTIONAL_DDL && fence.migrates();
+        let mut may_create = DB::TRANSACTIONAL_DDL && joined.state.common.migrates;
         loop {
             // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
             if !spec.unfenced && !mem::take(&mut is_advanced) {
                 tokio::select! {
-                    advanced = joined.advance(fence, table.clone()) => advanced?,
+                    advanced = joined.advance(table.clone()) => advanced?,
                     reason = session::over(hold) => return Err(hold.error(reason)),
                 }
             }

@@ -12,9 +12,8 @@ use tokio::{runtime::Handle, time::timeout};
 
 use super::{Once, Record, UNFINISHED, in_flight::InFlight};
 use crate::transaction::{
-    OuterOwner, connection_id,
+    OuterOwner, PoolStates, connection_id,
     database::Database,
-    fence::Fence,
     second_connection,
     tables::{Needs, ONCE_TABLE},
 };
@@ -26,17 +25,18 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// there is no such record, or if the database fails or does not respond within `time_limit`.
 pub(crate) async fn finished_record<DB: Database>(
     pool: Pool<DB>,
-    fence: Arc<Fence>,
+    states: &PoolStates,
     once: Arc<Once>,
     time_limit: Duration,
 ) -> Option<Record> {
+    let state = states.of(&pool);
     // The query runs as a task of its own. If it were cancelled with its caller, the connection
     // could return to the pool with an open transaction.
     let task = Handle::try_current().ok()?.spawn(async move {
         let mut connection = timeout(STEP_TIMEOUT, pool.acquire()).await.ok()?.ok()?;
         let read = async {
             let names =
-                fence.tables.locate(&mut *connection, &pool, Needs { fence: false, once: true }).await?;
+                state.tables.locate::<DB>(&mut *connection, Needs { fence: false, once: true }).await?;
             DB::read_committed(&mut connection, &names.once, &once).await
         };
         if let Ok(Ok(record)) = timeout(STEP_TIMEOUT, read).await {
@@ -60,7 +60,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     connection: &mut DB::Connection,
     owner: OuterOwner<DB>,
     has_snapshot: bool,
-    fence: &Fence,
+    states: &PoolStates,
     once: Arc<Once>,
     time_limit: Duration,
 ) -> Option<Record> {
@@ -82,7 +82,8 @@ pub(crate) async fn finished_record_beside<DB: Database>(
         if !is_ours && !has_snapshot && !reads_latest_data(connection).await {
             return None;
         }
-        let table = pool.filter(|_| is_ours).map_or(ONCE_TABLE.into(), |pool| fence.tables.of(&pool).once);
+        let table =
+            pool.filter(|_| is_ours).map_or(ONCE_TABLE.into(), |pool| states.of(&pool).tables.names().once);
         return look_up(connection, &table, &once).await;
     }
     // On the other databases, a read in the transaction would fix its snapshot or lock a gap.

@@ -28,8 +28,6 @@ pub(crate) use self::{
     },
     result::{NOTHING, error_text, json_if_equal, keep, replay, serialize, stored_error},
     round_trip::NotStorable,
-    sweep::clean_up_soon,
-    vanished::UsedTables,
 };
 pub use self::{
     key::{Once, OnceSpec},

@@ -1,7 +1,6 @@
 //! Deletes expired `once` records in the background.
 
 use std::{
-    any::Any,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -10,58 +9,53 @@ use sqlx::Pool;
 
 use crate::{
     background::clock::Tick,
-    sync::Mutex,
     transaction::{
         database::Database,
         maintenance::{Borrowed, within_time_limit},
+        pool_state::PoolState,
     },
 };
 
-/// How often a process deletes expired `once` records, per pool.
+/// How often a `Locks` deletes expired `once` records, per pool.
 const EVERY: Duration = Duration::from_mins(1);
 
 /// The pause between two batches, which leaves the database free for the service's own queries.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Identifies a pool by the address of its connect options. The weak reference keeps that
-/// allocation reserved, so another pool cannot get the same address.
-type Known = Weak<dyn Any + Send + Sync>;
+impl PoolState {
+    /// Starts a background task that deletes the expired records in `table`, unless one was started for
+    /// `pool` in the last minute.
+    pub(crate) fn sweep_once_records<DB: Database>(self: &Arc<Self>, pool: &Pool<DB>, table: &Arc<str>) {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && self.claim_once_sweep(Tick::now())
+        {
+            let (pool, table, owner) = (pool.clone(), table.clone(), Arc::downgrade(self));
+            drop(runtime.spawn(async move {
+                if let Err(error) = clean_up(&pool, &table, &owner).await {
+                    tracing::debug!(target: "zklock", %error, "could not delete expired `once` records; the \
+                                                               next sweep will try again");
+                }
+            }));
+        }
+    }
 
-/// The time of the last sweep of each pool.
-static LAST: Mutex<Vec<(Known, Tick)>> = Mutex::new(Vec::new());
-
-/// Starts a background task that deletes expired `once` records, unless one was started for this
-/// pool in the last minute.
-pub(crate) fn clean_up_soon<DB: Database>(pool: &Pool<DB>, table: &Arc<str>) {
-    let options: Arc<dyn Any + Send + Sync> = pool.connect_options();
-    if let Ok(runtime) = tokio::runtime::Handle::try_current()
-        && claim_sweep(&Arc::downgrade(&options))
-    {
-        let (pool, table) = (pool.clone(), table.clone());
-        drop(runtime.spawn(async move {
-            if let Err(error) = clean_up(&pool, &table).await {
-                tracing::debug!(target: "zklock", %error, "could not delete expired `once` records; the \
-                                                           next sweep will try again");
-            }
-        }));
+    fn claim_once_sweep(&self, now: Tick) -> bool {
+        let mut last = self.last_once_sweep.lock();
+        let is_due = last.is_none_or(|last| now.since(last) >= EVERY);
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
     }
 }
 
-fn claim_sweep(pool: &Known) -> bool {
-    let mut last = LAST.lock();
-    last.retain(|(_, at)| at.elapsed() < EVERY);
-    let is_due = !last.iter().any(|(of, _)| of.ptr_eq(pool));
-    if is_due {
-        last.push((pool.clone(), Tick::now()));
-    }
-    is_due
-}
-
-async fn clean_up<DB: Database>(pool: &Pool<DB>, table: &str) -> sqlx::Result<()> {
+/// Deletes batches until no expired record is left, or the `Locks` of `owner` has been dropped. The sweeps
+/// of a program that creates a `Locks` for each call would otherwise pile up.
+async fn clean_up<DB: Database>(pool: &Pool<DB>, table: &str, owner: &Weak<PoolState>) -> sqlx::Result<()> {
     loop {
         let mut borrowed = Borrowed::<DB>::for_a_batch(pool).await?;
         let deleted = within_time_limit(DB::clean_up_records(&mut borrowed.connection, table)).await;
-        if borrowed.give_back(deleted).await? < super::BATCH {
+        if borrowed.give_back(deleted).await? < super::BATCH || owner.strong_count() == 0 {
             return Ok(());
         }
         tokio::time::sleep(PAUSE).await;
@@ -73,12 +67,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_pool_at_the_address_of_a_dropped_one_is_swept_too() {
-        for _ in 0..100 {
-            let options: Arc<dyn Any + Send + Sync> = Arc::new([0_u8; 64]);
-            let pool = Arc::downgrade(&options);
-            assert!(claim_sweep(&pool));
-            assert!(!claim_sweep(&pool));
-        }
+    fn a_pool_is_swept_at_its_first_use_and_then_at_most_once_a_minute() {
+        let (state, start) = (PoolState::default(), Tick::now());
+        let due =
+            [0, 0, 59, 60, 61, 120].map(|second| state.claim_once_sweep(start + Duration::from_secs(second)));
+        assert_eq!(due, [true, false, false, true, false, true]);
     }
 }

@@ -1,36 +1,22 @@
 //! Notices that the `zklock_once` table of a pool has been dropped.
 
-use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 
-use sqlx::{Database, Pool, pool::CloseEvent};
+use crate::{observe::log, transaction::pool_state::PoolState};
 
-use crate::{
-    observe::log,
-    sync::Mutex,
-    transaction::tables::{poll_closed, pool_id},
-};
-
-/// The pools on which this process has claimed a key, by [`pool_id`]. Each event fires when its pool is
-/// closed or dropped, after which a new pool may get the same id.
-#[derive(Default)]
-pub(crate) struct UsedTables(Mutex<HashMap<usize, CloseEvent>>);
-
-impl UsedTables {
-    pub(crate) fn contains<DB: Database>(&self, pool: &Pool<DB>) -> bool {
-        self.0.lock().get_mut(&pool_id(pool)).is_some_and(|end| !poll_closed(end))
+impl PoolState {
+    /// Returns whether a call on this pool has claimed a key since the table was last reported missing.
+    pub(crate) fn had_once_table(&self) -> bool {
+        self.had_once_table.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn insert<DB: Database>(&self, pool: &Pool<DB>) {
-        if !self.contains(pool) {
-            let mut all = self.0.lock();
-            all.retain(|_, end| !poll_closed(end));
-            all.insert(pool_id(pool), pool.close_event());
-        }
+    pub(crate) fn record_claim(&self) {
+        self.had_once_table.store(true, Ordering::Relaxed);
     }
 
     /// Logs that `table` is gone, unless another call has already done so.
-    pub(crate) fn report_missing<DB: Database>(&self, pool: &Pool<DB>, table: &str) {
-        if self.0.lock().remove(&pool_id(pool)).is_some() {
+    pub(crate) fn report_vanished(&self, table: &str) {
+        if self.had_once_table.swap(false, Ordering::Relaxed) {
             log!(warn: table, "the table `zklock_once` has vanished since this process last used it, so \
                 repeats of earlier requests will run again; restore its rows from a backup, and add the \
                 table to your schema files so that no tool drops it");

@@ -111,20 +111,20 @@ impl<DB: OwnLock> Contest<DB> {
     /// Makes one attempt. With `may_wait`, the attempt waits in the database for the current holder,
     /// until `self.until`.
     pub(super) async fn attempt(&self, expected: &Expected, may_wait: bool) -> Result<Arc<Hold>, Missed> {
-        let Self { pool, fence, reservation, options, .. } = self;
+        let Self { state, reservation, options, .. } = self;
         let connection = self.connection().await.ok_or(Missed::Failed)?;
         let (id, writer) = (Uuid::new_v4(), Uuid::new_v4());
         // Only SQLite uses the `may_run` callback, and SQLite has no transaction locks.
-        let identity = DB::identity(writer, Arc::new(|| true));
+        let identity = DB::identity(writer, Arc::new(|| true), state);
         let mut open =
             Open::new(Begun::<DB> { connection, writer, identity, is_claimed: false }, &self.runtime);
         let Begun { connection, identity, is_claimed, .. } = open.begun.as_mut().ok_or(Missed::Failed)?;
         let needs = Needs { fence: true, once: self.once.is_some() };
-        let names = fence.tables.locate(&mut **connection, pool, needs).await.map_err(|_| Missed::Failed)?;
+        let names = state.tables.locate::<DB>(&mut **connection, needs).await.map_err(|_| Missed::Failed)?;
         let target = |path| {
             let row = Row::named(LockPath::as_str(path), expected.ensemble, names.fence.clone());
             let row = Row { attempt: id.into_bytes(), writer: writer.into_bytes(), ..row };
-            Target { path, is_new: !fence.knows(pool, &row), row }
+            Target { path, is_new: !state.knows_row(&row), row }
         };
         let targets: Vec<_> = reservation.paths.iter().map(target).collect();
         let Some(version) = self.prepare(connection, &targets, expected).await? else {
@@ -155,7 +155,7 @@ impl<DB: OwnLock> Contest<DB> {
         // The database holds these locks for as long as the transaction is open. They therefore need
         // no heartbeats, and the call can commit even if zklock's connection to the lock store is down.
         let grant = |target: &Target<'_>| {
-            fence.remember(pool, &target.row);
+            state.remember_row(&target.row);
             Grant {
                 path: target.path.clone(),
                 options: *options,
@@ -183,15 +183,15 @@ impl<DB: OwnLock> Contest<DB> {
         targets: &[Target<'_>],
         expected: &Expected,
     ) -> Result<Option<Version>, Missed> {
-        let (Self { pool, fence, .. }, row) = (self, &targets[0].row);
-        let may_idle = fence.idle_limit.check::<DB>(connection, needed_idle_time(self.options)).await;
+        let (Self { state, .. }, row) = (self, &targets[0].row);
+        let may_idle = state.idle_limit.check::<DB>(connection, needed_idle_time(self.options)).await;
         if !may_idle.map_err(|_| Missed::Failed)? {
             return Ok(None);
         }
         // Before creating a fence row, confirm that this database still contains the lock store
         // that this process knows. Emptying the tables gives the store a new id (ensemble), and a
         // fence row with the old id would reject every later holder of the path.
-        match fence.local.confirm(connection, pool, row.ensemble).await {
+        match state.lock_tables.confirm::<DB>(connection, row.ensemble).await {
             Ok(true) => {}
             Err(error) if !DB::is_permanent(&error) => return Err(Missed::Failed),
             Ok(false) | Err(_) => {
@@ -200,9 +200,9 @@ impl<DB: OwnLock> Contest<DB> {
             }
         }
         let version = if DB::HAS_FUNCTION {
-            fence.function(connection, pool, row).await
+            state.function::<DB>(connection, row).await
         } else {
-            fence.prepare_floor::<DB>(connection, pool, row).await.map(|()| Some(Version::Current))
+            state.prepare_floor::<DB>(connection, row).await.map(|()| Some(Version::Current))
         };
         let version = version.map_err(|_| Missed::Failed)?;
         Ok(version.filter(|version| *version != Version::First || targets.len() == 1))
@@ -241,7 +241,7 @@ impl<DB: OwnLock> Contest<DB> {
         match &outcome {
             Ok(TakeOutcome::Taken { .. } | TakeOutcome::Busy | TakeOutcome::Refused) => {}
             Err(error) if DB::HAS_FUNCTION && DB::is_wait_over(error) => {}
-            Ok(TakeOutcome::NoFunction(called)) => self.fence.record_call(&self.pool, *called),
+            Ok(TakeOutcome::NoFunction(called)) => self.state.record_call(*called),
             Ok(TakeOutcome::Unsupported) => self.reservation.mark_unsupported(expected),
             Err(error) => {
                 // After a permanent error, such as a missing privilege, calls use the lock's queue for

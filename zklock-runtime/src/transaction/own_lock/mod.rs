@@ -24,7 +24,9 @@ use tokio::{
 
 use self::attempt::Missed;
 pub(super) use self::attempt::{Attempt, OwnLock, TakeOutcome, Target};
-use super::{Isolation, databases::Databases, fence::Fence, once::Once, run_to_completion::RunToCompletion};
+use super::{
+    Isolation, databases::Databases, once::Once, pool_state::PoolState, run_to_completion::RunToCompletion,
+};
 use crate::{
     background::clock::Tick,
     backoff::Backoff,
@@ -95,10 +97,11 @@ impl Wanted {
     ) -> Option<Granting> {
         let Self { paths, options, once, isolation, grace } = self;
         let (pool, runtime) = (databases.pool::<DB>()?, Handle::try_current().ok()?);
-        if databases.fence().lacks_function(&pool) || paths.iter().count() > MAX_PATHS {
+        let state = databases.pool_states().of(&pool);
+        if state.lacks_function() || paths.iter().count() > MAX_PATHS {
             return None;
         }
-        if databases.fence().idle_limit.allows(needed_idle_time(options)) == Some(false) {
+        if state.idle_limit.allows(needed_idle_time(options)) == Some(false) {
             return None;
         }
         let (reservation, queued) = store.reserve(paths, request)?;
@@ -108,9 +111,8 @@ impl Wanted {
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
         let brief = if options.kind == Kind::Unfair { UNFAIR_WAIT } else { FAIR_WAIT }.min(wait / 2);
         let until = if waiters.is_some() { now + brief } else { now };
-        let fence = databases.fence().clone();
         let contest =
-            Contest { pool, fence, waiters, reservation, options, once, isolation, grace, until, runtime };
+            Contest { pool, state, waiters, reservation, options, once, isolation, grace, until, runtime };
         Some(Box::pin(async move {
             // An attempt runs to its end even if the caller is dropped. Otherwise each cancelled call
             // would cost a connection, and leave a waiting backend behind on the server.
@@ -133,7 +135,7 @@ fn needed_idle_time(options: LockOptions) -> Option<Duration> {
 /// One call's attempts to get its transaction locks.
 struct Contest<DB: OwnLock> {
     pool: Pool<DB>,
-    fence: Arc<Fence>,
+    state: Arc<PoolState>,
     /// Has a permit for each connection that may wait in the database, or is `None` if none may.
     waiters: Option<Arc<Semaphore>>,
     reservation: Arc<Reservation>,

@@ -50,7 +50,7 @@ async fn a_begin_dropped_at_any_step_leaves_the_pool_clean<DB: TestDatabase>() {
     for step in 0.. {
         let (hold, mut released) = lab.hold("/a");
         let origin = Origin::Pool(lab.pool.clone());
-        let begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE);
+        let begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.states, GRACE);
         let done = dropped_after(step, begin).await;
         hold.release();
         released.released().await;
@@ -436,7 +436,7 @@ async fn cancellation_does_not_destroy_an_in_memory_database() {
         }
         let (hold, mut released) = lab.hold("/a");
         let mut begin =
-            Tx::begin(Origin::Pool(lab.pool.clone()), &hold, FENCED, &lab.background, &lab.fence, GRACE);
+            Tx::begin(Origin::Pool(lab.pool.clone()), &hold, FENCED, &lab.background, &lab.states, GRACE);
         let mut made = None;
         for _ in 0..step {
             if let Poll::Ready(done) = poll_fn(|context| Poll::Ready(begin.as_mut().poll(context))).await {

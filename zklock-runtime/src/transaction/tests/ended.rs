@@ -473,7 +473,7 @@ fn begin_reports_a_missing_runtime() {
         &hold,
         FENCED,
         &lab.background,
-        &lab.fence,
+        &lab.states,
         super::lab::GRACE,
     );
     let mut begin = std::pin::pin!(begin);

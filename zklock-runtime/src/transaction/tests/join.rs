@@ -40,7 +40,7 @@ async fn join<'a, DB: TestDatabase>(
     outer: &'a mut DB::Connection,
     hold: &Arc<Hold>,
 ) -> Result<Tx<'a, DB>, Error> {
-    soon(Tx::begin(Origin::Outer(outer), hold, FENCED, &lab.background, &lab.fence, GRACE)).await
+    soon(Tx::begin(Origin::Outer(outer), hold, FENCED, &lab.background, &lab.states, GRACE)).await
 }
 
 /// Returns a lab whose fence table and rows already exist, because not every database can create
@@ -116,7 +116,7 @@ async fn a_drop_during_begin_keeps_the_outer_transaction<DB: TestDatabase>() {
         let mut outer = lab.begin(&outer_hold).await.unwrap();
         DB::insert(connection(&mut outer), 2 * step + 1).await.unwrap();
         let origin: Origin<'_, DB> = Origin::Outer(connection(&mut outer));
-        let begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE);
+        let begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.states, GRACE);
         finished += usize::from(dropped_after(usize::try_from(step).unwrap(), begin).await);
         DB::insert(connection(&mut outer), 2 * step + 2).await.unwrap();
         let committed = soon(outer.commit()).await;

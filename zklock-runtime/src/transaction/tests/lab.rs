@@ -25,7 +25,7 @@ use crate::{
     path::LockPath,
     token::{Ensemble, FencingToken},
     transaction::{
-        Begin, Connected, Fence, Origin, OuterConnection, OuterOwner, Tx, TxSpec, database::Options,
+        Begin, Connected, Origin, OuterConnection, OuterOwner, PoolStates, Tx, TxSpec, database::Options,
     },
 };
 
@@ -46,7 +46,7 @@ pub(super) struct Lab<DB: TestDatabase> {
     /// A second pool, for inspecting the database from outside the transaction.
     pub(super) beside: Pool<DB>,
     pub(super) background: Arc<Background>,
-    pub(super) fence: Arc<Fence>,
+    pub(super) states: PoolStates,
     tokens: AtomicU64,
 }
 
@@ -61,7 +61,7 @@ impl<DB: TestDatabase> Lab<DB> {
             beside: PoolOptions::new().max_connections(8).connect_lazy_with(options.clone()),
             options,
             background: Arc::new(Background::start().unwrap()),
-            fence: Arc::new(Fence::new(true)),
+            states: PoolStates::new(true),
             tokens: AtomicU64::new(1),
         }
     }
@@ -108,7 +108,7 @@ impl<DB: TestDatabase> Lab<DB> {
         hold: &Arc<Hold>,
         spec: TxSpec,
     ) -> Result<Tx<'static, DB>, Error> {
-        let begin = Tx::begin(Origin::Pool(pool.clone()), hold, spec, &self.background, &self.fence, GRACE);
+        let begin = Tx::begin(Origin::Pool(pool.clone()), hold, spec, &self.background, &self.states, GRACE);
         soon(begin).await
     }
 
@@ -236,7 +236,7 @@ impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
         hold: &'f Arc<Hold>,
         spec: TxSpec,
         background: &'f Arc<Background>,
-        fence: &'f Arc<Fence>,
+        states: &'f PoolStates,
         grace: Duration,
     ) -> crate::transaction::BoxFuture<'f, Result<Self, Error>>
     where
@@ -244,12 +244,13 @@ impl<'a, DB: crate::transaction::Database> Tx<'a, DB> {
     {
         match origin {
             Origin::Outer(outer) => {
-                Self::join(OuterConnection::Given(outer), hold, spec, fence, OuterOwner::Manual(None), None)
+                Self::join(OuterConnection::Given(outer), hold, spec, states, OuterOwner::Manual(None), None)
             }
             Origin::Pool(pool) => Box::pin(async move {
-                let connected = Connected::to(&pool, hold, fence).await?;
-                let (hold, background, fence) = (hold.clone(), background.clone(), fence.clone());
-                Begin { pool, hold, spec, background, fence, grace, once: None, row_wait: None }
+                let state = states.of(&pool);
+                let connected = Connected::to(&pool, hold, &state).await?;
+                let (hold, background) = (hold.clone(), background.clone());
+                Begin { pool, hold, spec, background, state, grace, once: None, row_wait: None }
                     .on(connected)
                     .await
             }),

@@ -202,7 +202,7 @@ async fn a_joined_transaction_does_not_hang_on_a_savepoint() {
         let mut outer = pooled.begin().await.unwrap();
         let (hold, _) = lab.hold_for("/a", Some(SHORT));
         let origin: Origin<'_, Db> = Origin::Outer(&mut *outer);
-        let joined = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE);
+        let joined = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.states, GRACE);
         let mut tx = soon(joined).await.unwrap();
         Db::insert(connection(&mut tx), 1).await.unwrap();
         let late = proxy.hold_reply("RELEASE SAVEPOINT", if commits { 2 } else { 1 });
@@ -444,7 +444,7 @@ async fn a_begin_dropped_on_a_slow_connection_leaves_nothing<DB: TestDatabase>()
     for after in (0..160).step_by(8) {
         let (hold, mut released) = lab.hold("/a");
         let origin = Origin::Pool(lab.pool.clone());
-        let begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE);
+        let begin = Tx::begin(origin, &hold, FENCED, &lab.background, &lab.states, GRACE);
         drop(tokio::time::timeout(Duration::from_millis(after), begin).await);
         hold.release();
         released.released().await;
@@ -496,7 +496,7 @@ async fn a_connection_that_goes_silent_in_a_joined_call_ends_in_an_overrun<DB: T
         let silence = proxy.hold_reply(statement, 1);
         let origin: Origin<'_, DB> = Origin::Outer(connection(&mut outer));
         let outcome = soon(async {
-            Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE).await?.commit().await
+            Tx::begin(origin, &hold, FENCED, &lab.background, &lab.states, GRACE).await?.commit().await
         })
         .await;
         let error = outcome.unwrap_err();
@@ -515,7 +515,7 @@ async fn no_commit_after_the_deadline_of_a_joined_call<DB: TestDatabase>() {
         let mut outer = lab.begin_as(&outer_hold, spec).await.unwrap();
         let (hold, mut released) = lab.hold_for("/a", Some(SHORT));
         let origin: Origin<'_, DB> = Origin::Outer(connection(&mut outer));
-        let joins = Tx::begin(origin, &hold, spec, &lab.background, &lab.fence, GRACE);
+        let joins = Tx::begin(origin, &hold, spec, &lab.background, &lab.states, GRACE);
         let mut tx = soon(joins).await.unwrap();
         DB::insert(connection(&mut tx), 1).await.unwrap();
         soon(tx.commit()).await.unwrap();

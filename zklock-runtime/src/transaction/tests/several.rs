@@ -74,7 +74,7 @@ async fn several_paths_are_fenced_in_a_joined_call<DB: TestDatabase>() {
     let mut outer = lab.begin(&outer_hold).await.unwrap();
     for (hold, is_late) in [(late, true), (several(&lab).0, false)] {
         let origin = Origin::<DB>::Outer(connection(&mut outer));
-        let joined = soon(Tx::begin(origin, &hold, FENCED, &lab.background, &lab.fence, GRACE)).await;
+        let joined = soon(Tx::begin(origin, &hold, FENCED, &lab.background, &lab.states, GRACE)).await;
         match joined {
             Err(Error::Fenced { path }) if is_late => assert_eq!(path.as_str(), "/b"),
             joined => {

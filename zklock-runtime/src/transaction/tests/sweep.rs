@@ -22,11 +22,7 @@ use crate::{
     kind::Kind,
     options::LockOptions,
     path::LockPath,
-    transaction::{
-        Origin,
-        fence::BATCH,
-        tables::{TABLE, pool_id},
-    },
+    transaction::{Origin, fence::BATCH, tables::TABLE},
 };
 
 on_each_database!(
@@ -68,8 +64,8 @@ async fn age_all_rows<DB: TestDatabase>(lab: &Lab<DB>) {
 }
 
 async fn sweep<DB: TestDatabase>(lab: &Lab<DB>, locks: &Locks) {
-    lab.fence.sweeps.lock().insert(pool_id(&lab.pool), Tick::now());
-    soon(lab.fence.sweep_if_due(&lab.pool, locks.store()).unwrap()).await.unwrap();
+    *lab.states.of(&lab.pool).next_fence_sweep.lock() = Some(Tick::now());
+    soon(lab.states.of(&lab.pool).sweep_if_due(&lab.pool, locks.store()).unwrap()).await.unwrap();
 }
 
 async fn has_row<DB: TestDatabase>(lab: &Lab<DB>, key: &str) -> bool {
@@ -108,7 +104,7 @@ async fn a_transaction_starts_a_sweep_of_many_batches<DB: TestDatabase + LockDat
                 SELECT CONCAT('/', id), ensemble, token, attempt, writer FROM t, zklock_fence WHERE path = '/z'";
     run(&lab, copy).await;
     age_all_rows(&lab).await;
-    locks.databases().fence().sweeps.lock().insert(pool_id(&lab.pool), Tick::now());
+    *locks.databases().pool_states().of(&lab.pool).next_fence_sweep.lock() = Some(Tick::now());
     let options = LockOptions { kind: Kind::Fair, timeout: None, wait: None, function: "tests::body" };
     let written = Written { wait_is_default: false, timeout_is_default: false, template: None };
     let paths = LockPath::new("/new").unwrap().into();
@@ -128,7 +124,7 @@ async fn a_joined_call_starts_a_sweep<DB: TestDatabase + LockDatabase>() {
     let locks = open(&lab).await;
     pass(&lab, &locks, "/old").await;
     age_all_rows(&lab).await;
-    locks.databases().fence().sweeps.lock().insert(pool_id(&lab.beside), Tick::now());
+    *locks.databases().pool_states().of(&lab.beside).next_fence_sweep.lock() = Some(Tick::now());
     let (mut call, mut outer) =
         (Call::new(lock(&locks, "/new").await, false), lab.beside.begin().await.unwrap());
     begin::<DB>(&mut call, FENCED, Origin::Outer(&mut *outer), None).await.unwrap().commit().await.unwrap();

@@ -264,7 +264,8 @@ mod tests {
         let options = options.ssl_mode(MySqlSslMode::Disabled);
         let (port, killed) = proxy(options.get_port()).await;
         for (options, is_killed) in [(options.clone().port(port), false), (options, true)] {
-            let identity = MySql::identity(Uuid::new_v4(), std::sync::Arc::new(|| true));
+            let identity =
+                MySql::identity(Uuid::new_v4(), std::sync::Arc::new(|| true), &std::sync::Arc::default());
             let mut connection = options.connect().await.unwrap();
             MySql::identify(&mut connection, &identity).await.unwrap();
             MySql::cancel(&options, &identity).await.unwrap();
@@ -275,7 +276,7 @@ mod tests {
     }
 
     async fn identified(options: &MySqlConnectOptions) -> (MySqlConnection, Identity) {
-        let identity = MySql::identity(Uuid::new_v4(), Arc::new(|| true));
+        let identity = MySql::identity(Uuid::new_v4(), Arc::new(|| true), &Arc::default());
         let mut connection = options.connect().await.unwrap();
         // Use up some short ids first, as a busy server would.
         raw_sql("DO BENCHMARK(100, UUID_SHORT())").execute(&mut connection).await.unwrap();

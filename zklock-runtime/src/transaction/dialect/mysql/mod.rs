@@ -5,7 +5,7 @@
 //! writes to non-transactional tables survive a rollback; both cases are detected and reported
 //! (G12). `snapshot` detects stale reads in joined transactions.
 
-use std::{fmt::Write, future::poll_fn, time::Duration};
+use std::{fmt::Write, future::poll_fn, sync::Arc, time::Duration};
 
 use sqlx::{
     AssertSqlSafe, Either, MySql, MySqlConnection, Row as _, SqlSafeStr,
@@ -20,6 +20,7 @@ use self::settings::{RESTORE, set_limits};
 use crate::transaction::{
     database::{Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named},
     fence::Row,
+    pool_state::PoolState,
 };
 use crate::{background::clock::Tick, error::code::my, store::mysql::Hex, sync::Mutex};
 
@@ -80,7 +81,7 @@ impl Driver for MySql {
 
     const UNDOES_ALL: bool = false;
 
-    fn identity(_: Uuid, _: MayRun) -> Identity {
+    fn identity(_: Uuid, _: MayRun, _: &Arc<PoolState>) -> Identity {
         Identity {
             origin: Mutex::new(None),
             delete_label: Mutex::new(None),
@@ -128,6 +129,7 @@ impl Driver for MySql {
         row: &Row,
         _: Option<Duration>,
         _: Option<&sqlx::MySqlPool>,
+        _: &PoolState,
     ) -> sqlx::Result<Option<Visibility>> {
         snapshot::advance(connection, row, &update(row)).await
     }

@@ -238,7 +238,8 @@ mod tests {
     async fn those_who_stop_one_transaction_do_not_stop_each_other() {
         let server = zklock_testkit::Postgres::shared().await.unwrap();
         let options: PgConnectOptions = server.create_database("stops").await.unwrap().parse().unwrap();
-        let identity = Postgres::identity(Uuid::new_v4(), std::sync::Arc::new(|| true));
+        let identity =
+            Postgres::identity(Uuid::new_v4(), std::sync::Arc::new(|| true), &std::sync::Arc::default());
         let mut first = connect(&options).await.unwrap();
         let granted = query("SELECT pg_advisory_xact_lock_shared($1)").bind(identity.key);
         granted.execute(&mut first).await.unwrap();

@@ -2,7 +2,7 @@
 //! It advances the fence row, sets the time limits, and returns the identity of the server and the
 //! transaction.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::Ordering;
 
 use sqlx::{
     AssertSqlSafe, Postgres, Row as _,
@@ -73,7 +73,7 @@ pub(super) fn bound(text: String, identity: Option<&Identity>, row: &Row) -> Que
 /// Records the result of the fence update in `identity`.
 pub(super) fn record(identity: &Identity, advanced: &PgRow) -> sqlx::Result<()> {
     let isolation: &str = advanced.try_get(4)?;
-    record_default(identity.by_index.load(Ordering::Relaxed), isolation == "serializable");
+    identity.record_isolation(isolation);
     identity.lock_order.lock().record(isolation, advanced.try_get(6)?);
     let role = Some(advanced.try_get::<&str, _>(5)?).filter(|role| *role != "none").map(str::to_owned);
     let origin = ServerInfo {
@@ -120,33 +120,4 @@ fn conclude(identity: &Identity, origin: ServerInfo) {
     // The first statement has now run, so clear the pending timeouts in `identity`. Otherwise the
     // UPDATE for each further locked path would set the timeouts again.
     *identity.limits.lock() = PendingLimits::default();
-}
-
-/// Whether the default isolation level may be SERIALIZABLE, which a role, database or pool can
-/// configure. The value is learned from the transactions that run, and is shared by the whole
-/// process. If it is wrong for one pool, the only cost is that some statements are planned again.
-static DEFAULT: AtomicU8 = AtomicU8::new(UNKNOWN);
-const UNKNOWN: u8 = 0;
-const LESS: u8 = 1;
-const SERIALIZABLE: u8 = 2;
-
-pub(super) fn default_may_be_serializable() -> bool {
-    DEFAULT.load(Ordering::Relaxed) != LESS
-}
-
-/// Learns from one transaction whether the default isolation level is SERIALIZABLE.
-///
-/// `by_index` is true if zklock expected that level, and `is_serializable` is true if the
-/// transaction had it. If the two differ, the transaction used the default level and zklock guessed
-/// it wrong.
-pub(super) fn record_default(by_index: bool, is_serializable: bool) {
-    match (by_index, is_serializable) {
-        (false, true) => DEFAULT.store(SERIALIZABLE, Ordering::Relaxed),
-        (true, false) => {
-            // Only replace `UNKNOWN`. Once any pool has been seen to default to SERIALIZABLE, that
-            // value stays.
-            let _ = DEFAULT.compare_exchange(UNKNOWN, LESS, Ordering::Relaxed, Ordering::Relaxed);
-        }
-        (true, true) | (false, false) => {}
-    }
 }

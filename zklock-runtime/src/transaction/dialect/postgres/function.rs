@@ -13,7 +13,6 @@ use std::{
     fmt::{self, Write},
     num::ParseIntError,
     str::FromStr,
-    sync::atomic::Ordering,
 };
 
 use sqlx::{
@@ -23,8 +22,7 @@ use sqlx::{
 };
 
 use super::{
-    Identity, ServerInfo, advance::record_default, fence::Text, limits::PendingLimits, row_wait,
-    schemas::IS_SPLIT, start_time,
+    Identity, ServerInfo, fence::Text, limits::PendingLimits, row_wait, schemas::IS_SPLIT, start_time,
 };
 use crate::{
     error::code::{code, pg},
@@ -157,7 +155,7 @@ pub(super) async fn call(
             _ => reply(Called::Elsewhere),
         });
     };
-    record_default(identity.by_index.load(Ordering::Relaxed), isolation == "serializable");
+    identity.record_isolation(isolation);
     // The first version of the function does not report whether there are several sets of tables.
     identity.lock_order.lock().record(isolation, values.get(9) == Some(&"true"));
     *identity.origin.lock() = Some(ServerInfo {

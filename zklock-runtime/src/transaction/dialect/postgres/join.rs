@@ -10,18 +10,16 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, PgConnection, PgPool, Postgres, Row as _, query, query_scalar};
 
 use super::{
+    Hints,
     advance::Query,
     fence::Text,
     floor::Floor,
     plans::FRESH_PLAN,
     schemas::{IS_SPLIT, lock_key},
 };
-use crate::{
-    sync::Mutex,
-    transaction::{
-        fence::{FenceTable, Row},
-        second_connection,
-    },
+use crate::transaction::{
+    fence::{FenceTable, Row},
+    second_connection,
 };
 
 /// Writes the holder's token to its fence row. Returns `false` if the row is missing or rejects the
@@ -31,6 +29,7 @@ pub(super) async fn advance(
     row: &Row,
     remaining: Option<Duration>,
     pool: Option<&PgPool>,
+    hints: &Hints,
 ) -> sqlx::Result<bool> {
     let table = &row.table;
     let schemas = format!(
@@ -60,19 +59,19 @@ pub(super) async fn advance(
     if !is_new {
         return Ok(true);
     }
-    let last_seen = FLOOR_ADDRESS.lock().clone();
+    let last_seen = hints.floor_address.lock().clone();
     if let Some(address) = last_seen
         && is_above_floor(connection, row, &address).await?
     {
         return Ok(true);
     }
     if let Some(pool) = pool
-        && let Some(address) = locate_floor(pool, row, remaining).await
+        && let Some(address) = locate_floor(pool, row, remaining, hints).await
         && is_above_floor(connection, row, &address).await?
     {
         return Ok(true);
     }
-    search_for_floor(connection, row).await
+    search_for_floor(connection, row, hints).await
 }
 
 /// Advances `row` if it exists and is not locked, and if neither SERIALIZABLE nor a second schema needs
@@ -118,21 +117,22 @@ async fn is_above_floor(connection: &mut PgConnection, row: &Row, address: &str)
         .is_some_and(|floor| floor.token[..] < row.token[..]))
 }
 
-/// The address at which this process has last seen a floor row. It is only a hint, so several
-/// databases can share it.
-static FLOOR_ADDRESS: Mutex<Option<String>> = Mutex::new(None);
-
 /// Looks up the address of the floor row from outside the transaction.
-async fn locate_floor(pool: &PgPool, row: &Row, remaining: Option<Duration>) -> Option<String> {
+async fn locate_floor(
+    pool: &PgPool,
+    row: &Row,
+    remaining: Option<Duration>,
+    hints: &Hints,
+) -> Option<String> {
     let text = format!("SELECT ctid::text FROM {} WHERE path = {}", row.table, Text(&row.floor));
     let address: String = second_connection::fetch(pool, text, remaining).await?.first()?.try_get(0).ok()?;
-    *FLOOR_ADDRESS.lock() = Some(address.clone());
+    *hints.floor_address.lock() = Some(address.clone());
     Some(address)
 }
 
 /// Returns whether the floor row admits the token of the new `row`, and creates a missing floor row.
 /// If the token is too low, the new row gets the floor's token, from which the caller learns the cause.
-async fn search_for_floor(connection: &mut PgConnection, row: &Row) -> sqlx::Result<bool> {
+async fn search_for_floor(connection: &mut PgConnection, row: &Row, hints: &Hints) -> sqlx::Result<bool> {
     let Row { table, key, floor, ensemble, server_table, .. } = row;
     if Postgres::create_floor(connection, table, floor, ensemble).await?
         && let Some(server_table) = server_table
@@ -142,7 +142,7 @@ async fn search_for_floor(connection: &mut PgConnection, row: &Row) -> sqlx::Res
         return Err(sqlx::Error::Io(std::io::Error::other(why)));
     }
     let floor = Floor::read(connection, row, None).await?.ok_or(sqlx::Error::RowNotFound)?;
-    *FLOOR_ADDRESS.lock() = Some(floor.address.clone());
+    *hints.floor_address.lock() = Some(floor.address.clone());
     if floor.token[..] < row.token[..] {
         return Ok(true);
     }

@@ -126,7 +126,11 @@ mod tests {
                     .unwrap();
                 let unset = PendingLimits::new(limits, &connection);
                 if calls_function {
-                    let identity = Postgres::identity(Uuid::new_v4(), std::sync::Arc::new(|| true));
+                    let identity = Postgres::identity(
+                        Uuid::new_v4(),
+                        std::sync::Arc::new(|| true),
+                        &std::sync::Arc::default(),
+                    );
                     *identity.limits.lock() = unset;
                     let row = &Row::named("/a", Ensemble::MEMORY, TABLE.into());
                     Postgres::call_function(

@@ -12,6 +12,7 @@ mod advance;
 mod fence;
 mod floor;
 mod function;
+mod hints;
 mod join;
 mod limits;
 mod once;
@@ -26,7 +27,10 @@ pub(crate) mod until_commit;
 use std::{
     fmt::Write,
     mem::ManuallyDrop,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -38,9 +42,8 @@ use sqlx::{
 use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
-pub(crate) use self::function::DEFINITION;
+pub(crate) use self::{function::DEFINITION, hints::Hints};
 use self::{
-    advance::default_may_be_serializable,
     limits::PendingLimits,
     schemas::LockOrder,
     sync::{out_of_sync, run_checked},
@@ -55,6 +58,7 @@ use crate::{
         database::{Driver, GUARD, Limits, MayRun, Visibility, is_named, roll_back_all, unwind},
         fence::Row,
         function::{Arguments, Called, Version},
+        pool_state::PoolState,
         tables::Found,
     },
 };
@@ -81,6 +85,8 @@ pub struct Identity {
     is_read_only: AtomicBool,
     /// A time before the transaction began. A server event that is older cannot have affected it.
     since: Tick,
+    /// The state of the pool, for its [`Hints`].
+    pool_state: Arc<PoolState>,
 }
 
 /// Where a transaction runs, as reported by its first statement.
@@ -145,7 +151,7 @@ impl Driver for Postgres {
         raw_sql(text).fetch_one(connection).await?.try_get(0)
     }
 
-    fn identity(writer: Uuid, _: MayRun) -> Identity {
+    fn identity(writer: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {
         Identity {
             key: transaction_key(writer),
             by_index: AtomicBool::new(false),
@@ -155,21 +161,24 @@ impl Driver for Postgres {
             undone: AtomicBool::new(false),
             is_read_only: AtomicBool::new(false),
             since: Tick::now(),
+            pool_state: state.clone(),
         }
     }
 
     async fn begin(connection: &mut PgConnection, identity: &Identity, limits: Limits) -> sqlx::Result<()> {
         *identity.origin.lock() = None;
-        let is_serializable = limits
-            .isolation
-            .map_or_else(default_may_be_serializable, |isolation| isolation == Isolation::Serializable);
+        let hints = &identity.pool_state.postgres;
+        let is_serializable = limits.isolation.map_or_else(
+            || hints.default_may_be_serializable(),
+            |isolation| isolation == Isolation::Serializable,
+        );
         let by_index = limits.fenced && is_serializable;
         identity.by_index.store(by_index, Ordering::Relaxed);
         *identity.limits.lock() = PendingLimits::new(limits, connection);
-        let checked = can_check_client(connection);
+        let checked = can_check_client(connection, identity);
         match begin(connection, identity, limits, checked).await {
             Err(error) if checked && pg::is(&error, &[pg::INVALID_PARAMETER_VALUE]) => {
-                CHECK_IS_REFUSED.store(true, Ordering::Relaxed);
+                hints.refuses_client_check.store(true, Ordering::Relaxed);
                 raw_sql("ROLLBACK").execute(&mut *connection).await?;
                 begin(connection, identity, limits, false).await
             }
@@ -210,8 +219,11 @@ impl Driver for Postgres {
         row: &Row,
         remaining: Option<Duration>,
         pool: Option<&sqlx::PgPool>,
+        state: &PoolState,
     ) -> sqlx::Result<Option<Visibility>> {
-        Ok(join::advance(connection, row, remaining, pool).await?.then_some(Visibility::Current))
+        Ok(join::advance(connection, row, remaining, pool, &state.postgres)
+            .await?
+            .then_some(Visibility::Current))
     }
 
     async fn identify(connection: &mut PgConnection, identity: &Identity) -> sqlx::Result<()> {
@@ -351,16 +363,12 @@ impl Driver for Postgres {
     }
 }
 
-/// Set once a server has refused `client_connection_check_interval`, which some operating systems
-/// do not support. Sharing the flag across the process is harmless: without the setting, a dead
-/// client's transaction only ends a little later.
-static CHECK_IS_REFUSED: AtomicBool = AtomicBool::new(false);
-
 /// Makes the server end a running statement soon after its client has gone.
 const CHECK_CLIENT: &str = "; SET LOCAL client_connection_check_interval = 50";
 
-fn can_check_client(connection: &PgConnection) -> bool {
-    connection.server_version_num() >= Some(14_00_00) && !CHECK_IS_REFUSED.load(Ordering::Relaxed)
+fn can_check_client(connection: &PgConnection, identity: &Identity) -> bool {
+    connection.server_version_num() >= Some(14_00_00)
+        && !identity.pool_state.postgres.refuses_client_check.load(Ordering::Relaxed)
 }
 
 async fn begin(
@@ -392,6 +400,12 @@ async fn begin(
 }
 
 impl Identity {
+    /// Records the isolation level that the first statement of a fenced transaction has reported.
+    fn record_isolation(&self, isolation: &str) {
+        let was_expected = self.by_index.load(Ordering::Relaxed);
+        self.pool_state.postgres.record_isolation(was_expected, isolation == "serializable");
+    }
+
     /// Splits the advisory lock key into the `classid` and `objid` that `pg_locks` shows.
     fn halves(&self) -> (i64, i64) {
         let key = self.key.cast_unsigned();

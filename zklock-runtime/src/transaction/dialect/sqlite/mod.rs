@@ -48,6 +48,7 @@ use crate::{
     transaction::{
         database::{Driver, GUARD, Limits, MayRun, Options, is_named},
         fence::Row,
+        pool_state::PoolState,
     },
 };
 
@@ -77,7 +78,7 @@ impl Driver for Sqlite {
     const TRANSACTIONAL_DDL: bool = true;
     const ONE_WRITER: bool = true;
 
-    fn identity(_: Uuid, may_run: MayRun) -> Identity {
+    fn identity(_: Uuid, may_run: MayRun, _: &Arc<PoolState>) -> Identity {
         Identity { may_run, stopped: Arc::default(), time_limit: Mutex::new(None) }
     }
 
@@ -313,7 +314,8 @@ mod tests {
         Sqlite::settle(&mut connection).await.unwrap();
         assert_eq!(SqliteTransactionManager::get_transaction_depth(&connection), 0);
 
-        let identity = Sqlite::identity(uuid::Uuid::new_v4(), std::sync::Arc::new(|| true));
+        let identity =
+            Sqlite::identity(uuid::Uuid::new_v4(), std::sync::Arc::new(|| true), &std::sync::Arc::default());
         Sqlite::restore(&mut connection, &identity).await.unwrap();
         let mut transaction = connection.begin().await.unwrap();
         raw_sql("INSERT INTO t VALUES (1)").execute(&mut *transaction).await.unwrap();

@@ -34,7 +34,7 @@ pub(crate) async fn install(
     ensemble: Ensemble,
     needs_once: bool,
 ) -> Result<InstallOutcome, SqlError> {
-    if !databases.fence().migrates() {
+    if !databases.pool_states().migrates() {
         return Ok(InstallOutcome::Refused("automatic table creation is turned off".to_owned()));
     }
     let separately = outside::within_time_limit(async {

@@ -12,8 +12,7 @@ use super::{super::plans::FRESH_PLAN, from_json, outside, unexpected_reply};
 use crate::{
     error::code::pg,
     transaction::{
-        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, clean_up_soon, once::CLAIM_TRIES,
-        tables::ONCE_TABLE,
+        Databases, DynTransaction, Once, Record, SqlError, UNFINISHED, once::CLAIM_TRIES, tables::ONCE_TABLE,
     },
 };
 
@@ -44,7 +43,7 @@ pub(crate) async fn claim(
 ) -> Result<(Arc<str>, Option<Record>), SqlError> {
     let table = Arc::from(ONCE_TABLE);
     if let Some(pool) = once.keep.and_then(|_| outside::pool_for_sweeps(databases)) {
-        clean_up_soon(&pool, &table);
+        databases.pool_states().of(&pool).sweep_once_records(&pool, &table);
     }
     let Once { template, key, function, path, .. } = once;
     let parameters = serde_json::json!(once.parameters).to_string();
