@@ -86,6 +86,9 @@ pub trait Driver: sqlx::Database {
     /// Whether zklock has a database function that does the work between BEGIN and the body.
     const HAS_FUNCTION: bool = false;
 
+    /// Runs the statements in `text`, which create a table and its indexes.
+    fn execute_ddl(connection: &mut Self::Connection, text: String) -> impl SqlFuture<()>;
+
     /// Returns the version of zklock's function that this connection can call in the schema of
     /// `fence_table`, if any. With `migrate`, a missing function is created if possible.
     fn find_function(

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use super::{
     Isolation,
+    create_table::NotReady,
     database::Database,
-    fence::{NotReady, Row},
+    fence::Row,
     once::{Claimed, Once},
     pool_state::PoolState,
     tables::Function,

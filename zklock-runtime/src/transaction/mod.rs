@@ -37,6 +37,7 @@ mod begin;
 mod broken;
 pub(crate) mod caveats;
 pub(crate) mod commit;
+mod create_table;
 mod database;
 mod databases;
 mod dialect;

@@ -9,7 +9,13 @@ use std::{
 use sqlx::{Pool, Transaction};
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
 
-use super::{begin::failed, database::Database, session};
+use super::{
+    begin::failed,
+    create_table::{Created, NotReady, Table, create_table},
+    database::Database,
+    session,
+    tables::ONCE_TABLE,
+};
 use crate::{
     error::{Error, LostReason},
     hold::{Attached, Hold, Stop, Unstoppable},
@@ -46,9 +52,8 @@ impl<DB: Database> TestTransaction<DB> {
     /// user may create it, because DDL inside the transaction would commit it.
     pub async fn begin(pool: &Pool<DB>) -> sqlx::Result<Self> {
         if !DB::TRANSACTIONAL_DDL
-            && let Err(error) =
-                DB::create_once_table(&mut *pool.acquire().await?, super::tables::ONCE_TABLE).await
-            && !DB::is_forbidden(&error)
+            && let Ok(Created::Unknown(error)) | Err(NotReady::Failed(error)) =
+                create_table::<DB>(&mut *pool.acquire().await?, Table::Once, ONCE_TABLE).await
         {
             return Err(error);
         }

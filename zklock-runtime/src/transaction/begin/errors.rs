@@ -4,8 +4,9 @@ use crate::{
     error::{Cause, Error},
     hold::Hold,
     transaction::{
+        create_table::{NotReady, Table},
         database::Database,
-        fence::{CLOSED, NotReady, Row, Stored},
+        fence::{CLOSED, Row, Stored},
     },
 };
 
@@ -45,13 +46,16 @@ pub(crate) fn refused(
 pub(crate) fn not_ready<DB: Database>(hold: &Hold, error: NotReady) -> Error {
     match error {
         // A missing table is a configuration error, because retrying the call would not help.
-        NotReady::NoTable(why) => {
+        NotReady::NoTable(table, why) => {
             let why = why.map(|error| format!(" and may not be created ({error})")).unwrap_or_default();
+            let (name, call, definition) = match table {
+                Table::Fence => ("zklock_fence", "transaction", DB::FENCE_TABLE),
+                Table::Once => ("zklock_once", "`once` call", DB::ONCE_TABLE),
+            };
             Error::config(format!(
-                "the table `zklock_fence` is missing{why}, so the transaction under lock \"{}\" did \
-                 not start; create it once with: {}",
-                hold.path(),
-                DB::FENCE_TABLE
+                "the table `{name}` is missing{why}, so the {call} under lock \"{}\" did not start; create \
+                 it once with: {definition}",
+                hold.path()
             ))
         }
         NotReady::Failed(error) => failed(hold, error),

@@ -14,10 +14,10 @@ use crate::{
     error::Error,
     hold::Hold,
     transaction::{
+        create_table::{NotReady, Table, create_table},
         database::{Database, Limits},
         fence::Row,
         function::Called,
-        once,
         row_wait::{RowWait, TimeLeft},
         session::{OwnTransaction, Phase},
     },
@@ -169,16 +169,12 @@ impl<DB: Database> Begin<DB> {
 
     /// Creates the `zklock_once` table. No transaction may be open on the session.
     async fn create_once_table(&self, session: &mut OwnTransaction<DB>, table: &str) -> Result<(), Error> {
-        if !self.state.common.migrates {
-            return Err(once::no_table::<DB>(&self.hold, None));
-        }
-        match DB::create_once_table(session.connection()?, table).await {
-            Err(error) if DB::is_forbidden(&error) => Err(once::no_table::<DB>(&self.hold, Some(&error))),
-            // Two processes that create the table concurrently can both fail on a conflict in the
-            // system catalog. The next claim shows whether the table exists.
-            Ok(()) | Err(sqlx::Error::Database(_)) => Ok(()),
-            Err(error) => Err(failed(&self.hold, error)),
-        }
+        let created = if self.state.common.migrates {
+            create_table::<DB>(session.connection()?, Table::Once, table).await
+        } else {
+            Err(NotReady::NoTable(Table::Once, None))
+        };
+        created.map(drop).map_err(|error| not_ready::<DB>(&self.hold, error))
     }
 
     /// Rolls back, and keeps the connection for the next attempt.

@@ -3,8 +3,8 @@
 //! The statements in this module only do the common case in bulk. If a row turns out to be missing
 //! or rejects our token, the caller handles that row in the same way as the row of a single path.
 
-use super::{CreateIn, NotReady, Row, create};
-use crate::transaction::{database::Database, pool_state::PoolState};
+use super::{CreateIn, Row, create};
+use crate::transaction::{create_table::NotReady, database::Database, pool_state::PoolState};
 
 /// The number of rows per message. It keeps a message under one megabyte, even with long paths.
 pub(crate) const ROWS_PER_MESSAGE: usize = 250;

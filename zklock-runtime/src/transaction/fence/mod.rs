@@ -38,6 +38,7 @@ pub(crate) use self::{
     table::{FenceTable, Old},
 };
 use super::{
+    create_table::{Created, NotReady, Table, create_table},
     database::Database,
     pool_state::PoolState,
     tables::{Found, TABLE},
@@ -85,15 +86,6 @@ pub struct Stored {
     pub(crate) writer: Vec<u8>,
 }
 
-/// The reason why a fence row could not be created.
-#[derive(Debug)]
-pub(crate) enum NotReady {
-    /// The table is missing. Either automatic creation is off (`None`), or the database refused it
-    /// with this error.
-    NoTable(Option<sqlx::Error>),
-    Failed(sqlx::Error),
-}
-
 impl PoolState {
     /// Creates the fence row unless it is already known to exist. This runs before BEGIN, because
     /// two transactions that insert the same row would block each other.
@@ -126,7 +118,7 @@ impl PoolState {
         let Ok(mut connection) = pool.connect_options().connect().await else { return };
         let is_there = match DB::read_row(&mut connection, TABLE, "").await {
             Err(error) if DB::is_missing_table(&error) => {
-                DB::create_table(&mut connection, TABLE).await.is_ok()
+                matches!(create_table::<DB>(&mut connection, Table::Fence, TABLE).await, Ok(Created::Yes))
             }
             looked => looked.is_ok(),
         };
@@ -207,14 +199,11 @@ pub(crate) async fn create<DB: Database>(
             Ok(false) => sqlx::Error::RowNotFound,
             Err(error) if DB::is_missing_table(&error) => {
                 if within != (CreateIn::NoTransaction { migrate: true }) {
-                    return Err(NotReady::NoTable(None));
+                    return Err(NotReady::NoTable(Table::Fence, None));
                 }
-                // Two processes that create the table concurrently can both fail on a conflict in
-                // the system catalog. The next iteration shows whether the table exists.
-                match DB::create_table(connection, &row.table).await {
-                    Ok(()) => error,
-                    Err(error) if DB::is_forbidden(&error) => return Err(NotReady::NoTable(Some(error))),
-                    Err(error) => error,
+                match create_table::<DB>(connection, Table::Fence, &row.table).await? {
+                    Created::Yes => error,
+                    Created::Unknown(error) => error,
                 }
             }
             Err(error) if DB::is_conflict(&error) && within != CreateIn::Outer => error,

@@ -14,9 +14,6 @@ pub trait FenceTable: Driver {
     /// If not, the row must be created and committed before the transaction begins.
     const ADVANCE_CREATES_ROW: bool = false;
 
-    /// Creates the fence table if it does not exist.
-    fn create_table(connection: &mut Self::Connection, table: &str) -> impl SqlFuture<()>;
-
     /// Creates the floor row of the lock store `ensemble`, which supplies the initial token of that
     /// store's new rows. Returns `false` if the row already exists.
     fn create_floor(

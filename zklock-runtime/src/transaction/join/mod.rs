@@ -18,8 +18,9 @@ use super::{
     TxSpec,
     begin::{failed, not_ready, refused},
     commit::{IgnoredFailure, ended, interrupted, undone},
+    create_table::{Created, NotReady, Table, create_table},
     database::{Database, ReadCounters, Visibility, unwind},
-    fence::{self, CreateIn, NotReady, Row},
+    fence::{self, CreateIn, Row},
     once::{self, Claim, Once},
     pool_state::{PoolState, PoolStates},
     savepoint::{SavepointState, probe_savepoint, probe_savepoint_with_retries},
@@ -128,36 +129,26 @@ impl<'a, DB: Database> Joined<'a, DB> {
             }
             Err(error) if DB::is_missing_once_table(&error) => {
                 if !may_create {
-                    return Err(once::no_table::<DB>(&self.hold, None));
+                    return Err(not_ready::<DB>(&self.hold, NotReady::NoTable(Table::Once, None)));
                 }
                 self.return_to_savepoint().await?;
                 // If this call had just created the fence table, the rollback above removed it.
                 // Create it again before creating `zklock_once`. A missing fence table would cause
                 // another rollback, which would remove `zklock_once` too.
                 if let Some(table) = fence_table
-                    && let Err(sqlx::Error::Database(_)) = DB::create_table(&mut self.connection, table).await
+                    && self.create_table(Table::Fence, table).await.is_err()
                 {
+                    // The fence table may exist although this role may not create it.
                     self.return_to_savepoint().await?;
                 }
-                match DB::create_once_table(&mut self.connection, records).await {
-                    Ok(()) => {
-                        // This transaction may be on any database, so zklock cannot know whether the table is new.
-                        if !self.is_test_transaction() {
-                            log!(warn: path = %self.hold.path(), table = &**records, "the table `zklock_once` was \
-                                missing, so this call has created it in its caller's transaction. If the table \
-                                existed before, repeats of earlier requests will run again; restore its rows \
-                                from a backup");
-                        }
-                        Ok(false)
-                    }
-                    Err(error) if DB::is_forbidden(&error) => {
-                        Err(once::no_table::<DB>(&self.hold, Some(&error)))
-                    }
-                    // A concurrent `CREATE TABLE` can make this one fail. The next claim shows
-                    // whether the table exists.
-                    Err(sqlx::Error::Database(_)) => self.return_to_savepoint().await.map(|()| false),
-                    Err(error) => Err(self.to_error(error)),
+                // This transaction may be on any database, so zklock cannot know whether the table is new.
+                if self.create_table(Table::Once, records).await? && !self.is_test_transaction() {
+                    log!(warn: path = %self.hold.path(), table = &**records, "the table `zklock_once` was \
+                        missing, so this call has created it in its caller's transaction. If the table \
+                        existed before, repeats of earlier requests will run again; restore its rows from \
+                        a backup");
                 }
+                Ok(false)
             }
             Err(error) => Err(self.to_error(error)),
         }
@@ -219,7 +210,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
                         && tries < 3
                         && DB::is_missing_table(&error) =>
                 {
-                    self.create_table(&row).await?;
+                    // The error about the missing table may have aborted the transaction.
+                    self.return_to_savepoint().await?;
+                    self.create_table(Table::Fence, &row.table).await?;
                     continue;
                 }
                 Err(error) => return Err(self.to_error(error)),
@@ -235,31 +228,21 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 let ready = fence::create::<DB>(&mut self.connection, &row, CreateIn::Outer).await;
                 ready.map_err(|error| match error {
                     NotReady::Failed(error) => self.to_error(error),
-                    error @ NotReady::NoTable(_) => not_ready::<DB>(hold, error),
+                    error @ NotReady::NoTable(..) => not_ready::<DB>(hold, error),
                 })?;
             }
         }
         Ok(false)
     }
 
-    /// Creates the fence table inside the outer transaction, because no other connection is
-    /// available. Other transactions that need the table wait until the outer one ends.
-    async fn create_table(&mut self, row: &Row) -> Result<(), Error> {
-        let savepoint = self.savepoint();
-        // The error about the missing table may have aborted the transaction, so roll back to the
-        // savepoint first. Creating the table can fail too, if another process creates it at the
-        // same time. The caller's retry then shows whether the table exists.
-        let back = DB::return_to(&mut self.connection, &savepoint).await;
-        back.map_err(|error| self.to_error(error))?;
-        match DB::create_table(&mut self.connection, &row.table).await {
-            Err(error) if DB::is_forbidden(&error) => {
-                Err(not_ready::<DB>(&self.hold, NotReady::NoTable(Some(error))))
-            }
-            Err(sqlx::Error::Database(_)) => {
-                let back = DB::return_to(&mut self.connection, &savepoint).await;
-                back.map_err(|error| self.to_error(error))
-            }
-            created => created.map_err(|error| self.to_error(error)),
+    /// Creates a table inside the outer transaction, because no other connection is available. Other
+    /// transactions that need the table wait until the outer one ends. Returns `false` if only the caller's
+    /// next statement can show whether the table exists.
+    async fn create_table(&mut self, table: Table, name: &str) -> Result<bool, Error> {
+        match create_table::<DB>(&mut self.connection, table, name).await {
+            Ok(Created::Yes) => Ok(true),
+            Ok(Created::Unknown(_)) => self.return_to_savepoint().await.map(|()| false),
+            Err(error) => Err(not_ready::<DB>(&self.hold, error)),
         }
     }
 
@@ -273,8 +256,11 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 source: Cause::conflict(error),
             };
         }
-        let error =
-            if DB::is_missing_table(&error) { NotReady::NoTable(None) } else { NotReady::Failed(error) };
+        let error = if DB::is_missing_table(&error) {
+            NotReady::NoTable(Table::Fence, None)
+        } else {
+            NotReady::Failed(error)
+        };
         not_ready::<DB>(&self.hold, error)
     }
 

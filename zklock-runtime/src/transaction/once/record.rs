@@ -5,14 +5,10 @@ use std::{sync::Arc, time::Duration};
 use sqlx::{ColumnIndex, Decode, Type};
 
 use super::{CLAIM_TRIES, Once, in_flight::InFlight};
-use crate::{
-    error::Error,
-    hold::Hold,
-    transaction::{
-        connection_id,
-        database::{Database, Driver, SqlFuture},
-        fence::Row,
-    },
+use crate::transaction::{
+    connection_id,
+    database::{Database, Driver, SqlFuture},
+    fence::Row,
 };
 
 /// The database-specific statements for `once` records. Methods return plain sqlx errors. `table`
@@ -105,9 +101,6 @@ pub trait Records: Driver {
     /// Deletes one batch of expired records, skipping locked ones. Returns the number of deleted
     /// records.
     fn clean_up_records(connection: &mut Self::Connection, table: &str) -> impl SqlFuture<u64>;
-
-    /// Creates the `zklock_once` table if it does not exist.
-    fn create_once_table(connection: &mut Self::Connection, table: &str) -> impl SqlFuture<()>;
 
     /// Returns whether the error says that the `zklock_once` table does not exist.
     fn is_missing_once_table(error: &sqlx::Error) -> bool;
@@ -271,14 +264,4 @@ pub(crate) fn not_written() -> sqlx::Error {
     let reason = "the key's record in `zklock_once` could not be written; check that no row security policy \
                   or trigger hides the record, and that the body does not change it";
     sqlx::Error::Configuration(reason.into())
-}
-
-pub(crate) fn no_table<DB: Database>(hold: &Hold, why: Option<&sqlx::Error>) -> Error {
-    let why = why.map(|error| format!(" and may not be created ({error})")).unwrap_or_default();
-    Error::config(format!(
-        "the table `zklock_once` is missing{why}, so the `once` call under lock \"{}\" did not start; \
-         create it once with: {}",
-        hold.path(),
-        DB::ONCE_TABLE
-    ))
 }

@@ -15,10 +15,6 @@ use crate::transaction::{
 };
 
 impl FenceTable for MySql {
-    async fn create_table(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<()> {
-        raw_sql(Self::FENCE_TABLE).execute(connection).await.map(drop)
-    }
-
     async fn create_floor(
         connection: &mut MySqlConnection,
         _: &str,

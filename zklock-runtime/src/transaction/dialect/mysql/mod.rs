@@ -81,6 +81,10 @@ impl Driver for MySql {
 
     const UNDOES_ALL: bool = false;
 
+    async fn execute_ddl(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
     fn identity(_: Uuid, _: MayRun, _: &Arc<PoolState>) -> Identity {
         Identity {
             origin: Mutex::new(None),

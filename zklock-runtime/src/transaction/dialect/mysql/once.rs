@@ -165,10 +165,6 @@ impl Records for MySql {
         Ok(old.len() as u64)
     }
 
-    async fn create_once_table(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<()> {
-        raw_sql(Self::ONCE_TABLE).execute(connection).await.map(drop)
-    }
-
     fn is_missing_once_table(error: &sqlx::Error) -> bool {
         Self::is_missing_table(error)
             && error.as_database_error().is_some_and(|error| error.message().contains("zklock_once"))

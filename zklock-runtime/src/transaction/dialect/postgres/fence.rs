@@ -17,7 +17,6 @@ use super::{
 use crate::{
     store::postgres::statements::check_none_left,
     transaction::{
-        database::Driver,
         fence::{CLOSED, FLOOR, FenceTable, Old, Row, Stored, next_page},
         tables::TABLE,
     },
@@ -31,11 +30,6 @@ pub(super) const SWEEP_SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ CO
     SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off";
 
 impl FenceTable for Postgres {
-    async fn create_table(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
-        let text = Self::FENCE_TABLE.replacen(TABLE, table, 1);
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
-    }
-
     // Statements that run outside a transaction have no parameters. Parameters need a separate
     // prepare and execute, which a pooler could send to different backends.
 

@@ -151,6 +151,10 @@ impl Driver for Postgres {
         raw_sql(text).fetch_one(connection).await?.try_get(0)
     }
 
+    async fn execute_ddl(connection: &mut PgConnection, text: String) -> sqlx::Result<()> {
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
     fn identity(writer: Uuid, _: MayRun, state: &Arc<PoolState>) -> Identity {
         Identity {
             key: transaction_key(writer),

@@ -18,7 +18,6 @@ use crate::{
         database::{Driver, GUARD},
         fence::Row,
         once::{BATCH, Claimed, Once, PendingResult, Record, Records, not_written},
-        tables::ONCE_TABLE,
     },
 };
 
@@ -169,11 +168,6 @@ impl Records for Postgres {
              WHERE o.template = old.template AND o.once_key = old.once_key",
         );
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected())
-    }
-
-    async fn create_once_table(connection: &mut PgConnection, table: &str) -> sqlx::Result<()> {
-        let text = Self::ONCE_TABLE.replace(&format!(" {ONCE_TABLE} ("), &format!(" {table} ("));
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
     fn is_missing_once_table(error: &sqlx::Error) -> bool {

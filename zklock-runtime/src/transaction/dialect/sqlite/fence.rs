@@ -11,10 +11,6 @@ use crate::transaction::{
 impl FenceTable for Sqlite {
     const ADVANCE_CREATES_ROW: bool = true;
 
-    async fn create_table(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<()> {
-        raw_sql(Self::FENCE_TABLE).execute(connection).await.map(drop)
-    }
-
     async fn create_floor(
         connection: &mut SqliteConnection,
         _: &str,

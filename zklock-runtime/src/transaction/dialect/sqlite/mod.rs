@@ -78,6 +78,10 @@ impl Driver for Sqlite {
     const TRANSACTIONAL_DDL: bool = true;
     const ONE_WRITER: bool = true;
 
+    async fn execute_ddl(connection: &mut SqliteConnection, text: String) -> sqlx::Result<()> {
+        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+    }
+
     fn identity(_: Uuid, may_run: MayRun, _: &Arc<PoolState>) -> Identity {
         Identity { may_run, stopped: Arc::default(), time_limit: Mutex::new(None) }
     }
@@ -290,7 +294,11 @@ mod tests {
     use sqlx::{Connection as _, SqliteConnection, query_scalar};
 
     use super::*;
-    use crate::transaction::{fence::FenceTable, tables::TABLE};
+    use crate::transaction::{
+        create_table::{Table, create_table},
+        fence::FenceTable,
+        tables::TABLE,
+    };
 
     /// Polls `future` once so that it sends its command, and drops it without waiting for the
     /// reply.
@@ -349,7 +357,7 @@ mod tests {
             .connect("sqlite::memory:")
             .await
             .unwrap();
-        Sqlite::create_table(&mut pool.acquire().await.unwrap(), TABLE).await.unwrap();
+        create_table::<Sqlite>(&mut pool.acquire().await.unwrap(), Table::Fence, TABLE).await.unwrap();
         let ensemble = crate::token::Ensemble::MEMORY;
         crate::transaction::clean_up(&pool, ensemble, Duration::ZERO).await.unwrap();
         crate::transaction::adopt(&pool, ensemble, None).await.unwrap();

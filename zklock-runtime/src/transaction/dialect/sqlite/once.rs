@@ -154,10 +154,6 @@ CREATE INDEX IF NOT EXISTS zklock_once_expires_at ON zklock_once (expires_at) WH
         .map(|done| done.rows_affected())
     }
 
-    async fn create_once_table(connection: &mut SqliteConnection, _: &str) -> sqlx::Result<()> {
-        raw_sql(Self::ONCE_TABLE).execute(connection).await.map(drop)
-    }
-
     fn is_missing_once_table(error: &sqlx::Error) -> bool {
         error.as_database_error().is_some_and(|error| error.message().contains("no such table: zklock_once"))
     }
