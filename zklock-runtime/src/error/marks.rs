@@ -1,14 +1,12 @@
 //! Remembers facts about errors whose variants have no `Cause` to store them in.
 //!
-//! A public variant cannot gain a field. Such an error therefore gets a copy of its path that no other
-//! error shares, and this module keeps a weak reference to that copy. Clones of the error keep the mark.
-
-use std::sync::{Arc, Weak};
+//! A public variant cannot gain a field, so such a fact is a bit in a private part of the error's path.
+//! Clones of the error keep the marks. A call that locks the path of an error starts without them.
 
 use super::{Cause, Error};
-use crate::{path::LockPath, sync::Mutex};
+use crate::path::LockPath;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum Mark {
     /// An idempotency key makes the call safe to repeat.
     Repeatable,
@@ -20,23 +18,13 @@ pub(super) enum Mark {
     ReadOnly,
 }
 
-/// The marked paths. A weak reference keeps its address from being reused.
-static MARKED: Mutex<Vec<(Weak<str>, Mark)>> = Mutex::new(Vec::new());
-
 impl Mark {
-    /// Replaces `path` with a copy that has this mark, in addition to its earlier ones.
     pub(super) fn put_on(self, path: &mut LockPath) {
-        let marks = [Self::Repeatable, Self::Guessed, Self::AfterCommit, Self::ReadOnly]
-            .map(|mark| (mark == self || mark.is_on(path)).then_some(mark));
-        *path = path.unshared();
-        let mut marked = MARKED.lock();
-        marked.retain(|(text, _)| text.strong_count() > 0);
-        marked.extend(marks.into_iter().flatten().map(|mark| (Arc::downgrade(path.text()), mark)));
+        path.add_marks(1 << self as u8);
     }
 
     pub(super) fn is_on(self, path: &LockPath) -> bool {
-        let address = Arc::as_ptr(path.text());
-        MARKED.lock().iter().any(|(text, mark)| *mark == self && std::ptr::addr_eq(text.as_ptr(), address))
+        path.marks() & (1 << self as u8) != 0
     }
 }
 
@@ -101,5 +89,36 @@ impl Error {
             Mark::Guessed.put_on(path);
         }
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+    use crate::path::list::Paths;
+
+    #[test]
+    fn a_mark_stays_with_its_error_and_does_not_change_the_path() {
+        let path = LockPath::new("/a").unwrap();
+        let error = Error::WrongKind { path: path.clone(), found: String::new() }.with_guess(true).clone();
+        let mut marked = error.path().unwrap().clone();
+        Mark::Repeatable.put_on(&mut marked);
+        assert!(Mark::Guessed.is_on(&marked) && Mark::Repeatable.is_on(&marked));
+        assert!(!Mark::Repeatable.is_on(error.path().unwrap()) && !Mark::Guessed.is_on(&path));
+        assert!(marked.cmp(&path).is_eq() && HashSet::from([path]).contains(&marked));
+        assert_eq!(format!("{marked} {marked:?}"), r#"/a LockPath("/a")"#);
+        assert_eq!(size_of::<LockPath>(), size_of::<&str>());
+    }
+
+    #[test]
+    fn a_call_on_the_path_of_an_error_does_not_inherit_its_marks() {
+        let error = Error::Fenced { path: LockPath::new("/a").unwrap() }.after_inner_commit();
+        assert!(error.follows_commit());
+        let path = || error.path().unwrap().clone();
+        for paths in [Paths::from(path()), Paths::new([Ok(path())]).unwrap()] {
+            assert!(!Error::Fenced { path: paths.first().clone() }.follows_commit());
+        }
     }
 }

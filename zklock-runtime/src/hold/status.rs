@@ -121,9 +121,8 @@ impl Hold {
             Some(inner) => (&inner.path, inner.held, inner.is_guessed),
             None => (self.part_that_ended().path(), self.held_for(), self.is_kept_on_guess()),
         };
-        // Copy the path, because it may come from another call's error. `error::marks` attaches facts such as
-        // "safe to repeat" to the address of an error's path, and this error must not inherit them.
-        let path = path.unshared();
+        // The path may come from another call's error, whose mark "safe to repeat" does not apply here.
+        let path = path.clone().unmarked();
         let error = match reason {
             LostReason::Overrun => Error::Overrun { path, held, rolled_back: false },
             reason => Error::Lost { path, reason, rolled_back: false },

@@ -6,6 +6,9 @@ use crate::{error::Error, path::LockPath};
 
 /// The paths that one call locks, in the order in which every process acquires them. The list is
 /// never empty.
+///
+/// A path may come from the error of another call. The list drops the marks of that error, which would
+/// otherwise appear in the errors of this call.
 #[derive(Clone, Debug)]
 pub struct Paths {
     first: LockPath,
@@ -24,7 +27,8 @@ impl Paths {
     /// Sorts the paths and removes duplicates. Fails if a path is invalid, or if the list is empty
     /// or too long.
     pub(crate) fn new(paths: impl IntoIterator<Item = Result<LockPath, Error>>) -> Result<Self, Error> {
-        let mut paths = paths.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let mut paths =
+            paths.into_iter().map(|path| path.map(LockPath::unmarked)).collect::<Result<Vec<_>, _>>()?;
         paths.sort_unstable();
         paths.dedup();
         if paths.len() > Self::MAX_PATHS {
@@ -68,7 +72,7 @@ impl Paths {
 
 impl From<LockPath> for Paths {
     fn from(first: LockPath) -> Self {
-        Self { first, others: Vec::new() }
+        Self { first: first.unmarked(), others: Vec::new() }
     }
 }
 

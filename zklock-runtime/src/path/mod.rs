@@ -3,12 +3,14 @@
 //! This module defines `LockPath` and the rules for a valid path, which are the same for all stores
 //! (G15). `encoding` fills templates so that different values never produce the same path (G11).
 //! `list` sorts the paths of a call that locks several at once. `room` names the waiting room of a lock.
+//! `text` lets the path of an error carry facts about that error.
 
 mod encoding;
 pub(crate) mod list;
 pub(crate) mod room;
 #[cfg(test)]
 mod tests;
+mod text;
 
 use std::{
     fmt::{self, Display},
@@ -17,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-use self::encoding::Encoder;
+use self::{encoding::Encoder, text::Text};
 use crate::error::Error;
 
 pub use self::encoding::Part;
@@ -91,7 +93,7 @@ pub(crate) use self::encoding::fill;
 /// Do not store data in a node that is used as the path of a fair lock. Data that is written there
 /// while the lock is in use may be erased.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LockPath(Arc<str>);
+pub struct LockPath(Text);
 
 impl LockPath {
     /// Validates `path` and uses it unchanged, without any escaping.
@@ -101,18 +103,13 @@ impl LockPath {
     /// Returns [`Error::InvalidPath`] if `path` is not a [valid path](Self#valid-paths).
     pub fn new(path: &str) -> Result<Self, Error> {
         match find_violation(path) {
-            None => Ok(Self(path.into())),
+            None => Ok(Self(Text::Plain(path.into()))),
             Some(reason) => Err(Error::InvalidPath { path: path.to_owned(), argument: None, reason }),
         }
     }
 
-    /// Returns an equal path with an allocation of its own, which `error::repeatable` has not marked.
-    pub(crate) fn unshared(&self) -> Self {
-        Self(self.as_str().into())
-    }
-
     pub(crate) fn text(&self) -> &Arc<str> {
-        &self.0
+        self.0.get()
     }
 
     /// Wraps the result of filling a template. The macro has validated the literal text and the
@@ -122,7 +119,7 @@ impl LockPath {
             return Self::new(path);
         }
         debug_assert_eq!(find_violation(path), None, "{path}");
-        Ok(Self(path.into()))
+        Ok(Self(Text::Plain(path.into())))
     }
 
     /// Builds a path with one segment for each value. Each value is
@@ -151,13 +148,13 @@ impl LockPath {
 
     /// Returns the path as a string slice.
     pub fn as_str(&self) -> &str {
-        &self.0
+        self.text()
     }
 }
 
 impl Display for LockPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(self.text())
     }
 }
 
@@ -201,7 +198,7 @@ impl From<&LockPath> for LockPath {
 
 impl AsRef<str> for LockPath {
     fn as_ref(&self) -> &str {
-        &self.0
+        self.text()
     }
 }
 

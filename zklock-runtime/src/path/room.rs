@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 #[cfg(feature = "sqlx")]
 use super::list::Paths;
-use super::{LockPath, MAX_PATH};
+use super::{LockPath, MAX_PATH, Text};
 
 const SUFFIX: &str = " (waiting";
 
@@ -19,7 +19,7 @@ const HASH_LENGTH: usize = 16;
 /// Returns the room of the calls that lock only `path`, unless that path is too long for the suffix.
 pub(crate) fn of_path(path: &LockPath) -> Option<LockPath> {
     let room = format!("{path}{SUFFIX})");
-    (room.len() <= MAX_PATH).then(|| LockPath(room.into()))
+    (room.len() <= MAX_PATH).then(|| LockPath(Text::Plain(room.into())))
 }
 
 /// Returns the room of the calls that lock `paths`. Each list has its own room, because the head of a
@@ -29,7 +29,9 @@ pub(crate) fn of(paths: &Paths) -> LockPath {
     of_path(paths.first()).filter(|_| paths.iter().nth(1).is_none()).unwrap_or_else(|| {
         let suffix = format!("{SUFFIX} {:.HASH_LENGTH$x})", Sha256::digest(paths.name()));
         let first = paths.first().as_str();
-        LockPath(format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into())
+        LockPath(Text::Plain(
+            format!("{}{suffix}", &first[..first.floor_char_boundary(MAX_PATH - suffix.len())]).into(),
+        ))
     })
 }
 
