@@ -26,7 +26,7 @@ use crate::{output, wording};
 /// but not otherwise, because cron would mail them.
 pub(crate) const NOTICE: &str = "zklock::notice";
 
-/// The channel to the thread that writes the log.
+/// The channel to the thread that writes the log. It is process-wide, like the subscriber that uses it.
 static LOG: OnceLock<SyncSender<Message>> = OnceLock::new();
 
 enum Message {

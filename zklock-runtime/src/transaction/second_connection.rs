@@ -112,9 +112,10 @@ struct Spare<DB: sqlx::Database> {
 }
 
 impl<DB: sqlx::Database> Spare<DB> {
-    /// Returns `None` while another pool has a spare pool. A process keeps only one, because a service
-    /// with a pool for each tenant would otherwise exceed the server's limit on connections.
+    /// Returns `None` while another pool has a spare pool.
     fn of(original: &Pool<DB>) -> Option<Arc<Self>> {
+        // A process keeps only one spare pool, because a service with a pool or a `Locks` for each tenant
+        // would otherwise exceed the server's limit on connections.
         static OPEN: Mutex<Option<Weak<dyn Any + Send + Sync>>> = Mutex::new(None);
         let (options, mut open) = (original.connect_options(), OPEN.lock());
         if let Some(spare) = open.as_ref().and_then(Weak::upgrade) {

@@ -50,8 +50,12 @@ impl LocksBuilder {
         }
         #[cfg(feature = "redis")]
         if redis::is_address(&self.url) {
-            let store =
-                redis::at_address(&self.url, self.server.session_timeout, self.server.connect_timeout);
+            let store = redis::at_address(
+                &self.url,
+                self.server.session_timeout,
+                self.server.connect_timeout,
+                Arc::default(),
+            );
             return Ok(Some(store.map_err(|reason| Error::Config { reason })?.admin()));
         }
         #[cfg(feature = "sqlx")]

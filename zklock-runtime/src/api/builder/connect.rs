@@ -243,13 +243,14 @@ impl LocksBuilder {
     #[cfg(feature = "redis")]
     fn redis_attempt(&self) -> Result<Attempt, Error> {
         let ServerOptions { session_timeout, connect_timeout, .. } = self.server;
-        let store = redis::at_address(&self.url, checked_session_timeout(session_timeout)?, connect_timeout)
-            .map_err(|reason| {
-                let url = without_secrets(&self.url);
-                Error::config(format!(
-                    "{url:?} is not a Redis address, such as \"redis://user:password@host:6379/0\": {reason}"
-                ))
-            })?;
+        let (lease, has_warned) =
+            (checked_session_timeout(session_timeout)?, self.has_warned_of_sentinels.clone());
+        let store = redis::at_address(&self.url, lease, connect_timeout, has_warned).map_err(|reason| {
+            let url = without_secrets(&self.url);
+            Error::config(format!(
+                "{url:?} is not a Redis address, such as \"redis://user:password@host:6379/0\": {reason}"
+            ))
+        })?;
         self.queue_attempt(store)
     }
 

@@ -46,6 +46,9 @@ pub struct LocksBuilder {
     server: ServerOptions,
     #[cfg(any(feature = "sqlx", feature = "redis"))]
     migrate: bool,
+    /// Whether an attempt to connect has logged that the list of sentinels is incomplete.
+    #[cfg(feature = "redis")]
+    has_warned_of_sentinels: Arc<std::sync::atomic::AtomicBool>,
     #[cfg(feature = "sqlx")]
     databases: crate::transaction::Databases,
 }
@@ -102,6 +105,8 @@ impl Locks {
             server: ServerOptions::default(),
             #[cfg(any(feature = "sqlx", feature = "redis"))]
             migrate: true,
+            #[cfg(feature = "redis")]
+            has_warned_of_sentinels: Arc::default(),
             #[cfg(feature = "sqlx")]
             databases: crate::transaction::Databases::default(),
         }

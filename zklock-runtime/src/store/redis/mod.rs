@@ -25,7 +25,7 @@ mod tls;
 
 use std::{
     collections::HashSet,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, SystemTime},
 };
 
@@ -62,9 +62,15 @@ const ENSEMBLE: Uuid = Uuid::from_bytes(*b"zklock: redis v1");
 /// low as one second.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Returns the store for a Redis URL, or the reason why the URL is invalid.
-pub(crate) fn at_address(url: &str, lease: Duration, connect_timeout: Duration) -> Result<Connect, String> {
-    let address = Arc::new(address::parse(url)?);
+/// Returns the store for a Redis URL, or the reason why the URL is invalid. All attempts of one `Locks`
+/// to connect pass the same `has_warned`, so that an incomplete list of sentinels is logged only once.
+pub(crate) fn at_address(
+    url: &str,
+    lease: Duration,
+    connect_timeout: Duration,
+    has_warned: Arc<AtomicBool>,
+) -> Result<Connect, String> {
+    let address = Arc::new(Address { has_warned, ..address::parse(url)? });
     let connect_until = Tick::now() + connect_timeout;
     Ok(Connect::to(move |_| Redis { address, lease, connect_until }))
 }

@@ -61,9 +61,10 @@ impl<'a> SqlAddress<'a> {
         Some(format!("{scheme}://{path}?{}", query.join("&")))
     }
 
-    /// Warns about each parameter that sqlx ignores. Each name is reported once per process, because
-    /// the address is read again for every attempt to connect.
+    /// Warns about each parameter that sqlx ignores. Each name is reported once per process.
     fn warn_about_ignored_parameters(&self) {
+        // The set is process-wide, because the address is read before any `Locks` exists, and `zklock`
+        // commands read it with several builders.
         static REPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
         for name in self.ignored_parameters() {
             if REPORTED.lock().insert(name.to_owned()) {

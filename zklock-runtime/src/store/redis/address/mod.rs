@@ -2,7 +2,11 @@
 //!
 //! An error text never quotes the URL, because a mistyped URL can have a password in any position.
 
-use std::{fmt, path::PathBuf};
+use std::{
+    fmt,
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo, ProtocolVersion, RedisConnectionInfo};
 
@@ -15,6 +19,8 @@ pub(super) struct Address {
     /// The text with which the name of every key and channel starts, such as `zklock:`.
     pub(super) namespace: String,
     pub(super) tls: TlsOptions,
+    /// Whether the owner of this address has been warned that the list of sentinels is incomplete.
+    pub(super) has_warned: Arc<AtomicBool>,
 }
 
 /// The options for TLS, which apply to every server.
@@ -139,7 +145,7 @@ pub(super) fn parse(url: &str) -> Result<Address, String> {
         );
     }
     let namespace = namespace(options.prefix.as_deref(), form)?;
-    Ok(Address { topology, login, namespace, tls: tls_options(options)? })
+    Ok(Address { topology, login, namespace, tls: tls_options(options)?, has_warned: Arc::default() })
 }
 
 /// Parses the options, and rejects any that would have no effect. If a misspelled `prefix` were

@@ -1,6 +1,6 @@
 //! Asks a sentinel which server is the primary.
 
-use std::{collections::HashMap, sync::Once};
+use std::{collections::HashMap, sync::atomic::Ordering};
 
 use redis::{ConnectionAddr, RedisResult, Value, cmd, from_redis_value};
 
@@ -26,7 +26,7 @@ pub(super) async fn ask(
         Ok(Some((host, port))) => {
             // A failover between the two questions pairs the old server with the new epoch. That is
             // harmless, because the old server was still the primary at the first question.
-            let epoch = read_epoch(node, master, address.listed().len()).await;
+            let epoch = read_epoch(address, node, master).await;
             let epoch = epoch.map_err(|error| address.not_connected(sentinel, error))?;
             Ok((named_by(sentinel, &host, port), epoch))
         }
@@ -42,23 +42,16 @@ pub(super) async fn ask(
 /// Asks a sentinel for the configuration epoch of `master`. The reply has an address too, but the
 /// sentinel that leads a failover updates that address only when the failover has ended.
 ///
-/// Logs a warning if the sentinel knows of more than `listed` sentinels.
-async fn read_epoch(sentinel: &mut Node, master: &str, listed: usize) -> RedisResult<u64> {
+/// Logs a warning, once per `Locks`, if the sentinel knows of more sentinels than `address` lists. An
+/// incomplete list is not an error, because a sentinel also counts the peers that have been retired.
+async fn read_epoch(address: &Address, sentinel: &mut Node, master: &str) -> RedisResult<u64> {
     let mut state: HashMap<String, Value> =
         cmd("SENTINEL").arg(("MASTER", master)).query_async(&mut sentinel.commands).await?;
     let others = state.remove("num-other-sentinels").and_then(|value| from_redis_value::<usize>(value).ok());
-    if let Some(others) = others.filter(|others| *others >= listed) {
-        warn_of_unlisted_sentinels(listed, others.saturating_add(1));
-    }
-    Ok(from_redis_value(state.remove("config-epoch").unwrap_or(Value::Nil))?)
-}
-
-/// Logs a warning, once per process. An incomplete list is not an error, because a sentinel also
-/// counts the peers that have been retired.
-fn warn_of_unlisted_sentinels(listed: usize, known: usize) {
-    static WARNING: Once = Once::new();
-    WARNING.call_once(|| {
+    let (listed, known) = (address.listed().len(), others.unwrap_or(0).saturating_add(1));
+    if known > listed && !address.has_warned.swap(true, Ordering::Relaxed) {
         log!(warn: "the address lists {listed} of {known} sentinels; list all of them, or a lock can have \
             two holders after a failover");
-    });
+    }
+    Ok(from_redis_value(state.remove("config-epoch").unwrap_or(Value::Nil))?)
 }

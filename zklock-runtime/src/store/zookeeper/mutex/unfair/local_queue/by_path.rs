@@ -3,7 +3,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::AtomicI64},
 };
 
 use tokio::sync::Notify;
@@ -15,6 +15,8 @@ use crate::{background::clock::Tick, sync::Mutex};
 /// a holder or a request refers to it.
 pub(crate) struct LocalQueues {
     pub(super) limit: Limit,
+    /// The ticket of the next call. Tickets start at 1, because a try-lock call uses the negated number.
+    pub(super) next_ticket: AtomicI64,
     all: Mutex<HashMap<Arc<str>, Weak<LocalQueue>>>,
     /// For each recently dropped queue, how long this process had kept the lock and when the queue
     /// was dropped. A new queue for the same path continues from that value. Otherwise a process
@@ -28,7 +30,12 @@ const LEFT: usize = 256;
 
 impl LocalQueues {
     pub(crate) fn new(limit: Limit) -> Arc<Self> {
-        Arc::new(Self { limit, all: Mutex::default(), left: Mutex::default() })
+        Arc::new(Self {
+            limit,
+            next_ticket: AtomicI64::new(1),
+            all: Mutex::default(),
+            left: Mutex::default(),
+        })
     }
 
     pub(crate) fn queue(self: &Arc<Self>, path: &Arc<str>) -> Arc<LocalQueue> {

@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, MutexGuard,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
 };
 
@@ -99,8 +99,7 @@ impl LocalQueue {
     }
 
     fn handle(self: &Arc<Self>, ticket: impl FnOnce(i64) -> i64) -> LocalHandle {
-        static TICKETS: AtomicI64 = AtomicI64::new(1);
-        let ticket = ticket(TICKETS.fetch_add(1, Ordering::Relaxed));
+        let ticket = ticket(self.queues.next_ticket.fetch_add(1, Ordering::Relaxed));
         LocalHandle { queue: self.clone(), ticket, signal: Arc::default() }
     }
 
