@@ -8,8 +8,7 @@ use zklock::{
     sqlx::{SqliteConnection, raw_sql, sqlite::SqlitePoolOptions},
     zk_lock,
 };
-
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+use zklock_fixtures::Outcome;
 
 struct Config {
     limit: Duration,

@@ -11,8 +11,7 @@ use zklock::{
     sqlx::{self, SqliteConnection, SqlitePool},
     zk_lock,
 };
-
-use crate::support::{Outcome, patient};
+use zklock_fixtures::{Outcome, patient};
 
 async fn open() -> Outcome<(Locks, SqlitePool, TempDir)> {
     let folder = tempfile::tempdir()?;

@@ -3,15 +3,14 @@
 #![deny(warnings, clippy::pedantic)]
 #![allow(missing_docs, clippy::missing_errors_doc, clippy::unused_async, clippy::unwrap_used)]
 
-#[path = "../recorder/mod.rs"]
-mod recorder;
-
 #[forbid(unused_imports)]
 mod arguments;
 mod attributes;
 mod future_size;
+mod lists_and_keys;
 #[forbid(unused_imports)]
 mod options;
 mod order;
+mod recorder;
 mod shapes;
 mod sqlite;

@@ -165,7 +165,7 @@ async fn the_options_of_the_attribute_reach_the_runtime() {
     let _ = take_log();
     Locks::memory().scope(options()).await.unwrap();
     let entries = take_log();
-    assert_eq!(entries[0], "enter accepted::order::options fair=false timeout=Some(60.5s) wait=None");
+    assert_eq!(entries[0], "enter attribute::order::options fair=false timeout=Some(60.5s) wait=None");
     assert_eq!(
         entries[1],
         "begin installed TxSpec { isolation: Some(RepeatableRead), unfenced: true, requires_new: true }"

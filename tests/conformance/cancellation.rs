@@ -4,8 +4,7 @@ use std::{
 };
 
 use zklock::{Error, Guard, Locks};
-
-use crate::support::{
+use zklock_fixtures::{
     DropAt, Outcome, Random, SOON, TryUntilAnswered, World, hold_many, poll_times, queued, size, soon,
 };
 

@@ -5,8 +5,7 @@ use std::{
 
 use tokio::sync::oneshot;
 use zklock::{Error, Locks, LostReason};
-
-use crate::support::{DropAt, Outcome, TryUntilAnswered, World, hold_many, poll_times, queued, soon};
+use zklock_fixtures::{DropAt, Outcome, TryUntilAnswered, World, hold_many, poll_times, queued, soon};
 
 /// How long `close` waits for the store to remove the session.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,14 +8,12 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Connection, PgConnection, PgPool, Postgres as Db, postgres::PgPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{
+    Outcome, Pause, Paused, Problem, SOON, TryUntilAnswered, World, pause, queued, size, soon, until,
+};
 use zklock_testkit::{Direction, PgBouncer, Postgres, Proxy};
 
-use crate::{
-    granting,
-    support::{
-        Outcome, Pause, Paused, Problem, SOON, TryUntilAnswered, World, pause, queued, size, soon, until,
-    },
-};
+use crate::granting;
 
 async fn database() -> Outcome<String> {
     Ok(Postgres::shared().await?.create_database("locks").await?)

@@ -1,8 +1,7 @@
 use std::time::{Duration, Instant};
 
 use zklock::Error;
-
-use crate::support::{Outcome, SOON, TryUntilAnswered, World, queued, soon, until};
+use zklock_fixtures::{Outcome, SOON, TryUntilAnswered, World, queued, soon, until};
 
 pub(crate) async fn unfair_locks_exclude_and_hand_over(world: World) -> Outcome {
     let [one, other] = [world.locks().await?, world.locks().await?];

@@ -1,9 +1,8 @@
 use std::{sync::Arc, time::Duration};
 
 use zklock::Error;
+use zklock_fixtures::{Outcome, Register, TryUntilAnswered, World, queued, soon, until};
 use zklock_testkit::until_answered;
-
-use crate::support::{Outcome, Register, TryUntilAnswered, World, queued, soon, until};
 
 pub(crate) async fn g03_a_free_lock_is_granted(world: World) -> Outcome {
     let locks = world.locks().await?;

@@ -3,9 +3,8 @@
 
 use std::collections::HashMap;
 
+use zklock_fixtures::{Outcome, World, queued, soon, until};
 use zklock_testkit::ZooKeeper;
-
-use crate::support::{Outcome, World, queued, soon, until};
 
 /// Returns, for each node under the chroot, the number of sessions that watch it.
 async fn watchers(chroot: &str) -> Outcome<HashMap<String, usize>> {

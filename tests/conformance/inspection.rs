@@ -5,8 +5,7 @@ use std::{
 
 use tokio::sync::oneshot;
 use zklock::HoldPhase;
-
-use crate::support::{Outcome, World, queued, soon, until};
+use zklock_fixtures::{Outcome, World, queued, soon, until};
 
 pub(crate) async fn a_snapshot_lists_holders_and_waiters(world: World) -> Outcome {
     let locks = world.locks().await?;

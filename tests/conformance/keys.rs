@@ -1,8 +1,7 @@
 use std::collections::HashSet;
 
 use zklock::{Error, LockPath};
-
-use crate::support::{Outcome, TryUntilAnswered, World, queued, soon};
+use zklock_fixtures::{Outcome, TryUntilAnswered, World, queued, soon};
 
 /// Returns awkward paths that could come from a template, a configuration file or an attacker.
 fn awkward_paths() -> Vec<String> {

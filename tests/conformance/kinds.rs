@@ -10,8 +10,7 @@ use std::{
 
 use tokio::task::{JoinHandle, JoinSet};
 use zklock::{Error, Guard, Lock, Locks, lock};
-
-use crate::support::{Outcome, TryUntilAnswered, World, queued, soon};
+use zklock_fixtures::{Outcome, TryUntilAnswered, World, queued, soon};
 
 const PATH: &str = "/prices";
 

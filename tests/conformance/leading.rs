@@ -14,8 +14,7 @@ use tokio::{
     task::{JoinHandle, yield_now},
 };
 use zklock::{Error, Locks, LostReason, Term};
-
-use crate::support::{Outcome, World, queued, size, soon, until};
+use zklock_fixtures::{Outcome, World, queued, size, soon, until};
 
 /// Counts the current leaders, and panics if there are ever two.
 #[derive(Clone, Default)]

@@ -1,8 +1,7 @@
 use std::time::{Duration, Instant};
 
 use zklock::{Error, LostReason};
-
-use crate::support::{Outcome, SOON, World, size, soon};
+use zklock_fixtures::{Outcome, SOON, World, size, soon};
 
 const HOUR: Duration = Duration::from_hours(1);
 

@@ -1,9 +1,6 @@
 //! One list of tests that runs on every store. It ensures that code tested with `Locks::memory()`
 //! behaves the same on a real server.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod cancellation;
 mod closing;
 #[cfg(feature = "postgres")]
@@ -198,8 +195,8 @@ macro_rules! cases {
         mod $world {
             $(mod $concept {
                 $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn $case() -> crate::support::Outcome {
-                    crate::$concept::$case(crate::support::World::$world().await?).await
+                async fn $case() -> zklock_fixtures::Outcome {
+                    crate::$concept::$case(zklock_fixtures::World::$world().await?).await
                 })+
             })+
         }
@@ -221,6 +218,6 @@ cases!(zookeeper);
 #[cfg(feature = "mysql")]
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
-async fn the_mariadb_tests_pass_on_mysql() -> support::Outcome {
+async fn the_mariadb_tests_pass_on_mysql() -> zklock_fixtures::Outcome {
     Ok(zklock_testkit::MySql::repeat("mariadb::", &["g01_the_defaults_of_a_server_do_not_matter"]).await?)
 }

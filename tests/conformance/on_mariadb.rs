@@ -9,13 +9,12 @@ use zklock::{
     },
     zk_lock,
 };
+use zklock_fixtures::{
+    Outcome, Pause, Problem, SOON, TryUntilAnswered, World, pause, queued, size, soon, until,
+};
 use zklock_testkit::{MariaDb, Proxy};
 
-use crate::{
-    closing::CLOSE_TIMEOUT,
-    granting,
-    support::{Outcome, Pause, Problem, SOON, TryUntilAnswered, World, pause, queued, size, soon, until},
-};
+use crate::{closing::CLOSE_TIMEOUT, granting};
 
 async fn database() -> Outcome<String> {
     Ok(MariaDb::shared().await?.create_database("locks").await?)

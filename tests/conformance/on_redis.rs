@@ -6,9 +6,8 @@ use std::{
 };
 
 use zklock::{Error, Guard, Locks, LocksBuilder, LostReason};
+use zklock_fixtures::{Outcome, SOON, TryUntilAnswered, queued, soon, until};
 use zklock_testkit::{Direction, Folder, Proxy, Redis};
-
-use crate::support::{Outcome, SOON, TryUntilAnswered, queued, soon, until};
 
 /// The session timeout of a process whose lease a test outlasts.
 const LEASE: Duration = Duration::from_secs(3);

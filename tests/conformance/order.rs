@@ -5,9 +5,8 @@ use std::{
 
 use tokio::task::JoinHandle;
 use zklock::{Error, Locks};
+use zklock_fixtures::{Outcome, TryUntilAnswered, World, queued, soon, until};
 use zklock_testkit::until_answered;
-
-use crate::support::{Outcome, TryUntilAnswered, World, queued, soon, until};
 
 /// Builds a queue of waiters, and records the order in which they get the lock.
 struct Queue {

@@ -8,8 +8,7 @@ use std::{
 
 use tokio::sync::oneshot;
 use zklock::{Error, LostReason};
-
-use crate::support::{Outcome, World, queued, soon, until};
+use zklock_fixtures::{Outcome, World, queued, soon, until};
 
 const BRIEF: Duration = Duration::from_millis(60);
 

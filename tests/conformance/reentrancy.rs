@@ -2,8 +2,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use tokio::sync::{Barrier, oneshot};
 use zklock::{Error, Guard, Locks, LostReason};
-
-use crate::support::{Outcome, TryUntilAnswered, World, queued, soon};
+use zklock_fixtures::{Outcome, TryUntilAnswered, World, queued, soon};
 
 pub(crate) async fn g10_a_call_chain_reenters_its_own_lock(world: World) -> Outcome {
     let locks = world.locks().await?;
@@ -20,7 +19,7 @@ pub(crate) async fn g10_a_call_chain_reenters_its_own_lock(world: World) -> Outc
                     assert!(innermost.is_held());
                     queued(&locks, "/a", 1).await?;
                     innermost.release().await?;
-                    Ok::<_, crate::support::Failure>(())
+                    Ok::<_, zklock_fixtures::Failure>(())
                 })
                 .await??;
             inner.release().await?;

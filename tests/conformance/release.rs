@@ -5,8 +5,7 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 use zklock::{Error, Guard, Locks};
-
-use crate::support::{Failure, Outcome, TryUntilAnswered, World, queued, soon};
+use zklock_fixtures::{Failure, Outcome, TryUntilAnswered, World, queued, soon};
 
 pub(crate) async fn g05_the_lock_is_free_as_soon_as_release_returns(world: World) -> Outcome {
     let handles = world.handles(2).await?;

@@ -10,8 +10,7 @@ use std::{
 
 use tokio::task::{JoinSet, yield_now};
 use zklock::{Error, Locks};
-
-use crate::support::{
+use zklock_fixtures::{
     DropAt, Outcome, Random, SOON, TryUntilAnswered, World, hold_many, poll_times, queued, soon, until,
 };
 

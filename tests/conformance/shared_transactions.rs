@@ -2,8 +2,7 @@
 
 use tokio::task::JoinHandle;
 use zklock::{Locks, LocksBuilder, lock, sqlx};
-
-use crate::support::{Outcome, Pause, Paused, Problem, SOON, pause, queued, soon};
+use zklock_fixtures::{Outcome, Pause, Paused, Problem, SOON, pause, queued, soon};
 
 const PATH: &str = "/prices";
 const TABLE: &str = "CREATE TABLE calls (number integer)";
@@ -112,7 +111,7 @@ macro_rules! overlap {
             // entry to wait for.
             let writer = call!(write, one).begun().await?;
             let reader = call!(read, other);
-            crate::support::until("the reader to wait", async || !other.snapshot().waiting.is_empty())
+            zklock_fixtures::until("the reader to wait", async || !other.snapshot().waiting.is_empty())
                 .await?;
             assert_eq!(writer.commit().await?, 7);
             assert_eq!(reader.commit().await?, 8, "the reader began beside a writer");

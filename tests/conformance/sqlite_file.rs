@@ -13,9 +13,8 @@ use zklock::{
     },
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, SOON, TryUntilAnswered, queued, soon};
 use zklock_testkit::Folder;
-
-use crate::support::{Outcome, Problem, SOON, TryUntilAnswered, queued, soon};
 
 /// A database file in a temporary folder.
 struct Data {

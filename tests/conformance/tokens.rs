@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use crate::support::{Outcome, World, soon};
+use zklock_fixtures::{Outcome, World, soon};
 
 pub(crate) async fn g02_tokens_grow_with_every_grant(world: World) -> Outcome {
     let handles = world.handles(3).await?;

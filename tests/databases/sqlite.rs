@@ -8,12 +8,11 @@ use zklock::{
     Locks,
     sqlx::{Connection, SqliteConnection, raw_sql},
 };
+use zklock_fixtures::{PATIENCE, log};
 use zklock_testkit::Folder;
 
-use crate::SOON;
-
 async fn connect(data: &Path) -> Result<Locks, zklock::Error> {
-    Locks::builder(&format!("sqlite:{}", data.display())).default_timeout(None).default_wait(SOON).await
+    Locks::builder(&format!("sqlite:{}", data.display())).default_timeout(None).default_wait(PATIENCE).await
 }
 
 async fn in_lock_file(data: &Path, text: &'static str) -> Result<()> {
@@ -40,13 +39,13 @@ async fn g01_a_second_lock_file_for_the_same_data_is_refused() -> Result<()> {
 #[cfg(unix)]
 #[tokio::test]
 async fn a_hard_link_to_the_data_is_logged() -> Result<()> {
-    crate::log::start();
+    log::start();
     let folder = Folder::create("linked")?;
     let data = folder.path().join("linked.db");
     fs::write(&data, "")?;
     fs::hard_link(&data, folder.path().join("copy.db"))?;
     connect(&data).await?.close().await;
-    assert!(!crate::log::lines_with(&["linked.db has several hard links"]).is_empty());
+    assert!(!log::lines_with(&["linked.db has several hard links"]).is_empty());
     Ok(())
 }
 
@@ -83,7 +82,7 @@ async fn g02_tokens_increase_after_the_lock_file_was_emptied_or_went_back() -> R
         let guard = locks.mutex("/a").acquire().await?;
         let token = guard.fencing_token();
         in_lock_file(&data, change).await?;
-        timeout(SOON, guard.lost()).await?;
+        timeout(PATIENCE, guard.lost()).await?;
         drop(guard);
         let next = locks.mutex("/a").acquire().await?.fencing_token();
         assert!(next.to_bytes() > token.to_bytes(), "{change}");

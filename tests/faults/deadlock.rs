@@ -11,6 +11,7 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, ConnectOptions as _},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, queued, soon};
 
 use crate::{
     mariadb::{
@@ -18,7 +19,6 @@ use crate::{
         shop::{Shop, insert},
     },
     store::any_store,
-    support::{Outcome, Problem, queued, soon},
 };
 
 /// Updates two goods, so two calls with opposite orders deadlock. The body ignores a failure of the
@@ -84,6 +84,6 @@ async fn g12_the_victim_of_a_database_deadlock_is_not_reported_as_committed() ->
     shop.pool_is_clean().await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g12_the_victim_of_a_database_deadlock_is_not_reported_as_committed
 }

@@ -8,12 +8,10 @@ use std::{
 
 use tokio::task::{JoinSet, LocalSet};
 use zklock::{Error, LostReason};
+use zklock_fixtures::{Outcome, Random, SOON, patient, queued, size, soon};
 use zklock_testkit::{Direction, Proxy};
 
-use crate::{
-    server::{Server, on_each_server},
-    support::{Outcome, Random, SOON, patient, queued, size, soon},
-};
+use crate::server::{Server, on_each_server};
 
 /// Runs several pairs of processes. In each pair the holder is cut off from the server, in one or
 /// both directions, while the other process waits. The holder's `is_held` must turn false before
@@ -132,7 +130,7 @@ async fn wait_against_grant(server: Server) -> Outcome {
     queued(&holder, "/a", 0).await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g01_a_disconnected_holder_stops_before_the_next_grant
     g03_a_race_of_the_wait_limit_and_the_grant_has_one_outcome
 }

@@ -3,11 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinSet;
+use zklock_fixtures::{Outcome, Register, TryUntilAnswered, patient, queued, size, soon, until};
 
-use crate::{
-    server::{Server, on_each_server},
-    support::{Outcome, Register, TryUntilAnswered, patient, queued, size, soon, until},
-};
+use crate::server::{Server, on_each_server};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g09_a_thousand_waiters_of_one_path_are_all_served() -> Outcome {
@@ -95,7 +93,7 @@ async fn thousands_of_paths(server: Server) -> Outcome {
     .await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g09_a_thousand_waiters_of_one_path_are_all_served
     g08_thousands_of_paths_in_one_session_leave_nothing
 }

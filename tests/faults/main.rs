@@ -7,16 +7,16 @@
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod deadlock;
 mod edge;
 mod load;
+#[path = "cases/mariadb.rs"]
 mod mariadb;
 mod mysql;
 mod outcomes;
+#[path = "cases/pgbouncer.rs"]
 mod pgbouncer;
+#[path = "cases/postgres.rs"]
 mod postgres;
 mod refusals;
 mod schemas;

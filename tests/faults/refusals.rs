@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use zklock::{Acl, Error, Locks, sqlx};
+use zklock_fixtures::{Outcome, Problem, SOON, TryUntilAnswered, chroot, patient, queued, soon, until};
 use zklock_testkit::{Direction, Proxy, ZooKeeper};
 
 use crate::{
@@ -11,7 +12,6 @@ use crate::{
     postgres::shop::{Shop, Then},
     server::{Server, on_each_server},
     store::any_store,
-    support::{Outcome, Problem, SOON, TryUntilAnswered, chroot, patient, queued, soon, until},
 };
 
 #[tokio::test]
@@ -220,7 +220,7 @@ fn account(store_url: &str) -> &str {
 }
 
 // The test of permissions is not listed, because it is specific to ZooKeeper.
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g13_connecting_is_bounded_by_its_own_limit
     g13_a_refusal_by_the_database_is_reported_and_frees_the_lock
     g13_a_connection_limit_is_reported_within_the_connect_timeout

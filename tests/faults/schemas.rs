@@ -6,12 +6,10 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, PgConnection, postgres::PgPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, are_locks_in_database, soon};
 use zklock_testkit::{Postgres, Proxy, Request};
 
-use crate::{
-    store::memory_or_database,
-    support::{Outcome, Problem, are_locks_in_database, soon},
-};
+use crate::store::memory_or_database;
 
 #[zk_lock(path = "/orders/{id}", locks = locks, timeout = "60s", transactional)]
 async fn order(locks: &Locks, id: i64, sets: &str, #[tx] tx: &mut PgConnection) -> Result<(), Problem> {
@@ -214,7 +212,7 @@ async fn g12_a_role_that_a_pool_sets_causes_no_unknown_commit() -> Outcome {
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g02_a_body_that_changes_the_search_path_uses_the_common_fence_table
     g02_a_callers_transaction_in_another_schema_uses_the_common_fence_table
     g02_a_new_password_does_not_move_the_fence

@@ -1,8 +1,7 @@
 //! Lock servers for the tests that use no transactions.
 
+use zklock_fixtures::{Outcome, are_locks_in_database, chroot};
 use zklock_testkit::{MariaDb, Postgres, ZooKeeper};
-
-use crate::support::{Outcome, are_locks_in_database, chroot};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Server {

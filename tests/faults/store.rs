@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use zklock::LocksBuilder;
-
-use crate::support::{Outcome, are_locks_in_database, chroot, patient};
+use zklock_fixtures::{Outcome, are_locks_in_database, chroot, patient};
 
 /// Creates a shop's `LocksBuilder` from the URL of its database.
 pub(crate) trait Store {

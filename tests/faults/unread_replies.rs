@@ -8,9 +8,8 @@ use zklock::{
     sqlx::{self, Connection as _, PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{DropAt, Outcome, Problem, are_locks_in_database, poll_times, soon};
 use zklock_testkit::Postgres;
-
-use crate::support::{DropAt, Outcome, Problem, are_locks_in_database, poll_times, soon};
 
 /// An operation that a body abandons halfway, inside its own savepoint.
 #[derive(Clone, Copy, Debug)]
@@ -234,7 +233,7 @@ async fn g06_lower_timeouts_of_the_operator_are_kept() -> Outcome {
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g12_a_connection_with_an_unread_reply_reports_no_false_commit
     g12_a_connection_with_an_unread_reply_is_not_reused
     g12_a_dropped_query_does_not_affect_the_commit

@@ -1,17 +1,18 @@
 //! A `once` result is stored if only its spelling changes in a JSON round trip.
+#![allow(clippy::unwrap_used)]
 
+use anyhow::Result;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zklock::{
     Error, Locks,
     sqlx::{SqliteConnection, sqlite::SqlitePoolOptions},
     zk_lock,
 };
+use zklock_fixtures::with_long_limits;
 
-use crate::{Outcome, patient};
-
-async fn locks() -> Outcome<Locks> {
+async fn locks() -> Result<Locks> {
     let pool = SqlitePoolOptions::new().max_connections(1).connect("sqlite::memory:").await?;
-    Ok(patient("memory:").pool(pool).await?)
+    Ok(with_long_limits("memory:").pool(pool).await?)
 }
 
 /// A code that ignores case, and loses its spaces when it is parsed.
@@ -48,7 +49,7 @@ async fn decline(locks: &Locks, code: &str, #[tx] _tx: &mut SqliteConnection) ->
 }
 
 #[tokio::test]
-async fn g14_a_result_that_equals_its_restored_copy_is_stored() -> Outcome {
+async fn g14_a_result_that_equals_its_restored_copy_is_stored() -> Result<()> {
     let locks = locks().await?;
     assert_eq!(accept(&locks, "eur").await?.0, "eur");
     assert_eq!(accept(&locks, "eur").await?.0, "EUR");
@@ -80,7 +81,7 @@ async fn echo<T: Serialize + DeserializeOwned>(
 }
 
 #[tokio::test]
-async fn g14_a_decimal_number_is_compared_by_its_value() -> Outcome {
+async fn g14_a_decimal_number_is_compared_by_its_value() -> Result<()> {
     let locks = locks().await?;
     for (key, text) in (1000..).zip(["-0.00", "-0", "100", "-1.5"]) {
         echo(&locks, key, Amount(text.to_owned())).await?;

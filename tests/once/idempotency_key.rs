@@ -8,8 +8,7 @@ use tokio::{
     task::JoinSet,
 };
 use zklock::sqlx::{self, Connection as _, SqliteConnection, SqlitePool};
-
-use crate::support::{Outcome, soon};
+use zklock_fixtures::{Outcome, soon};
 
 #[allow(dead_code, reason = "its `main` is not called")]
 #[path = "../../examples/idempotency_key.rs"]

@@ -7,8 +7,7 @@ use zklock::{
     sqlx::{self, SqliteConnection, sqlite::SqlitePoolOptions},
     zk_lock,
 };
-
-use crate::support::Outcome;
+use zklock_fixtures::Outcome;
 
 #[zk_lock(path = "/payments", locks = locks, once = "{key}", keep = time, transactional)]
 async fn pay(

@@ -5,19 +5,16 @@
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
-#[allow(dead_code, reason = "made for other processes too")]
-#[path = "../processes/child.rs"]
-mod child;
-
+mod equal_results;
 mod idempotency_key;
 mod keep;
+#[path = "cases/mariadb.rs"]
 mod mariadb;
 mod mysql;
+#[path = "cases/postgres.rs"]
 mod postgres;
 mod results;
 mod roles;
 mod scheduled_job;
+#[path = "cases/sqlite.rs"]
 mod sqlite;

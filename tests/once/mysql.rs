@@ -1,6 +1,5 @@
+use zklock_fixtures::Outcome;
 use zklock_testkit::MySql;
-
-use crate::support::Outcome;
 
 /// Repeats the MariaDB tests on MySQL.
 #[tokio::test]

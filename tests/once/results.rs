@@ -8,8 +8,7 @@ use zklock::{
     Error, Locks,
     sqlx::{self, SqliteConnection, sqlite::SqlitePoolOptions},
 };
-
-use crate::support::{Outcome, Problem};
+use zklock_fixtures::{Outcome, Problem};
 
 /// Returns `value` from a call with a key, and repeats the call. Returns `false` if the first call
 /// was refused and rolled back.

@@ -1,6 +1,8 @@
 use std::env;
 
-use crate::{child::ROLE, mariadb, postgres, sqlite, support::Outcome};
+use zklock_fixtures::{Outcome, child::ROLE};
+
+use crate::{mariadb, postgres, sqlite};
 
 pub(crate) const DATABASE: &str = "ZKLOCK_TEST_CHILD_DATABASE";
 pub(crate) const LOCKS: &str = "ZKLOCK_TEST_CHILD_LOCKS";

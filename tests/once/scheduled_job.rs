@@ -4,11 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::{Notify, mpsc};
 use zklock::sqlx;
+use zklock_fixtures::{Outcome, soon};
 
-use crate::{
-    sqlite::{create, pool},
-    support::{Outcome, soon},
-};
+use crate::sqlite::{create, pool};
 
 #[allow(dead_code, reason = "its `main` is not called")]
 #[path = "../../examples/scheduled_job.rs"]

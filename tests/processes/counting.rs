@@ -1,13 +1,12 @@
 use std::time::Duration;
 
 use zklock::sqlx;
+use zklock_fixtures::{Outcome, child::Child, size};
 use zklock_testkit::{Signal, ZooKeeper};
 
 use crate::{
-    child::Child,
     roles::{DATABASE, MODE, ROUNDS, SESSION, Shop, URL},
     store::Store,
-    support::{Outcome, size},
 };
 
 on_every_store! {

@@ -11,13 +11,16 @@ use std::{
 use sqlx::{MySqlPool, PgPool, mysql::MySqlPoolOptions, postgres::PgPoolOptions};
 use tokio::task::JoinSet;
 use zklock::{Guard, Locks, LocksBuilder};
+use zklock_fixtures::{
+    Outcome, SOON,
+    child::{Child, hear, say},
+    queued, size, until,
+};
 use zklock_testkit::{Folder, MySql, Proxy, Request, ZooKeeper};
 
 use crate::{
-    child::{Child, hear, say},
     roles::{ROUNDS, SESSION, URL},
     store::Store,
-    support::{Outcome, SOON, queued, size, until},
 };
 
 const PROCESSES: usize = 4;

@@ -1,14 +1,13 @@
 use std::time::{Duration, Instant};
 
 use zklock::{Lock, sqlx};
+use zklock_fixtures::{Outcome, TryUntilAnswered, child::Child, soon};
 use zklock_testkit::Signal;
 
 use crate::{
-    child::Child,
     counting::tables,
     roles::{DATABASE, MODE, SESSION, Shop, URL},
     store::{Storage, Store},
-    support::{Outcome, TryUntilAnswered, soon},
 };
 
 on_every_store! {

@@ -4,13 +4,10 @@
 use std::time::Duration;
 
 use zklock::Error;
+use zklock_fixtures::{Outcome, Problem, queued, soon, until};
 use zklock_testkit::{Postgres, Proxy};
 
-use crate::{
-    counting::tables,
-    roles::Shop,
-    support::{Outcome, Problem, queued, soon, until},
-};
+use crate::{counting::tables, roles::Shop};
 
 /// Long enough that the old holder still considers its lock held after the failover.
 const SESSION: Duration = Duration::from_mins(10);

@@ -1,14 +1,15 @@
 //! Processes that a platform freezes between requests.
+#![allow(clippy::unwrap_used)]
 
 use std::{process::Stdio, time::Duration};
 
+use anyhow::Result;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::Command,
 };
+use zklock_fixtures::{PATIENCE, with_long_limits};
 use zklock_testkit::{Direction, MariaDb, Postgres, Proxy, Redis, Signal, ZooKeeper, send_signal};
-
-use crate::{Outcome, PATIENCE, patient};
 
 const URL: &str = "ZKLOCK_TEST_FROZEN_URL";
 const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,7 +26,7 @@ fn hold(id: &str, column: &str) -> String {
 }
 
 #[tokio::test]
-async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_postgres() -> Outcome {
+async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_postgres() -> Result<()> {
     let server = Postgres::shared().await?;
     let url = server.create_database("frozen").await?;
     let run = async |text: &str| Ok(server.sql(&url, text).await.map(drop)?);
@@ -33,7 +34,7 @@ async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_postgr
 }
 
 #[tokio::test]
-async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_mariadb() -> Outcome {
+async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_mariadb() -> Result<()> {
     let server = MariaDb::shared().await?;
     let url = server.create_database("frozen").await?;
     let run = async |text: &str| Ok(server.sql(&url, text).await.map(drop)?);
@@ -41,7 +42,7 @@ async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_mariad
 }
 
 #[tokio::test]
-async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_redis() -> Outcome {
+async fn g08_a_process_that_runs_only_for_moments_expires_dead_holders_on_redis() -> Result<()> {
     let server = Redis::start(&[]).await?;
     let mut connection = redis::Client::open(server.url())?.get_connection()?;
     let heartbeat = format!("redis.call('HINCRBY', 'zklock:server', 'beat:{HOLDER}', 1)");
@@ -60,15 +61,15 @@ async fn check_expiry(
     url: &str,
     hold: &str,
     heartbeat: &str,
-    mut run: impl AsyncFnMut(&str) -> Outcome,
-) -> Outcome {
+    mut run: impl AsyncFnMut(&str) -> Result<()>,
+) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--exact", "frozen::instance", "--ignored", "--nocapture"]).env(URL, url);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
     let (mut input, mut output) =
         (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()).lines());
     let id = child.id().unwrap();
-    let mut gets_the_lock = async || -> Outcome<bool> {
+    let mut gets_the_lock = async || -> Result<bool> {
         input.write_all(b"\n").await?;
         send_signal(id, Signal::Continue)?;
         loop {
@@ -107,9 +108,9 @@ async fn check_expiry(
 
 #[tokio::test]
 #[ignore = "runs only as a child process of another test"]
-async fn instance() -> Outcome {
+async fn instance() -> Result<()> {
     let Ok(url) = std::env::var(URL) else { return Ok(()) };
-    let locks = patient(&url).session_timeout(SESSION_TIMEOUT).await?;
+    let locks = with_long_limits(&url).session_timeout(SESSION_TIMEOUT).await?;
     while std::io::stdin().read_line(&mut String::new())? > 0 {
         let is_granted = locks.mutex("/job").wait(Duration::ZERO).acquire().await.is_ok();
         locks.flush(PATIENCE).await;
@@ -119,15 +120,16 @@ async fn instance() -> Outcome {
 }
 
 #[tokio::test]
-async fn flush_waits_until_the_store_has_removed_the_released_locks() -> Outcome {
+async fn flush_waits_until_the_store_has_removed_the_released_locks() -> Result<()> {
     let (redis, chroot) = (Redis::start(&[]).await?, ZooKeeper::shared().await?.chroot("flush").await?);
     let postgres = Postgres::shared().await?.create_database("flush").await?;
     let mariadb = MariaDb::shared().await?.create_database("flush").await?;
     for url in [postgres, mariadb, redis.url(), chroot.url()] {
         let proxy = Proxy::start(&url).await?;
         // A new Redis grants no lock for most of a session timeout, so that timeout must be short.
-        let connect =
-            |url: &str| patient(url).session_timeout(Duration::from_secs(10)).connect_timeout(PATIENCE);
+        let connect = |url: &str| {
+            with_long_limits(url).session_timeout(Duration::from_secs(10)).connect_timeout(PATIENCE)
+        };
         let (locks, other) = (connect(&proxy.url(&url)).await?, connect(&url).await?);
         let kept = locks.mutex("/kept").acquire().await?;
         let mut all = vec![("/fair", locks.mutex("/fair")), ("/unfair", locks.mutex("/unfair").fair(false))];

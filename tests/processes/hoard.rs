@@ -3,13 +3,14 @@
 use std::{env, time::Duration};
 
 use tokio::task::JoinSet;
+use zklock_fixtures::{
+    Outcome, SOON,
+    child::{Child, hear, say},
+    patient, soon, until,
+};
 use zklock_testkit::{Signal, ZooKeeper};
 
-use crate::{
-    child::{Child, hear, say},
-    roles::URL,
-    support::{Outcome, SOON, patient, soon, until},
-};
+use crate::roles::URL;
 
 const HELD: usize = 3_000;
 

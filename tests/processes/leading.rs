@@ -15,13 +15,16 @@ use zklock::{
     sqlx::{self, PgConnection},
     zk_lock,
 };
+use zklock_fixtures::{
+    Outcome, Problem,
+    child::{Child, hear, say},
+    until,
+};
 use zklock_testkit::{Direction, Proxy, Signal, send_signal};
 
 use crate::{
-    child::{Child, hear, say},
     roles::{DATABASE, MODE, SESSION, Shop, URL},
     store::{Storage, Store},
-    support::{Outcome, Problem, until},
 };
 
 on_every_store! {

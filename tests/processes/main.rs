@@ -1,9 +1,6 @@
 //! Tests with several real processes that share one database, with their locks in any store. The
 //! contents of the database show whether they behaved correctly.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 /// Defines a test for each case on every store that processes can share. A case is a function that
 /// takes a `Store`.
 macro_rules! on_every_store {
@@ -17,19 +14,20 @@ macro_rules! on_every_store {
     ($module:ident: $store:ident, $($case:ident)+) => {
         mod $module {
             $(#[tokio::test(flavor = "multi_thread")]
-            async fn $case() -> crate::support::Outcome {
+            async fn $case() -> zklock_fixtures::Outcome {
                 super::$case(crate::store::Store::$store).await
             })+
         }
     };
 }
 
-mod child;
 mod counting;
 mod crowd;
 mod dying;
 mod failover;
 mod forms;
+#[cfg(unix)]
+mod frozen;
 mod hoard;
 mod leading;
 mod moving;

@@ -4,14 +4,17 @@ use std::{env, time::Duration};
 
 use sqlx::PgConnection;
 use zklock::{Error, Locks, zk_lock};
+use zklock_fixtures::{
+    Outcome, Problem,
+    child::{Child, hear, say},
+    size, soon,
+};
 use zklock_testkit::ZooKeeper;
 
 use crate::{
-    child::{Child, hear, say},
     counting::tables,
     roles::{DATABASE, MODE, Shop, URL},
     store::Store,
-    support::{Outcome, Problem, size, soon},
 };
 
 const SESSION: Duration = Duration::from_secs(30);

@@ -12,13 +12,13 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
-
-use crate::{
+use zklock_fixtures::{
+    Outcome, Problem,
     child::{ROLE, hear, say},
-    crowd, forms, hoard, leading, moving,
-    support::{Outcome, Problem, soon},
-    transfers,
+    soon,
 };
+
+use crate::{crowd, forms, hoard, leading, moving, transfers};
 
 #[test]
 #[ignore = "the entry point of a child process"]

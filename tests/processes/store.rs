@@ -1,6 +1,5 @@
+use zklock_fixtures::Outcome;
 use zklock_testkit::{Chroot, Folder, MariaDb, Postgres, Redis, ZooKeeper};
-
-use crate::support::Outcome;
 
 /// The store in which a test keeps its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

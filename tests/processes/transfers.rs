@@ -11,12 +11,15 @@ use zklock::{
     sqlx::{self, PgConnection},
     zk_lock,
 };
+use zklock_fixtures::{
+    Outcome, Problem, Random,
+    child::{Child, say},
+    size,
+};
 
 use crate::{
-    child::{Child, say},
     roles::{DATABASE, SESSION, Shop, URL},
     store::Store,
-    support::{Outcome, Problem, Random, size},
 };
 
 on_every_store! {

@@ -4,9 +4,8 @@
 use std::fmt::Write;
 
 use zklock::{Error, Locks};
+use zklock_fixtures::log;
 use zklock_testkit::{Folder, Postgres};
-
-use crate::support::{collect_log, logged};
 
 #[tokio::test]
 async fn blanks_and_an_upper_case_scheme_lead_to_the_same_locks() {
@@ -30,14 +29,14 @@ async fn blanks_and_an_upper_case_scheme_lead_to_the_same_locks() {
 #[cfg(unix)]
 #[tokio::test]
 async fn an_existing_lock_file_with_a_line_break_in_its_name_stays_in_use() {
-    collect_log();
+    log::start();
     let folder = Folder::create("line-break").unwrap();
     let file = folder.path().join("old.db");
     let old = Locks::connect(&format!("sqlite:{}%0A", file.display())).await.unwrap();
     let _guard = old.mutex("/a").timeout(None).acquire().await.unwrap();
     let new = Locks::connect(&format!("sqlite:{}\n", file.display())).await.unwrap();
     assert_eq!(new.inspect("/a").await.unwrap().len(), 1);
-    assert_eq!(logged(&["old.db", "line break"]), 1);
+    assert_eq!(log::count(&["old.db", "line break"]), 1);
 }
 
 #[test]
@@ -60,7 +59,7 @@ fn the_error_names_the_mistake() {
 
 #[tokio::test]
 async fn a_password_is_never_shown() {
-    collect_log();
+    log::start();
     let host = format!("127.0.0.1:{}", Postgres::shared().await.unwrap().port().unwrap());
     for url in [
         format!("{host},password=hunter2,ssl=True"),
@@ -80,5 +79,5 @@ async fn a_password_is_never_shown() {
         write!(text, " {error} {error:?}").unwrap();
         assert!(!text.contains("hunter2"), "{text}");
     }
-    assert_eq!(logged(&["hunter2"]), 0);
+    assert_eq!(log::count(&["hunter2"]), 0);
 }

@@ -11,6 +11,7 @@ use zklock::{
     sqlx::{self, SqliteConnection, SqlitePool},
     zk_lock,
 };
+use zklock_fixtures::empty;
 
 async fn extract(headers: &[&[u8]]) -> Result<IdempotencyKey, Error> {
     extract_as(headers).await
@@ -85,7 +86,7 @@ impl From<f64> for Amount {
 
 #[tokio::test]
 async fn g14_once_repeats_the_responses_of_axum() -> Result<()> {
-    let (url, _database) = crate::sqlite::database().await?;
+    let (url, _database) = empty::sqlite().await?;
     let pool = SqlitePool::connect(&url).await?;
     let locks = Locks::builder("memory:").pool(pool.clone()).default_timeout(None).await?;
     macro_rules! check {

@@ -8,9 +8,10 @@ use zklock::{
     sqlx::{PgConnection, PgPool},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Postgres, Proxy};
 
-use crate::support::{DEADLINE, soon};
+use crate::support::soon;
 
 #[zk_lock(path = "/orders/1", timeout = "1m", locks = locks, transactional)]
 async fn write(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
@@ -21,7 +22,7 @@ async fn write(locks: &Locks, #[tx] _tx: &mut PgConnection) -> Result<(), Error>
 async fn a_closed_pool_is_not_retryable() {
     let url = Postgres::shared().await.unwrap().create_database("closed_pool").await.unwrap();
     let pool = PgPool::connect(&url).await.unwrap();
-    let locks = Locks::database(pool.clone()).connect_timeout(DEADLINE).await.unwrap();
+    let locks = Locks::database(pool.clone()).connect_timeout(PATIENCE).await.unwrap();
     write(&locks).await.unwrap();
     pool.close().await;
     let error = write(&locks).await.unwrap_err();
@@ -77,14 +78,14 @@ async fn g14_a_once_call_that_is_lost_in_an_outage_can_be_repeated() {
     let pool = PgPool::connect(&proxy.url(&url)).await.unwrap();
     let locks = Locks::database(pool)
         .session_timeout(Duration::from_secs(4))
-        .connect_timeout(DEADLINE)
+        .connect_timeout(PATIENCE)
         .await
         .unwrap();
     let error = soon(book(&locks, "k", Some(&proxy))).await.unwrap_err();
     assert!(matches!(error, Error::Lost { .. }) && error.http_status() == 503, "{error:?}");
     assert!(!error.to_string().contains("reply to COMMIT"), "{error}");
     let other =
-        Locks::database(PgPool::connect(&url).await.unwrap()).connect_timeout(DEADLINE).await.unwrap();
+        Locks::database(PgPool::connect(&url).await.unwrap()).connect_timeout(PATIENCE).await.unwrap();
     assert_eq!(soon(book(&other, "k", None)).await.unwrap(), 7);
 }
 

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use zklock::{Error, Health, Locks};
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Postgres, Proxy, Redis, ZooKeeper};
 
-use crate::support::{DEADLINE, Events, soon, until};
+use crate::support::{Events, soon, until};
 
 /// Starts a lazy `Locks` while `url` is unreachable, and then lets the server come, go and return.
 async fn follows_the_server(url: &str) {
@@ -70,7 +71,7 @@ async fn a_lost_session_is_reported() {
     let url = server.create_database("session_lost").await.unwrap();
     let events = Events::default();
     // This session timeout is long enough that a stall of the machine does not lose a second session.
-    let builder = Locks::builder(&url).session_timeout(Duration::from_secs(12)).connect_timeout(DEADLINE);
+    let builder = Locks::builder(&url).session_timeout(Duration::from_secs(12)).connect_timeout(PATIENCE);
     let locks = builder.observer(events.clone()).await.unwrap();
     server.sql(&url, "DELETE FROM zklock_session").await.unwrap();
     until("the event", || events.count("SessionLost") == 1).await;

@@ -5,10 +5,10 @@ use zklock::{
     Error, Locks,
     sqlx::{self, PgPool},
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::Postgres;
 
 use self::example::Account;
-use crate::support::DEADLINE;
 
 #[allow(dead_code, reason = "its `main` is not called")]
 #[path = "../../examples/hot_account.rs"]
@@ -27,7 +27,7 @@ async fn bank() -> PgPool {
 
 async fn instance(pool: &PgPool) -> (Locks, Account) {
     let locks =
-        Locks::database(pool.clone()).connect_timeout(DEADLINE).default_timeout(DEADLINE).await.unwrap();
+        Locks::database(pool.clone()).connect_timeout(PATIENCE).default_timeout(PATIENCE).await.unwrap();
     (locks.clone(), Account::open(locks, 1))
 }
 

@@ -5,38 +5,39 @@ use std::{sync::mpsc, time::Duration};
 
 use anyhow::Context as _;
 use zklock::{Locks, LostReason};
+use zklock_fixtures::{PATIENCE, log};
 use zklock_testkit::{Postgres, Proxy};
 
-use crate::support::{DEADLINE, Events, candidate, collect_log, logged, soon, until};
+use crate::support::{Events, candidate, soon, until};
 
 #[tokio::test]
 async fn the_log_says_why_no_work_is_done() {
-    collect_log();
+    log::start();
     let locks = Locks::memory();
     soon(candidate(&locks, "no-slash").0).await.unwrap().unwrap_err();
-    assert_eq!(logged(&["ERROR", "no-slash"]), 1);
+    assert_eq!(log::count(&["ERROR", "no-slash"]), 1);
     tokio::spawn(locks.lead("/mailer", |_| async {
         Err::<(), _>(std::io::Error::other("the root cause")).context("the context")?;
         Ok(())
     }));
-    until("the failure", || logged(&["/mailer", "the context: the root cause"]) > 0).await;
+    until("the failure", || log::count(&["/mailer", "the context: the root cause"]) > 0).await;
 }
 
 /// With a growing pause, twelve failed attempts would take more than six minutes.
 #[tokio::test]
 async fn an_outage_does_not_lengthen_the_pause_before_the_next_election() {
-    collect_log();
+    log::start();
     let url = Postgres::shared().await.unwrap().create_database("lead_outage").await.unwrap();
     let proxy = Proxy::start(&url).await.unwrap();
     let events = Events::default();
     let builder =
-        Locks::builder(&proxy.url(&url)).session_timeout(Duration::from_secs(2)).connect_timeout(DEADLINE);
+        Locks::builder(&proxy.url(&url)).session_timeout(Duration::from_secs(2)).connect_timeout(PATIENCE);
     let locks = builder.outage_wait(Duration::from_millis(10)).observer(events.clone()).await.unwrap();
     proxy.refuse();
     proxy.cut();
     let (_task, mut terms) = candidate(&locks, "/after-outage");
     until("twelve attempts", || events.count("waited and unavailable") >= 12).await;
-    assert_eq!(logged(&["/after-outage", "could not join"]), 1);
+    assert_eq!(log::count(&["/after-outage", "could not join"]), 1);
     proxy.heal().unwrap();
     soon(terms.recv()).await.unwrap();
 }
@@ -56,10 +57,10 @@ async fn hung_leader(locks: &Locks, path: &'static str) -> (zklock::Term, mpsc::
 
 #[tokio::test]
 async fn a_hung_leader_is_logged_and_keeps_leading_without_a_limit() {
-    collect_log();
+    log::start();
     let locks = Locks::builder("memory:").session_timeout(Duration::from_secs(1)).await.unwrap();
     let (term, unblock) = hung_leader(&locks, "/hung").await;
-    until("the error", || logged(&["path=/hung", "not being polled"]) > 0).await;
+    until("the error", || log::count(&["path=/hung", "not being polled"]) > 0).await;
     assert!(term.is_leading());
     drop(unblock);
     soon(locks.close()).await;

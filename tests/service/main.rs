@@ -1,14 +1,20 @@
-//! Tests of what a service needs in order to be operated: truthful errors, forgiving addresses,
-//! health, metrics, leadership and a graceful shutdown.
+//! Tests of what a service needs around its calls: truthful errors, forgiving addresses, health,
+//! metrics, spans, leadership, a graceful shutdown, and the tools for its own tests.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod addresses;
+mod axum_types;
 mod errors;
 mod health;
 mod hot_account;
+mod jobs;
 mod leading;
 mod observing;
 mod production_service;
 mod retrying;
+mod runtimes;
 mod shutdown;
+mod spans;
+mod spring;
 mod support;
+mod testing;

@@ -1,6 +1,6 @@
 //! Follows `examples/production_service.rs` from its start to its shutdown.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -8,13 +8,12 @@ use tokio::{
     sync::oneshot,
 };
 use zklock::sqlx::{self, PgPool};
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Postgres, Proxy, wait_until};
 
 #[allow(dead_code, reason = "its `main` is not called")]
 #[path = "../../examples/production_service.rs"]
 mod example;
-
-const DEADLINE: Duration = Duration::from_mins(1);
 
 /// This is one test, because the service installs the recorder of the whole process.
 #[tokio::test]
@@ -33,7 +32,7 @@ async fn the_service_starts_before_its_database_and_finishes_its_requests_at_shu
         assert_eq!((early.status, early.may_retry), (503, true));
         proxy.heal().unwrap();
         let is_ready = async || send(service, "GET /ready", "").await.status == 200;
-        wait_until(DEADLINE, "readiness", is_ready).await.unwrap();
+        wait_until(PATIENCE, "readiness", is_ready).await.unwrap();
 
         books_each_key_once(service).await;
         retries_a_failed_commit(service, &pool).await;
@@ -42,12 +41,12 @@ async fn the_service_starts_before_its_database_and_finishes_its_requests_at_shu
     let proxied = proxy.url(&url);
     let server = example::serve(&proxied, listener, async { stopped.await.unwrap() });
     let (outcome, ()) =
-        tokio::time::timeout(2 * DEADLINE, async { tokio::join!(server, client) }).await.unwrap();
+        tokio::time::timeout(2 * PATIENCE, async { tokio::join!(server, client) }).await.unwrap();
     outcome.unwrap();
 
     let balance: i64 = sqlx::query_scalar("SELECT cents FROM accounts").fetch_one(&pool).await.unwrap();
     assert_eq!(balance, 55);
-    wait_until(DEADLINE, "all connections to close", async || proxy.connections() == 0).await.unwrap();
+    wait_until(PATIENCE, "all connections to close", async || proxy.connections() == 0).await.unwrap();
 }
 
 async fn books_each_key_once(service: SocketAddr) {
@@ -94,10 +93,10 @@ async fn finishes_a_running_request(service: SocketAddr, pool: &PgPool, stop: on
         let query = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() \
                        AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO accounts%')";
         let is_blocked = async || sqlx::query_scalar::<_, bool>(query).fetch_one(pool).await.unwrap();
-        wait_until(DEADLINE, "the payment to block", is_blocked).await.unwrap();
+        wait_until(PATIENCE, "the payment to block", is_blocked).await.unwrap();
         stop.send(()).unwrap();
         let is_closed = async || TcpStream::connect(service).await.is_err();
-        wait_until(DEADLINE, "the listener to close", is_closed).await.unwrap();
+        wait_until(PATIENCE, "the listener to close", is_closed).await.unwrap();
         blocker.rollback().await.unwrap();
     });
     assert_eq!(response.body, "the balance is 55");

@@ -1,8 +1,6 @@
 //! Runs zklock on every kind of tokio runtime, and without one. This works because zklock does its
 //! background work on its own thread.
 
-mod support;
-
 use std::{
     fs,
     future::Future,
@@ -19,23 +17,24 @@ use std::{
 
 use tokio::runtime::{Builder, Runtime};
 use zklock::{Error, Locks, LostReason, zk_lock};
+use zklock_fixtures::{
+    DropAt, Failure, Outcome, SOON, TryUntilAnswered, World, alone, poll_times, queued, soon, until,
+};
 use zklock_testkit::{Proxy, ZooKeeper, until_answered};
-
-use self::support::{Outcome, SOON, TryUntilAnswered, World, alone, queued, soon, until};
 
 /// Defines a test for each case, in memory and on ZooKeeper.
 macro_rules! on_every_backend {
     ($($case:ident)+) => {
         mod memory {
             $(#[test]
-            fn $case() -> crate::Outcome {
-                crate::$case(&crate::multi_thread(2)?.block_on(crate::World::memory())?)
+            fn $case() -> super::Outcome {
+                super::$case(&super::multi_thread(2)?.block_on(super::World::memory())?)
             })+
         }
         mod zookeeper {
             $(#[test]
-            fn $case() -> crate::Outcome {
-                crate::$case(&crate::multi_thread(2)?.block_on(crate::World::zookeeper())?)
+            fn $case() -> super::Outcome {
+                super::$case(&super::multi_thread(2)?.block_on(super::World::zookeeper())?)
             })+
         }
     };
@@ -195,7 +194,7 @@ fn g06_a_grant_that_is_never_polled_is_reaped(world: &World) -> Outcome {
             // Block the runtime's only thread, as unrelated code might.
             let _ = blocking.send(());
             let _ = waits.recv();
-            Ok::<_, support::Failure>(soon("the late grant", waiting).await?)
+            Ok::<_, Failure>(soon("the late grant", waiting).await?)
         })
     });
     is_queueing.recv_timeout(SOON)?;
@@ -241,7 +240,7 @@ fn g01_blocked_workers_neither_lose_the_session_nor_stop_the_reaper(world: &Worl
             });
         }
         tokio::task::spawn_blocking(move || start.wait()).await?;
-        Ok::<_, support::Failure>(kept)
+        Ok::<_, Failure>(kept)
     })?;
 
     current_thread()?.block_on(async {
@@ -335,8 +334,7 @@ fn g05_a_guard_is_released_on_another_thread_and_outside_of_runtimes(world: &Wor
     let runtime = current_thread()?;
     // Release the guard on a different runtime from the one that acquired it.
     let guard = runtime.block_on(locks.mutex("/a").timeout(None).acquire())?;
-    let released =
-        thread::spawn(move || current_thread()?.block_on(guard.release()).map_err(support::Failure::from));
+    let released = thread::spawn(move || current_thread()?.block_on(guard.release()).map_err(Failure::from));
     released.join().map_err(|_| "the release panicked")??;
     drop(runtime.block_on(other.mutex("/a").try_until_answered())?.expect("free after a release"));
     // Drop the guard on a plain thread, after its runtime has shut down.
@@ -374,7 +372,7 @@ fn g05_a_guard_works_after_its_handle_is_dropped(world: &World) -> Outcome {
 /// Runs in its own process with its own server, so that other tests do not affect the counts.
 #[test]
 fn ten_runtimes_leak_no_threads_sockets_or_sessions() -> Outcome {
-    if !alone("ten_runtimes_leak_no_threads_sockets_or_sessions") {
+    if !alone() {
         return Ok(());
     }
     let watch = multi_thread(1)?;
@@ -407,7 +405,7 @@ fn ten_runtimes_leak_no_threads_sockets_or_sessions() -> Outcome {
     let runtime = multi_thread(2)?;
     runtime.block_on(async {
         for polls in 0..6 {
-            support::poll_times(polls, support::DropAt::Once, Locks::connect(&url)).await.transpose()?;
+            poll_times(polls, DropAt::Once, Locks::connect(&url)).await.transpose()?;
         }
         Ok::<_, Error>(())
     })?;
@@ -458,7 +456,7 @@ async fn counts(zookeeper: &ZooKeeper) -> Outcome<Counts> {
 /// reaper must keep working.
 #[test]
 fn g06_a_panicking_subscriber_does_not_stop_the_reaper() -> Outcome {
-    if !alone("g06_a_panicking_subscriber_does_not_stop_the_reaper") {
+    if !alone() {
         return Ok(());
     }
     let panics = Arc::new(AtomicUsize::new(0));
@@ -486,7 +484,7 @@ fn g06_a_panicking_subscriber_does_not_stop_the_reaper() -> Outcome {
 /// reconnect.
 #[test]
 fn a_subscriber_that_panics_does_not_end_the_session() -> Outcome {
-    if !alone("a_subscriber_that_panics_does_not_end_the_session") {
+    if !alone() {
         return Ok(());
     }
     let panics = Arc::new(AtomicUsize::new(0));

@@ -1,4 +1,7 @@
 //! Tests of the `tracing` spans of calls, and of the `outcome` field in them.
+//!
+//! Each test runs in its own process. `tracing` remembers for the whole process whether a span is
+//! wanted, so a call in a test without a subscriber could turn the span off.
 
 use std::{
     fmt::Debug,
@@ -18,8 +21,7 @@ use zklock::{
     sqlx::{self, SqliteConnection, SqlitePool, raw_sql, sqlite::SqlitePoolOptions},
     zk_lock,
 };
-
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+use zklock_fixtures::{Outcome, alone};
 
 /// Collects the recorded values of the `outcome` field, in order.
 #[derive(Clone, Default)]
@@ -76,6 +78,9 @@ async fn pool() -> sqlx::Result<SqlitePool> {
 
 #[tokio::test]
 async fn each_call_records_its_outcome_in_its_span() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
     let seen = Outcomes::default();
     let _subscriber = tracing_subscriber::registry().with(seen.clone()).set_default();
     let locks = Locks::builder("memory:").pool(pool().await?).connect().await?;
@@ -134,6 +139,9 @@ async fn instrumented_below(locks: &Locks) -> Result<(), Error> {
 /// includes the wait.
 #[tokio::test]
 async fn a_span_below_the_annotation_contains_the_wait() -> Outcome {
+    if !alone() {
+        return Ok(());
+    }
     let seen = Spans::default();
     let _subscriber = tracing_subscriber::registry().with(seen.clone()).set_default();
     let locks = Locks::memory();

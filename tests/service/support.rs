@@ -1,52 +1,18 @@
-//! Deadlines, a log that tests can read, and an observer that remembers its events.
+//! Deadlines, an observer that remembers its events, and a candidate for a leader election.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, Once},
-    time::Duration,
-};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::mpsc;
 use zklock::{Error, Event, Locks, Observer, Term};
-
-pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
+use zklock_fixtures::PATIENCE;
 
 /// Awaits `future`, and fails the test if that takes longer than the deadline.
 pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, future).await.expect("the deadline passed")
+    tokio::time::timeout(PATIENCE, future).await.expect("the deadline passed")
 }
 
 pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    zklock_testkit::wait_until(DEADLINE, what, async || condition()).await.unwrap();
-}
-
-static LOG: Mutex<Vec<u8>> = Mutex::new(Vec::new());
-
-struct Log;
-
-impl io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        LOG.lock().unwrap().write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Starts to collect warnings and errors. The subscriber is global, because zklock also logs from
-/// its own thread, so tests must look for text that only they produce.
-pub(crate) fn collect_log() {
-    static INSTALL: Once = Once::new();
-    INSTALL.call_once(|| {
-        tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(|| Log).init();
-    });
-}
-
-/// Returns the number of log lines that contain all of `words`.
-pub(crate) fn logged(words: &[&str]) -> usize {
-    let log = String::from_utf8_lossy(&LOG.lock().unwrap()).into_owned();
-    log.lines().filter(|line| words.iter().all(|word| line.contains(word))).count()
+    zklock_testkit::wait_until(PATIENCE, what, async || condition()).await.unwrap();
 }
 
 /// An observer that describes each event in one line.

@@ -1,10 +1,12 @@
 use std::env;
 
-use crate::{
+use zklock_fixtures::{
+    Outcome, SOON,
     child::{Child, ROLE, hear, say},
-    scene::{Scene, take},
-    support::{Outcome, SOON, patient},
+    patient,
 };
+
+use crate::zookeeper::scene::{Scene, take};
 
 const URL: &str = "ZKLOCK_TEST_CHILD_URL";
 

@@ -4,11 +4,12 @@
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
+#[path = "cases/mariadb.rs"]
 mod mariadb;
 mod mysql;
+#[path = "cases/pgbouncer.rs"]
 mod pgbouncer;
+#[path = "cases/postgres.rs"]
 mod postgres;
+#[path = "cases/sqlite.rs"]
 mod sqlite;

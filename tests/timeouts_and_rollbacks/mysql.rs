@@ -10,9 +10,8 @@ use zklock::{
     },
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, soon};
 use zklock_testkit::{MariaDb, MySql};
-
-use crate::support::{Outcome, Problem, soon};
 
 /// Repeats the MariaDB tests on MySQL.
 #[tokio::test]

@@ -1,4 +1,6 @@
 //! zklock on servers that require TLS and a password.
+//!
+//! These tests have a process of their own, because they search the most detailed log for passwords.
 
 #![allow(clippy::unwrap_used, reason = "the helpers of a test should fail where the problem occurs")]
 
@@ -7,39 +9,18 @@ mod mysql;
 mod postgres;
 mod zookeeper;
 
-use std::{
-    io,
-    sync::{Mutex, Once},
-    time::Duration,
-};
+use std::time::Duration;
 
 use zklock::{Error, Locks, LocksBuilder};
+use zklock_fixtures::log;
 use zklock_testkit::SECURED_PASSWORD;
 
 /// How long a test waits for an event before it fails.
 const DEADLINE: Duration = Duration::from_mins(2);
 
-static LOG: Mutex<Vec<u8>> = Mutex::new(Vec::new());
-
-struct Log;
-
-impl io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        LOG.lock().unwrap().extend(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 /// Returns a builder with generous time limits. From now on, the events of all crates are logged.
 fn builder(url: &str) -> LocksBuilder {
-    static INSTALL: Once = Once::new();
-    INSTALL.call_once(|| {
-        tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE).with_writer(|| Log).init();
-    });
+    log::start_at(tracing::Level::TRACE);
     Locks::builder(url)
         .connect_timeout(DEADLINE)
         .session_timeout(Duration::from_mins(1))
@@ -58,7 +39,7 @@ async fn expect_mistake(url: &str, cause: &str) -> Error {
         let shown = format!("{error} {error:?} {:?}", builder(url));
         assert!(!shown.contains(SECURED_PASSWORD), "{shown}");
     }
-    assert!(!String::from_utf8_lossy(&LOG.lock().unwrap()).contains(SECURED_PASSWORD));
+    assert_eq!(log::count(&[SECURED_PASSWORD]), 0);
     connecting
 }
 

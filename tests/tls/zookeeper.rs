@@ -8,11 +8,12 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 use zklock::{Acl, Error};
+use zklock_fixtures::log;
 use zklock_testkit::{
     Certificates, SECURED_PASSWORD, SecuredZooKeeper, ZooKeeper, until_answered, wait_until,
 };
 
-use crate::{DEADLINE, LOG, builder, expect_mistake, without};
+use crate::{DEADLINE, builder, expect_mistake, without};
 
 #[tokio::test]
 async fn locks_work_and_mistakes_are_named() {
@@ -38,8 +39,7 @@ async fn a_candidate_outlasts_a_missing_permission() {
         let _ = sender.send(());
         std::future::pending()
     }));
-    let is_logged =
-        || String::from_utf8_lossy(&LOG.lock().unwrap()).contains("could not join the leader election");
+    let is_logged = || log::count(&["could not join the leader election"]) > 0;
     wait_until(DEADLINE, "a refusal", async || is_logged() || candidate.is_finished()).await.unwrap();
     server.set_permissions(chroot.path(), "rwcda").await.unwrap();
     tokio::time::timeout(DEADLINE, terms.recv()).await.unwrap().expect("the candidate has left the election");
@@ -49,8 +49,7 @@ async fn a_candidate_outlasts_a_missing_permission() {
 #[tokio::test]
 async fn a_chroot_that_resembles_an_option_is_accepted_with_a_warning() {
     drop(builder("zk://zookeeper.invalid/shop&tls=true").admin().unwrap());
-    let log = String::from_utf8_lossy(&LOG.lock().unwrap()).into_owned();
-    assert!(log.contains("That text is part of the chroot"));
+    assert!(log::count(&["That text is part of the chroot"]) > 0);
 }
 
 async fn services_exclude_each_other(zookeeper: &SecuredZooKeeper) {

@@ -1,26 +1,26 @@
 //! The fence row of any path in a list proves the outcome of a COMMIT whose reply was lost.
 
+use anyhow::Result;
 use zklock::{
     Locks,
     sqlx::{self, MySqlConnection, MySqlPool},
     zk_lock,
 };
+use zklock_fixtures::with_long_limits;
 use zklock_testkit::{MariaDb, Proxy, Request};
 
-use crate::{Outcome, patient};
-
 #[zk_lock(path = ["/accounts/1", "/accounts/2"], locks = locks, transactional)]
-async fn transfer(locks: &Locks, work: impl FnOnce() + Send, #[tx] _tx: &mut MySqlConnection) -> Outcome {
+async fn transfer(locks: &Locks, work: impl FnOnce() + Send, #[tx] _tx: &mut MySqlConnection) -> Result<()> {
     work();
     Ok(())
 }
 
 #[tokio::test]
-async fn g12_a_commit_is_reported_although_the_next_holder_has_the_first_row() -> Outcome {
+async fn g12_a_commit_is_reported_although_the_next_holder_has_the_first_row() -> Result<()> {
     for has_committed in [true, false] {
         let url = MariaDb::shared().await?.create_database("proof").await?;
         let (proxy, pool) = (Proxy::start(&url).await?, MySqlPool::connect(&url).await?);
-        let locks = patient(&url).pool(MySqlPool::connect(&proxy.url(&url)).await?).await?;
+        let locks = with_long_limits(&url).pool(MySqlPool::connect(&proxy.url(&url)).await?).await?;
         let (send, rule) = tokio::sync::oneshot::channel();
         let hold_reply = || drop(send.send(proxy.hold_reply(Request::Commit, 1)));
         let next_holder = async {

@@ -1,10 +1,13 @@
+use zklock_fixtures::Outcome;
 use zklock_testkit::MySql;
 
-use crate::support::Outcome;
-
-/// Repeats the MariaDB tests on MySQL.
+/// Repeats the MariaDB tests of routes and of waiting on MySQL.
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
 async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
-    Ok(MySql::repeat("mariadb::", &[]).await?)
+    // The other cases run only on MariaDB, and some of them use its settings.
+    for cases in ["forms", "routes", "two_writers", "waiting"] {
+        MySql::repeat(&format!("mariadb::{cases}::"), &[]).await?;
+    }
+    Ok(())
 }

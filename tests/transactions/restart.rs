@@ -1,10 +1,6 @@
 use zklock::sqlx::{self, PgConnection, PgPool};
+use zklock_fixtures::{Outcome, Problem, log, patient, soon};
 use zklock_testkit::Postgres;
-
-use crate::{
-    log,
-    support::{Outcome, Problem, patient, soon},
-};
 
 #[tokio::test]
 async fn a_restart_of_the_database_is_logged_once_and_not_blamed_on_the_body() -> Outcome {

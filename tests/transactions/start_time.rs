@@ -1,14 +1,14 @@
 //! PostgreSQL's `now()` does not go back from one holder of a path to the next.
 
+use anyhow::Result;
 use tokio::sync::oneshot;
 use zklock::{
     Locks,
     sqlx::{self, PgConnection, PgPool},
     zk_lock,
 };
+use zklock_fixtures::{PATIENCE, with_long_limits};
 use zklock_testkit::{Direction, Postgres, Proxy, wait_until};
-
-use crate::{Outcome, PATIENCE, patient};
 
 /// Returns `now()` in microseconds, and the settings of the transaction if it has transaction locks.
 #[zk_lock(path = ["/accounts/{id}" for id in ids], fair = false, locks = locks, transactional)]
@@ -17,7 +17,7 @@ async fn book(
     ids: &[u32],
     work: impl Future<Output = ()>,
     #[tx] tx: &mut PgConnection,
-) -> Outcome<(i64, Option<String>)> {
+) -> Result<(i64, Option<String>)> {
     work.await;
     let about = "SELECT (extract(epoch FROM now()) * 1000000)::int8, \
                  (SELECT string_agg(name || setting, ' ' ORDER BY name) FROM pg_settings \
@@ -26,12 +26,12 @@ async fn book(
 }
 
 #[tokio::test]
-async fn g04_a_call_that_is_overtaken_after_begin_has_the_later_time() -> Outcome {
+async fn g04_a_call_that_is_overtaken_after_begin_has_the_later_time() -> Result<()> {
     let server = Postgres::shared().await?;
     let url = server.create_database("start_time").await?;
     let (proxy, pool) = (Proxy::start(&url).await?, PgPool::connect(&url).await?);
-    let slow = patient(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
-    let fast = patient(&url).pool(pool.clone()).await?;
+    let slow = with_long_limits(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
+    let fast = with_long_limits(&url).pool(pool.clone()).await?;
     book(&slow, &[0], async {}).await?;
     let count =
         async |query: &'static str| sqlx::query_scalar::<_, i64>(query).fetch_one(&pool).await.unwrap();
@@ -76,14 +76,14 @@ async fn g04_a_call_that_is_overtaken_after_begin_has_the_later_time() -> Outcom
 }
 
 #[tokio::test]
-async fn g08_a_holder_that_began_again_is_named_and_can_be_broken_or_expired() -> Outcome {
+async fn g08_a_holder_that_began_again_is_named_and_can_be_broken_or_expired() -> Result<()> {
     for is_broken in [true, false] {
         let server = Postgres::shared().await?;
         let url = server.create_database("start_time").await?;
         let heartbeats = Proxy::start(&url).await?;
-        let holder = patient(&heartbeats.url(&url)).identity("holder").default_timeout(None);
+        let holder = with_long_limits(&heartbeats.url(&url)).identity("holder").default_timeout(None);
         let holder = holder.session_timeout(PATIENCE * 10).pool(PgPool::connect(&url).await?).await?;
-        let other = patient(&url).await?;
+        let other = with_long_limits(&url).await?;
         book(&holder, &[1], async {}).await?;
         let take_over = async || {
             if other.inspect("/accounts/1").await?[0].name != "transaction" {
@@ -128,12 +128,12 @@ const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks JOIN pg_database d O
                               WHERE locktype = 'advisory' AND datname = current_database()";
 
 #[tokio::test]
-async fn g01_a_call_begins_again_once_after_the_clock_stepped_back_and_keeps_its_locks() -> Outcome {
+async fn g01_a_call_begins_again_once_after_the_clock_stepped_back_and_keeps_its_locks() -> Result<()> {
     let server = Postgres::shared().await?;
     let url = server.create_database("start_time").await?;
     let proxy = Proxy::start(&url).await?;
-    let locks = patient(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
-    let other = patient(&url).await?;
+    let locks = with_long_limits(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
+    let other = with_long_limits(&url).await?;
     book(&locks, &[1], async {}).await?;
     for (step, expected) in [("0", 1), ("1 day", 2)] {
         let is_counted = async || {

@@ -7,9 +7,8 @@ use zklock::{
     Error, Locks,
     sqlx::{MySqlConnection, MySqlPool, PgPool, SqlitePool, raw_sql},
 };
+use zklock_fixtures::log;
 use zklock_testkit::{MariaDb, Postgres};
-
-use crate::log;
 
 const LONG: Duration = Duration::from_mins(5);
 

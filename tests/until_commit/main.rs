@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod attribute;
+mod caveats;
 mod concurrent;
 mod joined;
 mod libraries;
@@ -13,8 +14,6 @@ mod reentry;
 mod results;
 mod retrying;
 mod setups;
-#[path = "../support/size.rs"]
-mod size;
 mod suite;
 mod world;
 

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use zklock::{Error, Locks, SqlError, SqlTransaction as _, zk_lock};
+use zklock_fixtures::size;
 use zklock_testkit::{PgBouncer, Request, Signal, wait_until};
 
 use crate::{
     libraries::{Library, Tx},
     process::Holder,
-    size::size,
     world::{LONG, Store, World, lock, try_lock},
 };
 

@@ -1,31 +1,29 @@
-use std::{env, process::Command};
+use std::{env, process::Command, thread};
 
 const ALONE: &str = "ZKLOCK_TEST_ALONE";
 
-/// Runs the test `name` in its own process, away from the threads, sockets and children of other
-/// tests.
+/// Runs the current test in its own process, away from the threads, sockets, logs and children of
+/// other tests. Call this on the test's own thread.
 ///
 /// Returns `true` in that child process, where the caller should go on to run the test. In the
-/// parent it waits for the child and returns `false`.
-///
-/// # Panics
-///
-/// Panics if the test fails in the child process.
-pub(crate) fn alone(name: &str) -> bool {
-    if !is_alone(name) {
-        run_alone(name, &[]);
+/// parent it waits for the child and returns `false`, or panics if the test has failed there.
+pub fn alone() -> bool {
+    if !is_alone() {
+        run_alone(&[]);
     }
-    is_alone(name)
+    is_alone()
 }
 
-/// Returns whether this is the child process that was started for the test `name`.
-pub(crate) fn is_alone(name: &str) -> bool {
-    env::var(ALONE).is_ok_and(|alone| alone == name)
+/// Returns whether this is the child process that was started for a single test.
+pub fn is_alone() -> bool {
+    env::var_os(ALONE).is_some()
 }
 
-/// Runs the test `name` in a child process with additional environment variables, and panics if the
+/// Runs the current test in a child process with additional environment variables, and panics if the
 /// test fails.
-pub(crate) fn run_alone(name: &str, variables: &[(&str, &str)]) {
+pub fn run_alone(variables: &[(&str, &str)]) {
+    let thread = thread::current();
+    let name = thread.name().expect("the test harness names a thread after its test");
     let program = env::current_exe().expect("a test is a program");
     let run = Command::new(program)
         .args(["--exact", name, "--nocapture"])

@@ -1,3 +1,5 @@
+//! Child processes that a test talks to, pauses and kills.
+
 use std::{
     env,
     io::{BufRead, BufReader, Write},
@@ -9,24 +11,26 @@ use std::{
 
 use zklock_testkit::{Signal, send_signal};
 
-use crate::support::{Outcome, SOON};
+use crate::{Outcome, SOON};
 
 /// The environment variable that selects what a child process does.
-pub(crate) const ROLE: &str = "ZKLOCK_TEST_ROLE";
+pub const ROLE: &str = "ZKLOCK_TEST_ROLE";
 
 /// The prefix of each line that a child sends to its parent. It separates those lines from the
 /// output of the test harness.
 const MARK: &str = "@@ ";
 
-/// A child process that runs this same test binary in one of its [`roles`](crate::roles).
-pub(crate) struct Child {
+/// A child process that runs the ignored test `roles::child` of this same test executable.
+#[derive(Debug)]
+pub struct Child {
     process: Process,
     input: Option<ChildStdin>,
     lines: Receiver<String>,
 }
 
 impl Child {
-    pub(crate) fn start(role: &str, settings: &[(&str, &str)]) -> Outcome<Self> {
+    /// Starts a child with `role` in the variable [`ROLE`], and with `settings` as further variables.
+    pub fn start(role: &str, settings: &[(&str, &str)]) -> Outcome<Self> {
         let mut process = Command::new(env::current_exe()?)
             .args(["--exact", "roles::child", "--ignored", "--nocapture"])
             .env(ROLE, role)
@@ -49,11 +53,12 @@ impl Child {
 
     /// Waits for the child's next line, which must start with `expected`. Returns the rest of the
     /// line.
-    pub(crate) fn says(&self, expected: &str) -> Outcome<String> {
+    pub fn says(&self, expected: &str) -> Outcome<String> {
         self.says_within(SOON, expected)
     }
 
-    pub(crate) fn says_within(&self, time: Duration, expected: &str) -> Outcome<String> {
+    /// Like [`Self::says`], but waits for at most `time`.
+    pub fn says_within(&self, time: Duration, expected: &str) -> Outcome<String> {
         let said =
             self.lines.recv_timeout(time).map_err(|error| format!("waited for {expected:?}: {error}"))?;
         let rest =
@@ -61,18 +66,20 @@ impl Child {
         Ok(rest.trim().to_owned())
     }
 
-    pub(crate) fn tell(&mut self, line: &str) -> Outcome {
+    /// Sends a line, which the child reads with [`hear`].
+    pub fn tell(&mut self, line: &str) -> Outcome {
         let input = self.input.as_mut().ok_or("the child has no input")?;
         writeln!(input, "{line}")?;
         Ok(input.flush()?)
     }
 
-    pub(crate) fn signal(&self, signal: Signal) -> Outcome {
+    /// Sends a signal to the child.
+    pub fn signal(&self, signal: Signal) -> Outcome {
         Ok(send_signal(self.process.id(), signal)?)
     }
 
     /// Closes the child's input, and checks that the child exits successfully.
-    pub(crate) fn ends(mut self) -> Outcome {
+    pub fn ends(mut self) -> Outcome {
         drop(self.input.take());
         let status = self.process.wait()?;
         if status.success() { Ok(()) } else { Err(format!("the child ended with {status}").into()) }
@@ -87,12 +94,12 @@ impl Drop for Child {
 }
 
 /// Sends a line to the parent. Call this in the child.
-pub(crate) fn say(line: &str) {
+pub fn say(line: &str) {
     println!("{MARK}{line}");
 }
 
 /// Blocks until the parent sends a line. Call this in the child.
-pub(crate) fn hear() -> Outcome<String> {
+pub fn hear() -> Outcome<String> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     Ok(line.trim().to_owned())

@@ -2,13 +2,16 @@ use std::{future::Future, time::Duration};
 
 use zklock::Locks;
 
-use super::Outcome;
+use crate::Outcome;
 
-/// The deadline for every wait in a test. Only a broken test should ever reach it.
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+/// The usual deadline for a wait in a test. Only a broken test should ever reach it.
+pub const SOON: Duration = Duration::from_secs(30);
+
+/// A longer deadline, for an event that normally takes a few seconds.
+pub const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Awaits `future`, and panics if it takes longer than [`SOON`].
-pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     let Ok(output) = tokio::time::timeout(SOON, future).await else {
         panic!("waited {SOON:?} in vain for: {what}");
     };
@@ -16,12 +19,12 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 /// Polls `condition` until it is true, and fails after [`SOON`].
-pub(crate) async fn until(what: &str, condition: impl AsyncFnMut() -> bool) -> Outcome {
+pub async fn until(what: &str, condition: impl AsyncFnMut() -> bool) -> Outcome {
     Ok(zklock_testkit::wait_until(SOON, what, condition).await?)
 }
 
 /// Waits until the queue of `path` has this many contenders, the holder included.
-pub(crate) async fn queued(locks: &Locks, path: &str, contenders: usize) -> Outcome {
+pub async fn queued(locks: &Locks, path: &str, contenders: usize) -> Outcome {
     let mut last = String::new();
     let there = async || {
         let queue = locks.inspect(path).await;

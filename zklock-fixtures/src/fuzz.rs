@@ -8,7 +8,7 @@ use std::{
 
 /// The moment at which [`poll_times`] drops a future that has used up its polls.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum DropAt {
+pub enum DropAt {
     /// Right after its last poll.
     Once,
     /// At its next wake-up. The event that the future waits for has then happened, but the future
@@ -18,7 +18,7 @@ pub(crate) enum DropAt {
 
 /// Polls `future` at most `polls` times, then drops it. Returns `None` if it had not completed by
 /// then.
-pub(crate) async fn poll_times<F: Future>(polls: usize, drop_at: DropAt, future: F) -> Option<F::Output> {
+pub async fn poll_times<F: Future>(polls: usize, drop_at: DropAt, future: F) -> Option<F::Output> {
     let mut future = pin!(future);
     let mut left = polls;
     poll_fn(move |context| {
@@ -37,19 +37,22 @@ pub(crate) async fn poll_times<F: Future>(polls: usize, drop_at: DropAt, future:
 
 /// A random number generator with a new seed in every run. Tests print the seed when they fail.
 #[derive(Debug)]
-pub(crate) struct Random {
-    pub(crate) seed: u64,
+pub struct Random {
+    /// The seed of this run.
+    pub seed: u64,
     state: u64,
 }
 
 impl Random {
-    pub(crate) fn new() -> Self {
+    /// Returns a generator with a new seed.
+    #[expect(clippy::new_without_default, reason = "no two generators are the same")]
+    pub fn new() -> Self {
         let seed = RandomState::new().build_hasher().finish() | 1;
         Self { seed, state: seed }
     }
 
     /// Returns a number below `bound`, using xorshift.
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
+    pub fn below(&mut self, bound: u64) -> u64 {
         self.state ^= self.state << 13;
         self.state ^= self.state >> 7;
         self.state ^= self.state << 17;

@@ -1,40 +1,42 @@
-//! Helpers that the integration tests share.
+//! The fixtures that zklock's integration tests share. `zklock-testkit` starts the servers and injects
+//! the faults, and this crate has the helpers that use zklock's API or the test harness.
 
-#![allow(dead_code, unused_imports, reason = "each test target uses a part of it")]
+#![allow(clippy::missing_panics_doc, reason = "a fixture fails its test by panicking")]
 
 mod alone;
+mod builders;
+pub mod child;
 mod deadline;
+pub mod empty;
 mod fuzz;
 mod locks_in_database;
+pub mod log;
 mod many;
 mod pause;
-#[cfg(feature = "sqlx")]
 mod problem;
 mod register;
-#[cfg(feature = "zookeeper")]
-mod servers;
 mod size;
 mod tries;
 mod world;
 
-#[cfg(feature = "sqlx")]
-pub(crate) use self::problem::Problem;
-#[cfg(feature = "zookeeper")]
-pub(crate) use self::servers::{chroot, patient};
-pub(crate) use self::{
+pub use self::{
     alone::{alone, is_alone, run_alone},
-    deadline::{SOON, queued, soon, until},
+    builders::{patient, with_long_limits},
+    deadline::{PATIENCE, SOON, queued, soon, until},
+    empty::chroot,
     fuzz::{DropAt, Random, poll_times},
-    locks_in_database::{LocksInDatabase, also_with_locks_in_database, are_locks_in_database},
+    locks_in_database::{LocksInDatabase, are_locks_in_database},
     many::hold_many,
     pause::{Pause, Paused, pause},
+    problem::Problem,
     register::Register,
     size::size,
     tries::TryUntilAnswered,
     world::{GRACE, World},
 };
 
-/// The return type of every test. Returning an error fails the test.
-pub(crate) type Outcome<T = ()> = Result<T, Failure>;
+/// The return type of a test. Returning an error fails the test.
+pub type Outcome<T = ()> = Result<T, Failure>;
 
-pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
+/// Any error that fails a test.
+pub type Failure = Box<dyn std::error::Error + Send + Sync>;

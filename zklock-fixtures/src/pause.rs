@@ -2,28 +2,32 @@ use std::future::pending;
 
 use tokio::sync::oneshot;
 
-use super::{Outcome, soon};
+use crate::{Outcome, soon};
 
 /// A point at which a locked body waits until the test lets it continue. [`pause`] creates one.
-pub(crate) struct Pause {
+#[derive(Debug)]
+pub struct Pause {
     reached: oneshot::Sender<()>,
     go_on: oneshot::Receiver<()>,
 }
 
 /// The test's handle to a [`Pause`]. If this handle is dropped, the body waits forever.
-pub(crate) struct Paused {
+#[derive(Debug)]
+pub struct Paused {
     reached: Option<oneshot::Receiver<()>>,
     go_on: Option<oneshot::Sender<()>>,
 }
 
-pub(crate) fn pause() -> (Pause, Paused) {
+/// Returns a pause for a body, and the test's handle to that pause.
+pub fn pause() -> (Pause, Paused) {
     let (reached, is_reached) = oneshot::channel();
     let (go_on, goes_on) = oneshot::channel();
     (Pause { reached, go_on: goes_on }, Paused { reached: Some(is_reached), go_on: Some(go_on) })
 }
 
 impl Pause {
-    pub(crate) async fn here(self) {
+    /// Reports that the body has arrived, and waits for [`Paused::go_on`].
+    pub async fn here(self) {
         let _ = self.reached.send(());
         if self.go_on.await.is_err() {
             pending::<()>().await;
@@ -33,14 +37,15 @@ impl Pause {
 
 impl Paused {
     /// Waits until the body has reached the pause.
-    pub(crate) async fn reached(&mut self) -> Outcome {
+    pub async fn reached(&mut self) -> Outcome {
         if let Some(reached) = self.reached.take() {
             soon("a body to get to its pause", reached).await?;
         }
         Ok(())
     }
 
-    pub(crate) fn go_on(&mut self) {
+    /// Lets the body continue.
+    pub fn go_on(&mut self) {
         if let Some(go_on) = self.go_on.take() {
             // Sending fails if the body has been cancelled in the meantime, which is fine.
             let _ = go_on.send(());

@@ -1,12 +1,12 @@
 use std::fmt;
 
-use zklock::sqlx;
-
 /// The error type of the annotated functions in these tests. It plays the role of an application's
 /// error type.
 #[derive(Debug)]
-pub(crate) enum Problem {
+pub enum Problem {
+    /// An error of zklock.
     Lock(zklock::Error),
+    /// An error of a statement.
     Database(sqlx::Error),
     /// An error that the body returned on purpose.
     Own(&'static str),

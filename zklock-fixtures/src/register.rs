@@ -9,7 +9,7 @@ use zklock::{FencingToken, Guard};
 /// A counter for a lock to protect. It detects concurrent holders, lost updates and tokens that do
 /// not increase.
 #[derive(Debug, Default)]
-pub(crate) struct Register {
+pub struct Register {
     occupied: AtomicBool,
     value: AtomicU64,
     last: Mutex<Option<FencingToken>>,
@@ -17,7 +17,7 @@ pub(crate) struct Register {
 
 impl Register {
     /// Reads the value, yields, and writes the value plus one. Call this while `guard` is held.
-    pub(crate) async fn increment(&self, guard: &Guard) {
+    pub async fn increment(&self, guard: &Guard) {
         assert!(!self.occupied.swap(true, Ordering::SeqCst), "two holders at a time");
         let token = guard.fencing_token();
         let last = self.last.lock().expect("no panic under it").replace(token);
@@ -29,7 +29,8 @@ impl Register {
         self.occupied.store(false, Ordering::SeqCst);
     }
 
-    pub(crate) fn value(&self) -> u64 {
+    /// Returns the current value.
+    pub fn value(&self) -> u64 {
         self.value.load(Ordering::SeqCst)
     }
 }

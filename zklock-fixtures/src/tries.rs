@@ -2,13 +2,14 @@
 
 use zklock::{Error, Guard, Lock};
 
-use super::soon;
+use crate::soon;
 
-pub(crate) trait TryUntilAnswered {
+/// Adds a try to [`Lock`] that waits for the answer of the store.
+pub trait TryUntilAnswered {
     /// Like `try_acquire`, but tries again if the store does not answer within the one second that
     /// a try allows. Such a timeout does not show whether the lock is free. If the store answers
     /// the first try, its answer is returned unchanged.
-    async fn try_until_answered(self) -> Result<Option<Guard>, Error>;
+    fn try_until_answered(self) -> impl Future<Output = Result<Option<Guard>, Error>>;
 }
 
 impl TryUntilAnswered for Lock {

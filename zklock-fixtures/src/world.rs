@@ -1,14 +1,13 @@
 use std::time::Duration;
 
 use zklock::{Lock, Locks, LocksBuilder};
-#[cfg(feature = "zookeeper")]
 use zklock_testkit::{Chroot, ZooKeeper};
 
-use super::{Outcome, SOON, size};
+use crate::{Outcome, SOON, size};
 
 /// The grace period of every `Locks` in these tests. It is short, because many tests wait for it to
 /// pass.
-pub(crate) const GRACE: Duration = Duration::from_millis(200);
+pub const GRACE: Duration = Duration::from_millis(200);
 
 /// The session timeout of every `Locks` in these tests. It gives a request five seconds, which is the
 /// most that zklock allows, and still lets a dead session expire within [`SOON`].
@@ -16,7 +15,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An isolated lock store for one test.
 #[derive(Debug)]
-pub(crate) struct World {
+pub struct World {
     storage: Storage,
     grace: Duration,
 }
@@ -25,13 +24,10 @@ pub(crate) struct World {
 enum Storage {
     /// All handles are clones of this `Locks`.
     Memory(Locks),
-    #[cfg(feature = "zookeeper")]
     ZooKeeper(Chroot),
     /// The URL of a database that no other test uses.
-    #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
     Database(String),
     /// A folder for the database file and its lock file.
-    #[cfg(feature = "sqlite")]
     Sqlite(zklock_testkit::Folder),
 }
 
@@ -47,24 +43,24 @@ impl World {
         Self { storage, grace: GRACE }
     }
 
-    pub(crate) async fn memory() -> Outcome<Self> {
+    /// Keeps the locks in memory.
+    pub async fn memory() -> Outcome<Self> {
         Ok(Self::new(Storage::Memory(settings("memory:", GRACE).connect().await?)))
     }
 
-    #[cfg(feature = "zookeeper")]
-    pub(crate) async fn zookeeper() -> Outcome<Self> {
+    /// Uses a new chroot on the shared ZooKeeper server.
+    pub async fn zookeeper() -> Outcome<Self> {
         Ok(Self::new(Storage::ZooKeeper(ZooKeeper::shared().await?.chroot("conformance").await?)))
     }
 
-    #[cfg(feature = "postgres")]
-    pub(crate) async fn postgres() -> Outcome<Self> {
+    /// Uses a new database on the shared PostgreSQL server.
+    pub async fn postgres() -> Outcome<Self> {
         let server = zklock_testkit::Postgres::shared().await?;
         Ok(Self::new(Storage::Database(server.create_database("conformance").await?)))
     }
 
     /// Uses a single server, unless `ZKLOCK_TEST_REDIS` is `sentinel` or `cluster`.
-    #[cfg(feature = "redis")]
-    pub(crate) async fn redis() -> Outcome<Self> {
+    pub async fn redis() -> Outcome<Self> {
         use zklock_testkit::{Redis, RedisCluster, RedisSentinel};
 
         let url = match std::env::var("ZKLOCK_TEST_REDIS").unwrap_or_default().as_str() {
@@ -83,26 +79,26 @@ impl World {
         Ok(Self::new(Storage::Database(url)))
     }
 
-    #[cfg(feature = "mysql")]
-    pub(crate) async fn mariadb() -> Outcome<Self> {
+    /// Uses a new database on the shared MariaDB server.
+    pub async fn mariadb() -> Outcome<Self> {
         let server = zklock_testkit::MariaDb::shared().await?;
         Ok(Self::new(Storage::Database(server.create_database("conformance").await?)))
     }
 
-    #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
-    pub(crate) fn at(url: String) -> Self {
+    /// Uses the database or the Redis server at `url`.
+    pub fn at(url: String) -> Self {
         Self::new(Storage::Database(url))
     }
 
-    #[cfg(feature = "sqlite")]
+    /// Uses a new SQLite file.
     #[expect(clippy::unused_async, reason = "the constructors of all stores have the same signature")]
-    pub(crate) async fn sqlite() -> Outcome<Self> {
+    pub async fn sqlite() -> Outcome<Self> {
         Ok(Self::new(Storage::Sqlite(zklock_testkit::Folder::create("conformance")?)))
     }
 
     /// Gives all later handles a grace period that does not expire during a test. Use it where a
     /// body must stop by itself before its lock is released by force.
-    pub(crate) async fn with_long_grace(mut self) -> Outcome<Self> {
+    pub async fn with_long_grace(mut self) -> Outcome<Self> {
         self.grace = 2 * SOON;
         if let Storage::Memory(locks) = &mut self.storage {
             *locks = settings("memory:", self.grace).connect().await?;
@@ -116,31 +112,25 @@ impl World {
 
     /// Connects a new handle, as another process would. On every store except memory, it has its
     /// own session.
-    pub(crate) async fn locks(&self) -> Outcome<Locks> {
+    pub async fn locks(&self) -> Outcome<Locks> {
         match &self.storage {
             Storage::Memory(locks) => Ok(locks.clone()),
-            #[cfg(feature = "zookeeper")]
             Storage::ZooKeeper(chroot) => Ok(self.settings(&chroot.url()).connect().await?),
-            #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
             Storage::Database(url) => Ok(self.settings(url).connect().await?),
-            #[cfg(feature = "sqlite")]
             Storage::Sqlite(folder) => Ok(self.settings(&in_folder(folder)).connect().await?),
         }
     }
 
     /// Like [`Self::locks`], but with the given session timeout. The memory store ignores it.
-    #[cfg(feature = "zookeeper")]
-    pub(crate) async fn locks_with(&self, session_timeout: Duration) -> Outcome<Locks> {
+    pub async fn locks_with(&self, session_timeout: Duration) -> Outcome<Locks> {
         match &self.storage {
             Storage::Memory(locks) => Ok(locks.clone()),
             Storage::ZooKeeper(chroot) => {
                 Ok(self.settings(&chroot.url()).session_timeout(session_timeout).connect().await?)
             }
-            #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
             Storage::Database(url) => {
                 Ok(self.settings(url).session_timeout(session_timeout).connect().await?)
             }
-            #[cfg(feature = "sqlite")]
             Storage::Sqlite(folder) => {
                 Ok(self.settings(&in_folder(folder)).session_timeout(session_timeout).connect().await?)
             }
@@ -148,7 +138,7 @@ impl World {
     }
 
     /// Calls [`Self::locks`] `count` times.
-    pub(crate) async fn handles(&self, count: usize) -> Outcome<Vec<Locks>> {
+    pub async fn handles(&self, count: usize) -> Outcome<Vec<Locks>> {
         let mut handles = Vec::new();
         for _ in 0..count {
             handles.push(self.locks().await?);
@@ -159,39 +149,37 @@ impl World {
     fn supports(&self) -> Supports {
         match self.storage {
             Storage::Memory(_) => Supports { processes: false, mixed_fairness: false, ttl: false },
-            #[cfg(feature = "zookeeper")]
             Storage::ZooKeeper(_) => Supports { processes: true, mixed_fairness: false, ttl: true },
-            #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis"))]
-            Storage::Database(_) => Supports { processes: true, mixed_fairness: true, ttl: false },
-            #[cfg(feature = "sqlite")]
-            Storage::Sqlite(_) => Supports { processes: true, mixed_fairness: true, ttl: false },
+            Storage::Database(_) | Storage::Sqlite(_) => {
+                Supports { processes: true, mixed_fairness: true, ttl: false }
+            }
         }
     }
 
     /// Whether handles are independent of each other, as those of two processes are.
-    pub(crate) fn is_shared_by_processes(&self) -> bool {
+    pub fn is_shared_by_processes(&self) -> bool {
         self.supports().processes
     }
 
     /// Returns how often a test repeats something. A server gets the number that [`size`] selects.
     /// The memory store is cheap, so it always gets `long`.
-    pub(crate) fn rounds(&self, normal: usize, long: usize) -> usize {
+    pub fn rounds(&self, normal: usize, long: usize) -> usize {
         if self.is_shared_by_processes() { size(normal, long) } else { long }
     }
 
     /// Whether fair and unfair locks can be mixed, on the same path and on nested paths.
-    pub(crate) fn mixes_kinds(&self) -> bool {
+    pub fn mixes_kinds(&self) -> bool {
         self.supports().mixed_fairness
     }
 
     /// Whether a lock can outlive its process.
-    pub(crate) fn has_ttl(&self) -> bool {
+    pub fn has_ttl(&self) -> bool {
         self.supports().ttl
     }
 
     /// Returns one lock of each kind that the store supports, other than the plain mutex. Each path
     /// is named after its kind.
-    pub(crate) fn kinds(&self, locks: &Locks) -> Vec<(&'static str, Lock)> {
+    pub fn kinds(&self, locks: &Locks) -> Vec<(&'static str, Lock)> {
         let mut kinds = vec![
             ("/read", locks.read("/read")),
             ("/write", locks.write("/write")),
@@ -205,8 +193,7 @@ impl World {
     }
 
     /// Returns the chroot if the store is ZooKeeper.
-    #[cfg(feature = "zookeeper")]
-    pub(crate) fn chroot(&self) -> Option<&Chroot> {
+    pub fn chroot(&self) -> Option<&Chroot> {
         match &self.storage {
             Storage::ZooKeeper(chroot) => Some(chroot),
             _ => None,
@@ -214,7 +201,6 @@ impl World {
     }
 }
 
-#[cfg(feature = "sqlite")]
 fn in_folder(folder: &zklock_testkit::Folder) -> String {
     format!("sqlite:{}", folder.path().join("data.db").display())
 }

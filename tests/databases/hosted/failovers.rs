@@ -8,9 +8,10 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{PATIENCE, log};
 use zklock_testkit::{Direction, Postgres, Proxy, wait_until};
 
-use crate::{PATIENCE, connect, database, error_after_begin, error_of, in_memory, log, touch};
+use super::{connect, database, error_after_begin, error_of, in_memory, touch};
 
 #[tokio::test]
 async fn connections_to_a_standby_leave_the_pool() -> Result<()> {

@@ -6,9 +6,10 @@ use zklock::{
     sqlx::{self, MySqlConnection, MySqlPool, mysql::MySqlPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{PATIENCE, log};
 use zklock_testkit::{MariaDb, Proxy, Request};
 
-use crate::{PATIENCE, error_of, in_memory, log};
+use super::{error_of, in_memory};
 
 #[zk_lock(path = "/payments", once = "{key}", locks = locks, transactional)]
 async fn pay(locks: &Locks, key: u32, body: &'static str, #[tx] tx: &mut MySqlConnection) -> Result<()> {

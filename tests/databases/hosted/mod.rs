@@ -2,8 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod failovers;
-#[path = "../calls/log.rs"]
-mod log;
 mod mariadb;
 mod overload;
 mod policies;
@@ -19,10 +17,8 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Postgres, wait_until};
-
-/// The deadline for an event that normally takes a few seconds at most.
-const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Creates a database and a login that may create tables in it, and runs `setup` as the superuser.
 /// In `setup`, `APP` stands for the name of the login. Returns the URLs for the superuser and the login.

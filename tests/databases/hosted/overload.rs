@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use zklock::sqlx::postgres::PgPoolOptions;
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Postgres, wait_until};
 
-use crate::{PATIENCE, database, error_of, in_memory, touch};
+use super::{database, error_of, in_memory, touch};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -2,9 +2,10 @@
 
 use anyhow::Result;
 use zklock::{Error, LockPath, sqlx::PgPool};
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::Postgres;
 
-use crate::{PATIENCE, connect, database, in_memory, touch};
+use super::{connect, database, in_memory, touch};
 
 /// Returns SQL that lets `command` change only the rows of `table` that meet `condition`.
 fn restrict(table: &str, command: &str, condition: &str) -> String {

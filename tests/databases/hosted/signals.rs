@@ -7,9 +7,10 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Direction, Pgpool, Postgres, Proxy};
 
-use crate::{PATIENCE, connect, database, error_of, has_transaction_lock, in_memory, touch, until_found};
+use super::{connect, database, error_of, has_transaction_lock, in_memory, touch, until_found};
 
 /// Makes the login select a group role, which may neither see nor signal the login's backends.
 const GROUP: &str = "CREATE ROLE APP_group ROLE APP; ALTER ROLE APP SET role = APP_group";

@@ -18,8 +18,9 @@ mod mariadb {
         Event, Locks, Observer,
         sqlx::{MySqlConnection, MySqlPool, query, raw_sql},
     };
+    use zklock_fixtures::PATIENCE;
 
-    use crate::{SOON, database, sql};
+    use crate::mysql::{database, sql};
 
     #[derive(Clone, Default)]
     struct Outcomes(Arc<Mutex<Vec<String>>>);
@@ -41,7 +42,7 @@ mod mariadb {
         sql(&url, tables).await?;
         let (outcomes, halfway) = (Outcomes::default(), Barrier::new(2));
         let pool = MySqlPool::connect(&url).await?;
-        let locks = Locks::database(pool).default_timeout(SOON).observer(outcomes.clone()).await?;
+        let locks = Locks::database(pool).default_timeout(PATIENCE).observer(outcomes.clone()).await?;
         let order = async |first: i32, second: i32| {
             let body = async |tx: &mut MySqlConnection| {
                 let sell = |item| query("UPDATE items SET sold = sold + 1 WHERE id = ?").bind(item);
@@ -67,8 +68,10 @@ mod mariadb {
     #[tokio::test]
     async fn g12_a_deadlock_that_the_body_passes_on_raises_no_alarm() -> Result<()> {
         // On a slow machine, the rollback can exceed its time limit.
-        crate::eventually(async || Ok((outcome_of_victim("DO 0", None).await? == "deadlock").then_some(())))
-            .await
+        crate::mysql::eventually(async || {
+            Ok((outcome_of_victim("DO 0", None).await? == "deadlock").then_some(()))
+        })
+        .await
     }
 
     #[tokio::test]

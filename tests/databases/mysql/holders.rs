@@ -9,7 +9,7 @@ use zklock::{
     zk_lock,
 };
 
-use crate::{database, eventually, is_transaction_lock, service, sql, user};
+use super::{database, eventually, is_transaction_lock, service, sql, user};
 
 const PATH: &str = "/jobs/nightly";
 

@@ -3,9 +3,10 @@
 
 use anyhow::{Context, Result};
 use zklock::Locks;
+use zklock_fixtures::log;
 use zklock_testkit::until_answered;
 
-use crate::{database, eventually, log, pool_with, sql, user};
+use super::{database, eventually, pool_with, sql, user};
 
 /// Logs in to the database at `login`, and switches to the one at `data` in the pool's hook.
 async fn switching(login: &str, data: &str) -> Result<Locks> {

@@ -1,18 +1,15 @@
-//! Tests that locks in MariaDB, MySQL and SQLite stay correct through what operators do to a
+//! Tests that locks in MariaDB and MySQL stay correct through what operators do to a
 //! database: changing its defaults, restoring it, and restricting its users.
 
 mod deadlocks;
 mod holders;
 mod location;
-#[path = "../calls/log.rs"]
-mod log;
 mod neighbours;
 mod new_paths;
 mod outage;
 mod restore;
 mod results;
 mod settings;
-mod sqlite;
 #[cfg(unix)]
 mod stuck;
 
@@ -23,10 +20,8 @@ use zklock::{
     Locks,
     sqlx::{AssertSqlSafe, MySqlPool, mysql::MySqlPoolOptions, raw_sql},
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::MariaDb;
-
-/// The deadline for an event that should happen promptly.
-const SOON: Duration = Duration::from_mins(1);
 
 /// Creates a database on the shared server and returns its URL.
 async fn database() -> Result<String> {
@@ -75,5 +70,5 @@ async fn eventually<T>(mut call: impl AsyncFnMut() -> Result<Option<T>>) -> Resu
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(SOON, repeat).await?
+    tokio::time::timeout(PATIENCE, repeat).await?
 }

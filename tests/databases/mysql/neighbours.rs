@@ -28,9 +28,10 @@ mod mariadb {
         },
         zk_lock,
     };
+    use zklock_fixtures::PATIENCE;
     use zklock_testkit::{Proxy, Request};
 
-    use crate::{SOON, database, eventually, pool_with, sql};
+    use crate::mysql::{database, eventually, pool_with, sql};
 
     #[zk_lock(path = ["/orders/{id}" for id in ids], locks = locks, transactional(pool = source))]
     async fn place(
@@ -105,7 +106,7 @@ mod mariadb {
                 Box::pin(async move { raw_sql(setup).execute(connection).await.map(drop) })
             });
             let pool = options.connect(&url).await?;
-            let builder = Locks::builder(&url).default_timeout(SOON).default_wait(SOON);
+            let builder = Locks::builder(&url).default_timeout(PATIENCE).default_wait(PATIENCE);
             let locks = if has_pool { builder.pool(pool.clone()).await? } else { builder.await? };
             // This creates zklock's tables.
             place_once(&locks, &pool, 1000).await?;
@@ -136,7 +137,7 @@ mod mariadb {
                     Spelling::UntilCommitOnce => debit_once(locks, &mut tx, new_id()).await.map(drop),
                 }
             };
-            let locked = timeout(SOON / 2, Box::pin(call)).await;
+            let locked = timeout(PATIENCE / 2, Box::pin(call)).await;
             locked.with_context(|| format!("{spelling:?} has waited for another path"))??;
             Ok(tx)
         }
@@ -217,7 +218,7 @@ mod mariadb {
     #[tokio::test]
     async fn the_first_calls_on_an_empty_database_do_not_wait_for_each_other() -> Result<()> {
         let pool = MySqlPool::connect(&database().await?).await?;
-        let locks = Locks::database(pool.clone()).default_timeout(SOON).await?;
+        let locks = Locks::database(pool.clone()).default_timeout(PATIENCE).await?;
         let (mut first, mut second) = (pool.begin().await?, pool.begin().await?);
         locks.mutex("/orders/1").until_commit(&mut first).await?;
         ensure!(locks.mutex("/orders/2").try_until_commit(&mut second).await?.is_some());
@@ -314,7 +315,7 @@ mod mariadb {
         let url = database().await?;
         let network = Proxy::start(&url).await?;
         let pool = pool_with(&network.url(&url), "DO 0").await?;
-        let locks = Locks::builder(&url).pool(pool.clone()).default_timeout(SOON).await?;
+        let locks = Locks::builder(&url).pool(pool.clone()).default_timeout(PATIENCE).await?;
         let mut tx = pool.begin().await?;
         place(&locks, &mut *tx, 1..2).await?;
         let (all, locations) = (network.count("zklock_fence"), network.count("@@hostname"));

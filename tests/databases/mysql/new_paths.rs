@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use zklock::{Locks, LocksBuilder};
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::MySql;
 
-use crate::SOON;
-
 fn patient(builder: LocksBuilder) -> LocksBuilder {
-    builder.default_timeout(SOON).default_wait(SOON).session_timeout(Duration::from_mins(2))
+    builder.default_timeout(PATIENCE).default_wait(PATIENCE).session_timeout(Duration::from_mins(2))
 }
 
 #[tokio::test]
@@ -29,8 +28,8 @@ mod mariadb {
     };
     use zklock_testkit::{Proxy, Request};
 
-    use super::{Locks, Result, SOON, patient};
-    use crate::{database, eventually, pool_with, service, sql};
+    use super::{Locks, PATIENCE, Result, patient};
+    use crate::mysql::{database, eventually, pool_with, service, sql};
 
     /// Returns whether the call got a transaction lock.
     #[zk_lock(path = "/orders/{id}", locks = locks, transactional)]
@@ -191,7 +190,7 @@ mod mariadb {
                     }
                 });
             }
-            timeout(SOON, calls.join_all()).await?.into_iter().collect::<Result<()>>()?;
+            timeout(PATIENCE, calls.join_all()).await?.into_iter().collect::<Result<()>>()?;
         }
         assert_eq!(sql(&url, "SELECT DISTINCT cents FROM account").await?, "3");
         Ok(())

@@ -2,9 +2,10 @@
 
 use anyhow::Result;
 use zklock::{Error, Locks};
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{MariaDb, Proxy};
 
-use crate::{SOON, eventually};
+use super::eventually;
 
 #[tokio::test]
 async fn a_call_waits_while_the_server_is_read_only() -> Result<()> {
@@ -16,7 +17,7 @@ async fn a_call_waits_while_the_server_is_read_only() -> Result<()> {
     let locks = Locks::connect(&url).await?;
     server.sql(&root, "SET GLOBAL read_only = 1").await?;
     let reconnects = network.count("UPDATE zklock_ticket SET last = last LIMIT 0");
-    let call = tokio::spawn(locks.mutex("/a").wait(SOON).acquire());
+    let call = tokio::spawn(locks.mutex("/a").wait(PATIENCE).acquire());
     eventually(async || Ok((reconnects.seen() > 1).then_some(()))).await?;
     let error = Locks::connect(&url).await.map(drop).unwrap_err();
     assert!(

@@ -9,14 +9,15 @@ use zklock::{
     sqlx::{MySqlConnection, MySqlPool},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Folder, Proxy, until_answered};
 
-use crate::{SOON, database, eventually, sql, user};
+use super::{database, eventually, sql, user};
 
 const TABLES: [&str; 7] = ["fence", "line", "path", "permits", "server", "session", "ticket"];
 
 fn patient(builder: LocksBuilder) -> LocksBuilder {
-    builder.default_timeout(None).default_wait(SOON)
+    builder.default_timeout(None).default_wait(PATIENCE)
 }
 
 /// Runs `statement` for each table, with `{}` in place of its name.
@@ -76,7 +77,7 @@ async fn g02_a_loaded_dump_ends_later_holds_and_does_not_revive_earlier_ones() -
     drop(earlier);
     let later = other.mutex("/a").acquire().await?;
     client("mariadb", &url, File::open(&dump)?.into(), Stdio::null()).await?;
-    timeout(SOON, later.lost()).await?;
+    timeout(PATIENCE, later.lost()).await?;
     let token = later.fencing_token();
     drop(later);
     assert!(other.mutex("/a").acquire().await?.fencing_token() > token);
@@ -127,7 +128,7 @@ async fn a_session_ends_when_the_database_has_lost_its_id() -> Result<()> {
     let guard = one.mutex("/a").acquire().await?;
     sql(&url, "DELETE FROM zklock_server").await?;
     let other = patient(Locks::builder(&url)).await?;
-    timeout(SOON, guard.lost()).await?;
+    timeout(PATIENCE, guard.lost()).await?;
     let (ours, theirs) = (one.mutex("/b").acquire().await?, other.mutex("/c").acquire().await?);
     assert_eq!(ours.fencing_token().ensemble(), theirs.fencing_token().ensemble());
     Ok(())

@@ -8,7 +8,7 @@ use zklock::{
 };
 use zklock_testkit::MariaDb;
 
-use crate::{database, service, sql};
+use super::{database, service, sql};
 
 #[zk_lock(path = "/texts", once = "{key}", same = "{word}", locks = locks, timeout = "60s", transactional)]
 async fn repeat(locks: &Locks, key: usize, word: &str, #[tx] tx: &mut MySqlConnection) -> Result<String> {

@@ -8,9 +8,10 @@ use zklock::{
     sqlx::{MySqlConnection, MySqlPool, query_scalar, raw_sql},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::MariaDb;
 
-use crate::{SOON, database, eventually, is_transaction_lock, pool_with, service, sql};
+use super::{database, eventually, is_transaction_lock, pool_with, service, sql};
 
 /// Tries many paths at once from `other`, while this call's transaction holds the last of them.
 /// Returns which of them were granted.
@@ -56,7 +57,7 @@ async fn g01_unusual_server_defaults_are_overridden() -> Result<()> {
         });
         assert_eq!(granted.await?, [true, true, true, true, false], "{defaults}");
         assert!(try_all(&locks, &other, key).await?.is_some(), "the result was not stored with {defaults}");
-        other.mutex("/orders/9").wait(SOON).acquire().await?.release().await?;
+        other.mutex("/orders/9").wait(PATIENCE).acquire().await?.release().await?;
         let reset = "SET GLOBAL sql_select_limit = DEFAULT, GLOBAL sql_safe_updates = 0, GLOBAL completion_type = 0, \
                      GLOBAL max_join_size = DEFAULT, GLOBAL foreign_key_checks = 1, GLOBAL unique_checks = 1, \
                      GLOBAL autocommit = 1";

@@ -12,9 +12,10 @@ use zklock::{
     sqlx::{MySqlConnection, raw_sql},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Signal, send_signal};
 
-use crate::{SOON, database, eventually, is_transaction_lock, service, sql};
+use super::{database, eventually, is_transaction_lock, service, sql};
 
 /// The environment variable that turns the test into the paused process.
 const PAUSED_AT: &str = "ZKLOCK_TEST_PAUSED_AT";
@@ -38,7 +39,7 @@ async fn pause_while_reading(locks: &Locks, #[tx] tx: &mut MySqlConnection) -> R
 #[tokio::test]
 async fn g08_a_holder_that_is_paused_while_it_reads_a_result_is_freed() -> Result<()> {
     if let Ok(url) = env::var(PAUSED_AT) {
-        let pool = crate::pool_with(&url, "SET net_write_timeout = 3600").await?;
+        let pool = crate::mysql::pool_with(&url, "SET net_write_timeout = 3600").await?;
         let locks = Locks::database(pool).await?;
         return eventually(async || Ok(pause_while_reading(&locks).await.ok().and(None))).await;
     }
@@ -52,7 +53,7 @@ async fn g08_a_holder_that_is_paused_while_it_reads_a_result_is_freed() -> Resul
         .spawn()?;
     let mut lines = BufReader::new(holder.stdout.take().context("no output")?).lines();
     while lines.next_line().await?.context("the holder exited")? != "pausing" {}
-    locks.mutex("/export").wait(SOON).acquire().await?.release().await?;
+    locks.mutex("/export").wait(PATIENCE).acquire().await?.release().await?;
     assert_eq!(sql(&url, "SELECT COUNT(*) FROM zklock_path WHERE path LIKE '!%'").await?, "0");
     Ok(())
 }

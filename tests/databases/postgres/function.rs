@@ -6,9 +6,10 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool, Postgres, postgres::PgPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Proxy, Request, until_answered, wait_until};
 
-use crate::{Outcome, PATIENCE, database, name_of, touch};
+use super::{Outcome, database, name_of, touch};
 
 const FUNCTIONS: &str = "SELECT count(*) FROM pg_proc WHERE proname = 'zklock_begin_v3'";
 

@@ -7,9 +7,10 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::wait_until;
 
-use crate::{Outcome, PATIENCE, database, pooled};
+use super::{Outcome, database, pooled};
 
 const PATH: &str = "/reports/daily";
 const IDENTITY: &str = "a host whose name doesn't fit into the 63 bytes of application_name:4711";

@@ -8,9 +8,10 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{PATIENCE, log};
 use zklock_testkit::{Postgres, Proxy, wait_until};
 
-use crate::{Outcome, PATIENCE, database, log, name_of, touch};
+use super::{Outcome, database, name_of, touch};
 
 const SCHEMAS: &str =
     "SELECT string_agg(schemaname, ' ' ORDER BY schemaname) FROM pg_tables WHERE tablename = 'zklock_line'";

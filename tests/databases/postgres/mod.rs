@@ -4,15 +4,11 @@
 mod function;
 mod holders;
 mod location;
-#[path = "../calls/log.rs"]
-mod log;
 mod outage;
 mod paused;
 mod restore;
 mod search_paths;
 mod settings;
-
-use std::time::Duration;
 
 use zklock::{
     Locks,
@@ -22,9 +18,6 @@ use zklock::{
 use zklock_testkit::{PgBouncer, Postgres};
 
 type Outcome<T = ()> = anyhow::Result<T>;
-
-/// The deadline for an event that normally takes a few seconds at most.
-const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Creates a database on the shared server, and returns the server and the database's URL.
 async fn database() -> Outcome<(&'static Postgres, String)> {

@@ -6,9 +6,10 @@ use zklock::{
     Error, Locks,
     sqlx::{PgPool, postgres::PgPoolOptions},
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Postgres, Proxy, wait_until};
 
-use crate::{Outcome, PATIENCE, database, name_of, touch};
+use super::{Outcome, database, name_of, touch};
 
 /// The server restarts as a standby and is then promoted, as in a switchover.
 #[tokio::test]

@@ -14,7 +14,7 @@ use zklock::{
 };
 use zklock_testkit::{Signal, send_signal};
 
-use crate::{Outcome, database, touch};
+use super::{Outcome, database, touch};
 
 const URL: &str = "ZKLOCK_TEST_PAUSED_URL";
 

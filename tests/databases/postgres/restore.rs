@@ -7,9 +7,10 @@ use zklock::{
     sqlx::{self, MySqlConnection, MySqlPool, PgConnection, PgPool, postgres::PgPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Folder, MariaDb, Proxy, wait_until};
 
-use crate::{Outcome, PATIENCE, database, name_of, touch};
+use super::{Outcome, database, name_of, touch};
 
 async fn run(program: &'static str, arguments: &[&str]) -> Outcome {
     let mut command = Command::new(program);

@@ -6,9 +6,10 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool},
     zk_lock,
 };
+use zklock_fixtures::log;
 use zklock_testkit::Postgres;
 
-use crate::{Outcome, database, log, name_of};
+use super::{Outcome, database, name_of};
 
 /// A database with a ledger in `public`, and two roles that write it. The search path of `api` starts
 /// with the schema `billing`, and `worker` has the default.

@@ -7,9 +7,10 @@ use zklock::{
     sqlx::{self, Connection as _, PgConnection, PgPool},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::{Postgres, wait_until};
 
-use crate::{Outcome, PATIENCE, database, name_of, pooled, touch};
+use super::{Outcome, database, name_of, pooled, touch};
 
 #[zk_lock(path = "/echo", once = "{key}", locks = locks, transactional, timeout = "1m")]
 async fn echo(locks: &Locks, key: &str, #[tx] tx: &mut PgConnection) -> Outcome<(String, String)> {

@@ -13,16 +13,14 @@ use std::{
 
 use tokio::{sync::Notify, task::JoinHandle};
 use zklock::Guard;
+use zklock_fixtures::{Outcome, TryUntilAnswered, are_locks_in_database, soon};
 use zklock_testkit::{Direction, DropMoment, Proxy, Request, drop_fuzz};
 
 use super::{
     BEGIN,
     shop::{Shop, Then},
 };
-use crate::{
-    store::any_store,
-    support::{Outcome, TryUntilAnswered, are_locks_in_database, soon},
-};
+use crate::store::any_store;
 
 /// Generates order ids, so that each attempt writes a different order.
 #[derive(Default)]
@@ -238,7 +236,7 @@ async fn g05_a_commit_completes_after_its_caller_is_cancelled() -> Outcome {
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g05_a_call_dropped_at_every_poll_leaves_nothing
     g05_a_call_on_a_slow_connection_dropped_at_every_poll_leaves_nothing
     g08_a_waiting_call_dropped_at_every_poll_leaves_nothing

@@ -5,17 +5,14 @@ use std::{
 
 use tokio::task::JoinHandle;
 use zklock::{Error, HoldPhase};
+use zklock_fixtures::{Outcome, Problem, are_locks_in_database, pause, queued, soon, until};
 use zklock_testkit::{Proxy, Request, Rule};
 
 use super::{
     ENDS_SILENTLY,
     shop::{Shop, Then},
 };
-use crate::{
-    LOOKUP_TIMEOUT,
-    store::any_store,
-    support::{Outcome, Problem, are_locks_in_database, pause, queued, soon, until},
-};
+use crate::{LOOKUP_TIMEOUT, store::any_store};
 
 async fn behind(grace: Duration) -> Outcome<(Arc<Shop>, Proxy)> {
     let (shop, proxy) = Shop::behind(&any_store().await?.grace(grace), 2).await?;
@@ -243,7 +240,7 @@ fn spawn_with_short_limit(shop: &Arc<Shop>, id: i64, unfenced: bool) -> JoinHand
     })
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g12_a_commit_whose_reply_is_lost_is_reported_as_committed
     g12_a_commit_that_never_arrived_is_reported_as_not_committed
     g12_an_unfenced_commit_without_a_reply_is_reported_as_unknown

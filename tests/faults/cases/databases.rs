@@ -6,6 +6,7 @@ use zklock::{
     Error,
     sqlx::{self, ConnectOptions as _},
 };
+use zklock_fixtures::{Outcome, Problem, are_locks_in_database, pause, queued, soon};
 use zklock_testkit::{Direction, Proxy, Request};
 
 use super::{
@@ -13,10 +14,7 @@ use super::{
     shop::{Shop, Then, via},
     start,
 };
-use crate::{
-    store::{any_store, memory_or_database},
-    support::{Outcome, Problem, are_locks_in_database, pause, queued, soon},
-};
+use crate::store::{any_store, memory_or_database};
 
 /// The database stops responding, either before BEGIN or during the body. The hold limit must end
 /// the call, and the lock must be released without waiting for the database.
@@ -124,7 +122,7 @@ async fn g12_a_database_that_dies_during_commit_causes_no_wrong_outcome() -> Out
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g06_the_hold_limit_frees_the_lock_when_the_database_stops_responding
     g13_a_database_that_is_down_is_named_as_the_cause
     g12_a_database_that_dies_during_commit_causes_no_wrong_outcome

@@ -4,15 +4,13 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use zklock::{Error, zk_lock};
+use zklock_fixtures::{Outcome, Problem, queued, soon};
 
 use super::{
     Connection,
     shop::{Shop, insert},
 };
-use crate::{
-    store::any_store,
-    support::{Outcome, Problem, queued, soon},
-};
+use crate::store::any_store;
 
 #[zk_lock(path = "/kept", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
 async fn join(shop: &Shop, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<(), Problem> {
@@ -65,6 +63,6 @@ async fn g10_a_deadlock_through_a_lock_kept_for_a_transaction_is_detected() -> O
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g10_a_deadlock_through_a_lock_kept_for_a_transaction_is_detected
 }

@@ -4,13 +4,11 @@
 use std::sync::Arc;
 
 use tokio::runtime::{Builder, Runtime};
+use zklock_fixtures::{Outcome, pause, soon};
 use zklock_testkit::{Proxy, Request};
 
 use super::shop::{Shop, Then, via};
-use crate::{
-    store::{AnyStore, any_store},
-    support::{Outcome, pause, soon},
-};
+use crate::store::{AnyStore, any_store};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn g05_a_panic_rolls_back_and_releases() -> Outcome {
@@ -105,14 +103,14 @@ async fn g05_a_call_that_moves_to_another_thread_commits_and_releases() -> Outco
     paused.go_on();
     let thread = std::thread::spawn(move || {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(soon("the call", call)).map_err(crate::support::Failure::from)
+        runtime.block_on(soon("the call", call)).map_err(zklock_fixtures::Failure::from)
     });
     tokio::task::spawn_blocking(move || thread.join()).await?.map_err(|_| "the thread panicked")??;
     assert!(shop.is_written(1).await?);
     shop.is_clean().await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g05_a_panic_rolls_back_and_releases
     g05_a_runtime_shutdown_rolls_back_and_releases
     g05_a_runtime_shutdown_during_commit_frees_the_lock

@@ -4,13 +4,11 @@
 use std::sync::Arc;
 
 use zklock::{Error, LockPath};
+use zklock_fixtures::{Outcome, Problem, are_locks_in_database, patient, soon, until};
 use zklock_testkit::ZooKeeper;
 
 use super::shop::{Shop, Then};
-use crate::{
-    store::AnyStore,
-    support::{Outcome, Problem, are_locks_in_database, patient, soon, until},
-};
+use crate::store::AnyStore;
 
 fn assert_foreign(result: Result<(), Problem>) {
     let Err(Problem::Lock(error @ Error::ForeignFence { .. })) = result else { panic!("{result:?}") };
@@ -83,7 +81,7 @@ async fn g02_only_one_of_two_lock_stores_may_write_to_a_database() -> Outcome {
     second.is_clean().await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g02_after_a_wipe_nothing_is_written_until_the_rows_are_adopted
     g02_only_one_of_two_lock_stores_may_write_to_a_database
 }

@@ -6,15 +6,13 @@
 use std::{sync::Arc, time::Duration};
 
 use zklock::{Error, sqlx::ConnectOptions as _, zk_lock};
+use zklock_fixtures::{Outcome, Pause, Problem, are_locks_in_database, pause, queued, soon, until};
 
 use super::{
     Connection,
     shop::{Shop, Then, database, increment, insert},
 };
-use crate::{
-    store::{Store as _, memory_or_database},
-    support::{Outcome, Pause, Problem, are_locks_in_database, pause, queued, soon, until},
-};
+use crate::store::{Store as _, memory_or_database};
 
 const LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
 
@@ -205,7 +203,7 @@ async fn g02_a_new_transaction_on_the_path_of_the_outer_one_is_refused() -> Outc
     shop.is_clean().await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g02_a_superseded_holder_cannot_commit_at_any_isolation
     g02_a_newer_holder_waits_for_an_older_transaction_at_every_isolation
     g02_cleaning_up_a_fence_row_admits_no_stale_holder

@@ -1,16 +1,14 @@
 //! A shop whose connections to the lock store and to the database pass through separate proxies.
 
 use zklock::{LocksBuilder, sqlx::ConnectOptions as _, zk_lock};
+use zklock_fixtures::{Outcome, Problem, are_locks_in_database, patient};
 use zklock_testkit::Proxy;
 
 use super::{
     Connection,
     shop::{Shop, Then, database, via, write_and},
 };
-use crate::{
-    store::AnyStore,
-    support::{Outcome, Problem, are_locks_in_database, patient},
-};
+use crate::store::AnyStore;
 
 /// The proxies in front of a shop's lock store and its database. They are separate even if both
 /// lead to the same server.

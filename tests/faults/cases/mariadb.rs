@@ -4,33 +4,20 @@ use zklock::sqlx::{
     self, Pool,
     mysql::{MySqlConnectOptions, MySqlPoolOptions},
 };
+use zklock_fixtures::Outcome;
 use zklock_testkit::MariaDb;
 
-use crate::support::Outcome;
-
-#[path = "cases/cancelling.rs"]
 mod cancelling;
-#[path = "cases/commits.rs"]
 mod commits;
-#[path = "cases/databases.rs"]
 mod databases;
-#[path = "cases/deadlocks.rs"]
 mod deadlocks;
-#[path = "cases/endings.rs"]
 mod endings;
-#[path = "cases/ensembles.rs"]
 mod ensembles;
-#[path = "cases/fences.rs"]
 mod fences;
-#[path = "cases/links.rs"]
 mod links;
-#[path = "cases/outages.rs"]
 mod outages;
-#[path = "cases/sessions.rs"]
 mod sessions;
-#[path = "cases/shop.rs"]
 pub(crate) mod shop;
-#[path = "cases/web.rs"]
 mod web;
 
 type Database = sqlx::MySql;

@@ -7,16 +7,14 @@ use std::{
 };
 
 use zklock::{Error, sqlx::ConnectOptions as _};
+use zklock_fixtures::{Outcome, Problem, are_locks_in_database, queued, soon};
 use zklock_testkit::{Direction, Proxy};
 
 use super::{
     pool,
     shop::{Shop, Then},
 };
-use crate::{
-    store::{Store as _, any_store},
-    support::{Outcome, Problem, are_locks_in_database, queued, soon},
-};
+use crate::store::{Store as _, any_store};
 
 #[tokio::test]
 async fn g13_a_wait_ends_although_the_server_is_silent() -> Outcome {
@@ -90,7 +88,7 @@ async fn g13_an_exhausted_pool_fails_the_call_and_releases_the_lock() -> Outcome
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g13_a_wait_ends_although_the_server_is_silent
     g13_a_wait_ends_although_no_reply_arrives
     g13_a_wait_ends_although_the_server_is_down

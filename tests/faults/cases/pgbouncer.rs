@@ -10,19 +10,15 @@ use zklock::{
         postgres::{PgConnectOptions, PgPoolOptions},
     },
 };
+use zklock_fixtures::{Outcome, Problem, soon};
 use zklock_testkit::{PgBouncer, Postgres};
 
 use self::shop::{Shop, Then, database};
 use super::postgres::{WAITING, is_idle};
-use crate::{
-    store::{Store as _, memory_or_database},
-    support::{Outcome, Problem, soon},
-};
+use crate::store::{Store as _, memory_or_database};
 
-#[path = "cases/fences.rs"]
 mod fences;
 #[allow(dead_code, reason = "some are for others")]
-#[path = "cases/shop.rs"]
 mod shop;
 
 type Database = sqlx::Postgres;
@@ -61,7 +57,7 @@ async fn g06_the_servers_timeouts_end_a_transaction_that_zklock_cannot_reach() -
     let locks =
         memory_or_database().locks(direct.to_url_lossy().as_str()).pool(pool.clone()).connect().await?;
     let shop = Shop::new(locks, pool, direct);
-    let (at, _paused) = crate::support::pause();
+    let (at, _paused) = zklock_fixtures::pause();
     let result = soon("an overrun", shop.write_briefly(1, Then::Pause(at))).await;
     assert!(matches!(result, Err(Problem::Lock(Error::Overrun { .. }))), "{result:?}");
     soon("the next call", shop.write(2, Then::Return)).await?;
@@ -69,6 +65,6 @@ async fn g06_the_servers_timeouts_end_a_transaction_that_zklock_cannot_reach() -
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g06_the_servers_timeouts_end_a_transaction_that_zklock_cannot_reach
 }

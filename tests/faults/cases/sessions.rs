@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinHandle;
 use zklock::{Error, LocksBuilder, LostReason, sqlx::ConnectOptions as _};
+use zklock_fixtures::{Outcome, Paused, Problem, are_locks_in_database, pause, queued, soon, until};
 use zklock_testkit::{Direction, Proxy, Request, ZooKeeper};
 
 use super::{
@@ -12,11 +13,7 @@ use super::{
     open_transactions,
     shop::{Shop, Then},
 };
-use crate::{
-    server::node,
-    store::any_store,
-    support::{Outcome, Paused, Problem, are_locks_in_database, pause, queued, soon, until},
-};
+use crate::{server::node, store::any_store};
 
 /// The identity of the process behind the proxy.
 const FIRST: &str = "the first";
@@ -299,7 +296,7 @@ async fn g08_a_waiting_call_whose_session_ends_is_served_in_the_next_one() -> Ou
     stage.shop.is_clean().await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g07_a_session_that_ends_stops_the_body_and_rolls_it_back
     g07_a_silent_server_stops_the_body_and_rolls_it_back
     g07_no_commit_starts_while_disconnected

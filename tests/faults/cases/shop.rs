@@ -8,13 +8,11 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, ConnectOptions as _, Connection as _, Pool, Row as _, pool::PoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Pause, Problem, queued, soon, until};
 use zklock_testkit::Proxy;
 
 use super::{Connection, Database, INTEGER, Options, WAITING, create, is_idle, pool};
-use crate::{
-    store::Store,
-    support::{Outcome, Pause, Problem, queued, soon, until},
-};
+use crate::store::Store;
 
 /// A service that writes orders under the lock `/orders`. It also has helpers that inspect its
 /// database from outside.

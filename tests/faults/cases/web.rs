@@ -14,6 +14,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
 };
+use zklock_fixtures::{Outcome, Pause, Paused, pause, queued, soon};
 use zklock_testkit::{Op, Proxy, Request};
 
 use super::{
@@ -21,10 +22,7 @@ use super::{
     links::{Form, Links},
     shop::{Shop, Then},
 };
-use crate::{
-    store::any_store,
-    support::{Outcome, Pause, Paused, pause, queued, soon},
-};
+use crate::store::any_store;
 
 struct Service {
     shop: Shop,
@@ -194,7 +192,7 @@ async fn g05_a_client_that_disconnects_during_the_release_does_not_keep_the_lock
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g05_a_client_that_disconnects_during_the_wait_leaves_nothing
     g05_a_client_that_disconnects_during_begin_leaves_nothing
     g05_a_client_that_disconnects_during_the_body_causes_a_rollback

@@ -16,6 +16,7 @@ use zklock::{
     Error,
     sqlx::{Connection as _, Pool, pool::PoolOptions},
 };
+use zklock_fixtures::{Outcome, Problem, soon};
 use zklock_testkit::{Request, Rule};
 
 use super::{
@@ -23,10 +24,7 @@ use super::{
     Connection, Database,
     shop::{Hook, Shop, assert_spares_the_body, count_payments, no_hook, run},
 };
-use crate::{
-    LOOKUP_TIMEOUT,
-    support::{Outcome, Problem, soon},
-};
+use crate::LOOKUP_TIMEOUT;
 
 /// The addresses of one database.
 #[derive(Clone)]

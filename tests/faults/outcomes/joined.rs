@@ -1,12 +1,12 @@
 //! Tests of a call that runs in its caller's transaction.
 
 use zklock::{Error, sqlx::Connection as _, zk_lock};
+use zklock_fixtures::{Outcome, Problem};
 
 use super::{
     Connection,
     shop::{Shop, assert_spares_the_body, lock_error, run, stored},
 };
-use crate::support::{Outcome, Problem};
 
 #[zk_lock(path = "/joined", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
 async fn pay_and_cut(shop: &Shop, outer: &mut Connection, #[tx] tx: &mut Connection) -> Result<i64, Problem> {

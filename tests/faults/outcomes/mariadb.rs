@@ -6,6 +6,7 @@ use zklock::{
     sqlx::{self, Connection as _},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, soon, until};
 use zklock_testkit::{MariaDb, Request};
 
 use self::{
@@ -13,13 +14,9 @@ use self::{
     shop::{Shop, TABLES, assert_spares_the_body, lock_error, number, run, stored},
 };
 use super::Fault;
-use crate::support::{Outcome, Problem, soon, until};
 
-#[path = "every_message.rs"]
 mod every_message;
-#[path = "joined.rs"]
 mod joined;
-#[path = "shop.rs"]
 mod shop;
 
 type Database = sqlx::MySql;

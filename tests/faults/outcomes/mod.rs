@@ -3,7 +3,9 @@
 //!
 //! `every_message`, `joined` and `shop` are compiled once for each database.
 
+#[path = "mariadb.rs"]
 mod mariadb;
+#[path = "postgres.rs"]
 mod postgres;
 #[cfg(feature = "sqlite")]
 mod sqlite;

@@ -9,6 +9,7 @@ use zklock::{
     sqlx::{self, Connection as _},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, soon, until};
 use zklock_testkit::{Direction, PgBouncer, Postgres, Request, Shutdown, Signal, send_signal};
 
 use self::{
@@ -16,16 +17,10 @@ use self::{
     shop::{Shop, TABLES, assert_spares_the_body, lock_error, no_hook, number, run, stored},
 };
 use super::Fault;
-use crate::{
-    LOOKUP_TIMEOUT,
-    support::{Outcome, Problem, soon, until},
-};
+use crate::LOOKUP_TIMEOUT;
 
-#[path = "every_message.rs"]
 mod every_message;
-#[path = "joined.rs"]
 mod joined;
-#[path = "shop.rs"]
 mod shop;
 
 type Database = sqlx::Postgres;

@@ -7,10 +7,10 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Connection as _, Pool, Row as _, Transaction, pool::PoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, patient};
 use zklock_testkit::Proxy;
 
 use super::{BACKEND, Connection, Database};
-use crate::support::{Outcome, Problem, patient};
 
 pub(super) const TABLES: &str =
     "CREATE TABLE payments (name varchar(100) NOT NULL); CREATE TABLE visits (id int)";

@@ -3,8 +3,7 @@ use zklock::{
     sqlx::{self, SqliteConnection, sqlite::SqlitePoolOptions},
     zk_lock,
 };
-
-use crate::support::{Outcome, Problem};
+use zklock_fixtures::{Outcome, Problem};
 
 #[zk_lock(path = "/orders", timeout = "60s", locks = locks, transactional)]
 async fn order(locks: &Locks, #[tx] tx: &mut SqliteConnection) -> Result<(), Problem> {

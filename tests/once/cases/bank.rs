@@ -5,9 +5,9 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Pool, Row as _},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem};
 
 use super::{Connection, Database, INTEGER, create, pool};
-use crate::support::{Outcome, Problem};
 
 /// One instance of a payment service. Each instance has its own in-memory locks, so only the
 /// database can prevent a duplicate payment.

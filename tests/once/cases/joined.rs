@@ -1,10 +1,10 @@
 use zklock::{Error, once_table_sql, zk_lock};
+use zklock_fixtures::{Outcome, Problem};
 
 use super::{
     Connection, Database, UNDOES_DDL,
     bank::{Bank, count, pay},
 };
-use crate::support::{Outcome, Problem};
 
 impl Bank {
     #[zk_lock(path = "/joined/{account}", once = "{key}", locks = self.locks, transactional(pool = outer))]

@@ -1,10 +1,10 @@
 use zklock::{Error, LockPath, zk_lock};
+use zklock_fixtures::{Outcome, Problem};
 
 use super::{
     Connection,
     bank::{Bank, pay},
 };
-use crate::support::{Outcome, Problem};
 
 impl Bank {
     #[zk_lock(path = "/jobs/report", once = "{due}", locks = self.locks, transactional)]

@@ -14,14 +14,14 @@ use zklock::{
     sqlx::{self, AssertSqlSafe},
     zk_lock,
 };
+use zklock_fixtures::{
+    Outcome, Problem, Random,
+    child::{Child, say},
+};
 use zklock_testkit::{Signal, ZooKeeper};
 
 use super::{Connection, Database, INTEGER, bank::Bank, pool};
-use crate::{
-    child::{Child, say},
-    roles::{DATABASE, FENCED, KEYS, LOCKS},
-    support::{Outcome, Problem, Random},
-};
+use crate::roles::{DATABASE, FENCED, KEYS, LOCKS};
 
 /// The deadline for a child's reply. It only catches hangs, so it is long enough for any machine.
 const WATCHDOG: Duration = Duration::from_mins(5);

@@ -1,24 +1,19 @@
+use std::time::Duration;
+
 use zklock::{
     Error, Locks,
     sqlx::{self, Pool, mysql::MySqlPoolOptions},
 };
+use zklock_fixtures::{Outcome, Problem};
 use zklock_testkit::MariaDb;
 
-use crate::support::{Outcome, Problem};
-
-#[path = "cases/bank.rs"]
 mod bank;
-#[path = "cases/joined.rs"]
 mod joined;
-#[path = "cases/keys.rs"]
 mod keys;
-#[path = "cases/killed.rs"]
 pub(crate) mod killed;
-#[path = "cases/records.rs"]
 mod records;
-#[path = "cases/repeats.rs"]
 mod repeats;
-#[path = "cases/unanswered.rs"]
+mod replays;
 mod unanswered;
 
 type Database = sqlx::MySql;
@@ -78,4 +73,24 @@ async fn g02_the_fence_refuses_a_claim_also_where_the_server_is_not_strict() -> 
     assert!(matches!(refused, Err(Problem::Lock(Error::Fenced { .. }))), "{refused:?}");
     assert_eq!((bank.count("payments").await?, bank.count("zklock_once").await?), (1, 1));
     Ok(())
+}
+
+#[tokio::test]
+async fn g14_an_uncommitted_record_is_not_replayed_under_read_uncommitted() -> Outcome {
+    let bank = bank::Bank::open().await?;
+    let dirty = MySqlPoolOptions::new().after_connect(|connection, _| {
+        let set = sqlx::raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED");
+        Box::pin(async move { set.execute(connection).await.map(drop) })
+    });
+    let dirty = dirty.connect(&bank.url).await?;
+    let call = |key: &str| bank.locks.mutex("/dirty").once("dirty", key);
+    let body = async |_: &mut Connection| Ok::<_, Problem>(7);
+    call("creates the tables").run(&bank.pool, body).await?;
+    let mut outer = bank.pool.begin().await?;
+    call("key").run(&mut outer, body).await?;
+    let _held = bank.locks.mutex("/dirty").acquire().await?;
+    let repeat = bank.locks.mutex("/dirty").wait(Duration::ZERO).once("dirty", "key");
+    let repeat = repeat.run(&dirty, body).await;
+    assert!(matches!(repeat, Err(Problem::Lock(Error::Busy { .. }))), "{repeat:?}");
+    Ok(outer.rollback().await?)
 }

@@ -1,21 +1,14 @@
 use zklock::sqlx::{self, Pool, postgres::PgPoolOptions};
+use zklock_fixtures::Outcome;
 use zklock_testkit::PgBouncer;
 
-use crate::support::Outcome;
-
-#[path = "cases/bank.rs"]
 mod bank;
-#[path = "cases/joined.rs"]
 mod joined;
-#[path = "cases/keys.rs"]
 mod keys;
-#[path = "cases/killed.rs"]
 pub(crate) mod killed;
-#[path = "cases/records.rs"]
 mod records;
-#[path = "cases/repeats.rs"]
 mod repeats;
-#[path = "cases/unanswered.rs"]
+mod replays;
 mod unanswered;
 
 type Database = sqlx::Postgres;

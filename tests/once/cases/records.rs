@@ -1,10 +1,10 @@
 use zklock::{Error, Locks, once_table_sql, sqlx::QueryBuilder, zk_lock};
+use zklock_fixtures::{Outcome, Problem, until};
 
 use super::{
     AGE, Connection, Database,
     bank::{Bank, pay},
 };
-use crate::support::{Outcome, Problem, until};
 
 impl Bank {
     #[zk_lock(path = "/kept/{path}", once = "{key}", keep = "30h", locks = self.locks, transactional)]

@@ -5,12 +5,12 @@ use tokio::{
     task::JoinSet,
 };
 use zklock::{Error, zk_lock};
+use zklock_fixtures::{Outcome, Problem, soon};
 
 use super::{
     Connection, UNDOES_DDL,
     bank::{Bank, pay},
 };
-use crate::support::{Outcome, Problem, soon};
 
 #[tokio::test]
 async fn g14_a_repeat_does_nothing_and_returns_the_stored_result() -> Outcome {

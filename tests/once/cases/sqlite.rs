@@ -8,21 +8,15 @@ use zklock::sqlx::{
     self, Pool,
     sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions},
 };
+use zklock_fixtures::Outcome;
 
-use crate::support::Outcome;
-
-#[path = "cases/bank.rs"]
 mod bank;
-#[path = "cases/joined.rs"]
 mod joined;
-#[path = "cases/keys.rs"]
 mod keys;
-#[path = "cases/killed.rs"]
 pub(crate) mod killed;
-#[path = "cases/records.rs"]
 mod records;
-#[path = "cases/repeats.rs"]
 mod repeats;
+mod replays;
 
 type Database = sqlx::Sqlite;
 type Connection = sqlx::SqliteConnection;

@@ -1,8 +1,8 @@
 use zklock::Error;
+use zklock_fixtures::{Outcome, Problem, soon};
 use zklock_testkit::{Proxy, Request};
 
 use super::bank::Bank;
-use crate::support::{Outcome, Problem, soon};
 
 /// An unfenced call cannot find out whether its unanswered COMMIT succeeded. Repeating the call
 /// must be safe in both cases.

@@ -5,12 +5,13 @@ use std::{sync::Arc, time::Duration};
 use sqlx::{AssertSqlSafe, Pool, pool::PoolOptions};
 use tokio::{sync::oneshot, task::JoinHandle};
 use zklock::{Locks, LocksBuilder, zk_lock};
+use zklock_fixtures::{
+    Outcome, Problem,
+    child::{hear, say},
+    soon, until,
+};
 
 use super::{Database, WAITERS};
-use crate::{
-    child::{hear, say},
-    support::{Outcome, Problem, soon, until},
-};
 
 pub(super) type Connection = <Database as sqlx::Database>::Connection;
 

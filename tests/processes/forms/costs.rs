@@ -8,9 +8,9 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 use zklock::{Locks, zk_lock};
+use zklock_fixtures::{Outcome, Problem, patient, until};
 
 use super::{COSTS, Database, bank::Connection, create};
-use crate::support::{Outcome, Problem, patient, until};
 
 #[zk_lock(path = "/accounts/1", locks = locks, transactional)]
 async fn pay(locks: &Locks, #[tx] _tx: &mut Connection) -> Result<(), Problem> {

@@ -5,13 +5,13 @@ use std::{env, sync::Arc, time::Duration};
 use sqlx::{AssertSqlSafe, Pool, pool::PoolOptions};
 use tokio::task::JoinSet;
 use zklock::{Locks, zk_lock};
+use zklock_fixtures::{
+    Outcome, Problem,
+    child::{Child, hear, say},
+};
 
 use super::Database;
-use crate::{
-    child::{Child, hear, say},
-    roles::{DATABASE, MODE, SESSION},
-    support::{Outcome, Problem},
-};
+use crate::roles::{DATABASE, MODE, SESSION};
 
 type Connection = <Database as sqlx::Database>::Connection;
 

@@ -1,10 +1,11 @@
 use std::{env, time::Duration};
 
+use zklock_fixtures::{Outcome, queued, size};
+
 use super::{
     counter::{Counter, start},
     create,
 };
-use crate::support::{Outcome, queued, size};
 
 /// Set `ZKLOCK_COUNT` to change the number of commits for each pair of lock forms.
 #[tokio::test(flavor = "multi_thread")]

@@ -1,12 +1,12 @@
 use std::time::Duration;
 
+use zklock_fixtures::{Outcome, TryUntilAnswered, soon, until};
 use zklock_testkit::Signal;
 
 use super::{
     counter::{Counter, start},
     create,
 };
-use crate::support::{Outcome, TryUntilAnswered, soon, until};
 
 /// A transaction lock is freed when its connection dies, so the next holder need not wait for the
 /// long session timeout.

@@ -1,12 +1,12 @@
 //! A list of paths takes transaction locks.
 
 use tokio::task::JoinSet;
+use zklock_fixtures::{Outcome, Problem, queued, size};
 
 use super::{
     bank::{Bank, Form},
     create,
 };
-use crate::support::{Outcome, Problem, queued, size};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g01_a_list_holds_each_of_its_paths_without_a_queue_entry() -> Outcome {

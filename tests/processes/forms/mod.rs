@@ -5,10 +5,9 @@
 
 use std::env;
 
-use crate::{
-    roles::{DATABASE, MODE},
-    support::Outcome,
-};
+use zklock_fixtures::Outcome;
+
+use crate::roles::{DATABASE, MODE};
 
 pub(crate) async fn child() -> Outcome {
     let url = env::var(DATABASE)?;

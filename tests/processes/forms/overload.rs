@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 use zklock::{Guard, zk_lock};
+use zklock_fixtures::{Outcome, Problem, soon, until};
 
 use super::{
     bank::{Bank, Connection},
     create,
 };
-use crate::support::{Outcome, Problem, soon, until};
 
 /// Returns the time at which the body's `timeout` ends.
 #[zk_lock(path = "/accounts/{id}", timeout = timeout, locks = bank.locks, transactional)]

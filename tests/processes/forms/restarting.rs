@@ -7,9 +7,9 @@ use std::{
 };
 
 use zklock::Error;
+use zklock_fixtures::{Outcome, Problem, SOON, queued, size, soon, until};
 
 use super::{Server, counter::Counter, restart};
-use crate::support::{Outcome, Problem, SOON, queued, size, soon, until};
 
 /// Restarts the database several times. No update may be lost, no call may report a wrong outcome,
 /// and calls must succeed again afterwards.

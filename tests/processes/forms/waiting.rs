@@ -14,6 +14,7 @@ use std::{
 use sqlx::{Pool, pool::PoolOptions};
 use tokio::task::JoinSet;
 use zklock::{Error, zk_lock};
+use zklock_fixtures::{Outcome, Problem, child::Child, queued, soon};
 use zklock_testkit::{Direction, Proxy, Request, Signal};
 
 use super::{
@@ -21,11 +22,7 @@ use super::{
     bank::{Bank, Connection, Form, entries, record},
     create,
 };
-use crate::{
-    child::Child,
-    roles::{DATABASE, MODE},
-    support::{Outcome, Problem, queued, soon},
-};
+use crate::roles::{DATABASE, MODE};
 
 const ROUNDS: std::ops::Range<i64> = 1..50;
 const NEVER_CAUGHT: &str = "no call waited in the database";

@@ -19,7 +19,7 @@ const SCHEMA: &str = "CREATE TABLE outbox (recipient bigint NOT NULL)";
 
 #[tokio::test]
 async fn each_user_gets_one_sms_per_minute() -> anyhow::Result<()> {
-    let service = crate::Service::start(SCHEMA).await?;
+    let service = super::Service::start(SCHEMA).await?;
     let [one, other] = &service.instances;
     let (first, second) = tokio::try_join!(one.scope(request_sms(1)), other.scope(request_sms(1)))?;
     assert_ne!(first, second);
@@ -41,7 +41,7 @@ async fn a_ttl_is_no_cooldown() -> anyhow::Result<()> {
         Ok(())
     }
 
-    let service = crate::Service::start(SCHEMA).await?;
+    let service = super::Service::start(SCHEMA).await?;
     for locks in &service.instances {
         locks.scope(with_ttl(1)).await?;
     }

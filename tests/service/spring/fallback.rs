@@ -14,7 +14,7 @@ async fn report(id: i64) -> Result<String, Error> {
 
 #[tokio::test]
 async fn the_fallback_is_used_only_while_the_lock_is_held() -> anyhow::Result<()> {
-    let [one, other] = crate::Service::start("DO 0").await?.instances;
+    let [one, other] = super::Service::start("DO 0").await?.instances;
     let ask = || zklock_testkit::until_answered(|| other.scope(report(7)));
     let guard = one.mutex("/reports/7").acquire().await?;
     assert_eq!(ask().await?, "the report is being built");

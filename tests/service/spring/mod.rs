@@ -19,7 +19,7 @@ use zklock_testkit::{MariaDb, ZooKeeper};
 fn the_page_shows_the_tested_code() {
     // rustfmt lays out imports differently from the page.
     let compact = |code: &str| code.split_whitespace().collect::<String>().replace(",}", "}");
-    let page = include_str!("../../docs/start/spring.md");
+    let page = include_str!("../../../docs/start/spring.md");
     let blocks: Vec<_> =
         page.split("```rust,no_run").skip(1).filter_map(|rest| rest.split("```").next()).collect();
     let modules = [

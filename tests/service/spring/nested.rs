@@ -44,7 +44,7 @@ const ORDERS: Orders = Orders { accounts: Accounts };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn eight_clients_place_orders_without_an_error() -> anyhow::Result<()> {
-    let service = crate::Service::start(SCHEMA).await?;
+    let service = super::Service::start(SCHEMA).await?;
     let mut clients = tokio::task::JoinSet::new();
     for (client, locks) in (0..8).zip(service.instances.iter().cycle().cloned()) {
         clients.spawn(async move {
@@ -62,7 +62,7 @@ async fn eight_clients_place_orders_without_an_error() -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn a_failed_inner_call_rolls_back_the_order() -> anyhow::Result<()> {
-    let service = crate::Service::start(SCHEMA).await?;
+    let service = super::Service::start(SCHEMA).await?;
     let error = service.instances[0].scope(ORDERS.place(1, 2)).await.unwrap_err();
     assert_eq!(error.to_string(), "insufficient funds");
     assert_eq!(service.number("SELECT count(*) FROM orders").await?, 0);
@@ -71,7 +71,7 @@ async fn a_failed_inner_call_rolls_back_the_order() -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn the_inner_method_commits_if_it_receives_a_pool() -> anyhow::Result<()> {
-    let service = crate::Service::start(SCHEMA).await?;
+    let service = super::Service::start(SCHEMA).await?;
     service.instances[0].scope(Accounts.debit(&service.pool, 2, 20)).await?;
     assert_eq!(service.number("SELECT cents FROM accounts WHERE id = 2").await?, 30);
     Ok(())

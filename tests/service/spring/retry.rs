@@ -25,7 +25,7 @@ async fn reserve_with_retries(item: i64) -> anyhow::Result<()> {
 /// does not undo it.
 #[tokio::test]
 async fn a_retryable_error_is_retried_and_commits_once() -> anyhow::Result<()> {
-    let service = crate::Service::start(
+    let service = super::Service::start(
         "CREATE TABLE stock (item bigint PRIMARY KEY, reserved bigint NOT NULL); \
          INSERT INTO stock VALUES (1, 0); \
          CREATE SEQUENCE attempts; \
@@ -41,7 +41,7 @@ async fn a_retryable_error_is_retried_and_commits_once() -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn a_permanent_error_is_returned() -> anyhow::Result<()> {
-    let service = crate::Service::start("CREATE TABLE stock (item bigint PRIMARY KEY)").await?;
+    let service = super::Service::start("CREATE TABLE stock (item bigint PRIMARY KEY)").await?;
     let error = service.instances[0].scope(reserve_with_retries(1)).await.unwrap_err();
     assert!(error.to_string().contains("Unknown column") && !zklock::is_retryable(&*error), "{error}");
     Ok(())

@@ -7,8 +7,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use zklock::{Error, Locks, LostReason, TestClock, zk_lock};
-
-use crate::support::{Outcome, queued, soon};
+use zklock_fixtures::{Outcome, queued, soon};
 
 const HOUR: Duration = Duration::from_hours(1);
 

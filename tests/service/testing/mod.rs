@@ -2,10 +2,10 @@
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod clock;
+#[path = "mariadb.rs"]
 mod mariadb;
+#[path = "postgres.rs"]
 mod postgres;
+#[path = "sqlite.rs"]
 mod sqlite;

@@ -1,14 +1,5 @@
-use zklock_testkit::Postgres;
-
-use crate::support::Outcome;
-
-#[path = "transaction.rs"]
 mod transaction;
 
-type Database = sqlx::Postgres;
+use zklock_fixtures::empty::postgres as create;
 
-/// Returns the URL of a new database, and a value that must be kept alive while the database is in
-/// use.
-async fn create() -> Outcome<(String, impl Sized)> {
-    Ok((Postgres::shared().await?.create_database("testing").await?, ()))
-}
+type Database = sqlx::Postgres;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Pool, pool::PoolOptions};
 use zklock::{Error, Locks, TestClock, TestTransaction, zk_lock};
+use zklock_fixtures::{Outcome, Pause, Problem, is_alone, pause, run_alone, soon};
 
 use super::{Database, create};
-use crate::support::{Outcome, Pause, Problem, is_alone, pause, run_alone, soon};
 
 type Connection = <Database as sqlx::Database>::Connection;
 
@@ -66,13 +66,11 @@ fn calls_are_rolled_back_under_sqlx_test() -> Outcome {
         rolled_back(pool).await
     }
 
-    let name =
-        concat!(module_path!(), "::calls_are_rolled_back_under_sqlx_test").trim_start_matches("testing::");
-    if is_alone(name) {
+    if is_alone() {
         return test();
     }
     let (url, _place) = tokio::runtime::Runtime::new()?.block_on(create())?;
-    run_alone(name, &[("DATABASE_URL", &url)]);
+    run_alone(&[("DATABASE_URL", &url)]);
     Ok(())
 }
 

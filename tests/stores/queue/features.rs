@@ -5,12 +5,10 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 use zklock::{Error, Health, Locks};
+use zklock_fixtures::{Outcome, queued, soon, until};
 use zklock_testkit::Postgres;
 
-use crate::{
-    store::{Store, at},
-    support::{Outcome, queued, soon, until},
-};
+use super::store::{Store, at};
 
 /// Creates the lock tables and a role that may use them. Returns the role's name and its URL.
 pub(crate) async fn role(store: &Store) -> Outcome<(String, String)> {

@@ -1,11 +1,9 @@
 //! A role without privileges is refused with SQL that grants everything that it needs.
 
 use zklock::Error;
+use zklock_fixtures::{Outcome, soon};
 
-use crate::{
-    store::{Store, at, on},
-    support::{Outcome, soon},
-};
+use super::store::{Store, at, on};
 
 on!(the_sql_in_a_refusal_is_enough: postgres, mariadb);
 async fn the_sql_in_a_refusal_is_enough(store: Store) -> Outcome {

@@ -6,13 +6,10 @@ use zklock::{
     Health, Locks,
     sqlx::{ConnectOptions, MySqlPool, PgPool, mysql::MySqlConnectOptions, postgres::PgConnectOptions},
 };
+use zklock_fixtures::{Outcome, SOON, log, soon, until};
 use zklock_testkit::Proxy;
 
-use crate::{
-    log,
-    store::{Store, at, on},
-    support::{Outcome, SOON, soon, until},
-};
+use super::store::{Store, at, on};
 
 on!(a_lazy_process_is_ready_but_leaves_the_tables_to_its_first_call: postgres, mariadb, sqlite);
 async fn a_lazy_process_is_ready_but_leaves_the_tables_to_its_first_call(store: Store) -> Outcome {

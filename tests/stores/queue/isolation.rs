@@ -4,11 +4,9 @@
 use std::time::Duration;
 
 use zklock::{Error, Health};
+use zklock_fixtures::{Outcome, queued, soon, until};
 
-use crate::{
-    store::{Store, at, on},
-    support::{Outcome, queued, soon, until},
-};
+use super::store::{Store, at, on};
 
 /// Makes each `event` on a queue entry fail if `condition` holds. The statement runs into its time
 /// limit, except on SQLite, which rejects it.
@@ -66,7 +64,7 @@ async fn g13_a_failing_request_blocks_no_later_request(store: Store) -> Outcome 
 #[tokio::test]
 async fn health_reports_a_role_that_may_no_longer_add_entries() -> Outcome {
     let store = Store::postgres().await?;
-    let (role, login) = crate::features::role(&store).await?;
+    let (role, login) = crate::queue::features::role(&store).await?;
     let locks = at(&login).await?;
     store.sql(&format!("REVOKE INSERT ON zklock_line FROM {role}")).await?;
     for path in ["/a", "/b"] {

@@ -2,15 +2,10 @@
 //! it.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod features;
 mod grants;
 mod idle;
 mod isolation;
-#[path = "../calls/log.rs"]
-mod log;
 mod outage;
 mod redis;
 mod restore;

@@ -3,12 +3,10 @@
 use std::time::{Duration, Instant};
 
 use zklock::Error;
+use zklock_fixtures::{Outcome, soon, until};
 use zklock_testkit::{Direction, MariaDb, Proxy};
 
-use crate::{
-    store::{Store, at, running_redis},
-    support::{Outcome, soon, until},
-};
+use super::store::{Store, at, running_redis};
 
 /// One request fits into a quarter of the session timeout, but the four or more round trips of a
 /// reconnect do not.

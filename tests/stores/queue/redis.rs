@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use zklock::Error;
+use zklock_fixtures::{Outcome, SOON};
 use zklock_testkit::Redis;
 
-use crate::{
-    store::{at, running_redis},
-    support::{Outcome, SOON},
-};
+use super::store::{at, running_redis};
 
 #[tokio::test]
 async fn g01_a_primary_that_was_demoted_and_promoted_again_waits_for_old_holders() -> Outcome {

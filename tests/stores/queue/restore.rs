@@ -6,12 +6,10 @@ use zklock::{
     Locks, LostReason,
     sqlx::{mysql::MySqlPoolOptions, postgres::PgPoolOptions},
 };
+use zklock_fixtures::{Outcome, SOON, queued, soon, until};
 use zklock_testkit::{MariaDb, Postgres, Proxy};
 
-use crate::{
-    store::{Store, at, on},
-    support::{Outcome, SOON, queued, soon, until},
-};
+use super::store::{Store, at, on};
 
 on!(g07_a_restored_older_session_is_abandoned_and_removed: postgres, mariadb, sqlite, redis);
 async fn g07_a_restored_older_session_is_abandoned_and_removed(store: Store) -> Outcome {

@@ -4,12 +4,10 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 use zklock::{Guard, LostReason};
+use zklock_fixtures::{Outcome, hold_many, soon, until};
 use zklock_testkit::{Direction, Proxy};
 
-use crate::{
-    store::{Store, at, on, running_redis},
-    support::{Outcome, hold_many, soon, until},
-};
+use super::store::{Store, at, on, running_redis};
 
 on!(g07_a_deleted_entry_is_noticed_beyond_the_first_page_of_a_reconciliation: postgres, mariadb, sqlite, redis);
 async fn g07_a_deleted_entry_is_noticed_beyond_the_first_page_of_a_reconciliation(store: Store) -> Outcome {

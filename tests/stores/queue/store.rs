@@ -6,9 +6,8 @@ use zklock::{
     Locks, LocksBuilder,
     sqlx::{self, AssertSqlSafe, Connection, SqliteConnection, sqlite::SqliteConnectOptions},
 };
+use zklock_fixtures::{Outcome, SOON};
 use zklock_testkit::{Folder, MariaDb, Postgres, Redis};
-
-use crate::support::{Outcome, SOON};
 
 /// The session timeout of a process that a test lets die.
 pub(crate) const SHORT: Duration = Duration::from_secs(3);
@@ -19,8 +18,8 @@ macro_rules! on {
         mod $test {
             $(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn $store() -> crate::support::Outcome {
-                    super::$test(crate::store::Store::$store().await?).await
+                async fn $store() -> zklock_fixtures::Outcome {
+                    super::$test(crate::queue::store::Store::$store().await?).await
                 }
             )+
         }

@@ -6,12 +6,10 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
+use zklock_fixtures::{Outcome, queued, soon, until};
 use zklock_testkit::{Direction, Proxy};
 
-use crate::{
-    store::{SHORT, Store, at, on},
-    support::{Outcome, queued, soon, until},
-};
+use super::store::{SHORT, Store, at, on};
 
 on!(g08_a_program_that_tries_once_gets_the_lock_of_a_dead_holder: postgres, mariadb, sqlite, redis);
 async fn g08_a_program_that_tries_once_gets_the_lock_of_a_dead_holder(store: Store) -> Outcome {

@@ -5,11 +5,9 @@ use zklock::{
     sqlx::{self, MySqlConnection, PgConnection, mysql::MySqlPoolOptions, postgres::PgPoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, SOON};
 
-use crate::{
-    store::Store,
-    support::{Outcome, SOON},
-};
+use super::store::Store;
 
 const IDLE_LIMITS: &str = "SELECT CAST(@@idle_write_transaction_timeout AS SIGNED), \
                            CAST(@@idle_readonly_transaction_timeout AS SIGNED)";

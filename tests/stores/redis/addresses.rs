@@ -1,11 +1,9 @@
 //! Prefixes and Unix sockets.
 
+use zklock_fixtures::{Outcome, queued, soon};
 use zklock_testkit::{Folder, Redis, until_answered};
 
-use crate::{
-    COMMANDS, expect_error, patient,
-    support::{Outcome, queued, soon},
-};
+use super::{COMMANDS, expect_error, patient};
 
 #[tokio::test]
 async fn prefixes_separate_locks_and_each_needs_only_its_own_rights() -> Outcome {

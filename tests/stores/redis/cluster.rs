@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
+use zklock_fixtures::{Outcome, soon};
 use zklock_testkit::{Direction, Proxy, Redis, RedisCluster, until_answered, wait_until};
 
-use crate::{
-    COMMANDS, FAILOVER, at, expect_error,
-    load::Load,
-    lock_once, patient,
-    support::{Outcome, soon},
-};
+use super::{COMMANDS, FAILOVER, at, expect_error, load::Load, lock_once, patient};
 
 /// The start of the key names of a cluster's first store.
 const KEYS: &str = "{store0:zklock}:";

@@ -4,12 +4,10 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
 };
+use zklock_fixtures::{Outcome, until};
 use zklock_testkit::Redis;
 
-use crate::{
-    COMMANDS, check_error, expect_error, patient,
-    support::{Outcome, until},
-};
+use super::{COMMANDS, check_error, expect_error, patient};
 
 async fn expect_connect_error(url: &str, kind: &str, cause: &str) -> Outcome {
     let result = patient(url).await.map(drop);

@@ -13,12 +13,10 @@ use zklock::{
     Error, Guard, Locks, lock,
     sqlx::{self, PgConnection, PgPool},
 };
+use zklock_fixtures::{Outcome, Problem};
 use zklock_testkit::{Postgres, wait_until};
 
-use crate::{
-    FAILOVER, at,
-    support::{Outcome, Problem},
-};
+use super::{FAILOVER, at};
 
 /// Three processes that increment a counter in fenced transactions, and that also take turns at a
 /// lock without a transaction.

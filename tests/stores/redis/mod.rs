@@ -1,8 +1,5 @@
 //! Tests of Redis behind Sentinel, as a Cluster, with TLS, with a prefix and on a Unix socket.
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod addresses;
 mod cluster;
 mod errors;
@@ -11,15 +8,10 @@ mod sentinel;
 mod tls;
 mod waiting_period;
 
-use std::{
-    io,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use zklock::{Locks, LocksBuilder};
-
-use crate::support::{Outcome, SOON};
+use zklock_fixtures::{Outcome, SOON};
 
 /// The deadline for a failover. A sentinel that was starved of CPU time pauses for 30 seconds, and
 /// an election may have to be repeated.
@@ -64,30 +56,4 @@ fn check_error(url: &str, result: Result<(), zklock::Error>, kind: &str, cause: 
     assert_eq!(error.is_retryable(), kind == "unavailable", "{url}: {text}");
     assert!(error.to_string().contains(cause) && !text.contains("secret"), "{url}: {text}");
     Ok(())
-}
-
-static LOG: Mutex<String> = Mutex::new(String::new());
-
-/// Collects the warnings of all threads.
-struct Log;
-
-impl Log {
-    fn install() {
-        tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(|| Self).init();
-    }
-
-    fn count(text: &str) -> usize {
-        LOG.lock().unwrap_or_else(PoisonError::into_inner).matches(text).count()
-    }
-}
-
-impl io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        LOG.lock().unwrap_or_else(PoisonError::into_inner).push_str(&String::from_utf8_lossy(bytes));
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

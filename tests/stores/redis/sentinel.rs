@@ -3,14 +3,10 @@
 use std::time::Duration;
 
 use zklock::{Error, Guard};
+use zklock_fixtures::{Outcome, log, soon};
 use zklock_testkit::{Direction, Proxy, Redis, RedisSentinel, wait_until};
 
-use crate::{
-    FAILOVER, Log, at, expect_error,
-    load::Load,
-    lock_once, patient,
-    support::{Outcome, soon},
-};
+use super::{FAILOVER, at, expect_error, load::Load, lock_once, patient};
 
 /// Asks the first sentinel for a failover as often as needed, until all sentinels name `target`.
 async fn fail_over(servers: &RedisSentinel, target: &Redis) -> Outcome {
@@ -153,13 +149,13 @@ async fn sentinels_agree_if_one_uses_a_host_name_and_another_an_ip_address() -> 
 
 #[tokio::test]
 async fn an_incomplete_list_of_sentinels_is_logged_once() -> Outcome {
-    Log::install();
+    log::start();
     let servers = RedisSentinel::start().await?;
     let url = servers.new_store()?;
     lock_once(&url).await?;
-    assert_eq!(Log::count("the address lists"), 0);
+    assert_eq!(log::count(&["the address lists"]), 0);
     let incomplete = url.replace(&format!("127.0.0.1:{},", servers.sentinels[0].port()), "");
     lock_once(&incomplete).await?;
-    assert_eq!(Log::count("the address lists 2 of 3 sentinels"), 1);
+    assert_eq!(log::count(&["the address lists 2 of 3 sentinels"]), 1);
     Ok(())
 }

@@ -3,12 +3,10 @@
 use std::{env, fs, process::Command, time::Duration};
 
 use zklock::Locks;
+use zklock_fixtures::{Outcome, SOON, soon, until};
 use zklock_testkit::{Certificates, Folder, Redis, RedisCluster};
 
-use crate::{
-    at, expect_error, lock_once, patient,
-    support::{Outcome, SOON, soon, until},
-};
+use super::{at, expect_error, lock_once, patient};
 
 /// Returns the options for the authority and the client certificate in `files`.
 fn options(files: &Certificates) -> String {
@@ -118,7 +116,7 @@ async fn expect_retryable_mistake(locks: &Locks) -> Outcome {
 fn the_system_certificates_are_read_again_and_only_when_needed() -> Outcome {
     let folder = Folder::create("roots")?;
     let child = Command::new(env::current_exe()?)
-        .args(["--ignored", "tls::child_with_system_certificates"])
+        .args(["--ignored", "redis::tls::child_with_system_certificates"])
         .env("SSL_CERT_FILE", folder.path().join("roots.pem"))
         .env_remove("SSL_CERT_DIR")
         .output()?;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use zklock_fixtures::Outcome;
 use zklock_testkit::Redis;
 
-use crate::{at, check_error, support::Outcome};
+use super::{at, check_error};
 
 /// The lease is 6 hours, so 1 % of it is 216 s, which is far more than this test takes.
 #[tokio::test]

@@ -7,13 +7,11 @@ use tokio::{
     process::{Child, ChildStdout, Command},
     time::timeout,
 };
+use zklock_fixtures::{Outcome, SOON, queued, size};
 use zklock_testkit::Signal;
 
-use crate::{
-    roles,
-    scene::{KINDS, PATH, Scene, is_busy, take},
-    support::{Outcome, SOON, queued, size},
-};
+use super::scene::{KINDS, PATH, Scene, is_busy, take};
+use crate::roles;
 
 /// Returns the pairs of a Curator lock kind and a zklock kind that must exclude each other.
 fn exclusive_pairs() -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -143,7 +141,7 @@ impl Curator {
         let mut process = Command::new(java)
             .args(["-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp"])
             .arg(env::var("CURATOR_CLASSPATH").unwrap_or(debian))
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recipes/CuratorLocks.java"))
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stores/zookeeper/CuratorLocks.java"))
             .args([&scene.chroot.connect_string(), PATH, &SOON.as_millis().to_string()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

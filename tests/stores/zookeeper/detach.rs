@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use zklock::{Error, LostReason};
+use zklock_fixtures::{Outcome, soon};
 use zklock_testkit::Direction;
 
-use crate::{
-    scene::{PATH, Scene},
-    support::{Outcome, soon},
-};
+use super::scene::{PATH, Scene};
 
 #[tokio::test]
 async fn a_detach_that_gets_no_reply_within_the_ttl_reports_the_expiry() -> Outcome {

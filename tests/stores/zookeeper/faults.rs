@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use zklock::{Error, LostReason};
+use zklock_fixtures::{Outcome, queued, soon, until};
 use zklock_testkit::{Direction, Op, Proxy, Request, drop_fuzz};
 
-use crate::{
-    scene::{KINDS, PATH, Scene, is_busy, lock, take},
-    support::{Outcome, queued, soon, until},
-};
+use super::scene::{KINDS, PATH, Scene, is_busy, lock, take};
 
 #[tokio::test]
 async fn g08_a_lost_create_or_delete_leaves_no_node() -> Outcome {

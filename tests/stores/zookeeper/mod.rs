@@ -1,17 +1,13 @@
-//! Tests of read-write locks, semaphores and TTL locks on ZooKeeper, under faults and together with
-//! Apache Curator.
-
-#[path = "../processes/child.rs"]
-#[allow(dead_code, reason = "a part of it is used here")]
-mod child;
-#[path = "../support/mod.rs"]
-mod support;
+//! Tests of ZooKeeper: its settings and ensemble ids, and its read-write locks, semaphores and TTL
+//! locks, under faults and together with Apache Curator.
 
 mod curator;
 mod detach;
 mod faults;
 mod queue;
-mod roles;
-mod scene;
+mod release;
+pub(crate) mod scene;
+mod settings;
 mod ttl;
 mod ttl_faults;
+mod two_ids;

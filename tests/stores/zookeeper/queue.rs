@@ -4,12 +4,10 @@ use std::collections::VecDeque;
 
 use tokio::task::JoinSet;
 use zklock::Error;
+use zklock_fixtures::{Outcome, SOON, patient, queued, until};
 use zklock_testkit::ZooKeeper;
 
-use crate::{
-    scene::{KINDS, PATH, Scene, WAIT, is_busy, lock, take},
-    support::{Outcome, SOON, patient, queued, until},
-};
+use super::scene::{KINDS, PATH, Scene, WAIT, is_busy, lock, take};
 
 #[tokio::test]
 async fn g01_only_readers_and_only_permits_share() -> Outcome {

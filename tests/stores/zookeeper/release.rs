@@ -1,9 +1,8 @@
 use std::time::Duration;
 
 use zklock::Error;
+use zklock_fixtures::{Outcome, chroot, patient, soon};
 use zklock_testkit::Proxy;
-
-use crate::support::{Outcome, chroot, patient, soon};
 
 const HOUR: Duration = Duration::from_hours(1);
 

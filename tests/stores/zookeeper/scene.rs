@@ -2,9 +2,8 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use zklock::{Error, Guard, Lock, Locks};
+use zklock_fixtures::{Outcome, SOON, patient, queued, soon, until};
 use zklock_testkit::{Chroot, Proxy, ZooKeeper};
-
-use crate::support::{Outcome, SOON, patient, queued, soon, until};
 
 pub(crate) const PATH: &str = "/job";
 

@@ -3,12 +3,10 @@
 use std::time::{Duration, Instant};
 
 use zklock::{Error, Guard, Locks, LostReason, ResumeToken, zk_lock};
+use zklock_fixtures::{Outcome, SOON, patient, soon};
 use zklock_testkit::{Op, ZooKeeper};
 
-use crate::{
-    scene::{LONG, PATH, SHORT, Scene, is_busy, take},
-    support::{Outcome, SOON, patient, soon},
-};
+use super::scene::{LONG, PATH, SHORT, Scene, is_busy, take};
 
 pub(crate) async fn resume(locks: &Locks, token: &ResumeToken) -> Result<Guard, Error> {
     locks.resume(token).wait(SOON).acquire().await

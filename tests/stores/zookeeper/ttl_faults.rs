@@ -3,14 +3,14 @@
 use std::time::Instant;
 
 use zklock::LostReason;
+use zklock_fixtures::{Outcome, SOON, patient, queued, soon, until};
 use zklock_testkit::{Direction, Ensemble, Op, Request, Signal};
 
-use crate::{
-    roles,
+use super::{
     scene::{PATH, SHORT, Scene, is_busy, take},
-    support::{Outcome, SOON, patient, queued, soon, until},
     ttl::{is_expired, resume},
 };
+use crate::roles;
 
 /// Each of these cases waits for a TTL to expire, so they run concurrently to save time.
 #[tokio::test]

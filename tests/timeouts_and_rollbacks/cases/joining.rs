@@ -8,12 +8,12 @@ use std::{
 
 use tokio::sync::oneshot;
 use zklock::{Error, Guard, HoldPhase, Locks, LostReason, zk_lock};
+use zklock_fixtures::{DropAt, Outcome, Problem, TryUntilAnswered, poll_times, queued, soon, until};
 
 use super::{
     Connection, WRITES_SIDE_BY_SIDE, create, pool,
     shop::{Shop, Then, insert, writer},
 };
-use crate::support::{DropAt, Outcome, Problem, TryUntilAnswered, poll_times, queued, soon, until};
 
 #[zk_lock(path = "/goods/{id}", timeout = "60s", locks = shop.locks, transactional(pool = outer))]
 pub(super) async fn take(
@@ -501,7 +501,7 @@ async fn g02_a_first_call_that_joins_creates_the_fence_table() -> Outcome {
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g10_a_path_may_be_joined_twice
     g04_all_paths_of_a_joined_call_are_held_until_the_commit
     g10_a_deadlock_through_the_lock_of_a_joined_call_is_detected

@@ -4,27 +4,17 @@ use zklock::sqlx::{
     self, Pool,
     mysql::{MySqlConnectOptions, MySqlPoolOptions},
 };
+use zklock_fixtures::Outcome;
 use zklock_testkit::{MariaDb, Proxy};
 
-use crate::support::Outcome;
-
-#[path = "cases/joining.rs"]
 mod joining;
-#[path = "cases/network.rs"]
 mod network;
-#[path = "cases/order.rs"]
 mod order;
-#[path = "cases/overrun.rs"]
 mod overrun;
-#[path = "cases/rollback.rs"]
 mod rollback;
-#[path = "cases/rolled_back.rs"]
 mod rolled_back;
-#[path = "cases/shop.rs"]
 mod shop;
-#[path = "cases/snapshots.rs"]
 mod snapshots;
-#[path = "cases/two_writers.rs"]
 mod two_writers;
 
 type Database = sqlx::MySql;

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{sync::oneshot, task::JoinHandle};
 use zklock::{Error, sqlx, zk_lock};
+use zklock_fixtures::{Outcome, Problem, TryUntilAnswered, queued, soon};
 use zklock_testkit::{Proxy, Request, Rule};
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
     rolled_back::inside,
     shop::{Shop, Then, insert},
 };
-use crate::support::{Outcome, Problem, TryUntilAnswered, queued, soon};
 
 async fn shop_behind_a_proxy() -> Outcome<(Arc<Shop>, Proxy)> {
     let (direct, via, proxy) = create_behind_a_proxy().await?;
@@ -277,7 +277,7 @@ async fn g12_a_callers_transaction_commits_after_a_joining_call_was_dropped() ->
 
 // Two tests are not listed, because a transaction lock has no separate grant before BEGIN and no
 // release after COMMIT.
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g05_the_lock_is_not_released_before_the_rollback
     g07_a_lock_that_expires_while_its_call_joins_prevents_the_outer_commit
     g13_close_returns_while_the_commit_of_a_joined_call_has_no_reply

@@ -1,13 +1,13 @@
 use std::sync::{Arc, Mutex};
 
 use zklock::{Error, Guard, sqlx, zk_lock};
+use zklock_fixtures::{Outcome, Problem, queued, size, soon};
 use zklock_testkit::until_answered;
 
 use super::{
     Connection,
     shop::{Shop, Then, insert},
 };
-use crate::support::{Outcome, Problem, queued, size, soon};
 
 #[zk_lock(path = "/orders", timeout = "60s", locks = shop.locks, transactional)]
 async fn record_steps(
@@ -133,7 +133,7 @@ async fn a_hold_cannot_be_extended_inside_a_transaction() -> Outcome {
     Ok(())
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g04_the_order_is_grant_begin_body_commit_release
     no_connection_is_taken_while_queueing
     g03_a_call_that_gets_no_lock_begins_no_transaction

@@ -5,12 +5,12 @@ use std::{
 
 use tokio::{sync::oneshot, task::JoinHandle};
 use zklock::Error;
+use zklock_fixtures::{Outcome, Problem, soon, until};
 
 use super::{
     CAN_ABORT_A_BLOCKED_BODY,
     shop::{SHORT_LIMIT, Shop, Then},
 };
-use crate::support::{Outcome, Problem, soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn g06_an_awaiting_body_is_rolled_back_before_the_next_grant() -> Outcome {
@@ -97,7 +97,7 @@ where
     tokio::spawn(call(shop.clone()))
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g06_an_awaiting_body_is_rolled_back_before_the_next_grant
     g06_a_blocking_body_is_rolled_back_before_the_next_grant
     g06_a_long_statement_is_stopped_and_rolled_back_before_the_next_grant

@@ -7,25 +7,16 @@ use zklock::sqlx::{
     self, Pool,
     postgres::{PgConnectOptions, PgPoolOptions},
 };
+use zklock_fixtures::Outcome;
 use zklock_testkit::{PgBouncer, Postgres};
 
-use crate::support::Outcome;
-
-#[path = "cases/joining.rs"]
 mod joining;
-#[path = "cases/order.rs"]
 mod order;
-#[path = "cases/overrun.rs"]
 mod overrun;
-#[path = "cases/rollback.rs"]
 mod rollback;
-#[path = "cases/rolled_back.rs"]
 mod rolled_back;
-#[path = "cases/shop.rs"]
 mod shop;
-#[path = "cases/snapshots.rs"]
 mod snapshots;
-#[path = "cases/two_writers.rs"]
 mod two_writers;
 
 type Database = sqlx::Postgres;

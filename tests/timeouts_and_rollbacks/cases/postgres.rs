@@ -7,29 +7,18 @@ use zklock::{
         postgres::{PgConnectOptions, PgPoolOptions},
     },
 };
+use zklock_fixtures::{Outcome, Problem, soon};
 use zklock_testkit::{PgBouncer, Proxy};
 
-use crate::support::{Outcome, Problem, soon};
-
-#[path = "cases/joining.rs"]
 mod joining;
-#[path = "cases/network.rs"]
 mod network;
-#[path = "cases/order.rs"]
 mod order;
-#[path = "cases/overrun.rs"]
 mod overrun;
-#[path = "cases/rollback.rs"]
 mod rollback;
-#[path = "cases/rolled_back.rs"]
 mod rolled_back;
-#[path = "cases/server_limits.rs"]
 mod server_limits;
-#[path = "cases/shop.rs"]
 mod shop;
-#[path = "cases/snapshots.rs"]
 mod snapshots;
-#[path = "cases/two_writers.rs"]
 mod two_writers;
 
 type Database = sqlx::Postgres;
@@ -96,6 +85,6 @@ async fn g12_a_stopped_blocking_body_is_reported_as_rolled_back() -> Outcome {
     panic!("no rollback was confirmed")
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g12_a_stopped_blocking_body_is_reported_as_rolled_back
 }

@@ -2,12 +2,12 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use zklock::{Error, Locks, sqlx, zk_lock};
+use zklock_fixtures::{Outcome, Problem, TryUntilAnswered, queued, soon};
 
 use super::{
     Connection, WRITES_SIDE_BY_SIDE,
     shop::{Shop, Then, insert, writer},
 };
-use crate::support::{Outcome, Problem, TryUntilAnswered, queued, soon};
 
 #[tokio::test]
 async fn g12_a_body_that_succeeds_is_committed() -> Outcome {
@@ -225,7 +225,7 @@ async fn free_and_clean(shop: &Shop) -> Outcome {
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g12_a_body_that_succeeds_is_committed
     g05_an_error_is_rolled_back
     g05_a_panic_is_rolled_back

@@ -9,12 +9,12 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Pool},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, soon};
 
 use super::{
     Connection, Database, WRITES_SIDE_BY_SIDE, create, pool,
     shop::{SHORT_LIMIT, Shop, Then, insert},
 };
-use crate::support::{Outcome, Problem, soon};
 
 /// What the body does before it is stopped.
 #[derive(Clone, Copy, Debug)]
@@ -194,7 +194,7 @@ pub(super) async fn inside(
     plain(shop, pool).await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g12_a_stopped_body_is_reported_as_rolled_back
     g12_a_body_that_ended_its_transaction_is_not_reported_as_rolled_back
     g12_a_body_whose_inner_call_committed_is_not_reported_as_rolled_back

@@ -7,13 +7,13 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Connection as _, Row as _},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, soon, until};
 use zklock_testkit::Direction;
 
 use super::{
     Connection, LONG, create_behind_a_proxy, pool,
     shop::{Shop, insert},
 };
-use crate::support::{Outcome, Problem, soon, until};
 
 /// Sets each limit that the server has to ten minutes, for all new connections to the database. It
 /// also sets them on the current connection, because a pooler would use that connection again.
@@ -93,6 +93,6 @@ async fn find_backend(connection: &mut Connection, condition: &str) -> Result<Op
     rows.first().map(|row| row.try_get(0)).transpose()
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g06_a_higher_transaction_timeout_does_not_disable_the_limits
 }

@@ -6,9 +6,9 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Connection as _, Pool, pool::PoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, are_locks_in_database};
 
 use super::{Connection, Database, LONG, NO_LOCK_WAIT, Options, create, pool};
-use crate::support::{Outcome, Problem, are_locks_in_database};
 
 /// A hold limit that tests wait for. On a slow machine, it can expire before the body has written.
 pub(super) const SHORT_LIMIT: Duration = Duration::from_secs(3);

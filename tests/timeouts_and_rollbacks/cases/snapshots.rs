@@ -8,12 +8,12 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, query_scalar},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, soon};
 
 use super::{
     Connection, INTEGER, WRITES_SIDE_BY_SIDE,
     shop::{Shop, insert, writer},
 };
-use crate::support::{Outcome, Problem, soon};
 
 /// How a body adds one to a balance. These tests use an order as the account, and its `written_by`
 /// column as the balance.
@@ -165,7 +165,7 @@ async fn g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update() 
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g02_a_call_that_joins_after_a_read_loses_no_update
     g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update
 }

@@ -9,24 +9,15 @@ use zklock::sqlx::{
     self, Pool,
     sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions},
 };
+use zklock_fixtures::Outcome;
 
-use crate::support::Outcome;
-
-#[path = "cases/joining.rs"]
 mod joining;
-#[path = "cases/order.rs"]
 mod order;
-#[path = "cases/overrun.rs"]
 mod overrun;
-#[path = "cases/rollback.rs"]
 mod rollback;
-#[path = "cases/rolled_back.rs"]
 mod rolled_back;
-#[path = "cases/shop.rs"]
 mod shop;
-#[path = "cases/snapshots.rs"]
 mod snapshots;
-#[path = "cases/stuck.rs"]
 mod stuck;
 
 type Database = sqlx::Sqlite;

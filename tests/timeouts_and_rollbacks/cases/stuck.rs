@@ -13,13 +13,13 @@ use std::{
 
 use tokio::sync::{Notify, oneshot};
 use zklock::{Error, sqlx::sqlite::SqlitePoolOptions};
+use zklock_fixtures::{Outcome, Problem, TryUntilAnswered, queued, soon};
 
 use super::{
     create, pool,
     rolled_back::inside,
     shop::{Shop, Then},
 };
-use crate::support::{Outcome, Problem, TryUntilAnswered, queued, soon};
 
 /// Opens a shop with one connection, whose first rollback signals the `Notify` and then blocks
 /// until the channel receives a message.
@@ -100,7 +100,7 @@ async fn a_nested_transaction_through_a_symlink_is_refused() -> Outcome {
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g05_the_lock_is_not_released_before_the_rollback
     a_nested_transaction_through_a_symlink_is_refused
 }

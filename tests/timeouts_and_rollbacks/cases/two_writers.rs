@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use zklock::zk_lock;
+use zklock_fixtures::{Outcome, Problem, soon};
 
 use super::{
     Connection,
@@ -10,7 +11,6 @@ use super::{
     shop::{Shop, insert, writer},
     snapshots::{By, credit, read_and_credit, refund, refund_by_hand, shop_with_an_account},
 };
-use crate::support::{Outcome, Problem, soon};
 
 #[allow(deprecated, reason = "the transaction is one of the attribute's")]
 #[zk_lock(path = "/goods/1", timeout = "60s", locks = shop.locks, transactional(requires_new, unfenced))]
@@ -71,7 +71,7 @@ async fn g02_a_joined_call_that_reads_current_data_is_not_refused() -> Outcome {
     soon("a clean pool", shop.pool_is_clean()).await
 }
 
-crate::support::also_with_locks_in_database! {
+zklock_fixtures::also_with_locks_in_database! {
     g04_a_call_with_two_transactions_keeps_its_lock_until_both_end
     g02_a_joined_call_that_reads_current_data_is_not_refused
 }

@@ -17,22 +17,22 @@ use zklock::{
     sqlx::{self, AssertSqlSafe, Connection as _, Pool, Transaction},
     zk_lock,
 };
+use zklock_fixtures::PATIENCE;
 use zklock_testkit::wait_until;
 
-use super::{Connection, Db, database};
-use crate::PATIENCE;
+use super::{Connection, Database, database};
 
 /// Writes numbered orders, and registers work that records each number.
 pub(super) struct Shop {
     locks: Locks,
-    pool: Pool<Db>,
+    pool: Pool<Database>,
     last_id: AtomicI64,
     done: Arc<Mutex<Vec<i64>>>,
 }
 
 impl Shop {
     pub(super) async fn open(url: &str, has_locks_in_database: bool) -> Result<Self> {
-        let pool = Pool::<Db>::connect(url).await?;
+        let pool = Pool::<Database>::connect(url).await?;
         sqlx::raw_sql("CREATE TABLE orders (id BIGINT NOT NULL)").execute(&pool).await?;
         let locks = if has_locks_in_database {
             Locks::database(pool.clone())
@@ -83,7 +83,7 @@ impl Shop {
     }
 
     #[zk_lock(path = "/outer", once = "{key}", locks = self.locks, transactional)]
-    pub(super) async fn order(&self, key: u32, #[tx] tx: &mut Transaction<'_, Db>) -> Result<()> {
+    pub(super) async fn order(&self, key: u32, #[tx] tx: &mut Transaction<'_, Database>) -> Result<()> {
         self.write(tx).await
     }
 
@@ -115,7 +115,7 @@ impl Shop {
     }
 
     #[zk_lock(path = "/outer", locks = self.locks, transactional)]
-    async fn with_orm(&self, #[tx] db: &mut SeaOrmTx<'_, Db>) -> Result<()> {
+    async fn with_orm(&self, #[tx] db: &mut SeaOrmTx<'_, Database>) -> Result<()> {
         let mut savepoint = db.begin().await?;
         assert_refused(self.write(savepoint.connection().await?).await, "savepoint");
         assert_refused(self.join(savepoint.connection().await?, 1, true).await, "savepoint");

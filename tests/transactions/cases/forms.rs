@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::{Router, extract::State, routing::post};
 use zklock::{Error, Locks, Source, zk_lock};
+use zklock_fixtures::{Outcome, Problem};
 
 use super::{
     Connection, Database,
     site::{PATH, Site, change},
 };
-use crate::support::{Outcome, Problem};
 
 /// Uses each closure form, with closures that borrow local variables.
 async fn change_four_times(site: &Site, key: &str) -> Result<usize, Problem> {

@@ -6,12 +6,13 @@ use zklock::{
     Error, Locks,
     sqlx::{self, pool::PoolOptions},
 };
+use zklock_fixtures::PATIENCE;
 
-use super::{Connection, Db, IDLE_FOR_TWO_MINUTES, database};
+use super::{Connection, Database, IDLE_FOR_TWO_MINUTES, database};
 
 #[tokio::test]
 async fn g01_a_call_that_may_outlast_the_servers_limit_uses_the_queue() -> anyhow::Result<()> {
-    let options = PoolOptions::<Db>::new().after_connect(|connection, _| {
+    let options = PoolOptions::<Database>::new().after_connect(|connection, _| {
         Box::pin(async { sqlx::Executor::execute(connection, IDLE_FOR_TWO_MINUTES).await.map(drop) })
     });
     let locks = Locks::database(options.connect(&database().await?.0).await?).await?;
@@ -25,5 +26,5 @@ async fn g01_a_call_that_may_outlast_the_servers_limit_uses_the_queue() -> anyho
     }
     // On a slow machine, any call may fall back to the queue.
     let is_taken = async || has_transaction_lock("/short".to_owned(), Some(1)).await.is_ok_and(|has| has);
-    Ok(zklock_testkit::wait_until(crate::PATIENCE, "a transaction lock", is_taken).await?)
+    Ok(zklock_testkit::wait_until(PATIENCE, "a transaction lock", is_taken).await?)
 }

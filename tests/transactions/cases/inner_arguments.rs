@@ -11,21 +11,21 @@ use zklock::{
     sqlx::{self, Acquire, Executor, Pool, Transaction},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem};
 
 use super::{Connection, Database, site::Site};
-use crate::support::{Outcome, Problem};
 
 type Called = Result<(), Problem>;
 
+/// A body is a function pointer, so that `is_kept` is compiled once instead of once for each body.
+type Body =
+    for<'a, 't> fn(&'a Site, &'a mut Transaction<'t, Database>) -> Pin<Box<dyn Future<Output = Called> + 'a>>;
+
 /// Runs `body` in a transaction, and returns whether the lock `/inner` is still held afterwards.
-#[zk_lock(path = "/outer", locks = locks, transactional)]
-async fn is_kept(
-    locks: &Locks,
-    body: impl AsyncFnOnce(&mut Transaction<'_, Database>) -> Called,
-    #[tx] tx: &mut Transaction<'_, Database>,
-) -> Result<bool, Problem> {
-    Box::pin(body(tx)).await?;
-    let other = locks.clone();
+#[zk_lock(path = "/outer", locks = site.locks, transactional)]
+async fn is_kept(site: &Site, body: Body, #[tx] tx: &mut Transaction<'_, Database>) -> Result<bool, Problem> {
+    body(site, tx).await?;
+    let other = site.locks.clone();
     let tried =
         tokio::spawn(async move { other.mutex("/inner").wait(Duration::ZERO).acquire().await.map(drop) });
     Ok(matches!(tried.await, Ok(Err(Error::Busy { .. }))))
@@ -161,18 +161,18 @@ impl Shared<'_> {
 
 #[tokio::test]
 async fn g04_a_lock_is_kept_for_every_spelling_of_the_connection() -> Outcome {
-    let site = Site::open().await?;
-    let locks = &site.locks;
+    let site = Site::in_memory().await?;
     let mut released = Vec::new();
     macro_rules! check {
-        ($tx:ident: $($call:expr),* $(,)?) => {$(
-            if !Box::pin(is_kept(locks, async |$tx| $call.await)).await? {
+        ($locks:ident, $tx:ident: $($call:expr),* $(,)?) => {$(
+            let body: Body = |Site { locks: $locks, .. }, $tx| Box::pin(async move { $call.await });
+            if !is_kept(&site, body).await? {
                 released.push(stringify!($call));
             }
-            locks.mutex("/inner").acquire().await?.release().await?;
+            site.locks.mutex("/inner").acquire().await?.release().await?;
         )*};
     }
-    check!(tx:
+    check!(locks, tx:
         associated::<Database>(locks, tx),
         unbounded(locks, tx),
         executor(locks, &mut **tx),
@@ -231,16 +231,17 @@ struct Order {
 
 #[tokio::test]
 async fn g05_a_lock_whose_arguments_cannot_reach_the_transaction_is_released_on_return() -> Outcome {
-    let Site { locks, pool, .. } = &Site::open().await?;
-    let plain = async |_: &mut Transaction<'_, Database>| {
-        let ids = [1].iter().map(|id| id + 1);
-        unrelated(locks, pool, "a".into(), &mut Filter("b"), ids, &mut Vec::new(), &[]).await?;
-        assert_eq!(consumed(locks, "/inner", &Order { id: 7 }).await?, 7);
-        executor(locks, pool).await?;
-        closure(locks, async || Ok(())).await?;
-        associated::<Database>(locks, &mut *pool.acquire().await?).await?;
-        unbounded(locks, &mut pool.begin().await?).await
+    let plain: Body = |Site { locks, pool, .. }, _| {
+        Box::pin(async move {
+            let ids = [1].iter().map(|id| id + 1);
+            unrelated(locks, pool, "a".into(), &mut Filter("b"), ids, &mut Vec::new(), &[]).await?;
+            assert_eq!(consumed(locks, "/inner", &Order { id: 7 }).await?, 7);
+            executor(locks, pool).await?;
+            closure(locks, async || Ok(())).await?;
+            associated::<Database>(locks, &mut *pool.acquire().await?).await?;
+            unbounded(locks, &mut pool.begin().await?).await
+        })
     };
-    assert!(!Box::pin(is_kept(locks, plain)).await?);
+    assert!(!is_kept(&Site::in_memory().await?, plain).await?);
     Ok(())
 }

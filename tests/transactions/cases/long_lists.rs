@@ -1,10 +1,12 @@
+//! Every path of a long list is fenced.
+
 use zklock::{Error, sqlx};
+use zklock_fixtures::{Outcome, Problem};
 
 use super::{
     Connection,
     site::{Site, paths},
 };
-use crate::support::{Outcome, Problem};
 
 /// Long enough to need two messages.
 const LONG: usize = 300;
@@ -25,7 +27,7 @@ async fn settle_joined(site: &Site, key: &str) -> Result<(), Problem> {
 
 #[tokio::test]
 async fn g02_every_row_of_a_long_list_is_advanced_even_after_a_sweep() -> Outcome {
-    let site = Site::open().await?;
+    let site = Site::in_memory().await?;
     site.settle(paths(LONG), "new").await?;
     assert_eq!(advanced_rows(&site).await?, LONG);
     site.run("DELETE FROM zklock_fence WHERE path LIKE '/accounts/%7'").await?;
@@ -43,7 +45,7 @@ async fn g02_every_row_of_a_long_list_is_advanced_even_after_a_sweep() -> Outcom
 
 #[tokio::test]
 async fn g02_one_newer_token_fences_a_long_list() -> Outcome {
-    let site = Site::open().await?;
+    let site = Site::in_memory().await?;
     site.settle(paths(LONG), "first").await?;
     // Give one row a token above all that the store has issued, and the floor the same token.
     let mut newer = vec![0xff_u8; 14];

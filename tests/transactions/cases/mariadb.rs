@@ -1,16 +1,18 @@
-use zklock::sqlx;
+use zklock::{Error, sqlx};
+use zklock_fixtures::{Outcome, Problem, empty::mariadb as database};
 
-use crate::support::Outcome;
+use self::site::{Site, paths};
 
-#[path = "cases/choice.rs"]
-mod choice;
-#[path = "cases/forms.rs"]
+mod after_commit;
 mod forms;
-#[path = "cases/site.rs"]
+mod idle_limit;
+mod inner_arguments;
+mod long_lists;
+mod retrying;
+mod round_trips;
+mod routes;
 mod site;
-#[path = "cases/two_writers.rs"]
 mod two_writers;
-#[path = "cases/waiting.rs"]
 mod waiting;
 
 type Database = sqlx::MySql;
@@ -19,7 +21,28 @@ type Connection = sqlx::MySqlConnection;
 /// Reads the setting that limits the wait for a row.
 const WAIT_LIMIT: &str = "SELECT CAST(@@innodb_lock_wait_timeout AS SIGNED)";
 
-/// Returns the URL of an empty database.
-async fn create(_folder: &std::path::Path) -> Outcome<String> {
-    Ok(zklock_testkit::MariaDb::shared().await?.create_database("routes").await?)
+/// A statement that fails at once if another transaction has updated `orders`.
+const NO_WAIT: &str = "SELECT id FROM orders FOR UPDATE NOWAIT";
+
+const IDLE_FOR_TWO_MINUTES: &str = "SET idle_transaction_timeout = 120";
+const BEGIN_READ_ONLY: &str = "START TRANSACTION READ ONLY";
+
+#[tokio::test]
+async fn g12_a_long_list_that_joins_cannot_read_from_a_stale_snapshot() -> Outcome {
+    let site = Site::in_memory().await?;
+    site.settle(paths(20), "creates the rows").await?;
+    let mut outer = site.pool.begin().await?;
+    sqlx::query("SELECT COUNT(*) FROM zklock_once").execute(&mut *outer).await?;
+    site.settle(paths(20).skip(12).take(1), "commits after the snapshot").await?;
+    for key in ["finds the path stale", "remembers the stale path"] {
+        let joined = site.locks.all(paths(20)).once("settle", key);
+        joined.run(&mut outer, async |_: &mut Connection| Ok::<_, Problem>(())).await?;
+    }
+    let reads = async |tx: &mut Connection| {
+        sqlx::query("SELECT COUNT(*) FROM zklock_once").execute(tx).await?;
+        Ok::<_, Problem>(())
+    };
+    let refused = site.locks.all(paths(20)).once("settle", "reads").run(&mut outer, reads).await;
+    assert!(matches!(refused, Err(Problem::Lock(Error::NotCommitted { .. }))), "{refused:?}");
+    Ok(outer.rollback().await?)
 }

@@ -6,12 +6,12 @@ use zklock::{
     sqlx::{self, Connection as _},
 };
 
-use super::{BEGIN_READ_ONLY, Connection, Db, NO_WAIT, database};
+use super::{BEGIN_READ_ONLY, Connection, Database, NO_WAIT, database};
 
 #[tokio::test]
 async fn a_conflict_is_retryable_unless_an_error_of_zklock_forbids_it() -> anyhow::Result<()> {
     let (url, _database) = database().await?;
-    let (mut rival, pool) = (Connection::connect(&url).await?, sqlx::Pool::<Db>::connect(&url).await?);
+    let (mut rival, pool) = (Connection::connect(&url).await?, sqlx::Pool::<Database>::connect(&url).await?);
     sqlx::raw_sql("CREATE TABLE orders AS SELECT 1 AS id").execute(&mut rival).await?;
     sqlx::raw_sql("BEGIN; UPDATE orders SET id = 2").execute(&mut rival).await?;
     let fail = async |sql: &'static str| sqlx::raw_sql(sql).execute(&pool).await.unwrap_err();
@@ -38,7 +38,7 @@ async fn a_conflict_is_retryable_unless_an_error_of_zklock_forbids_it() -> anyho
 #[tokio::test]
 async fn a_call_in_a_read_only_transaction_is_not_retryable() -> anyhow::Result<()> {
     let (url, _database) = database().await?;
-    let pool = sqlx::Pool::<Db>::connect(&url).await?;
+    let pool = sqlx::Pool::<Database>::connect(&url).await?;
     let locks = Locks::database(pool.clone()).default_timeout(None).await?;
     let body = async |_: &mut Connection| Ok::<_, Error>(());
     locks.mutex("/orders").transaction(body).await?;

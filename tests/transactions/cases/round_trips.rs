@@ -1,15 +1,15 @@
 use zklock::sqlx::pool::PoolOptions;
+use zklock_fixtures::{Outcome, Problem};
 use zklock_testkit::{Proxy, Request};
 
 use super::{
     Connection, Database,
     site::{Site, paths},
 };
-use crate::support::{Outcome, Problem};
 
 #[tokio::test]
 async fn the_longest_list_is_fenced_in_a_few_round_trips() -> Outcome {
-    let site = Site::open().await?;
+    let site = Site::in_memory().await?;
     site.settle(paths(1), "creates the tables").await?;
     let proxy = Proxy::start(&site.url).await?;
     let pool = PoolOptions::<Database>::new().connect(&proxy.url(&site.url)).await?;

@@ -1,12 +1,12 @@
 //! Which calls take transaction locks.
 
 use zklock::{Locks, sqlx::Pool, zk_lock};
+use zklock_fixtures::{Outcome, Problem, queued, until};
 
 use super::{
     Connection, Database,
     site::{PATH, Site, change},
 };
-use crate::support::{Outcome, Problem, queued, until};
 
 async fn is_transaction_lock(locks: &Locks) -> Result<bool, Problem> {
     Ok(locks.inspect(PATH).await?.first().is_some_and(|holder| holder.name == "transaction"))

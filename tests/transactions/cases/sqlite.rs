@@ -1,12 +1,12 @@
 use zklock::sqlx;
+use zklock_fixtures::empty::sqlite as database;
 
-use crate::support::Outcome;
-
-#[path = "cases/forms.rs"]
+mod after_commit;
 mod forms;
-#[path = "cases/site.rs"]
+mod inner_arguments;
+mod long_lists;
+mod retrying;
 mod site;
-#[path = "cases/waiting.rs"]
 mod waiting;
 
 type Database = sqlx::Sqlite;
@@ -15,7 +15,7 @@ type Connection = sqlx::SqliteConnection;
 /// Reads the setting that limits the wait for a row.
 const WAIT_LIMIT: &str = "PRAGMA busy_timeout";
 
-/// Returns the URL of an empty database.
-fn create(folder: &std::path::Path) -> impl Future<Output = Outcome<String>> {
-    std::future::ready(Ok(format!("sqlite:{}?mode=rwc", folder.join("routes.db").display())))
-}
+/// A statement that fails at once if another transaction has updated `orders`.
+const NO_WAIT: &str = "PRAGMA busy_timeout = 0; DELETE FROM orders";
+
+const BEGIN_READ_ONLY: &str = "PRAGMA query_only = 1; BEGIN";

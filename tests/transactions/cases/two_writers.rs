@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tokio::sync::Barrier;
 use zklock::{Error, Locks, zk_lock};
+use zklock_fixtures::{Outcome, Problem, patient, soon, until};
 
 use super::{
     Connection,
     site::{PATH, Site, change},
 };
-use crate::support::{Outcome, Problem, patient, soon, until};
 
 /// Returns locks in memory, so that the result of a try does not depend on the speed of a store.
 async fn in_memory(site: &Site) -> Outcome<Locks> {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use zklock::{Error, Lock, Locks};
+use zklock_fixtures::{Outcome, Problem, SOON, chroot, soon, until};
 
 use super::{
     Connection, WAIT_LIMIT,
     site::{PATH, Site, change},
 };
-use crate::support::{Outcome, Problem, SOON, chroot, soon, until};
 
 /// Makes a change under `lock`, in the call's own transaction or in one that it joins.
 async fn compete(site: &Site, lock: Lock, joins: bool) -> Result<(), Problem> {

@@ -7,11 +7,9 @@ use zklock::{
     sqlx::{PgPool, Postgres},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, patient, soon};
 
-use crate::{
-    Called, declared, guessed, outer, postgres_url,
-    support::{Outcome, Problem, patient, soon},
-};
+use super::{Called, declared, guessed, outer, postgres_url};
 
 #[track_caller]
 fn check(called: Called, kind: fn(&Error) -> bool, is_guessed: bool) {

@@ -7,10 +7,10 @@ use zklock::{
     sqlx::{MySql, Pool, Postgres, Sqlite, Transaction},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, soon};
 
-use crate::{
+use super::{
     Called, declared, guessed, joined, mariadb_url, on_every_store, outer, postgres_url, sqlite_url,
-    support::{Outcome, Problem, soon},
 };
 
 const HOUR: Duration = Duration::from_hours(1);

@@ -7,11 +7,9 @@ use zklock::{
     sqlx::{self, MySql, MySqlConnection, MySqlPool, Transaction, pool::PoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, patient, soon};
 
-use crate::{
-    Called, declared, guessed, mariadb_url, outer,
-    support::{Outcome, Problem, patient, soon},
-};
+use super::{Called, declared, guessed, mariadb_url, outer};
 
 #[zk_lock(path = "/inner", locks = locks, until_commit = false)]
 async fn released(

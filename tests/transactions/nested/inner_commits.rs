@@ -7,8 +7,7 @@ use zklock::{
     sqlx::{PgConnection, PgPool},
     zk_lock,
 };
-
-use crate::postgres::database;
+use zklock_fixtures::empty;
 
 #[zk_lock(path = "/cards", locks = locks, transactional(requires_new))]
 async fn charge(locks: &Locks, succeeds: bool, #[tx] _tx: &mut PgConnection) -> Result<(), Error> {
@@ -33,7 +32,7 @@ async fn check_out_until_commit(locks: &Locks, is_charged: bool, tx: &mut PgConn
 
 #[tokio::test]
 async fn a_later_error_is_retryable_only_if_nothing_was_committed() -> Result<()> {
-    let pool = PgPool::connect(&database().await?.0).await?;
+    let pool = PgPool::connect(&empty::postgres().await?.0).await?;
     let locks = &Locks::builder("memory:").pool(pool.clone()).default_timeout(None).await?;
     let _taken = locks.mutex("/stock").acquire().await?;
     for is_charged in [false, true] {

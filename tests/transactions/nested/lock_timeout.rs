@@ -7,11 +7,9 @@ use zklock::{
     Error,
     sqlx::{self, Postgres, postgres::PgConnectOptions},
 };
+use zklock_fixtures::{Outcome, patient, soon};
 
-use crate::{
-    joined, outer, postgres_url,
-    support::{Outcome, patient, soon},
-};
+use super::{joined, outer, postgres_url};
 
 #[tokio::test]
 async fn g13_waits_for_several_short_transactions_may_exceed_the_lock_timeout() -> Outcome {

@@ -1,4 +1,4 @@
-//! Tests of inner locks that the transaction of an outer call keeps.
+//! Tests of nested calls, most of all of the inner locks that the transaction of an outer call keeps.
 
 #![allow(deprecated, reason = "the compiler warns that a connection may be in a transaction of the caller")]
 #![allow(clippy::large_futures, reason = "the tests nest several locked calls")]
@@ -6,10 +6,10 @@
 mod advice;
 mod deadlines;
 mod guess;
+mod inner_commits;
 mod lock_timeout;
 mod serializable;
-#[path = "../support/mod.rs"]
-mod support;
+mod stale_snapshots;
 mod turns;
 mod waiting_room;
 
@@ -19,9 +19,8 @@ use zklock::{
     sqlx::{PgPool, Transaction},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, chroot, patient};
 use zklock_testkit::{MariaDb, Postgres, Redis};
-
-use crate::support::{Outcome, Problem, chroot, patient};
 
 type Called<T = ()> = Result<T, Problem>;
 

@@ -5,12 +5,10 @@ use zklock::{
     sqlx::{self, PgConnection, PgPool, pool::PoolOptions},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, patient};
 use zklock_testkit::{Proxy, Request};
 
-use crate::{
-    Called, postgres_url,
-    support::{Outcome, Problem, patient},
-};
+use super::{Called, postgres_url};
 
 const BEGIN: &str = "BEGIN ISOLATION LEVEL SERIALIZABLE";
 

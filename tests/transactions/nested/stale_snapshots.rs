@@ -6,9 +6,8 @@ use zklock::{
     sqlx::{self, MySqlConnection, MySqlPool},
     zk_lock,
 };
+use zklock_fixtures::{Outcome, Problem, patient};
 use zklock_testkit::MariaDb;
-
-use crate::support::{Outcome, Problem, patient};
 
 struct Counter<'c>(&'c mut MySqlConnection);
 

@@ -5,11 +5,9 @@ use std::{cell::Cell, time::Duration};
 use futures_util::future::try_join_all;
 use tokio::{sync::Barrier, task::yield_now};
 use zklock::{Error, Locks, sqlx::Postgres, zk_lock};
+use zklock_fixtures::{Outcome, Problem, soon};
 
-use crate::{
-    Called, guessed, joined, on_every_store, outer,
-    support::{Outcome, Problem, soon},
-};
+use super::{Called, guessed, joined, on_every_store, outer};
 
 #[zk_lock(path = "/permits", permits = 2, locks = locks)]
 async fn with_permit(locks: &Locks, work: impl Future<Output = Called>) -> Called {

@@ -7,11 +7,9 @@ use zklock::{
     Error, Locks,
     sqlx::{self, PgConnection, PgPool},
 };
+use zklock_fixtures::{Outcome, chroot, patient, queued, soon, until};
 
-use crate::{
-    joined, postgres_url,
-    support::{Outcome, chroot, patient, queued, soon, until},
-};
+use super::{joined, postgres_url};
 
 const ROOM: &str = "/inner (waiting)";
 

@@ -1,0 +1,7 @@
+//! Tests of what is particular to a lock store. The tests that all stores have in common are in
+//! `tests/conformance`.
+
+mod queue;
+mod redis;
+mod roles;
+mod zookeeper;
