@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use sqlx::{PgConnection, PgPool};
 use zklock::{Error, Event, Locks, Observer, SqlError, SqlTransaction, zk_lock};
+use zklock_fixtures::{Pause, pause, until};
 
 use crate::{
     libraries::{Library, Tx, client},
@@ -93,10 +94,28 @@ async fn g01_a_queued_lock_is_not_handed_to_a_plain_guard_before_the_commit() {
 }
 
 #[zk_lock(path = "/a", locks = locks, transactional)]
-async fn increment(locks: &Locks, #[tx] tx: &mut PgConnection) -> anyhow::Result<()> {
+async fn increment(
+    locks: &Locks,
+    after_read: Option<Pause>,
+    #[tx] tx: &mut PgConnection,
+) -> anyhow::Result<()> {
     let count: i64 = sqlx::query_scalar("SELECT n FROM counter").fetch_one(&mut *tx).await?;
+    if let Some(pause) = after_read {
+        pause.here().await;
+    }
     sqlx::query("UPDATE counter SET n = $1").bind(count + 1).execute(tx).await?;
     Ok(())
+}
+
+/// Returns when a call waits behind the holder of `/a`, either in the queue or inside PostgreSQL.
+async fn until_a_call_waits(world: &World) {
+    const BLOCKED: &str =
+        "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    let is_waiting = async || {
+        world.theirs.inspect("/a").await.is_ok_and(|entries| entries.len() > 1)
+            || !world.sql(BLOCKED).await.is_empty()
+    };
+    until("a call to wait for the holder", is_waiting).await.unwrap();
 }
 
 #[tokio::test]
@@ -106,15 +125,30 @@ async fn g01_transactional_calls_and_until_commit_exclude_each_other() {
         let locks =
             builder(&world.address).pool(PgPool::connect_lazy(&world.url).unwrap()).connect().await.unwrap();
         let mut tx = world.begin().await;
-        for _ in 0..20 {
-            let (result, ()) = tokio::join!(increment(&locks), async {
-                lock(&world.ours, "/a", &mut tx).await;
-                tx.increment().await;
-                tx.commit().await;
+
+        // Neither holder writes the counter before the other call waits, so only the lock can block that call.
+        lock(&world.ours, "/a", &mut tx).await;
+        let (waiter, ()) = tokio::join!(increment(&locks, None), async {
+            until_a_call_waits(&world).await;
+            assert_eq!(tx.count().await, 0);
+            tx.increment().await;
+            tx.commit().await;
+        });
+        waiter.unwrap();
+
+        let (after_read, mut holder) = pause();
+        let (held, ()) = tokio::join!(increment(&locks, Some(after_read)), async {
+            holder.reached().await.unwrap();
+            tokio::join!(lock(&world.ours, "/a", &mut tx), async {
+                until_a_call_waits(&world).await;
+                holder.go_on();
             });
-            result.unwrap();
-        }
-        assert_eq!(tx.count().await, 40);
+            assert_eq!(tx.count().await, 3);
+            tx.increment().await;
+            tx.commit().await;
+        });
+        held.unwrap();
+        assert_eq!(tx.count().await, 4);
     }
 }
 
