@@ -29,8 +29,21 @@ mod shared_transactions;
 mod sqlite_file;
 mod tokens;
 
-/// Lists the tests for one store. Each is a function that takes a `World`. The runtime has two
-/// workers, so that a test can block one of them.
+use std::pin::Pin;
+
+use zklock_fixtures::{Outcome, World};
+
+type Boxed<T> = Pin<Box<dyn Future<Output = Outcome<T>>>>;
+type Case = fn(World) -> Boxed<()>;
+
+/// Runs `case` on a runtime with two workers, so that a test can block one of them. `#[tokio::test]`
+/// would compile another future for each case on each store.
+fn run(world: Boxed<World>, case: Case) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    runtime.block_on(async { case(world.await?).await })
+}
+
+/// Lists the tests for one store. Each is a function that takes a `World`.
 macro_rules! cases {
     ($world:ident) => {
         cases! { $world
@@ -193,10 +206,14 @@ macro_rules! cases {
     };
     ($world:ident $($concept:ident { $($case:ident)+ })+) => {
         mod $world {
+            fn run(case: crate::Case) -> crate::Outcome {
+                crate::run(Box::pin(crate::World::$world()), case)
+            }
+
             $(mod $concept {
-                $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn $case() -> zklock_fixtures::Outcome {
-                    crate::$concept::$case(zklock_fixtures::World::$world().await?).await
+                $(#[test]
+                fn $case() -> crate::Outcome {
+                    super::run(|world| Box::pin(crate::$concept::$case(world)))
                 })+
             })+
         }
@@ -218,6 +235,6 @@ cases!(zookeeper);
 #[cfg(feature = "mysql")]
 #[tokio::test]
 #[ignore = "needs MySQL; run scripts/test --mysql"]
-async fn the_mariadb_tests_pass_on_mysql() -> zklock_fixtures::Outcome {
+async fn the_mariadb_tests_pass_on_mysql() -> Outcome {
     Ok(zklock_testkit::MySql::repeat("mariadb::", &["g01_the_defaults_of_a_server_do_not_matter"]).await?)
 }
