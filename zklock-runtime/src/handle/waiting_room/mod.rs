@@ -28,9 +28,11 @@ const MEMORY: Duration = Duration::from_secs(3);
 const MAX_ROOMS: usize = 1024;
 
 /// How long a call waits for its first grant before it asks the store whether its room has a head.
-/// One `Locks` makes at most one such check in this time, because the cause of the wait may be an
-/// overloaded store.
 pub(crate) const EARLY_CHECK: Duration = Duration::from_millis(50);
+
+/// One `Locks` makes at most one such check in this time. The usual cause of the wait is a busy path, and each
+/// check delays the grants on the same connection. A call also learns of its room when it finds the fence row locked.
+const EARLY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long after a deadlock on InnoDB the waiters of a `Locks` check for further deadlocks more often.
 const DEADLOCK_MEMORY: Duration = Duration::from_secs(30);
@@ -97,7 +99,7 @@ impl WaitingRooms {
     pub(crate) fn start_early_check(&mut self, key: u64, now: Tick) -> bool {
         let is_due = now >= self.next_early_check && !self.has_waiters(key, now);
         if is_due {
-            self.next_early_check = now + EARLY_CHECK;
+            self.next_early_check = now + EARLY_CHECK_INTERVAL;
         }
         is_due
     }
