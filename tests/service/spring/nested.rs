@@ -31,13 +31,15 @@ struct Orders {
 impl Orders {
     #[zk_lock(path = "/orders/{id}", transactional(isolation = "read committed"))]
     async fn place(&self, id: i64, account: i64, #[tx] tx: &mut MySqlConnection) -> anyhow::Result<()> {
-        sqlx::query("INSERT INTO orders (id) VALUES (?)").bind(id).execute(&mut *tx).await?;
-        self.accounts.debit(tx, account, 100).await
+        self.accounts.debit(&mut *tx, account, 100).await?;
+        sqlx::query("INSERT INTO orders VALUES (?, ?)").bind(id).bind(account).execute(tx).await?;
+        Ok(())
     }
 }
 
-const SCHEMA: &str = "CREATE TABLE orders (id bigint PRIMARY KEY); \
-                      CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint NOT NULL); \
+const SCHEMA: &str = "CREATE TABLE accounts (id bigint PRIMARY KEY, cents bigint NOT NULL); \
+                      CREATE TABLE orders (id bigint PRIMARY KEY, account bigint, \
+                          FOREIGN KEY (account) REFERENCES accounts (id)); \
                       INSERT INTO accounts VALUES (0, 10000), (1, 10000), (2, 50)";
 
 const ORDERS: Orders = Orders { accounts: Accounts };
@@ -61,11 +63,14 @@ async fn eight_clients_place_orders_without_an_error() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn a_failed_inner_call_rolls_back_the_order() -> anyhow::Result<()> {
+async fn a_failed_order_rolls_back_the_inner_call() -> anyhow::Result<()> {
     let service = super::Service::start(SCHEMA).await?;
     let error = service.instances[0].scope(ORDERS.place(1, 2)).await.unwrap_err();
     assert_eq!(error.to_string(), "insufficient funds");
-    assert_eq!(service.number("SELECT count(*) FROM orders").await?, 0);
+    service.instances[0].scope(ORDERS.place(1, 0)).await?;
+    let error = service.instances[0].scope(ORDERS.place(1, 0)).await.unwrap_err();
+    assert!(error.to_string().contains("Duplicate entry"), "{error}");
+    assert_eq!(service.number("SELECT cents FROM accounts WHERE id = 0").await?, 9900);
     Ok(())
 }
 
