@@ -1,7 +1,7 @@
 use crate::{
     child::Child,
     roles::{DATABASE, LOCKS, ROUNDS, TASK},
-    support::{Outcome, chroot, mariadb, postgres, soon, until},
+    support::{Outcome, SOON, chroot, mariadb, postgres, soon, until},
     versions::{CountUnder, Service, new, v6e8f078, v16cb9a2, v16f22fa, v5800c38, v8911db0},
 };
 
@@ -50,7 +50,8 @@ pub(crate) async fn run_children(locks: &str, database: &str, roles: &[(&str, &s
             child.tell("go")?;
         }
         for child in children {
-            child.says("done")?;
+            // Ten processes take up to a minute for their hundreds of grants.
+            child.says_within(5 * SOON, "done")?;
             child.ends()?;
         }
         Outcome::Ok(())
