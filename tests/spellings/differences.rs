@@ -45,7 +45,6 @@ impl Cell {
             return Some(difference);
         }
         let is_innodb = matches!(database, Database::MariaDb | Database::MySql);
-        let waits_in_transaction = spelling.is_inner() || spelling.is_in_application();
         Some(match question {
             Question::Together if spelling == Spelling::Kept => (Difference::Unfenced, NO_FENCE),
             Question::ShortWait(_) | Question::Repeat(_)
@@ -56,9 +55,9 @@ impl Cell {
                     "released `transactional` calls may wait at a fence row until their `timeout` (G13)",
                 )
             }
-            Question::Order(_) if is_innodb && is_behind_application && waits_in_transaction => (
+            Question::Order(_) if is_behind_application => (
                 Difference::RarelyOvertaken,
-                "InnoDB gives a free row to a waiter that makes its check for deadlocks, once a second",
+                "a newcomer, or a check for deadlocks on InnoDB, can take a row that has just become free",
             ),
             Question::OppositeOrders if spelling == Spelling::List => {
                 (Difference::NoDeadlock, "a list is locked in sorted order")

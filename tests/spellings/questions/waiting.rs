@@ -20,20 +20,21 @@ const SHORT_WAIT: Duration = Duration::from_millis(300);
 
 /// Waiters are served in the order of their arrival, although each stays in its transaction for a while (G9).
 pub(super) async fn order(cell: Cell, site: &Site) -> Result<()> {
-    let mut turns = serve_four_waiters(cell, site).await?;
+    let mut turns = serve_four_waiters(cell, site, Duration::ZERO).await?;
     // A random order is right in only one round of 24, so these repeats rarely hide a broken waiting room.
-    for _ in 0..if cell.differs(Difference::RarelyOvertaken) { 4 } else { 0 } {
-        if !turns.is_sorted() {
+    for repeat in 1..=4 {
+        if !turns.is_sorted() && cell.differs(Difference::RarelyOvertaken) {
             println!("cell {cell}: the waiters got the turns {turns:?}, so the round is repeated");
-            turns = serve_four_waiters(cell, site).await?;
+            turns = serve_four_waiters(cell, site, repeat * Duration::from_millis(700)).await?;
         }
     }
     ensure!(turns.is_sorted() || cell.differs(Difference::AnyOrder), "the waiters got the turns {turns:?}");
     Ok(())
 }
 
-/// Returns the turn of each waiter, in the order of their arrival.
-async fn serve_four_waiters(cell: Cell, site: &Site) -> Result<Vec<i64>> {
+/// Returns the turn of each waiter, in the order of their arrival. The holder commits `delay` after the last
+/// waiter has arrived.
+async fn serve_four_waiters(cell: Cell, site: &Site, delay: Duration) -> Result<Vec<i64>> {
     let order = site.known_order().await?;
     let holder = site.hold(cell.holder(), Request::new([order])).await?;
     let mut waiters = Vec::new();
@@ -45,6 +46,7 @@ async fn serve_four_waiters(cell: Cell, site: &Site) -> Result<Vec<i64>> {
             site.enqueue(caller, cell.spelling, request).await?
         });
     }
+    tokio::time::sleep(delay).await;
     holder.result().await.context("the holder failed")?;
     let earlier_entries = try_join_all(waiters.into_iter().map(Running::result)).await?;
     site.expect_entries(order, 6).await?;
