@@ -173,6 +173,8 @@ impl Fault {
             Self::Stop { process } => Reach::process(holders.name(process)),
             Self::Restart { .. } => Reach::NOTHING,
             _ if targets.store.has_counters() => Reach::LOCKS,
+            // The thousands of requests delay the other requests of the same process, on a slow machine by seconds.
+            Self::KillWithMany { process } => Reach::process(holders.name(process)),
             _ => Reach::DATABASE,
         };
         let window = record.begin(&format!("{self:?}"), excuse, reach);
