@@ -127,6 +127,7 @@ const WAITERS: &str =
 const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks JOIN pg_database d ON d.oid = database \
                               WHERE locktype = 'advisory' AND datname = current_database()";
 
+/// After the step, the call gives way once and then begins again, so it calls the function three times.
 #[tokio::test]
 async fn g01_a_call_begins_again_once_after_the_clock_stepped_back_and_keeps_its_locks() -> Result<()> {
     let server = Postgres::shared().await?;
@@ -135,7 +136,7 @@ async fn g01_a_call_begins_again_once_after_the_clock_stepped_back_and_keeps_its
     let locks = with_long_limits(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
     let other = with_long_limits(&url).await?;
     book(&locks, &[1], async {}).await?;
-    for (step, expected) in [("0", 1), ("1 day", 2)] {
+    for (step, expected) in [("0", 1), ("1 day", 3)] {
         let is_counted = async || {
             server
                 .sql(&url, &format!("UPDATE zklock_fence SET updated_at = now() + '{step}'"))

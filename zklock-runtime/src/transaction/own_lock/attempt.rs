@@ -62,6 +62,8 @@ pub(crate) struct Attempt<'a, DB: Database> {
     pub(crate) expected: &'a Expected,
     /// The longest time to wait for the holder of each path. It is zero or at least a millisecond.
     pub(crate) wait: Duration,
+    /// Until this time, the attempt may end with [`TakeOutcome::GaveWay`].
+    pub(crate) gives_way_until: Option<Tick>,
     pub(crate) identity: &'a DB::Identity,
     pub(crate) limits: Limits,
     pub(crate) once: Option<&'a Once>,
@@ -89,6 +91,10 @@ pub(crate) enum TakeOutcome {
     Taken { token: FencingToken, is_claimed: bool },
     /// A path is held, or has entries in its queue.
     Busy,
+    /// The locks were free, but the transaction began before that of their previous holder. Rolling back
+    /// passes them on to the next waiter.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL compares the times"))]
+    GaveWay,
     /// A fence row could not be advanced.
     Refused,
     /// Transaction locks cannot work with this pool: it connects to a database that does not store
@@ -103,14 +109,21 @@ pub(crate) enum TakeOutcome {
 pub(super) enum Missed {
     /// Another attempt may succeed.
     Busy,
+    /// The attempt has let another call go first, and the next one should follow at once.
+    GaveWay,
     /// The call must use the queue.
     Failed,
 }
 
 impl<DB: OwnLock> Contest<DB> {
     /// Makes one attempt. With `may_wait`, the attempt waits in the database for the current holder,
-    /// until `self.until`.
-    pub(super) async fn attempt(&self, expected: &Expected, may_wait: bool) -> Result<Arc<Hold>, Missed> {
+    /// until `self.until`. With `may_give_way` as well, it can end with [`Missed::GaveWay`].
+    pub(super) async fn attempt(
+        &self,
+        expected: &Expected,
+        may_wait: bool,
+        may_give_way: bool,
+    ) -> Result<Arc<Hold>, Missed> {
         let Self { state, reservation, options, .. } = self;
         let connection = self.connection().await.ok_or(Missed::Failed)?;
         let (id, writer) = (Uuid::new_v4(), Uuid::new_v4());
@@ -136,6 +149,8 @@ impl<DB: OwnLock> Contest<DB> {
             targets: &targets,
             expected,
             wait: if may_wait { self.wait_per_path(targets.len()) } else { Duration::ZERO },
+            // The second half of the time must remain for the next attempt.
+            gives_way_until: (may_wait && may_give_way).then(|| Tick::now() + self.until.remaining() / 2),
             identity: &*identity,
             limits: self.limits(),
             once: self.once.as_deref(),
@@ -239,7 +254,9 @@ impl<DB: OwnLock> Contest<DB> {
         open: Open<DB>,
     ) -> Missed {
         match &outcome {
-            Ok(TakeOutcome::Taken { .. } | TakeOutcome::Busy | TakeOutcome::Refused) => {}
+            Ok(
+                TakeOutcome::Taken { .. } | TakeOutcome::Busy | TakeOutcome::GaveWay | TakeOutcome::Refused,
+            ) => {}
             Err(error) if DB::HAS_FUNCTION && DB::is_wait_over(error) => {}
             Ok(TakeOutcome::NoFunction(called)) => self.state.record_call(*called),
             Ok(TakeOutcome::Unsupported) => self.reservation.mark_unsupported(expected),
@@ -261,6 +278,10 @@ impl<DB: OwnLock> Contest<DB> {
             }
         }
         open.roll_back().await;
-        if matches!(outcome, Ok(TakeOutcome::Busy)) { Missed::Busy } else { Missed::Failed }
+        match outcome {
+            Ok(TakeOutcome::Busy) => Missed::Busy,
+            Ok(TakeOutcome::GaveWay) => Missed::GaveWay,
+            _ => Missed::Failed,
+        }
     }
 }

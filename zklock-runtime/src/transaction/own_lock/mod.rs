@@ -161,6 +161,7 @@ impl<DB: OwnLock> Contest<DB> {
 
     async fn contend(&self, reply: &Sender<Arc<Hold>>) -> Option<Arc<Hold>> {
         let (mut backoff, mut until, mut has_held_back) = (HOLD_BACK, self.until, false);
+        let mut may_give_way = true;
         loop {
             let must_hold_back = match self.reservation.next_step() {
                 ReservationStep::Queue => break,
@@ -174,9 +175,13 @@ impl<DB: OwnLock> Contest<DB> {
                     if permit.is_none() && is_held {
                         false
                     } else {
-                        match self.attempt(&expected, permit.is_some()).await {
+                        match self.attempt(&expected, permit.is_some(), may_give_way).await {
                             Ok(hold) => return Some(hold),
                             Err(Missed::Busy) => true,
+                            Err(Missed::GaveWay) => {
+                                may_give_way = false;
+                                continue;
+                            }
                             Err(Missed::Failed) => return None,
                         }
                     }

@@ -25,6 +25,7 @@ use super::{
     Identity, ServerInfo, fence::Text, limits::PendingLimits, row_wait, schemas::IS_SPLIT, start_time,
 };
 use crate::{
+    background::clock::Tick,
     error::code::{code, pg},
     store::{
         postgres::{Keys, label, token},
@@ -150,6 +151,7 @@ pub(super) async fn call(
         return Ok(match values[..] {
             ["refused"] => refused(None),
             ["busy"] => refused(Some(TakeOutcome::Busy)),
+            ["early", ..] => refused(Some(TakeOutcome::GaveWay)),
             ["unsupported"] => refused(Some(TakeOutcome::Unsupported)),
             ["snapshot"] => reply(Called::HasSnapshot),
             _ => reply(Called::Elsewhere),
@@ -181,7 +183,7 @@ pub(super) async fn call(
     })
 }
 
-/// Returns the function's result, and the token of the locks if the function has taken any.
+/// Returns the function's result, and the token of the locks if the function has taken any and the call keeps them.
 async fn send(
     connection: &mut PgConnection,
     identity: &Identity,
@@ -194,7 +196,11 @@ async fn send(
     let mut values = result(&rows)?;
     let (Some(lock), [outcome, run, number, ..]) = (lock, &values[..]) else { return Ok((values, None)) };
     let token = token(parse(run)?, parse(number)?)?.fencing(lock.expected.ensemble, 0);
-    if outcome == "early" || arguments.version != Version::Current {
+    let is_early = outcome == "early";
+    if is_early && lock.gives_way_until.is_some_and(|until| Tick::now() < until) {
+        return Ok((values, None));
+    }
+    if is_early || arguments.version != Version::Current {
         let text = message(identity, &limits, arguments, Some(lock), Some(token));
         values = result(&start_time::begin_again(connection, lock, &holder_label(lock), &text).await?)?;
     }
