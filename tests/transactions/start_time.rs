@@ -1,5 +1,7 @@
 //! PostgreSQL's `now()` does not go back from one holder of a path to the next.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use tokio::sync::oneshot;
 use zklock::{
@@ -9,6 +11,9 @@ use zklock::{
 };
 use zklock_fixtures::{PATIENCE, with_long_limits};
 use zklock_testkit::{Direction, Postgres, Proxy, wait_until};
+
+/// A `wait` with which a call may give way.
+const LONGER_THAN_TIMEOUT: Duration = PATIENCE.saturating_mul(2);
 
 /// Returns `now()` in microseconds, and the settings of the transaction if it has transaction locks.
 #[zk_lock(path = ["/accounts/{id}" for id in ids], fair = false, locks = locks, transactional)]
@@ -27,10 +32,20 @@ async fn book(
 
 #[tokio::test]
 async fn g04_a_call_that_is_overtaken_after_begin_has_the_later_time() -> Result<()> {
+    has_the_later_time(PATIENCE).await
+}
+
+#[tokio::test]
+async fn g04_a_call_that_gives_way_has_the_later_time() -> Result<()> {
+    has_the_later_time(LONGER_THAN_TIMEOUT).await
+}
+
+async fn has_the_later_time(wait: Duration) -> Result<()> {
     let server = Postgres::shared().await?;
     let url = server.create_database("start_time").await?;
     let (proxy, pool) = (Proxy::start(&url).await?, PgPool::connect(&url).await?);
-    let slow = with_long_limits(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
+    let slow =
+        with_long_limits(&url).default_wait(wait).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
     let fast = with_long_limits(&url).pool(pool.clone()).await?;
     book(&slow, &[0], async {}).await?;
     let count =
@@ -127,16 +142,19 @@ const WAITERS: &str =
 const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks JOIN pg_database d ON d.oid = database \
                               WHERE locktype = 'advisory' AND datname = current_database()";
 
-/// After the step, the call gives way once and then begins again, so it calls the function three times.
+/// A call with a long `wait` gives way before it begins again, and so calls the function a third time.
 #[tokio::test]
 async fn g01_a_call_begins_again_once_after_the_clock_stepped_back_and_keeps_its_locks() -> Result<()> {
     let server = Postgres::shared().await?;
     let url = server.create_database("start_time").await?;
     let proxy = Proxy::start(&url).await?;
-    let locks = with_long_limits(&url).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
     let other = with_long_limits(&url).await?;
-    book(&locks, &[1], async {}).await?;
-    for (step, expected) in [("0", 1), ("1 day", 3)] {
+    for (step, wait, expected) in
+        [("0", PATIENCE, 1), ("1 day", PATIENCE, 2), ("1 day", LONGER_THAN_TIMEOUT, 3)]
+    {
+        let locks =
+            with_long_limits(&url).default_wait(wait).pool(PgPool::connect(&proxy.url(&url)).await?).await?;
+        book(&locks, &[1], async {}).await?;
         let is_counted = async || {
             server
                 .sql(&url, &format!("UPDATE zklock_fence SET updated_at = now() + '{step}'"))
@@ -144,7 +162,7 @@ async fn g01_a_call_begins_again_once_after_the_clock_stepped_back_and_keeps_its
                 .unwrap();
             let calls = proxy.count("zklock_begin_v3(");
             let is_held = async {
-                assert!(other.mutex("/accounts/2").wait(std::time::Duration::ZERO).acquire().await.is_err());
+                assert!(other.mutex("/accounts/2").wait(Duration::ZERO).acquire().await.is_err());
             };
             book(&locks, &[1, 2], is_held).await.unwrap().1.is_some() && calls.seen() == expected
         };

@@ -149,7 +149,7 @@ impl<DB: OwnLock> Contest<DB> {
             targets: &targets,
             expected,
             wait: if may_wait { self.wait_per_path(targets.len()) } else { Duration::ZERO },
-            // The second half of the time must remain for the next attempt.
+            // Keep half of the remaining time for the next attempt.
             gives_way_until: (may_wait && may_give_way).then(|| Tick::now() + self.until.remaining() / 2),
             identity: &*identity,
             limits: self.limits(),

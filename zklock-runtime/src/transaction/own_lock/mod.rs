@@ -111,13 +111,16 @@ impl Wanted {
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
         let brief = if options.kind == Kind::Unfair { UNFAIR_WAIT } else { FAIR_WAIT }.min(wait / 2);
         let until = if waiters.is_some() { now + brief } else { now };
+        // A call that gives way must wait for the next holder's whole body, which could use up a short `wait`.
+        let may_give_way = options.timeout.is_some_and(|timeout| wait > timeout);
         let contest =
             Contest { pool, state, waiters, reservation, options, once, isolation, grace, until, runtime };
         Some(Box::pin(async move {
             // An attempt runs to its end even if the caller is dropped. Otherwise each cancelled call
             // would cost a connection, and leave a waiting backend behind on the server.
-            let granted =
-                RunToCompletion::new(contest.runtime.clone(), |reply| contest.run(time_limit, reply));
+            let granted = RunToCompletion::new(contest.runtime.clone(), |reply| {
+                contest.run(time_limit, may_give_way, reply)
+            });
             match granted.await {
                 Some(hold) => Ok(hold),
                 None => queued.await,
@@ -151,17 +154,16 @@ struct Contest<DB: OwnLock> {
 impl<DB: OwnLock> Contest<DB> {
     /// Sends the granted locks to `reply`, or drops `reply` if the call must use the queue. If the
     /// caller is gone, dropping the locks rolls their transaction back.
-    async fn run(self, time_limit: Duration, reply: Sender<Arc<Hold>>) {
+    async fn run(self, time_limit: Duration, may_give_way: bool, reply: Sender<Arc<Hold>>) {
         // A timeout drops the attempt, which closes its connection and so ends its transaction.
-        if let Ok(Some(hold)) = timeout(time_limit, self.contend(&reply)).await {
+        if let Ok(Some(hold)) = timeout(time_limit, self.contend(may_give_way, &reply)).await {
             drop(self);
             drop(reply.send(hold));
         }
     }
 
-    async fn contend(&self, reply: &Sender<Arc<Hold>>) -> Option<Arc<Hold>> {
+    async fn contend(&self, mut may_give_way: bool, reply: &Sender<Arc<Hold>>) -> Option<Arc<Hold>> {
         let (mut backoff, mut until, mut has_held_back) = (HOLD_BACK, self.until, false);
-        let mut may_give_way = true;
         loop {
             let must_hold_back = match self.reservation.next_step() {
                 ReservationStep::Queue => break,
@@ -178,6 +180,7 @@ impl<DB: OwnLock> Contest<DB> {
                         match self.attempt(&expected, permit.is_some(), may_give_way).await {
                             Ok(hold) => return Some(hold),
                             Err(Missed::Busy) => true,
+                            Err(Missed::GaveWay) if reply.is_closed() => return None,
                             Err(Missed::GaveWay) => {
                                 may_give_way = false;
                                 continue;
