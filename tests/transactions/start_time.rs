@@ -61,7 +61,8 @@ async fn has_the_later_time(wait: Duration) -> Result<()> {
             if is_known {
                 book(&fast, ids, async {}).await.unwrap();
             }
-            let call = proxy.hold_request("zklock_begin_v3(", 1);
+            let (call, restarts) =
+                (proxy.hold_request("zklock_begin_v3(", 1), proxy.count("pg_advisory_lock("));
             let work = async {
                 if waits {
                     call.release();
@@ -83,11 +84,33 @@ async fn has_the_later_time(wait: Duration) -> Result<()> {
             };
             assert!(earlier < later, "list: {is_list}, known: {is_known}, waits: {waits}");
             assert_eq!(settings, usual);
-            true
+            // A slow round leaves no time to give way, so only the quickest case must show it.
+            case > 0 || (restarts.seen() == 0) == (wait == LONGER_THAN_TIMEOUT)
         };
         wait_until(PATIENCE, "two transaction locks", overtake).await?;
     }
     Ok(wait_until(PATIENCE, "no advisory locks", async || count(ADVISORY_LOCKS).await == 0).await?)
+}
+
+/// Giving way would put the call behind the body of a call whose `timeout` may be longer than this `wait`.
+#[tokio::test]
+async fn g13_a_call_with_a_short_wait_keeps_its_lock_and_begins_again() -> Result<()> {
+    let server = Postgres::shared().await?;
+    let url = server.create_database("start_time").await?;
+    let proxy = Proxy::start(&url).await?;
+    book(&with_long_limits(&url).pool(PgPool::connect(&url).await?).await?, &[1], async {}).await?;
+    let locks =
+        with_long_limits(&url).default_wait(Duration::from_secs(5)).default_timeout(Duration::from_secs(4));
+    let locks = locks.pool(PgPool::connect(&proxy.url(&url)).await?).await?;
+    let begins_again = async || {
+        server.sql(&url, "UPDATE zklock_fence SET updated_at = now() + '1 day'").await.unwrap();
+        let calls = proxy.count("zklock_begin_v3(");
+        // On a busy machine, the call can exceed its limits or fall back on the queue.
+        let has_transaction_lock = matches!(book(&locks, &[1], async {}).await, Ok((_, Some(_))));
+        assert!(!has_transaction_lock || calls.seen() == 2, "{} calls of the function", calls.seen());
+        has_transaction_lock
+    };
+    Ok(wait_until(PATIENCE, "a transaction lock", begins_again).await?)
 }
 
 #[tokio::test]

@@ -58,6 +58,10 @@ const MAX_HOLD_BACK: Duration = Duration::from_millis(50);
 /// times out has to close its connection, so a very short limit would waste connections.
 const ATTEMPT_TIME: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 
+/// A call that gives way must wait for the body of another call, so its `wait` must exceed that call's
+/// `timeout`. zklock assumes that this is the call's own `timeout`, but at least this default.
+const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The longest list of paths that takes transaction locks. On PostgreSQL, each path needs up to three
 /// advisory locks, and the server has room for 64 per connection by default.
 const MAX_PATHS: usize = 16;
@@ -111,8 +115,7 @@ impl Wanted {
         // Leave half of a short `wait` for the queue, which can name the holder in `Error::Busy`.
         let brief = if options.kind == Kind::Unfair { UNFAIR_WAIT } else { FAIR_WAIT }.min(wait / 2);
         let until = if waiters.is_some() { now + brief } else { now };
-        // A call that gives way must wait for the next holder's whole body, which could use up a short `wait`.
-        let may_give_way = options.timeout.is_some_and(|timeout| wait > timeout);
+        let may_give_way = options.timeout.is_some_and(|timeout| wait > timeout.max(USUAL_TIMEOUT));
         let contest =
             Contest { pool, state, waiters, reservation, options, once, isolation, grace, until, runtime };
         Some(Box::pin(async move {
