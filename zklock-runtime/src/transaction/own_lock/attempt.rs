@@ -91,8 +91,8 @@ pub(crate) enum TakeOutcome {
     Taken { token: FencingToken, is_claimed: bool },
     /// A path is held, or has entries in its queue.
     Busy,
-    /// The locks were free, but the transaction began before that of their previous holder. Rolling back
-    /// passes them on to the next waiter.
+    /// The transaction has the locks, but began before their previous holder did. Rolling back passes
+    /// the locks on to the next waiter.
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL compares the times"))]
     GaveWay,
     /// A fence row could not be advanced.
@@ -109,7 +109,7 @@ pub(crate) enum TakeOutcome {
 pub(super) enum Missed {
     /// Another attempt may succeed.
     Busy,
-    /// The attempt has let another call go first, and the next one should follow at once.
+    /// The attempt has passed its locks on to any waiter, and the call should try again without a pause.
     GaveWay,
     /// The call must use the queue.
     Failed,

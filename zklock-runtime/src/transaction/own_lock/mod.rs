@@ -58,8 +58,9 @@ const MAX_HOLD_BACK: Duration = Duration::from_millis(50);
 /// times out has to close its connection, so a very short limit would waste connections.
 const ATTEMPT_TIME: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 
-/// A call that gives way must wait for the body of another call, so its `wait` must exceed that call's
-/// `timeout`. zklock assumes that this is the call's own `timeout`, but at least this default.
+/// A call that gives way ([`TakeOutcome::GaveWay`]) must wait for the next holder, so its `wait` must exceed
+/// that holder's `timeout`. zklock cannot see that value, and assumes the longer of the call's own `timeout`
+/// and this one.
 const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest list of paths that takes transaction locks. On PostgreSQL, each path needs up to three
