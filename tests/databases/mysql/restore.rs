@@ -61,7 +61,7 @@ async fn g01_a_new_entry_is_behind_the_holder_after_the_counters_went_back() -> 
 async fn client(program: &str, url: &str, input: Stdio, output: Stdio) -> Result<()> {
     let (server, name) = url.rsplit_once('/').context("no database")?;
     let port = server.rsplit(':').next().context("no port")?;
-    let arguments = ["--no-defaults", "--host=127.0.0.1", "--user=root", "--port", port, name];
+    let arguments = ["--no-defaults", "--skip-ssl", "--host=127.0.0.1", "--user=root", "--port", port, name];
     let status = Command::new(program).args(arguments).stdin(input).stdout(output).status().await?;
     ensure!(status.success(), "{program} failed");
     Ok(())

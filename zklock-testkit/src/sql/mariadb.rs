@@ -219,6 +219,10 @@ impl MariaDb {
     pub async fn sql(&self, url: &str, sql: &str) -> Result<String, Error> {
         let mut args = vec!["--no-defaults".into(), "--batch".into(), "--skip-column-names".into()];
         args.extend(client_options(url)?);
+        // Since version 11.4, the client refuses a server without TLS, and the servers of the tests have none.
+        if self.server.is_some() {
+            args.push("--skip-ssl".into());
+        }
         args.push("--execute".into());
         client::ask(&self.client, args, sql).await
     }

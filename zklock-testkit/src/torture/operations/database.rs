@@ -137,6 +137,7 @@ impl<'a> Database<'a> {
             &format!("--port={port}"),
             database,
         ]);
+        command.args(matches!(self.tables.host, Host::MariaDb(_)).then_some("--skip-ssl"));
         Ok(command)
     }
 
