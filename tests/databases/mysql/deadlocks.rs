@@ -10,28 +10,15 @@ async fn the_mariadb_tests_pass_on_mysql() -> Result<()> {
 }
 
 mod mariadb {
-    use std::sync::{Arc, Mutex};
-
     use anyhow::Result;
     use tokio::sync::Barrier;
     use zklock::{
-        Event, Locks, Observer,
+        Locks,
         sqlx::{MySqlConnection, MySqlPool, query, raw_sql},
     };
     use zklock_fixtures::PATIENCE;
 
-    use crate::mysql::{database, sql};
-
-    #[derive(Clone, Default)]
-    struct Outcomes(Arc<Mutex<Vec<String>>>);
-
-    impl Observer for Outcomes {
-        fn on_event(&self, event: &Event<'_>) {
-            if let (Event::Finished { outcome, .. }, Ok(mut outcomes)) = (event, self.0.lock()) {
-                outcomes.push(outcome.to_string());
-            }
-        }
-    }
+    use crate::mysql::{Outcomes, database, sql};
 
     /// Lets two calls deadlock, and returns the victim's outcome. Each body runs `before` first. The victim
     /// runs `after` before it returns the deadlock.
@@ -59,7 +46,7 @@ mod mariadb {
         };
         let (one, other) = tokio::join!(Box::pin(order(1, 2)), Box::pin(order(2, 1)));
         assert!(one.is_err() || other.is_err());
-        let outcomes = outcomes.0.lock().map_err(|_| anyhow::anyhow!("an observer has panicked"))?;
+        let outcomes = outcomes.take();
         let mut failures =
             outcomes.iter().filter(|outcome| ["deadlock", "unknown"].contains(&outcome.as_str()));
         Ok(failures.next().cloned().unwrap_or_default())

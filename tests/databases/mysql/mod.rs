@@ -1,6 +1,7 @@
 //! Tests that locks in MariaDB and MySQL stay correct through what operators do to a
 //! database: changing its defaults, restoring it, and restricting its users.
 
+mod conflicts;
 mod deadlocks;
 mod holders;
 mod location;
@@ -9,15 +10,19 @@ mod new_paths;
 mod outage;
 mod restore;
 mod results;
+mod second_connection;
 mod settings;
 #[cfg(unix)]
 mod stuck;
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use anyhow::Result;
 use zklock::{
-    Locks,
+    Event, Locks, Observer,
     sqlx::{AssertSqlSafe, MySqlPool, mysql::MySqlPoolOptions, raw_sql},
 };
 use zklock_fixtures::PATIENCE;
@@ -42,8 +47,12 @@ async fn user(url: &str, privileges: &str) -> Result<(String, String)> {
 
 /// Returns a pool with a single connection, which runs `setup` when it is opened.
 async fn pool_with(url: &str, setup: &str) -> Result<MySqlPool> {
+    pool_of(1, url, setup).await
+}
+
+async fn pool_of(connections: u32, url: &str, setup: &str) -> Result<MySqlPool> {
     let setup = setup.to_owned();
-    let options = MySqlPoolOptions::new().max_connections(1).after_connect(move |connection, _| {
+    let options = MySqlPoolOptions::new().max_connections(connections).after_connect(move |connection, _| {
         let setup = setup.clone();
         Box::pin(async move { raw_sql(AssertSqlSafe(setup)).execute(connection).await.map(drop) })
     });
@@ -57,6 +66,24 @@ async fn service(url: &str, identity: &str) -> Result<Locks> {
 /// Returns whether a transaction lock holds `path`.
 async fn is_transaction_lock(locks: &Locks, path: &'static str) -> Result<bool> {
     Ok(locks.inspect(path).await?.first().is_some_and(|entry| entry.name == "transaction"))
+}
+
+/// Records the outcomes of finished calls.
+#[derive(Clone, Default)]
+struct Outcomes(Arc<Mutex<Vec<String>>>);
+
+impl Outcomes {
+    fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().expect("no observer has panicked"))
+    }
+}
+
+impl Observer for Outcomes {
+    fn on_event(&self, event: &Event<'_>) {
+        if let (Event::Finished { outcome, .. }, Ok(mut outcomes)) = (event, self.0.lock()) {
+            outcomes.push(outcome.to_string());
+        }
+    }
 }
 
 /// Repeats `call` until it returns a value. A call that needs a transaction lock returns `None` if

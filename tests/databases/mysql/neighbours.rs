@@ -22,16 +22,13 @@ mod mariadb {
     use tokio::{sync::Barrier, time::timeout};
     use zklock::{
         Error, Locks, Source,
-        sqlx::{
-            AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Transaction, mysql::MySqlPoolOptions, query,
-            raw_sql,
-        },
+        sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Transaction, query, raw_sql},
         zk_lock,
     };
     use zklock_fixtures::PATIENCE;
     use zklock_testkit::{Proxy, Request};
 
-    use crate::mysql::{database, eventually, pool_with, sql};
+    use crate::mysql::{database, eventually, pool_of, pool_with, sql};
 
     #[zk_lock(path = ["/orders/{id}" for id in ids], locks = locks, transactional(pool = source))]
     async fn place(
@@ -102,10 +99,7 @@ mod mariadb {
         /// Opens a shop whose connections run `setup`, and whose `Locks` knows the pool if `has_pool`.
         async fn open(setup: &'static str, has_pool: bool) -> Result<Self> {
             let url = database().await?;
-            let options = MySqlPoolOptions::new().max_connections(16).after_connect(move |connection, _| {
-                Box::pin(async move { raw_sql(setup).execute(connection).await.map(drop) })
-            });
-            let pool = options.connect(&url).await?;
+            let pool = pool_of(16, &url, setup).await?;
             let builder = Locks::builder(&url).default_timeout(PATIENCE).default_wait(PATIENCE);
             let locks = if has_pool { builder.pool(pool.clone()).await? } else { builder.await? };
             // This creates zklock's tables.
@@ -177,6 +171,7 @@ mod mariadb {
         let mut tx = shop.pool.begin().await?;
         query("SELECT 1 FROM zklock_once").execute(&mut *tx).await?;
         place(&shop.locks, &mut *tx, shop.new_ids(1)).await?;
+        assert!(shop.locks.clean_fence(&shop.pool, Duration::ZERO).await? > 0);
         Ok(tx.commit().await?)
     }
 
@@ -335,7 +330,9 @@ mod mariadb {
             let mut tx = shop.pool.begin().await?;
             shop.locks.mutex(from).until_commit(&mut tx).await?;
             halfway.wait().await;
-            anyhow::Ok(shop.locks.mutex(to).until_commit(&mut tx).await.err())
+            let error = shop.locks.mutex(to).until_commit(&mut tx).await.err();
+            tx.rollback().await?;
+            anyhow::Ok(error)
         };
         let errors: [_; 2] = tokio::try_join!(transfer("/a", "/b"), transfer("/b", "/a"))?.into();
         let errors: Vec<_> = errors.into_iter().flatten().collect();

@@ -135,7 +135,7 @@ mod mariadb {
             // The call first tries a transaction lock. Wait for the INSERT of its second try, which
             // it makes with a lock from the queue.
             let waiting = "SELECT 1 FROM information_schema.PROCESSLIST \
-                           WHERE db = DATABASE() AND info LIKE 'INSERT IGNORE INTO zklock_fence % WHERE TRUE %'";
+                           WHERE db = DATABASE() AND info LIKE '/*% INSERT IGNORE INTO zklock_fence % WHERE TRUE %'";
             eventually(async || Ok(query(waiting).fetch_optional(&pool).await?)).await?;
             let started = service(&url, "late").await;
             rival.commit().await?;

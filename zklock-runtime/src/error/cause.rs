@@ -102,10 +102,10 @@ impl Cause {
         Self { hides_state: true, ..Self::new(error) }
     }
 
-    /// Wraps a conflict in one of zklock's own statements, for which the database has rolled back the whole
-    /// transaction. An `Error::TransactionEnded` with this source is retryable.
+    /// Wraps a conflict for which the database has rolled back the whole transaction.
+    /// An `Error::TransactionEnded` with this source is retryable.
     #[cfg(feature = "sqlx")]
-    pub(crate) fn conflict(error: sqlx::Error) -> Self {
+    pub(crate) fn conflict(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         Self { is_rolled_back: true, ..Self::new(error) }
     }
 

@@ -14,8 +14,8 @@ impl Error {
     ///
     /// [`NotCommitted`](Self::NotCommitted) is not retryable if a deferred constraint or trigger
     /// rejected the data, or if a privilege is missing.
-    /// [`TransactionEnded`](Self::TransactionEnded) is retryable only if a nested call's wait for its lock
-    /// ended in a deadlock. Begin the outer transaction again in that case.
+    /// [`TransactionEnded`](Self::TransactionEnded) is retryable only if a nested call ran into a deadlock
+    /// or an outdated snapshot. Begin the outer transaction again in that case.
     /// [`Overrun`](Self::Overrun) is not retryable, because the same call would probably exceed
     /// its `timeout` again, unless the call has `once` and its database was replaced or stopped responding.
     /// [`Database`](Self::Database) is not retryable if the pool has been

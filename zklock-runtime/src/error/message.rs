@@ -227,7 +227,7 @@ fn ended(f: &mut fmt::Formatter<'_>, path: &LockPath, source: &Cause, advice: &s
         return write!(
             f,
             "the database rolled back the whole outer transaction because of a conflict at lock \"{path}\" \
-             ({source}). The body did not run; do not continue in that transaction, but run it again from its start"
+             ({source}); do not continue in that transaction, but run it again from its start"
         );
     }
     if source.hides_state {

@@ -147,7 +147,8 @@ pub enum Error {
     /// Check the data before you retry.
     ///
     /// On MariaDB and MySQL, a nested call also gets this error if the database rolls back the outer
-    /// transaction while the call waits for its lock, as after a deadlock. That error is retryable.
+    /// transaction while the call waits for its lock, as after a deadlock, or because the body wrote from a
+    /// snapshot that is older than the lock. That error is retryable.
     TransactionEnded {
         /// The path that was locked.
         path: LockPath,

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::{
-    database::{Database, Options, ReadCounters},
+    database::{Conflict, Database, Options, ReadCounters},
     fence::Row,
     pool_state::PoolState,
 };
@@ -67,8 +67,8 @@ struct End {
     is_severed: bool,
     /// zklock has seen a sign that the body committed writes, which an idempotency key may not cover.
     may_be_partial: bool,
-    /// The body's last statement ended in a deadlock, and the transaction is known not to have committed.
-    is_deadlock_victim: bool,
+    /// The conflict at which the body has stopped, if the transaction is known not to have committed.
+    conflict: Option<Conflict>,
     /// An abort has found that the server was replaced or does not respond.
     is_server_gone: bool,
 }
@@ -155,14 +155,14 @@ impl<DB: Database> Running<DB> {
         self.end.lock().may_be_partial = true;
     }
 
-    pub(super) fn mark_deadlock_victim(&self) {
-        self.end.lock().is_deadlock_victim = true;
+    pub(super) fn set_conflict(&self, conflict: Option<Conflict>) {
+        self.end.lock().conflict = conflict;
     }
 
-    /// Returns whether the database has rolled this transaction back, and the body has stopped at a deadlock.
-    /// That does not prove that nothing was committed, because the body may have ignored an earlier deadlock.
-    pub(crate) fn is_deadlock_victim(&self) -> bool {
-        self.end.lock().is_deadlock_victim
+    /// Returns the conflict for which the database has rolled this transaction back, if the body has stopped
+    /// there. That does not prove that nothing was committed, because the body may have ignored an earlier one.
+    pub(super) fn conflict(&self) -> Option<Conflict> {
+        self.end.lock().conflict
     }
 
     /// Returns whether a call with an idempotency key may be repeated after it has failed with `error`.

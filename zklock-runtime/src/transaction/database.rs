@@ -27,6 +27,15 @@ pub(crate) type MayRun = Arc<dyn Fn() -> bool + Send + Sync>;
 /// successful release proves that neither the body nor the server ended the transaction in between.
 pub(crate) const GUARD: &str = "zklock_guard";
 
+/// The reason why the database has rolled back a whole transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "only InnoDB does so"))]
+pub enum Conflict {
+    Deadlock,
+    /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
+    RowChanged,
+}
+
 /// The future of a database operation, which may move between threads.
 pub trait SqlFuture<T>: Future<Output = sqlx::Result<T>> + Send {}
 
@@ -70,6 +79,9 @@ pub trait Driver: sqlx::Database {
     /// Whether a failed statement or DDL can end the transaction, so that later statements are
     /// autocommitted.
     const ENDS_SILENTLY: bool = true;
+
+    /// Whether a conflict with another transaction rolls back the whole transaction, with its savepoints.
+    const ENDS_ON_CONFLICT: bool = false;
 
     /// Whether `CREATE TABLE` can run inside a transaction without committing it, and is rolled
     /// back with it.
@@ -227,10 +239,19 @@ pub trait Driver: sqlx::Database {
         async { Ok(true) }
     }
 
-    /// Returns whether the body's last statement ended in a deadlock, whose rollback spared no table.
-    /// Call this only after `return_to` has found the `GUARD` savepoint gone.
-    fn has_ended_in_deadlock(_connection: &mut Self::Connection) -> impl SqlFuture<bool> {
-        async { Ok(false) }
+    /// Returns the conflict that has ended the transaction, if its rollback spared no table and the connection
+    /// has written nothing since. Call this only after `return_to` has found a savepoint gone.
+    fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Conflict>> {
+        async { Ok(None) }
+    }
+
+    /// Does the same as [`last_conflict`](Self::last_conflict), and then begins a read-only transaction that
+    /// has the given savepoint. `last_conflict` keeps its result for as long as that transaction is open.
+    fn replace_transaction(
+        _connection: &mut Self::Connection,
+        _savepoint: Option<&str>,
+    ) -> impl SqlFuture<Option<Conflict>> {
+        async { Ok(None) }
     }
 
     /// Sends a bare ROLLBACK, regardless of sqlx's transaction depth.

@@ -15,6 +15,7 @@
 //! 4. Otherwise `rollback` rolls back. If the connection does not respond, `abort` ends the
 //!    transaction from a second connection. The reaper does the same when a body overruns its
 //!    `timeout`. If the connection has failed, `broken` finds out whether an operator broke the lock.
+//!    `conflict` recognizes a transaction that the database has already rolled back.
 //!
 //! BEGIN, COMMIT and ROLLBACK run to completion even if the caller is dropped. `dialect` has the
 //! SQL and error codes of each database, behind the traits that make up [`Database`]. `pool_state` keeps
@@ -37,6 +38,7 @@ mod begin;
 mod broken;
 pub(crate) mod caveats;
 pub(crate) mod commit;
+pub(crate) mod conflict;
 mod create_table;
 mod database;
 mod databases;
@@ -77,6 +79,7 @@ pub(crate) use self::{
     begin::{Begin, Connected, failed},
     broken::break_error,
     commit::{after_rollback, not_stored, reconnected},
+    database::Conflict,
     databases::Databases,
     fence::{adopt, clean_up},
     join::{JoinStart, OuterOwner},
@@ -226,6 +229,28 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
+    /// Does the same as [`rollback`](Self::rollback), and also returns the conflict for which the database had
+    /// already rolled back the whole transaction, if there was one.
+    pub(crate) async fn rollback_after_body(mut self) -> (bool, Option<Conflict>) {
+        if let Inner::Joined(joined) = &mut self.0 {
+            return (joined.undo().await, joined.conflict);
+        }
+        let running = self.running().cloned();
+        (self.rollback().await, running.and_then(|running| running.conflict()))
+    }
+
+    /// Does the same as [`stale_read_error`](Self::stale_read_error) for a call that is about to roll back.
+    /// Returns `None` if the transaction has ended, because the body's own error then explains why.
+    pub(crate) async fn stale_read_error_unless_ended(&mut self) -> Option<Error> {
+        let (savepoint, hold) = (self.savepoint(), self.hold()?.clone());
+        let has_ended = tokio::select! {
+            biased;
+            has_ended = conflict::replace_if_ended::<DB>(self.connection().ok()?, &savepoint) => has_ended,
+            reason = session::over(&hold) => return Some(hold.error(reason)),
+        };
+        self.stale_read_error().await.filter(|_| !has_ended)
+    }
+
     /// Returns the error that replaces the body's result if the body read from a snapshot older
     /// than its lock. For a joined transaction, `commit` makes this check itself.
     pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
@@ -239,9 +264,12 @@ impl<'a, DB: Database> Tx<'a, DB> {
         }
     }
 
-    /// Returns whether a joined transaction's snapshot lacks the commit of the lock's previous holder.
+    /// Returns whether the transaction's snapshot lacks the commit of a lock's previous holder.
     pub(crate) fn has_stale_snapshot(&self) -> bool {
-        matches!(&self.0, Inner::Joined(joined) if joined.stale_since.is_some())
+        match &self.0 {
+            Inner::Own(_) => self.running().is_some_and(|running| running.stale_since.get().is_some()),
+            Inner::Joined(joined) => joined.stale_since.is_some(),
+        }
     }
 
     /// Returns the claim on the idempotency key, if the call has `once`.

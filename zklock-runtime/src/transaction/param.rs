@@ -8,6 +8,7 @@ use sqlx_core::transaction::TransactionManager;
 use super::{
     BoxFuture, Database, Tx,
     commit::{IgnoredFailure, ended, undone},
+    conflict, rollback,
     savepoint::{SavepointState, probe_savepoint},
     session,
 };
@@ -115,9 +116,15 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
         &mut slot.transaction
     }
 
-    fn close(slot: Self::Slot<'_>, keep: bool) -> BoxFuture<'_, Result<(), Error>> {
+    fn close(mut slot: Self::Slot<'_>, keep: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             if !keep {
+                if DB::ENDS_ON_CONFLICT && slot.hold.check().is_ok() {
+                    // After a conflict, the rollback below fails, and its error would hide the conflict.
+                    let innermost = innermost_savepoint::<DB>(&slot.transaction);
+                    let check = conflict::replace_if_ended::<DB>(&mut slot.transaction, &innermost);
+                    let _ = tokio::time::timeout(rollback::TIMEOUT, check).await;
+                }
                 // Dropping `slot` makes sqlx queue a rollback of the nested transaction. There is
                 // no need to wait for it, because the caller rolls back the enclosing transaction
                 // next.
@@ -161,10 +168,14 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
 /// Commits sqlx's innermost nested transaction. Cancelling this future leaves the outer transaction
 /// intact.
 async fn release<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<()> {
-    let around = DB::TransactionManager::get_transaction_depth(connection).saturating_sub(1);
-    let savepoint = format!("_sqlx_savepoint_{around}");
+    let savepoint = innermost_savepoint::<DB>(connection);
     DB::release(connection, &savepoint).await?;
     DB::pop_savepoint(connection, &savepoint).await
+}
+
+fn innermost_savepoint<DB: Database>(connection: &DB::Connection) -> String {
+    let around = DB::TransactionManager::get_transaction_depth(connection).saturating_sub(1);
+    format!("_sqlx_savepoint_{around}")
 }
 
 macro_rules! connection {

@@ -174,7 +174,7 @@ fn no_connection<DB: Database>(pool: &Pool<DB>, waited: Duration, is_exhausted: 
 /// If this future is dropped, the request goes on for up to `LINGER`. Dropping sqlx's own future while
 /// the pool is testing an idle connection would close that connection. That wastes a connection, and
 /// it can destroy an in-memory SQLite database.
-pub(crate) async fn acquire<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<PoolConnection<DB>> {
+pub(crate) async fn acquire<DB: sqlx::Database>(pool: &Pool<DB>) -> sqlx::Result<PoolConnection<DB>> {
     let request = pool.acquire();
     let work = |mut reply: Sender<_>| async move {
         let mut request = pin!(request);

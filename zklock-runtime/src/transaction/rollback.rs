@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::{
     abort::Running,
-    database::{CommitOutcome, Database, GUARD, unwind},
+    database::{CommitOutcome, Conflict, Database, GUARD, unwind},
     lost_commit,
     savepoint::{SavepointState, probe_savepoint_with_retries},
     session::{OwnTransaction, Phase},
@@ -136,8 +136,8 @@ impl<DB: Database> OwnTransaction<DB> {
                         SavepointState::Intact if DB::has_undone_all(connection).await? => {
                             *phase = Phase::Certain;
                         }
-                        SavepointState::Gone if is_deadlock_victim(connection, running).await => {
-                            running.mark_deadlock_victim();
+                        SavepointState::Gone if running.conflict().is_none() => {
+                            running.set_conflict(conflict(connection, running).await);
                         }
                         _ => {}
                     }
@@ -160,14 +160,12 @@ impl<DB: Database> OwnTransaction<DB> {
     }
 }
 
-/// Returns whether the body has stopped at a deadlock, and had not committed its transaction before.
-async fn is_deadlock_victim<DB: Database>(connection: &mut DB::Connection, running: &Running<DB>) -> bool {
-    let Some(row) = running.rows().next() else { return false };
-    if !DB::has_ended_in_deadlock(connection).await.unwrap_or(false) {
-        return false;
-    }
-    let stored = DB::read_row(connection, &row.table, &row.key).await;
-    matches!(stored, Ok(Some(stored)) if row.commit_outcome(&stored) == CommitOutcome::NotCommitted)
+/// Returns the conflict at which the body has stopped, unless the body may have committed its transaction before.
+async fn conflict<DB: Database>(connection: &mut DB::Connection, running: &Running<DB>) -> Option<Conflict> {
+    let row = running.rows().next()?;
+    let conflict = DB::last_conflict(connection).await.ok()??;
+    let stored = DB::read_row(connection, &row.table, &row.key).await.ok()??;
+    (row.commit_outcome(&stored) == CommitOutcome::NotCommitted).then_some(conflict)
 }
 
 /// The result of a rollback on the transaction's own connection.

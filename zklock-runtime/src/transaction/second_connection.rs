@@ -12,7 +12,7 @@ use sqlx::{
 };
 use tokio::sync::Semaphore;
 
-use super::{BoxFuture, database::Driver};
+use super::{BoxFuture, database::Driver, pool};
 use crate::sync::Mutex;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,6 +25,18 @@ static QUERIES: Semaphore = Semaphore::const_new(SPARE_CONNECTIONS as usize);
 const SPARE_CONNECTIONS: u32 = 4;
 const SPARE_LIFETIME: Duration = Duration::from_secs(2);
 
+/// The longest wait for a pool that had room. Another task can take that room first, and may then wait for
+/// the caller's lock.
+const POOL_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// What [`run`] does if the application's pool cannot supply a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfPoolIsFull {
+    /// Use a connection outside the pool.
+    Connect,
+    GiveUp,
+}
+
 /// Returns the rows of `query`. Returns `None` if the query fails, or would take more than a quarter
 /// of the `remaining` time of the caller's lock.
 #[cfg(any(feature = "postgres", feature = "mysql"))]
@@ -36,11 +48,11 @@ pub(super) async fn fetch<DB: Driver>(
 where
     for<'c> &'c mut DB::Connection: sqlx::Executor<'c, Database = DB>,
 {
-    let fetched = run(pool, remaining, move |connection| {
+    let fetched = run(pool, IfPoolIsFull::Connect, remaining, move |connection| {
         let query = sqlx::raw_sql(sqlx::AssertSqlSafe(query.clone()));
         Box::pin(async move {
-            match sqlx::Executor::fetch_all(connection, query).await {
-                Err(sqlx::Error::Database(_)) => Ok(None),
+            match sqlx::Executor::fetch_all(&mut *connection, query).await {
+                Err(sqlx::Error::Database(_)) => connection.ping().await.map(|()| None),
                 rows => rows.map(Some),
             }
         })
@@ -53,58 +65,74 @@ where
 /// the connection is closed, because a transaction may still be open on it.
 pub(super) async fn run<DB: Driver, T>(
     pool: &Pool<DB>,
+    if_full: IfPoolIsFull,
     remaining: Option<Duration>,
     work: impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
 ) -> Option<T> {
+    let limit = remaining.map_or(TIMEOUT, |left| TIMEOUT.min(left / 4));
     let run = async {
         let _permit = QUERIES.acquire().await.ok()?;
-        // Never wait for the pool, whose connections may all be waiting for the caller's lock.
-        if let Some(pooled) = pool.try_acquire() {
-            match run_on(pooled, &work).await {
-                Ok(value) => return Some(value),
-                Err(sqlx::Error::Database(_)) => return None,
-                Err(_) => {}
-            }
+        // Never wait for a full pool, whose connections may all be waiting for the caller's lock.
+        if let Some(idle) = pool.try_acquire()
+            && let Ok(value) = run_on(idle, &work).await
+        {
+            return value;
+        }
+        if pool.size() < pool.options().get_max_connections()
+            && let Ok(Ok(pooled)) =
+                tokio::time::timeout(POOL_TIMEOUT.min(limit / 2), pool::acquire(pool)).await
+            && let Ok(value) = run_on(pooled, &work).await
+        {
+            return value;
+        }
+        if if_full == IfPoolIsFull::GiveUp {
+            return None;
         }
         if let Some(spare) = Spare::of(pool) {
-            return run_on(spare.pool.acquire().await.ok()?, &work).await.ok();
+            return run_on(spare.pool.acquire().await.ok()?, &work).await.ok()?;
         }
         let mut fresh = pool.connect_options().connect().await.ok()?;
         let result = work(&mut fresh).await;
         let _ = fresh.close().await;
         result.ok()
     };
-    let limit = remaining.map_or(TIMEOUT, |left| TIMEOUT.min(left / 4));
     tokio::time::timeout(limit, run).await.ok()?
 }
 
+/// Returns `Ok(None)` if `work` fails on a live connection, and `Err` if the connection is broken.
 async fn run_on<DB: Driver, T>(
     connection: PoolConnection<DB>,
     work: &impl for<'c> Fn(&'c mut DB::Connection) -> BoxFuture<'c, sqlx::Result<T>>,
-) -> sqlx::Result<T> {
-    let mut borrowed = Borrowed { connection, is_clean: false };
-    let result = work(&mut borrowed.connection).await;
-    borrowed.is_clean = result.is_ok();
-    result
+) -> sqlx::Result<Option<T>> {
+    let mut borrowed = Borrowed(None);
+    let connection = borrowed.0.insert(connection);
+    if let Ok(value) = work(connection).await {
+        drop(borrowed.0.take());
+        return Ok(Some(value));
+    }
+    // The kind of error proves nothing, because a server can send one when it closes an idle connection.
+    let pinged = connection.ping().await;
+    if pinged.is_err() {
+        // This makes room in the pool at once, whereas sqlx would close the connection in the background.
+        drop(borrowed.0.take().map(PoolConnection::detach));
+    }
+    pinged.map(|()| None)
 }
 
-/// A connection that returns to its pool only if it is clean.
-struct Borrowed<DB: Driver> {
-    connection: PoolConnection<DB>,
-    is_clean: bool,
-}
+/// Closes its connection when it is dropped, unless the connection has been taken out.
+struct Borrowed<DB: Driver>(Option<PoolConnection<DB>>);
 
 impl<DB: Driver> Drop for Borrowed<DB> {
     fn drop(&mut self) {
         // Closing a connection of SQLite could destroy an in-memory database, and no work on SQLite
         // opens a transaction.
-        if !self.is_clean && !DB::IN_PROCESS {
-            self.connection.close_on_drop();
+        if let Some(connection) = self.0.as_mut().filter(|_| !DB::IN_PROCESS) {
+            connection.close_on_drop();
         }
     }
 }
 
-/// A short-lived pool that stands in for a pool without an idle connection.
+/// A short-lived pool that stands in for a full pool.
 struct Spare<DB: sqlx::Database> {
     /// The options of the application's pool, whose address identifies that pool.
     options: Arc<<DB::Connection as Connection>::Options>,

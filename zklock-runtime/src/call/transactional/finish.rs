@@ -12,11 +12,11 @@ use crate::{
         chain::OpenTransaction,
         granted::{Call, end},
     },
-    error::Error,
+    error::{Cause, Error},
     handle::guard::Guard,
     hold::Certainty,
     observe,
-    transaction::{self, Database, Running, State, Tx},
+    transaction::{self, Conflict, Database, Running, State, Tx},
 };
 
 /// Commits or rolls back, and then releases the lock.
@@ -52,15 +52,17 @@ async fn roll_back<R, DB: Database>(
     // If the body read from a snapshot that is older than one of its locks, report that instead of the body's
     // own error, which the outdated data may have caused. A repeated `once` call has read nothing, but needs
     // the check too, because the check also turns MySQL's statement profiling off again.
-    if value.is_ok()
-        && let Some(error) = tx.stale_read_error().await
+    let is_stale = value.is_ok() && tx.has_stale_snapshot();
+    if is_stale
+        && let Some(error) = tx.stale_read_error_unless_ended().await
         && !is_repeat
     {
         value = Err(error);
     }
     let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
     let is_skipped = tx.claim().is_some_and(|claim| matches!(claim.state, State::Skipped));
-    let mut is_undone = tx.rollback().await || is_skipped;
+    let (mut is_undone, conflict) = tx.rollback_after_body().await;
+    is_undone |= is_skipped;
     // Check the lock before `break_error` asks the store whether an operator has broken the lock.
     // That query can take seconds, and a timeout that passes meanwhile must not replace the error of
     // a body that ended in time.
@@ -82,13 +84,14 @@ async fn roll_back<R, DB: Database>(
         open.inside.undone();
     }
     let error = match (value, status) {
+        // Callers expect an error of zklock for a stale snapshot, even if the server has noticed it first.
+        (Ok(_), Ok(())) if is_stale && conflict == Some(Conflict::RowChanged) => {
+            let error =
+                Error::TransactionEnded { path: hold.path().clone(), source: Cause::conflict(ROW_CHANGED) };
+            return Err(failed(call, error, false).await);
+        }
         (Ok(value), Ok(())) => {
-            observe_rollback(
-                &call,
-                end,
-                is_undone,
-                running.is_some_and(|running| running.is_deadlock_victim()),
-            );
+            observe_rollback(&call, end, is_undone, conflict.is_some());
             return Ok(value);
         }
         // Report the lost lock instead of the body's error, which may only be a symptom of the loss.
@@ -105,6 +108,9 @@ async fn roll_back<R, DB: Database>(
     Err(failed(call, error, is_repeatable).await)
 }
 
+const ROW_CHANGED: &str = "the transaction's snapshot is older than a lock, and MariaDB refused a row that has \
+    changed since, with error 1020; READ COMMITTED avoids this";
+
 /// Returns `Error::Lost` in place of `error` if an operator has broken the lock of `guard`.
 async fn break_error<DB: Database>(
     running: Arc<Running<DB>>,
@@ -116,15 +122,15 @@ async fn break_error<DB: Database>(
 }
 
 /// Reports a rollback after which the call returns its body's own error or a stored result.
-fn observe_rollback(call: &Call, end: End, is_undone: bool, is_deadlock_victim: bool) {
+fn observe_rollback(call: &Call, end: End, is_undone: bool, has_conflicted: bool) {
     let outcome = match end {
         End::Repeat => "repeated",
         _ if is_undone => "rolled back",
-        _ if is_deadlock_victim => {
+        _ if has_conflicted => {
             tracing::warn!(
                 target: "zklock", path = %call.guard.path(), function = call.guard.hold().function(),
-                "the body failed with a deadlock, and the database has rolled back its transaction; a retry \
-                 is safe, unless the body continued after an earlier database error"
+                "the body failed with a deadlock or a write conflict, and the database has rolled back its \
+                 transaction; a retry is safe, unless the body continued after an earlier database error"
             );
             "deadlock"
         }
@@ -167,7 +173,7 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     let hold = call.guard.hold();
     let refused = if let Err(error) = check_snapshot(&call, &mut tx, open.as_ref()).await {
         Some(error)
-    } else if tx.running().is_some_and(|running| running.stale_since.get().is_some())
+    } else if tx.has_stale_snapshot()
         && let Some(error) = Box::pin(tx.stale_read_error()).await
     {
         Some(error)

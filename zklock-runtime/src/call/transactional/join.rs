@@ -50,8 +50,8 @@ pub(super) async fn join<'a, DB: Database>(
     {
         if matches!(error, Error::Busy { .. }) {
             note_repeat(call, &mut start).await;
-            start.undo().await;
         }
+        start.give_up(&error).await;
         return Err(before_the_body(error));
     }
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);

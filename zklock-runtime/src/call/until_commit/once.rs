@@ -152,6 +152,14 @@ pub(crate) async fn finish<R>(
     let output = output.map_err(|interrupted| interrupted.error(call.guard.hold()));
     let error = match output.and_then(|value| call.guard.check().map(|()| value)) {
         Ok(value) if !commits(&value) => {
+            #[cfg(feature = "mysql")]
+            if let Backend::MySql(connection) = tx.connection()
+                && crate::transaction::conflict::is_victim(connection, &key.savepoint.0, call.guard.hold())
+                    .await
+            {
+                observe::outcome(call.guard.span(), "deadlock");
+                return Ok(value);
+            }
             let outcome = if key.savepoint.roll_back(tx).await.is_ok() { "rolled back" } else { "unknown" };
             observe::outcome(call.guard.span(), outcome);
             return Ok(value);

@@ -18,8 +18,9 @@ use super::{
     TxSpec,
     begin::{failed, not_ready, refused},
     commit::{IgnoredFailure, ended, interrupted, undone},
+    conflict,
     create_table::{Created, NotReady, Table, create_table},
-    database::{Database, ReadCounters, Visibility, unwind},
+    database::{Conflict, Database, ReadCounters, Visibility, unwind},
     fence::{self, CreateIn, Row},
     once::{self, Claim, Once},
     pool_state::{PoolState, PoolStates},
@@ -54,6 +55,10 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// The claim on the `once` key, if the call has one. Its record commits with the outer
     /// transaction.
     pub(crate) claim: Option<Claim>,
+    /// The name of the fence table, once the call has begun to advance its rows there.
+    advanced_in: Option<Arc<str>>,
+    /// Set by `undo` if a conflict has rolled back the outer transaction, which the body had not committed.
+    pub(super) conflict: Option<Conflict>,
     /// How long the rollback waits for the connection to respond.
     time_limit: Duration,
     /// The value of [`Row::server_table`] for the fence rows that this call creates.
@@ -165,6 +170,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     async fn advance(&mut self, table: Arc<str>) -> Result<(), Error> {
         let hold = self.hold.clone();
         let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
+        self.advanced_in = Some(table.clone());
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
         let mut stale_since = self.advance_one(first, table.clone()).await?.then_some(first);
@@ -249,8 +255,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     fn to_error(&self, error: sqlx::Error) -> Error {
         if DB::ENDS_SILENTLY && DB::is_conflict(&error) {
             // After a deadlock or a similar conflict, MySQL rolls back the whole outer transaction.
-            // The caller's later writes would be committed one by one, so report that its
-            // transaction has ended. The body has not run, so that transaction can be retried.
+            // The body has not run, so that transaction can be retried.
             return Error::TransactionEnded {
                 path: self.hold.path().clone(),
                 source: Cause::conflict(error),
@@ -329,6 +334,9 @@ impl<'a, DB: Database> Joined<'a, DB> {
             state = probe_savepoint::<DB>(&mut self.connection, &savepoint, failed) => state,
             _ = session::over(&hold) => SavepointState::Unknown,
         };
+        if state == SavepointState::Gone {
+            self.undo_after_end().await;
+        }
         Err(match (state, error) {
             (SavepointState::Intact, error) => undone::<DB>(&mut self.connection, &hold, error).await,
             (SavepointState::Unknown, IgnoredFailure::Error(error)) => interrupted(&hold, error),
@@ -341,7 +349,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
     pub(crate) async fn stale_read_error(&mut self) -> Option<Error> {
         let since = self.stale_since.take()?;
         let error = stale_read_error::<DB>(&mut self.connection, &self.hold, since).await;
-        if let Some(Error::NotCommitted { .. }) = error {
+        if matches!(error, None | Some(Error::NotCommitted { .. })) {
             // The check for stale reads has just received a reply, so no statement of the user's
             // function is blocking the connection. A slow rollback can then only mean a busy
             // server, so allow it more time.
@@ -355,15 +363,15 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// caller.
     pub(crate) async fn undo(&mut self) -> bool {
         let (savepoint, time_limit) = (self.savepoint(), self.time_limit);
-        let mut is_undone = false;
+        let (mut state, mut is_undone) = (SavepointState::Unknown, false);
         let undo = async {
             let levels = self.levels().await?.min(1);
             // `unwind` rolls back nested transactions that the user's function left open. If it
             // cannot, the result is `false`, and `Drop` rolls them back later.
-            is_undone = unwind::<DB>(&mut self.connection, self.outer_depth + 1)
-                && probe_savepoint_with_retries::<DB>(&mut self.connection, &savepoint).await
-                    == SavepointState::Intact
-                && DB::has_undone_all(&mut self.connection).await?;
+            if unwind::<DB>(&mut self.connection, self.outer_depth + 1) {
+                state = probe_savepoint_with_retries::<DB>(&mut self.connection, &savepoint).await;
+            }
+            is_undone = state == SavepointState::Intact && DB::has_undone_all(&mut self.connection).await?;
             if is_undone && levels == 1 {
                 DB::pop_savepoint(&mut self.connection, &savepoint).await?;
             }
@@ -371,7 +379,27 @@ impl<'a, DB: Database> Joined<'a, DB> {
         };
         // Once `is_undone` is set, a later error or timeout does not change the result.
         let _ = tokio::time::timeout(time_limit, undo).await;
+        if DB::ENDS_ON_CONFLICT && state == SavepointState::Gone {
+            let replace = Box::pin(self.replace_transaction(&savepoint));
+            self.conflict = tokio::time::timeout(session::RESTORE_TIMEOUT, replace).await.unwrap_or(None);
+        }
         is_undone
+    }
+
+    /// Lets the caller roll back a transaction whose end the server has just reported.
+    async fn undo_after_end(&mut self) {
+        if DB::ENDS_ON_CONFLICT {
+            self.time_limit = session::RESTORE_TIMEOUT;
+            self.undo().await;
+        }
+    }
+
+    /// Replaces the outer transaction, which has ended, and returns the value for `self.conflict`. The new
+    /// transaction gets this call's `savepoint`, so that the rollback which `Drop` queues does not fail.
+    async fn replace_transaction(&mut self, savepoint: &str) -> Option<Conflict> {
+        let conflict = DB::replace_transaction(&mut self.connection, Some(savepoint)).await.ok()??;
+        let table = self.advanced_in.clone()?;
+        conflict::is_fence_undone::<DB>(&mut self.connection, &self.hold, table).await.then_some(conflict)
     }
 
     /// Releases the savepoint, which makes this call's writes part of the outer transaction.

@@ -1,6 +1,6 @@
 //! The steps of a joined call before its body: the savepoint, the fence rows and the `once` key.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{collections::HashSet, mem, sync::Arc, time::Duration};
 
 use uuid::Uuid;
 
@@ -29,9 +29,11 @@ pub(crate) struct JoinStart<'a, DB: Database> {
     is_advanced: bool,
     /// How many of the call's fence rows `are_rows_free` has found free under the current grant.
     checked: usize,
-    /// Whether all fence rows are expected to exist. This is set only on MySQL and MariaDB, where the
-    /// search for a missing row locks a gap.
+    /// Whether all fence rows but the `missing` ones are expected to exist. This is set only on MySQL and
+    /// MariaDB, where the search for a missing row locks a gap.
     has_rows: bool,
+    /// The keys of the fence rows that were found missing under the current grant.
+    missing: HashSet<String>,
 }
 
 impl<'a, DB: Database> JoinStart<'a, DB> {
@@ -63,6 +65,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             open: true,
             stale_since: None,
             claim: None,
+            advanced_in: None,
+            conflict: None,
             time_limit,
             server_table: None,
             state: states.of_joined(pool.as_ref()),
@@ -88,7 +92,16 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if let OuterOwner::Ours(_) = &outer_owner {
             joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
         }
-        let mut start = Self { joined, spec, once, names, is_advanced: false, checked: 0, has_rows: false };
+        let mut start = Self {
+            joined,
+            spec,
+            once,
+            names,
+            is_advanced: false,
+            checked: 0,
+            has_rows: false,
+            missing: HashSet::new(),
+        };
         if DB::LOCKS_GAPS && !spec.unfenced {
             start.has_rows = tokio::select! {
                 biased;
@@ -100,7 +113,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     /// Creates the fence rows that this process has not seen yet, outside the caller's transaction.
-    /// Returns whether all rows are expected to exist now.
+    /// Returns the value for `has_rows`.
     async fn create_rows(&mut self) -> Result<bool, Error> {
         let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
         let mut rows = self.all_rows();
@@ -110,14 +123,19 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         }
         let remaining = self.joined.hold.remaining();
         let creation = DB::create_ahead(&mut self.joined.connection, &pool, rows.clone(), remaining).await;
-        let creation = creation.map_err(|error| self.joined.to_error(error))?;
-        // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
-        if creation != Creation::Failed {
-            for row in &rows {
-                self.joined.state.remember_row(row);
+        let has_rows = match creation.map_err(|error| self.joined.to_error(error))? {
+            Creation::Done { left_out } => {
+                self.missing = left_out;
+                true
             }
+            // The call creates the rows itself, and later calls need not ask again.
+            Creation::Impossible => false,
+            Creation::Failed => return Ok(false),
+        };
+        for row in rows.iter().filter(|row| !self.missing.contains(&row.key)) {
+            self.joined.state.remember_row(row);
         }
-        Ok(creation == Creation::Done)
+        Ok(has_rows)
     }
 
     /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
@@ -170,9 +188,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     fn all_rows(&self) -> Vec<Row> {
-        let row = |part: &Arc<Hold>| Row {
-            server_table: self.joined.server_table.clone(),
-            ..Row::new(part, Uuid::new_v4(), self.names.fence.clone())
+        let row = |part: &Arc<Hold>| {
+            let row = Row::new(part, Uuid::new_v4(), self.names.fence.clone());
+            Row {
+                server_table: self.joined.server_table.clone(),
+                is_missing: self.missing.contains(&row.key),
+                ..row
+            }
         };
         self.joined.hold.parts().iter().map(row).collect()
     }
@@ -213,6 +235,9 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Continues under a new grant of the same paths.
     pub(crate) fn continue_with(&mut self, hold: &Arc<Hold>) {
         debug_assert!(!self.is_advanced);
+        if !Arc::ptr_eq(&self.joined.hold, hold) {
+            self.missing.clear();
+        }
         self.joined.hold = hold.clone();
         self.checked = 0;
     }
@@ -222,14 +247,25 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         Some((self.joined.connection(), self.once.clone()?))
     }
 
-    /// Removes the savepoint. Dropping `self` would only roll back to the savepoint, and on
-    /// PostgreSQL the savepoints of many failed calls would pile up.
-    pub(crate) async fn undo(mut self) {
-        self.joined.undo().await;
+    /// Cleans up after `error`, where dropping `self` is not enough. That would only queue a rollback to the
+    /// savepoint, which fails if the transaction has ended. On PostgreSQL, the savepoints of many calls that
+    /// got `Busy` would pile up.
+    pub(crate) async fn give_up(mut self, error: &Error) {
+        match error {
+            Error::Busy { .. } => _ = self.joined.undo().await,
+            Error::TransactionEnded { .. } => self.joined.undo_after_end().await,
+            _ => {}
+        }
     }
 
     /// Advances the fence rows, and claims the `once` key.
     pub(crate) async fn finish(mut self) -> Result<Joined<'a, DB>, Error> {
+        let Err(error) = self.advance_and_claim().await else { return Ok(self.joined) };
+        self.give_up(&error).await;
+        Err(error)
+    }
+
+    async fn advance_and_claim(&mut self) -> Result<(), Error> {
         let hold = &self.joined.hold.clone();
         if DB::LOCKS_GAPS && !self.spec.unfenced && self.checked < hold.parts().len() {
             // Create the missing rows first, because the search for a missing row would lock a gap
@@ -242,24 +278,24 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             };
             locked.map_err(|error| self.joined.to_error(error))?;
         }
-        let Self { mut joined, spec, once, names, mut is_advanced, .. } = self;
+        let Self { joined, spec, once, names, is_advanced, .. } = self;
         let Names { fence: table, once: records } = names;
         let mut may_create = DB::TRANSACTIONAL_DDL && joined.state.common.migrates;
         loop {
             // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
-            if !spec.unfenced && !mem::take(&mut is_advanced) {
+            if !spec.unfenced && !mem::take(is_advanced) {
                 tokio::select! {
                     advanced = joined.advance(table.clone()) => advanced?,
                     reason = session::over(hold) => return Err(hold.error(reason)),
                 }
             }
-            let Some(once) = &once else { return Ok(joined) };
+            let Some(once) = &once else { return Ok(()) };
             let is_claimed = tokio::select! {
-                claimed = joined.claim(once, &records, may_create, (!spec.unfenced).then_some(&*table)) => claimed?,
+                claimed = joined.claim(once, records, may_create, (!spec.unfenced).then_some(&**table)) => claimed?,
                 reason = session::over(hold) => return Err(hold.error(reason)),
             };
             if is_claimed {
-                return Ok(joined);
+                return Ok(());
             }
             may_create = false;
         }

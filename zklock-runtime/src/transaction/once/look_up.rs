@@ -14,7 +14,7 @@ use super::{Once, Record, UNFINISHED, in_flight::InFlight};
 use crate::transaction::{
     OuterOwner, PoolStates, connection_id,
     database::Database,
-    second_connection,
+    second_connection::{self, IfPoolIsFull},
     tables::{Needs, ONCE_TABLE},
 };
 
@@ -88,7 +88,7 @@ pub(crate) async fn finished_record_beside<DB: Database>(
     }
     // On the other databases, a read in the transaction would fix its snapshot or lock a gap.
     let (pool, location) = (pool?, DB::location(connection).await.ok()??);
-    let read = second_connection::run(&pool, Some(4 * time_limit), move |second| {
+    let read = second_connection::run(&pool, IfPoolIsFull::Connect, Some(4 * time_limit), move |second| {
         let (once, location) = (once.clone(), location.clone());
         Box::pin(async move {
             if DB::location(second).await? != Some(location) {

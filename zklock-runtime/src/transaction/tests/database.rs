@@ -158,8 +158,8 @@ impl TestDatabase for sqlx::MySql {
     // This also counts a statement that has arrived but is not blocked yet, because it is about to
     // block.
     const WAITING_FOR_THE_FENCE: &'static str = "SELECT COUNT(*) FROM information_schema.PROCESSLIST \
-        WHERE DB = DATABASE() AND (INFO LIKE 'UPDATE zklock_fence%' OR INFO LIKE 'SELECT /* zklock */%' \
-        OR INFO LIKE 'INSERT INTO zklock_fence%')";
+        WHERE DB = DATABASE() AND (INFO LIKE 'UPDATE zklock_fence%' OR \
+        INFO LIKE '/*% FOR */ % zklock_fence %')";
 
     fn through_proxy(options: &Options<Self>, port: u16) -> Options<Self> {
         options.clone().host("127.0.0.1").port(port)

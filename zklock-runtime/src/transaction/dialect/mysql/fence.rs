@@ -7,7 +7,12 @@ use std::{collections::HashSet, fmt::Write};
 
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw_sql};
 
-use super::{Hex, Identity, Reply, replies, snapshot, update};
+use super::{
+    Hex, Identity,
+    message::{NO_SNAPSHOT_CHECK, Reply, replies, reply},
+    snapshot::{self, MARKER},
+    update,
+};
 use crate::store::mysql::{SETTING_NAMES, SETTINGS};
 use crate::transaction::{
     database::Driver,
@@ -22,11 +27,12 @@ impl FenceTable for MySql {
         ensemble: &[u8],
     ) -> sqlx::Result<bool> {
         let text = format!(
-            "INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) VALUES ({}, {}, '', '', '')",
+            "{NO_SNAPSHOT_CHECK}INSERT IGNORE INTO zklock_fence (path, ensemble, token, attempt, writer) \
+             VALUES ({}, {}, '', '', '')",
             Hex(floor.as_bytes()),
             Hex(ensemble),
         );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
+        Ok(reply(connection, text).await?.matched == 1)
     }
 
     async fn create_row(
@@ -37,8 +43,8 @@ impl FenceTable for MySql {
         if is_store_gone(connection, server_table, &row.ensemble).await? {
             return Ok(false);
         }
-        let text = insert_row(row, "TRUE");
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|done| done.rows_affected() == 1)
+        let text = format!("{NO_SNAPSHOT_CHECK}{}", insert_row(row, "TRUE"));
+        Ok(reply(connection, text).await?.matched == 1)
     }
 
     async fn find_ensemble(
@@ -71,20 +77,20 @@ impl FenceTable for MySql {
         // The explicit LIMIT overrides the session's `sql_select_limit`, which could otherwise hide
         // the row.
         let text = format!(
-            "SELECT /* zklock */ 1 FROM {table} WHERE only_row = 1 AND ensemble = {} LIMIT 1",
+            "{MARKER}{NO_SNAPSHOT_CHECK}SELECT 1 FROM {table} WHERE only_row = 1 AND ensemble = {} LIMIT 1",
             Hex(ensemble)
         );
-        Ok(!raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.is_empty())
+        Ok(!reply(connection, text).await?.rows.is_empty())
     }
 
     async fn read_row(connection: &mut MySqlConnection, _: &str, key: &str) -> sqlx::Result<Option<Stored>> {
-        // The `/* zklock */` marker tells the check for stale reads that this SELECT does not come
-        // from the user's function.
+        // At SERIALIZABLE, this read locks the row. The LIMIT overrides `sql_select_limit`.
         let text = format!(
-            "SELECT /* zklock */ ensemble, token, attempt, writer FROM zklock_fence WHERE path = {}",
+            "{MARKER}{NO_SNAPSHOT_CHECK}SELECT ensemble, token, attempt, writer FROM zklock_fence \
+             WHERE path = {} LIMIT 1",
             Hex(key.as_bytes())
         );
-        raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.first().map(Stored::read).transpose()
+        reply(connection, text).await?.rows.first().map(Stored::read).transpose()
     }
 
     async fn create_rows(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<()> {
@@ -127,7 +133,7 @@ impl FenceTable for MySql {
         _: Option<&Identity>,
         rows: &[&Row],
     ) -> sqlx::Result<Vec<bool>> {
-        let updates: Vec<_> = rows.iter().map(|row| update(row)).collect();
+        let updates: Vec<_> = rows.iter().map(|row| format!("{NO_SNAPSHOT_CHECK}{}", update(row))).collect();
         let replies = replies(connection, updates.join("; ")).await?;
         Ok(replies.iter().map(|reply| reply.matched == 1).collect())
     }
@@ -223,10 +229,12 @@ impl FenceTable for MySql {
     ) -> sqlx::Result<()> {
         let [a, b, c] = [a, b, c].map(|value| Hex(value).to_string());
         let update = update.replace("$1", &a).replace("$2", &b).replace("$3", &c);
-        // Under READ COMMITTED, the update skips locked rows that do not match its condition.
-        let text =
-            format!("{SETTINGS}; COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {update}; COMMIT");
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        // Under READ COMMITTED, the update skips locked rows that do not match its condition. With
+        // `innodb_snapshot_isolation`, it would wait for them.
+        let text = format!(
+            "{SETTINGS}; COMMIT; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {NO_SNAPSHOT_CHECK}{update}; COMMIT"
+        );
+        reply(connection, text).await.map(drop)
     }
 
     async fn adopt(
@@ -344,7 +352,8 @@ fn delete_unlocked(table: &str, keys: &[String], condition: &str) -> String {
 /// transaction's snapshot shows it. A row that was never advanced has an empty writer.
 fn read_twice(row: &Row) -> String {
     let read = format!(
-        "SELECT /* zklock */ IF(attempt = '', '', writer), @zklock_behind FROM zklock_fence WHERE path = {} LIMIT 1",
+        "{MARKER}{NO_SNAPSHOT_CHECK}SELECT IF(attempt = '', '', writer), @zklock_behind \
+         FROM zklock_fence WHERE path = {} LIMIT 1",
         Hex(row.key.as_bytes()),
     );
     format!("{read} FOR UPDATE; {read}")

@@ -1,9 +1,10 @@
 //! Transactions on MySQL and MariaDB.
 //!
 //! A transaction is identified by its connection id, which `abort` kills (G6). Timeouts are session
-//! variables, so `settings` restores them afterwards. DDL and deadlocks end a transaction implicitly, and
+//! variables, so `settings` restores them afterwards. DDL and conflicts end a transaction implicitly, and
 //! writes to non-transactional tables survive a rollback; both cases are detected and reported
-//! (G12). `snapshot` detects stale reads in joined transactions.
+//! (G12). `snapshot` detects stale reads in joined transactions, and `message` keeps MariaDB from ending
+//! such a transaction because of zklock's own rows.
 
 use std::{fmt::Write, future::poll_fn, sync::Arc, time::Duration};
 
@@ -16,16 +17,21 @@ use sqlx_core::transaction::TransactionManager;
 use uuid::Uuid;
 
 pub(crate) use self::once::release_and_store;
-use self::settings::{RESTORE, set_limits};
+use self::{
+    message::NO_SNAPSHOT_CHECK,
+    settings::{RESTORE, set_limits},
+};
 use crate::transaction::{
-    database::{Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named},
+    database::{Conflict, Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named},
     fence::Row,
     pool_state::PoolState,
 };
 use crate::{background::clock::Tick, error::code::my, store::mysql::Hex, sync::Mutex};
 
 mod abort;
+mod conflict;
 mod fence;
+mod message;
 mod new_rows;
 mod once;
 mod own_lock;
@@ -80,6 +86,7 @@ impl Driver for MySql {
 ) ENGINE = InnoDB";
 
     const UNDOES_ALL: bool = false;
+    const ENDS_ON_CONFLICT: bool = true;
 
     async fn execute_ddl(connection: &mut MySqlConnection, text: String) -> sqlx::Result<()> {
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
@@ -135,7 +142,7 @@ impl Driver for MySql {
         _: Option<&sqlx::MySqlPool>,
         _: &PoolState,
     ) -> sqlx::Result<Option<Visibility>> {
-        snapshot::advance(connection, row, &update(row)).await
+        snapshot::advance(connection, row, &format!("{NO_SNAPSHOT_CHECK}{}", update(row))).await
     }
 
     async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
@@ -159,15 +166,7 @@ impl Driver for MySql {
     }
 
     async fn return_to(connection: &mut MySqlConnection, savepoint: &str) -> sqlx::Result<()> {
-        // Save the body's last error for `has_ended_in_deadlock`. If the savepoint is gone, the error
-        // of the ROLLBACK replaces that one.
-        let save_last_error = if savepoint == GUARD {
-            "GET DIAGNOSTICS @zklock_conditions = NUMBER; GET DIAGNOSTICS CONDITION 1 @zklock_first = MYSQL_ERRNO; \
-             GET DIAGNOSTICS CONDITION @zklock_conditions @zklock_last = MYSQL_ERRNO; "
-        } else {
-            ""
-        };
-        let text = format!("{save_last_error}ROLLBACK TO SAVEPOINT {savepoint}");
+        let text = format!("{}ROLLBACK TO SAVEPOINT {savepoint}", conflict::SAVE_LAST_ERROR);
         raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
     }
 
@@ -201,15 +200,15 @@ impl Driver for MySql {
         Ok(true)
     }
 
-    async fn has_ended_in_deadlock(connection: &mut MySqlConnection) -> sqlx::Result<bool> {
-        // MariaDB can list the deadlock twice. Any other condition could be the warning that writes to a
-        // non-transactional table have survived.
-        let text = format!(
-            "SELECT @zklock_conditions IN (1, 2) AND @zklock_first <=> {0} AND @zklock_last <=> {0} LIMIT 1",
-            my::DEADLOCK
-        );
-        let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
-        rows.first().map_or(Ok(false), |row| row.try_get_unchecked(0))
+    async fn last_conflict(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
+        conflict::last(connection).await
+    }
+
+    async fn replace_transaction(
+        connection: &mut MySqlConnection,
+        savepoint: Option<&str>,
+    ) -> sqlx::Result<Option<Conflict>> {
+        conflict::replace_transaction(connection, savepoint).await
     }
 
     async fn plain_rollback(connection: &mut MySqlConnection) -> sqlx::Result<()> {
@@ -305,28 +304,6 @@ async fn identify(
         }
     }
     Ok(matched)
-}
-
-/// The result of one statement in a multi-statement message.
-#[derive(Default)]
-struct Reply {
-    rows: Vec<MySqlRow>,
-    matched: u64,
-}
-
-async fn replies(connection: &mut MySqlConnection, text: String) -> sqlx::Result<Vec<Reply>> {
-    let (mut all, mut last) = (Vec::new(), Reply::default());
-    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(connection);
-    while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
-        match reply? {
-            Either::Right(row) => last.rows.push(row),
-            Either::Left(done) => {
-                last.matched = done.rows_affected();
-                all.push(std::mem::take(&mut last));
-            }
-        }
-    }
-    Ok(all)
 }
 
 impl ServerInfo {

@@ -7,6 +7,9 @@
 //! A joined call therefore commits its new rows on a second connection, as a call with its own
 //! transaction does before BEGIN. If that is impossible, the call inserts a [`placeholder`] in its
 //! caller's transaction before it reads the row.
+//!
+//! The rows of the memory store are always inserted in that way. Tests use that store on a service's
+//! database, and a row that outlived a test's rollback would fail the service with `ForeignFence`.
 
 use std::{collections::HashSet, fmt::Write, sync::Arc, time::Duration};
 
@@ -15,14 +18,16 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 use super::{
     Hex, LOCATION,
     fence::{insert_row, is_store_gone},
-    replies,
+    message::{NO_SNAPSHOT_CHECK, replies, reply},
+    settings::locks_gaps,
+    snapshot::MARKER,
 };
-use crate::error::code::my;
 use crate::transaction::{
     fence::{CLOSED, FenceTable, Row, list::ROWS_PER_MESSAGE},
     row_wait::Creation,
-    second_connection,
+    second_connection::{self, IfPoolIsFull},
 };
+use crate::{error::code::my, token::Ensemble};
 
 /// Commits the missing `rows` on a second connection from `pool`, if that pool leads to the database of
 /// `connection`. The statement on `connection` reads no table, so it takes no snapshot.
@@ -32,25 +37,21 @@ pub(super) async fn create_ahead(
     rows: Vec<Row>,
     remaining: Option<Duration>,
 ) -> sqlx::Result<Creation> {
-    // With `innodb_snapshot_isolation`, MariaDB rolls back a transaction that locks a row which is newer
-    // than its snapshot. Older versions lack the variable.
-    let read = |setting: &str| {
-        raw_sql(AssertSqlSafe(format!(
-            "SET @zklock_isolates = 0 {setting}; SELECT /* zklock */ {LOCATION}, CAST(@zklock_isolates AS SIGNED) LIMIT 1"
-        )))
+    let read = |variable| {
+        raw_sql(AssertSqlSafe(format!("SELECT /* zklock */ {LOCATION}, {} LIMIT 1", locks_gaps(variable))))
     };
-    let settings = match read("/*M! + @@innodb_snapshot_isolation */").fetch_all(&mut *connection).await {
+    // MariaDB 11.1 has deprecated the first name, and older versions lack the second.
+    let settings = match read("tx_isolation").fetch_all(&mut *connection).await {
         Err(error) if my::number(&error) == Some(my::UNKNOWN_VARIABLE) => {
-            read("").fetch_all(connection).await?
+            read("transaction_isolation").fetch_all(connection).await?
         }
         settings => settings?,
     };
     let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
-    if settings.try_get_unchecked::<i64, _>(1)? != 0 {
-        return Ok(Creation::Impossible);
-    }
+    // Without gap locks, the second connection only spares the transaction a lock on the floor row.
+    let if_full = if settings.try_get_unchecked(1)? { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp };
     let job = Arc::new((settings.try_get_unchecked::<Vec<u8>, _>(0)?, rows));
-    let created = second_connection::run(pool, remaining, move |second| {
+    let created = second_connection::run(pool, if_full, remaining, move |second| {
         let job = job.clone();
         Box::pin(async move { commit_missing(second, &job.0, &job.1).await })
     });
@@ -62,6 +63,7 @@ async fn commit_missing(
     location: &[u8],
     rows: &[Row],
 ) -> sqlx::Result<Creation> {
+    let mut left_out = HashSet::new();
     for rows in rows.chunks(ROWS_PER_MESSAGE) {
         let Row { table, floor, ensemble, server_table, .. } = &rows[0];
         let keys = rows.iter().map(|row| &row.key).chain([floor]);
@@ -77,19 +79,26 @@ async fn commit_missing(
         }
         if !found.contains(floor.as_bytes()) {
             MySql::create_floor(connection, table, floor, ensemble).await?;
+            // The connection may have `autocommit = 0`.
+            raw_sql(COMMIT).execute(&mut *connection).await?;
+        }
+        if *ensemble == Ensemble::MEMORY.to_bytes() {
+            left_out.extend(missing.iter().map(|row| row.key.clone()));
+            continue;
         }
         // A new row starts with the token of the store's floor row. A holder whose token is not
         // higher must leave no row behind. After the locks have moved to another store, that row
         // would shut out the new store's holders.
         let insert = |row: &&Row| insert_row(row, &format!("floor.token < {}", Hex(&row.token)));
-        let inserts: Vec<_> = missing.iter().map(insert).collect();
+        let inserts: Vec<_> =
+            missing.iter().map(|row| format!("{NO_SNAPSHOT_CHECK}{}", insert(row))).collect();
         let text = format!("START TRANSACTION; {}; {COMMIT}", inserts.join("; "));
         let inserted: u64 = replies(connection, text).await?.iter().map(|reply| reply.matched).sum();
         if inserted != missing.len() as u64 {
             return Ok(Creation::Failed);
         }
     }
-    Ok(Creation::Done)
+    Ok(Creation::Done { left_out })
 }
 
 /// Ends a transaction, whatever the session's `completion_type` is.
@@ -160,16 +169,16 @@ pub(super) async fn start_at_floor(connection: &mut MySqlConnection, rows: &[&Ro
 async fn lock_floor(connection: &mut MySqlConnection, row: &Row) -> sqlx::Result<Vec<u8>> {
     let Row { table, floor, ensemble, server_table, .. } = row;
     let read = format!(
-        "SELECT /* zklock */ token FROM zklock_fence WHERE path = {} LIMIT 1 LOCK IN SHARE MODE",
+        "{MARKER}{NO_SNAPSHOT_CHECK}SELECT token FROM zklock_fence WHERE path = {} LIMIT 1 LOCK IN SHARE MODE",
         Hex(floor.as_bytes())
     );
-    let mut found = raw_sql(AssertSqlSafe(read.as_str())).fetch_all(&mut *connection).await?;
+    let mut found = reply(connection, read.clone()).await?.rows;
     if found.is_empty() {
         if is_store_gone(connection, server_table.as_deref(), ensemble).await? {
             return Err(store_is_gone());
         }
         MySql::create_floor(connection, table, floor, ensemble).await?;
-        found = raw_sql(AssertSqlSafe(read)).fetch_all(connection).await?;
+        found = reply(connection, read).await?.rows;
     }
     found.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
 }

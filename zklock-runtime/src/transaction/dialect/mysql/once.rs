@@ -5,7 +5,11 @@ use std::{fmt::Write, future::poll_fn, time::Duration};
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlTransactionManager, query, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
-use super::{Hex, IDENTIFY, Identity, LOCATION, identify};
+use super::{
+    Hex, IDENTIFY, Identity, LOCATION, identify,
+    message::{NO_SNAPSHOT_CHECK, reply},
+    snapshot::MARKER,
+};
 use crate::transaction::{
     database::Driver,
     fence::Row,
@@ -53,12 +57,15 @@ impl Records for MySql {
         // If the call has joined its caller's transaction, set a savepoint. `store_result` later
         // uses it to check that the transaction has not ended. A transaction that zklock began
         // already has a savepoint for this purpose.
-        if identity.is_none() {
-            let _ = write!(text, "SAVEPOINT {}; ", savepoint(connection));
-        }
-        text.push_str(&insert(once, row.is_some()));
-        match identify(connection, identity, text).await {
-            Ok(_) => Ok(Claimed::First),
+        let insert = insert(once, row.is_some());
+        let inserted = if identity.is_none() {
+            let _ = write!(text, "SAVEPOINT {}; {NO_SNAPSHOT_CHECK}{insert}", savepoint(connection));
+            reply(connection, text).await.map(drop)
+        } else {
+            identify(connection, identity, text + &insert).await.map(drop)
+        };
+        match inserted {
+            Ok(()) => Ok(Claimed::First),
             Err(error) if my::number(&error) == Some(my::DUPLICATE_KEY) => Ok(Claimed::Repeat),
             Err(error) if my::number(&error) == Some(my::NULL_IN_COLUMN) && row.is_some() => {
                 Ok(Claimed::Refused)
@@ -75,13 +82,13 @@ impl Records for MySql {
         // Read all text as bytes. The server would convert text to the connection's character set,
         // which may lack some of its characters.
         let text = format!(
-            "SELECT function_name, parameters, path, CAST(answer AS BINARY), \
+            "{MARKER}{NO_SNAPSHOT_CHECK}SELECT function_name, parameters, path, CAST(answer AS BINARY), \
              COALESCE(expires_at <= UTC_TIMESTAMP(), FALSE) \
              FROM zklock_once WHERE template = {} AND once_key = {} LOCK IN SHARE MODE",
             Hex(once.template.as_bytes()),
             Hex(once.key.as_bytes()),
         );
-        raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?.last().map(record).transpose()
+        reply(connection, text).await?.rows.last().map(record).transpose()
     }
 
     async fn read_committed(
@@ -136,11 +143,12 @@ impl Records for MySql {
 
     async fn expire(connection: &mut MySqlConnection, _: &str, once: &Once) -> sqlx::Result<()> {
         let text = format!(
-            "DELETE FROM zklock_once WHERE template = {} AND once_key = {} AND expires_at <= UTC_TIMESTAMP()",
+            "{NO_SNAPSHOT_CHECK}DELETE FROM zklock_once \
+             WHERE template = {} AND once_key = {} AND expires_at <= UTC_TIMESTAMP()",
             Hex(once.template.as_bytes()),
             Hex(once.key.as_bytes()),
         );
-        raw_sql(AssertSqlSafe(text)).execute(connection).await.map(drop)
+        reply(connection, text).await.map(drop)
     }
 
     async fn clean_up_records(connection: &mut MySqlConnection, _: &str) -> sqlx::Result<u64> {

@@ -3,13 +3,15 @@
 //! The limit applies to the whole statement. `innodb_lock_wait_timeout` counts only whole seconds, and
 //! with `innodb_rollback_on_timeout` it would roll back the caller's transaction.
 
-use std::{future::poll_fn, time::Duration};
+use std::time::Duration;
 
-use sqlx::{AssertSqlSafe, Either, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
+use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 
 use super::{
     Hex, Identity,
+    message::{self, NO_SNAPSHOT_CHECK, no_snapshot_check_within},
     new_rows::{self, IS_PLACEHOLDER},
+    snapshot::MARKER,
 };
 use crate::{
     error::code::my,
@@ -18,10 +20,6 @@ use crate::{
         row_wait::{Creation, RowLocks},
     },
 };
-
-/// The prefix of this module's SELECTs. The check for stale reads uses the prefix to distinguish them
-/// from the body's SELECTs.
-pub(super) const MARKER: &str = "/* zklock */ ";
 
 impl RowLocks for MySql {
     const CHECK_KEEPS_LOCKS: bool = true;
@@ -107,61 +105,58 @@ async fn lock_some(
     limit: Option<Duration>,
     missing: Missing,
 ) -> sqlx::Result<usize> {
+    let limit = limit.map(|limit| limit.max(SHORTEST_LIMIT));
+    let prefix = limit.map_or(NO_SNAPSHOT_CHECK.to_owned(), no_snapshot_check_within);
     let statements = rows.iter().flat_map(|row| {
-        let insert = (missing == Missing::Insert).then(|| insert(row, limit));
-        insert.into_iter().chain([lock(row, limit, IS_PLACEHOLDER)])
+        let insert = (missing == Missing::Insert).then(|| insert(&prefix, row, limit));
+        insert.into_iter().chain([lock(&prefix, row, limit, IS_PLACEHOLDER)])
     });
     let text = statements.collect::<Vec<_>>().join("; ");
-    let per_row = 1 + usize::from(missing == Missing::Insert);
-    let (mut finished, mut placeholders) = (0, Vec::new());
-    let mut replies = raw_sql(AssertSqlSafe(text)).fetch_many(&mut *connection);
-    while let Some(reply) = poll_fn(|context| replies.as_mut().poll_next(context)).await {
-        match reply {
-            Ok(Either::Left(_)) => finished += 1,
-            Ok(Either::Right(row)) if row.try_get_unchecked(0)? => {
-                placeholders.extend(rows.get(finished / per_row).copied());
-            }
-            Ok(Either::Right(_)) => {}
-            Err(error) if limit.is_some() && MySql::is_wait_over(&error) => break,
-            Err(error) => return Err(error),
+    let mut replies = Vec::new();
+    match message::send(connection, &text, &mut replies).await {
+        Err(error) if limit.is_some() && MySql::is_wait_over(&error) => {}
+        sent => sent?,
+    }
+    if missing == Missing::Skip {
+        return Ok(replies.len());
+    }
+    let mut placeholders = Vec::new();
+    for (&row, [_insert, read]) in rows.iter().zip(replies.as_chunks().0) {
+        if read.rows.first().map_or(Ok(false), |found| found.try_get_unchecked(0))? {
+            placeholders.push(row);
         }
     }
-    drop(replies);
-    if missing == Missing::Insert {
-        new_rows::start_at_floor(connection, &placeholders).await?;
-    }
-    Ok(finished / per_row)
+    new_rows::start_at_floor(connection, &placeholders).await?;
+    Ok(replies.len() / 2)
 }
 
 /// Returns the statement that inserts `row` if it is missing. MySQL cannot limit an INSERT, so there the
-/// statement does nothing if it has a `limit`. It has no [`MARKER`], because it is not a read.
-fn insert(row: &Row, limit: Option<Duration>) -> String {
+/// statement does nothing if it has a `limit` and could have to wait.
+fn insert(prefix: &str, row: &Row, limit: Option<Duration>) -> String {
     let insert = new_rows::placeholder(row);
-    match limit {
-        Some(limit) => format!("/*M! {} {insert} */ /*!50708 DO 0 */", mariadb_limit(limit)),
-        None => insert,
+    if limit.is_some() && !row.is_missing {
+        format!("{prefix}/*M! {insert} */ /*!50708 DO 0 */")
+    } else {
+        format!("{prefix}{insert}")
     }
 }
 
 /// Returns the text to put before the UPDATE of `row`, so that it obeys the transaction's
 /// `Limits::row_wait`. MySQL can limit only a SELECT.
 pub(super) fn before_update(identity: Option<&Identity>, row: &Row) -> String {
-    let limit = identity.and_then(|identity| *identity.row_wait.lock());
-    limit.map(|limit| format!("{}; ", lock(row, Some(limit), "1 INTO @zklock_row"))).unwrap_or_default()
+    let Some(limit) = identity.and_then(|identity| *identity.row_wait.lock()) else { return String::new() };
+    let limit = limit.max(SHORTEST_LIMIT);
+    let prefix = format!("/*M! SET STATEMENT max_statement_time = {:.3} FOR */ ", limit.as_secs_f64());
+    format!("{}; ", lock(&prefix, row, Some(limit), "1 INTO @zklock_row"))
 }
 
-/// Returns a locking read of `row`, which selects `output`.
-fn lock(row: &Row, limit: Option<Duration>, output: &str) -> String {
-    let select = limit.map_or("SELECT".to_owned(), |limit| {
-        let millis = limit.max(SHORTEST_LIMIT).as_millis();
-        format!("/*M! {} */ SELECT /*+ MAX_EXECUTION_TIME({millis}) */", mariadb_limit(limit))
-    });
+/// Returns a locking read of `row`, which selects `output`. MariaDB takes its settings from `prefix`, and
+/// MySQL takes `limit` from a hint.
+fn lock(prefix: &str, row: &Row, limit: Option<Duration>, output: &str) -> String {
+    let hint =
+        limit.map(|limit| format!("/*+ MAX_EXECUTION_TIME({}) */ ", limit.as_millis())).unwrap_or_default();
     let key = Hex(row.key.as_bytes());
-    format!("{MARKER}{select} {output} FROM zklock_fence WHERE path = {key} LIMIT 1 FOR UPDATE")
-}
-
-fn mariadb_limit(limit: Duration) -> String {
-    format!("SET STATEMENT max_statement_time = {:.3} FOR", limit.max(SHORTEST_LIMIT).as_secs_f64())
+    format!("{MARKER}{prefix}SELECT {hint}{output} FROM zklock_fence WHERE path = {key} LIMIT 1 FOR UPDATE")
 }
 
 /// The shortest time limit that is sent to the server, for which zero would mean no limit.

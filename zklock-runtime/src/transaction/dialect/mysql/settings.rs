@@ -14,12 +14,23 @@ use crate::transaction::database::Limits;
 /// Restores the session variables that [`set_limits`] changed.
 pub(super) const RESTORE: &str = "SET SESSION innodb_lock_wait_timeout = @zklock_lock_wait, \
                        SESSION net_read_timeout = @zklock_read, SESSION net_write_timeout = @zklock_write, \
-                       SESSION completion_type = @zklock_completion, SESSION wait_timeout = @zklock_wait\
+                       SESSION completion_type = @zklock_completion, SESSION wait_timeout = @zklock_wait, \
+                       @zklock_isolation = NULL\
                        /*M!100300 , SESSION idle_transaction_timeout = @zklock_idle, \
                        SESSION idle_write_transaction_timeout = @zklock_idle_write, \
                        SESSION idle_readonly_transaction_timeout = @zklock_idle_read, \
                        SESSION max_statement_time = @zklock_statement */\
                        /*!50708 , SESSION max_execution_time = @zklock_statement */";
+
+/// Returns an expression that is true if the open transaction's isolation level locks gaps. `variable` is
+/// MariaDB's name for the session's level. No variable shows the level of a single transaction, so
+/// [`set_limits`] records the one that zklock chooses.
+pub(super) fn locks_gaps(variable: &str) -> String {
+    format!(
+        "COALESCE(@zklock_isolation NOT LIKE 'READ%', \
+         /*M! @@{variable} */ /*!50720 @@transaction_isolation */ NOT LIKE 'READ%')"
+    )
+}
 
 /// Returns a SET statement that saves the session's values and applies `limits`.
 pub(super) fn set_limits(limits: Limits) -> String {
@@ -37,6 +48,9 @@ pub(super) fn set_limits(limits: Limits) -> String {
          /*!50708 , @zklock_statement = @@max_execution_time */",
     );
     // Writing to a `String` cannot fail.
+    if let Some(isolation) = limits.isolation {
+        let _ = write!(text, ", @zklock_isolation = '{}'", isolation.sql());
+    }
     if let (Some(millis), Some(last)) = (limits.millis(), limits.last_millis()) {
         // MySQL, unlike MariaDB, has no timeout for idle transactions and none that covers every
         // statement. The closest settings are `wait_timeout` and `max_execution_time`. The values

@@ -5,8 +5,8 @@
 //! A call that joins the transaction later holds a lock, but does not see what earlier holders
 //! committed after the snapshot. Writes based on such reads would overwrite their changes.
 //!
-//! MySQL does not reject those writes. MariaDB does so only with `innodb_snapshot_isolation`, and
-//! then rolls back the caller's whole transaction. So zklock checks for itself. The fence row shows
+//! MySQL does not reject those writes. MariaDB does so only with `innodb_snapshot_isolation`, and only
+//! if the written row itself has changed. So zklock checks for itself. The fence row shows
 //! whether another holder has committed since the snapshot. If one has, the session's counters show
 //! whether the user's function read from the snapshot. Only plain SELECTs do that in `InnoDB`;
 //! locking reads and all other statements see the latest committed data.
@@ -15,7 +15,10 @@ use std::fmt::Write;
 
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, raw_sql};
 
-use super::{Hex, Identity, Reply, replies};
+use super::{
+    Hex, Identity,
+    message::{NO_SNAPSHOT_CHECK, Reply, replies},
+};
 use crate::transaction::{
     database::{ReadCounters, Visibility},
     fence::Row,
@@ -23,6 +26,10 @@ use crate::transaction::{
 
 /// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.
 const OURS: &str = "SELECT /* zklock */ ";
+
+/// Serves the same purpose in front of a SELECT that has another prefix. No other kind of statement may
+/// have this marker, because it would hide one of the body's SELECTs.
+pub(super) const MARKER: &str = "/* zklock */ ";
 
 /// Runs the statement `update`, which writes this holder's token to the fence row. Returns `None`
 /// if the row is missing or rejects the token. Otherwise returns whether the transaction's snapshot
@@ -39,8 +46,9 @@ pub(super) async fn advance(
     // The order matters. The locking read waits for the previous holder to finish. Only then may
     // the plain read take the snapshot. The update comes last, so that neither read sees this
     // transaction's own write.
-    let read =
-        format!("{OURS}IF(attempt = '', '', writer), @zklock_behind FROM zklock_fence WHERE path = {key}");
+    let read = format!(
+        "{MARKER}{NO_SNAPSHOT_CHECK}SELECT IF(attempt = '', '', writer), @zklock_behind FROM zklock_fence WHERE path = {key}"
+    );
     let replies = replies(connection, format!("{read} FOR UPDATE; {read}; {update}")).await?;
     let [committed, shown, Reply { matched: 1, .. }] = &replies[..] else { return Ok(None) };
     let is_shown = writer(committed)? == writer(shown)?;
@@ -113,7 +121,7 @@ async fn statements(connection: &mut MySqlConnection) -> sqlx::Result<Vec<(u32, 
 /// Returns whether `text` is certainly a locking SELECT or one of zklock's own. Returns `false` if
 /// in doubt.
 fn is_locking(text: &str) -> bool {
-    if text.starts_with(OURS) || text.starts_with(super::row_wait::MARKER) {
+    if text.starts_with(OURS) || text.starts_with(MARKER) {
         return true;
     }
     // In a multi-statement message, each profile entry also contains the statements that follow.

@@ -1,0 +1,59 @@
+//! Handles a conflict for which the database has rolled back a whole transaction, as `InnoDB` does.
+//!
+//! The only sign of such a conflict is the connection's last error, and later statements would commit one by
+//! one. A call that finds its savepoint gone therefore begins a read-only transaction in place of the lost
+//! one. That transaction rejects further writes, and records the conflict for the enclosing calls (G12).
+
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::{
+    database::{CommitOutcome, Database},
+    fence::Row,
+    savepoint::{SavepointState, probe_savepoint_with_retries},
+};
+use crate::hold::Hold;
+
+/// Rolls back to `savepoint`, or replaces the transaction if it has ended. Returns whether it had ended.
+/// After a failed body, call this before any statement that would overwrite the body's last error.
+pub(super) async fn replace_if_ended<DB: Database>(connection: &mut DB::Connection, savepoint: &str) -> bool {
+    let has_ended = probe_savepoint_with_retries::<DB>(connection, savepoint).await == SavepointState::Gone;
+    if has_ended {
+        // After an error, the rollback that follows finds no conflict, and the outcome is unknown.
+        let _ = DB::replace_transaction(connection, None).await;
+    }
+    has_ended
+}
+
+/// Returns whether the fence row lacks the token that a joined call under `hold` has written to it. The body
+/// has then not committed the transaction by itself. The rollback may also have removed a new row.
+pub(super) async fn is_fence_undone<DB: Database>(
+    connection: &mut DB::Connection,
+    hold: &Arc<Hold>,
+    table: Arc<str>,
+) -> bool {
+    let Some(first) = hold.parts().first() else { return false };
+    let row = Row::new(first, Uuid::new_v4(), table);
+    let stored = DB::read_row(connection, &row.table, &row.key).await;
+    stored.is_ok_and(|stored| {
+        stored.is_none_or(|stored| row.commit_outcome(&stored) == CommitOutcome::NotCommitted)
+    })
+}
+
+/// Rolls back to `savepoint` for a call whose caller sends the transaction's statements. Returns `true` if a
+/// conflict has already rolled back the whole transaction, which this function does not replace.
+#[cfg(feature = "mysql")]
+pub(crate) async fn is_victim(
+    connection: &mut sqlx::MySqlConnection,
+    savepoint: &str,
+    hold: &Arc<Hold>,
+) -> bool {
+    use sqlx::MySql;
+
+    use super::{database::Driver, tables::TABLE};
+
+    probe_savepoint_with_retries::<MySql>(connection, savepoint).await == SavepointState::Gone
+        && matches!(MySql::last_conflict(connection).await, Ok(Some(_)))
+        && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await
+}

@@ -1,0 +1,67 @@
+//! The statements that recognize and replace a transaction which `InnoDB` has rolled back after a conflict.
+
+use std::fmt::Write;
+
+use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
+use sqlx_core::transaction::TransactionManager;
+
+use crate::{error::code::my, transaction::database::Conflict};
+
+/// Saves the connection's last error for [`last`]. These statements precede a rollback to a savepoint, whose
+/// own error replaces the last one if the savepoint is gone.
+pub(super) const SAVE_LAST_ERROR: &str = "GET DIAGNOSTICS @zklock_conditions = NUMBER; \
+    GET DIAGNOSTICS CONDITION 1 @zklock_first = MYSQL_ERRNO; \
+    GET DIAGNOSTICS CONDITION @zklock_conditions @zklock_last = MYSQL_ERRNO; ";
+
+/// A savepoint that exists only in a read-only transaction which began directly after a conflict. It
+/// therefore proves that the connection has written nothing since that conflict.
+const AFTER_CONFLICT: &str = "zklock_conflict";
+
+const CODES: [(Conflict, u16); 2] =
+    [(Conflict::Deadlock, my::DEADLOCK), (Conflict::RowChanged, my::RECORD_CHANGED)];
+
+pub(super) async fn last(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
+    // MariaDB can list the error twice. Any other condition could be the warning that writes to a
+    // non-transactional table have survived.
+    let saved = "IF(@zklock_conditions IN (1, 2) AND @zklock_first = @zklock_last, @zklock_first, NULL)";
+    if let Some(conflict) = select(connection, "", saved).await? {
+        return Ok(Some(conflict));
+    }
+    match select(connection, &format!("ROLLBACK TO SAVEPOINT {AFTER_CONFLICT}; "), "@zklock_conflict").await {
+        Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => Ok(None),
+        earlier => earlier,
+    }
+}
+
+/// Runs the statements in `first`, and returns the conflict whose error number the expression `code` gives.
+async fn select(connection: &mut MySqlConnection, first: &str, code: &str) -> sqlx::Result<Option<Conflict>> {
+    let text = format!("{first}SELECT /* zklock */ CAST({code} AS UNSIGNED) LIMIT 1");
+    let rows = raw_sql(AssertSqlSafe(text)).fetch_all(connection).await?;
+    let found: Option<u16> = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get_unchecked(0)?;
+    Ok(CODES.iter().find(|(_, code)| Some(*code) == found).map(|(conflict, _)| *conflict))
+}
+
+pub(super) async fn replace_transaction(
+    connection: &mut MySqlConnection,
+    savepoint: Option<&str>,
+) -> sqlx::Result<Option<Conflict>> {
+    let conflict = last(connection).await?;
+    // sqlx would return the connection to its pool without ending the new transaction.
+    if MySqlTransactionManager::get_transaction_depth(connection) == 0 {
+        return Ok(conflict);
+    }
+    // Without the ROLLBACK, START TRANSACTION would commit what the body has since written with
+    // `autocommit = 0`. At READ COMMITTED, a later read of the fence row is current and takes no lock.
+    let mut text = String::from(
+        "ROLLBACK AND NO CHAIN NO RELEASE; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
+         START TRANSACTION READ ONLY",
+    );
+    // Writing to a `String` cannot fail.
+    if let Some((_, code)) = CODES.iter().find(|(other, _)| Some(*other) == conflict) {
+        let _ = write!(text, "; SET @zklock_conflict = {code}; SAVEPOINT {AFTER_CONFLICT}");
+    }
+    if let Some(savepoint) = savepoint {
+        let _ = write!(text, "; SAVEPOINT {savepoint}");
+    }
+    raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|_| conflict)
+}
