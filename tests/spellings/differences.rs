@@ -24,6 +24,10 @@ pub(crate) enum Difference {
     OuterCallIsLost,
     /// The spelling shares its path only with transactions that zklock has begun.
     Unfenced,
+    /// A body that reads from a snapshot which is older than its lock gets a retryable error.
+    RefusesStaleRead,
+    /// The call gets that error even if its body reads nothing.
+    RefusesStaleSnapshot,
 }
 
 impl Cell {
@@ -44,7 +48,7 @@ impl Cell {
         {
             return Some(difference);
         }
-        let is_innodb = matches!(database, Database::MariaDb | Database::MySql);
+        let is_innodb = !matches!(database, Database::Postgres | Database::Sqlite);
         Some(match question {
             Question::Together if spelling == Spelling::Kept => (Difference::Unfenced, NO_FENCE),
             Question::ShortWait(_) | Question::Repeat(_)
@@ -72,6 +76,15 @@ impl Cell {
             Question::FirstCall if is_innodb && spelling.is_in_application() && spelling.has_key() => {
                 (Difference::NeedsMigration, "CREATE TABLE would commit the application's transaction")
             }
+            Question::ReadFirst if spelling == Spelling::List => {
+                (Difference::Skipped, "a list takes all its locks before its transaction can read")
+            }
+            Question::ReadFirst if is_innodb && spelling.is_until_commit() => {
+                (Difference::RefusesStaleSnapshot, "zklock does not see what the transaction reads later")
+            }
+            Question::ReadFirst if is_innodb => {
+                (Difference::RefusesStaleRead, "InnoDB keeps the snapshot of a transaction's first read")
+            }
             Question::Close(_) if spelling.is_inner() => {
                 (Difference::OuterCallIsLost, "`close` also stops the enclosing call, which holds a lock")
             }
@@ -85,7 +98,7 @@ impl Cell {
         let waits_for_writer = self.spelling.is_inner() || self.holder().is_in_application();
         Some(match self.question {
             Question::Statements => (Difference::Skipped, "SQLite keeps no statistics of statements"),
-            Question::Neighbour => (Difference::Skipped, ONE_WRITER),
+            Question::Neighbour | Question::ReadFirst => (Difference::Skipped, ONE_WRITER),
             Question::OppositeOrders => (Difference::NoDeadlock, ONE_WRITER),
             Question::Savepoint if self.spelling.is_in_application() => (Difference::KeepsLock, ONE_WRITER),
             Question::ShortWait(_) if self.spelling.is_inner() => {

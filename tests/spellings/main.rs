@@ -44,6 +44,7 @@ macro_rules! tests {
 
 tests!(postgres, Postgres);
 tests!(mariadb, MariaDb);
+tests!(mariadb_snapshot_isolation, MariaDbSnapshotIsolation);
 tests!(sqlite, Sqlite);
 tests!(on_mysql, MySql, #[ignore = "needs MySQL; run scripts/test --mysql"]);
 
@@ -52,6 +53,7 @@ async fn run(database: Database, store: Store) -> Result<()> {
     let mut cells = table::selected()?;
     cells.retain(|cell| cell.database == database && cell.store == store);
     if cells.is_empty() {
+        ensure!(table::is_narrowed(), "the default selection has no cell for this test");
         return Ok(());
     }
     let addresses = Addresses::create(database, store).await?;

@@ -25,6 +25,10 @@ pub(crate) struct Request {
     pub(crate) is_declined: bool,
     /// Makes the transaction add its first entry in a savepoint, roll that back, and add the entry again.
     pub(crate) rolls_back_first: bool,
+    /// Makes the transaction begin with a read, and pause there instead of after its first entry.
+    pub(crate) reads_first: bool,
+    /// Makes the transaction add its entries without reading the earlier ones.
+    pub(crate) only_inserts: bool,
     pub(crate) progress: Rc<Progress>,
 }
 
@@ -51,6 +55,8 @@ impl Request {
             work: Duration::from_millis(5),
             is_declined: false,
             rolls_back_first: false,
+            reads_first: false,
+            only_inserts: false,
             progress: Rc::new(Progress { resumed: SetOnce::new_with(Some(())), ..Progress::default() }),
         }
     }

@@ -30,8 +30,8 @@ impl Addresses {
                 server.sql(&url, &format!("CREATE EXTENSION pg_stat_statements; {ENTRIES}")).await?;
                 url
             }
-            Database::MariaDb => {
-                let server = mariadb().await?;
+            Database::MariaDb | Database::MariaDbSnapshotIsolation => {
+                let server = mariadb(database != Database::MariaDb).await?;
                 let url = server.create_database("spellings").await?;
                 server.sql(&url, ENTRIES).await?;
                 url
@@ -90,11 +90,13 @@ async fn postgres() -> Result<&'static Postgres> {
 }
 
 /// Does the same for MariaDB. MySQL keeps those statistics by default.
-async fn mariadb() -> Result<&'static MariaDb> {
-    static SERVER: OnceCell<MariaDb> = OnceCell::const_new();
+async fn mariadb(has_snapshot_isolation: bool) -> Result<&'static MariaDb> {
+    static SERVERS: [OnceCell<MariaDb>; 2] = [const { OnceCell::const_new() }; 2];
+    let setting = usize::from(has_snapshot_isolation);
     let builder = MariaDb::builder()
         .max_connections(300)
+        .option(format!("--innodb-snapshot-isolation={setting}"))
         .option("--performance-schema=ON")
         .option("--performance-schema-digests-size=50000");
-    Ok(SERVER.get_or_try_init(|| builder.start()).await?)
+    Ok(SERVERS[setting].get_or_try_init(|| builder.start()).await?)
 }

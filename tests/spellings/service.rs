@@ -37,7 +37,9 @@ pub(crate) trait Service {
 pub(crate) async fn connect(addresses: &Addresses, connections: u32) -> Result<Rc<dyn Service>> {
     match addresses.database {
         Database::Postgres => Box::pin(postgres::connect(addresses, connections)).await,
-        Database::MariaDb | Database::MySql => Box::pin(mysql::connect(addresses, connections)).await,
+        Database::MariaDb | Database::MariaDbSnapshotIsolation | Database::MySql => {
+            Box::pin(mysql::connect(addresses, connections)).await
+        }
         Database::Sqlite => Box::pin(sqlite::connect(addresses, connections)).await,
     }
 }
@@ -159,6 +161,9 @@ macro_rules! service {
                             let read = sqlx::raw_sql("SELECT 1").execute(&mut *tx).await;
                             read.context("`Busy` has left the transaction unusable")?;
                         }
+                        Err(Some(Error::TransactionEnded { .. } | Error::NotCommitted { .. })) => {
+                            tx.rollback().await.context("the rollback after a conflict failed")?;
+                        }
                         Err(_) => {}
                     }
                     result
@@ -178,6 +183,10 @@ macro_rules! service {
                     tx: &'a mut Connection,
                 ) -> LocalBoxFuture<'a, Result<i64>> {
                     Box::pin(async move {
+                        if request.reads_first {
+                            sqlx::raw_sql(AssertSqlSafe(count_entries(0))).execute(&mut *tx).await?;
+                            request.progress.pause().await;
+                        }
                         if request.rolls_back_first {
                             let mut savepoint = tx.begin().await?;
                             self.step(spelling, request, 0, &mut savepoint).await?;
@@ -206,8 +215,8 @@ macro_rules! service {
                     use Spelling::{Closure, Joined, Nested, Once, Transactional};
                     let order = request.orders[step];
                     match spelling {
-                        Spelling::List => add(order, tx),
-                        Transactional | Once | Closure if step == 0 => add(order, tx),
+                        Spelling::List => add(request, order, tx),
+                        Transactional | Once | Closure if step == 0 => add(request, order, tx),
                         Transactional | Once | Closure | Nested | Joined => Box::pin(self.joined(request, order, tx)),
                         Spelling::Kept => Box::pin(self.kept(request, order, tx)),
                         Spelling::JoinedOnce => Box::pin(self.joined_once(request, order, step, tx)),
@@ -215,7 +224,7 @@ macro_rules! service {
                         Spelling::UntilCommitOnce => Box::pin(self.until_commit_once(request, order, step, tx)),
                         Spelling::Method => Box::pin(async move {
                             self.lock(request, order).until_commit(tx).await?;
-                            add(order, tx).await
+                            add(request, order, tx).await
                         }),
                     }
                 }
@@ -231,7 +240,7 @@ macro_rules! service {
                     outer: &mut Connection,
                     #[tx] tx: &mut Connection,
                 ) -> Result<i64> {
-                    add(order, tx).await
+                    add(request, order, tx).await
                 }
 
                 #[zk_lock(
@@ -246,7 +255,7 @@ macro_rules! service {
                     outer: &mut Connection,
                     #[tx] tx: &mut Connection,
                 ) -> Result<i64> {
-                    add(order, tx).await
+                    add(request, order, tx).await
                 }
 
                 #[zk_lock(
@@ -254,7 +263,7 @@ macro_rules! service {
                     locks = self.locks, wait = request.wait, timeout = request.timeout
                 )]
                 async fn kept(&self, request: &Request, order: i64, tx: &mut Connection) -> Result<i64> {
-                    add(order, tx).await
+                    add(request, order, tx).await
                 }
 
                 #[zk_lock(
@@ -262,7 +271,7 @@ macro_rules! service {
                     locks = self.locks, wait = request.wait, timeout = request.timeout
                 )]
                 async fn until_commit(&self, request: &Request, order: i64, tx: &mut Connection) -> Result<i64> {
-                    add(order, tx).await
+                    add(request, order, tx).await
                 }
 
                 #[zk_lock(
@@ -276,15 +285,19 @@ macro_rules! service {
                     step: usize,
                     tx: &mut Connection,
                 ) -> Result<i64> {
-                    add(order, tx).await
+                    add(request, order, tx).await
                 }
             }
 
             /// Numbers the new entry by counting the earlier ones. A second holder or a stale read would
             /// therefore violate the primary key.
-            fn add(order: i64, tx: &mut Connection) -> LocalBoxFuture<'_, Result<i64>> {
+            fn add<'a>(request: &'a Request, order: i64, tx: &'a mut Connection) -> LocalBoxFuture<'a, Result<i64>> {
                 Box::pin(async move {
-                    let count = sqlx::query_scalar(AssertSqlSafe(count_entries(order))).fetch_one(&mut *tx).await?;
+                    let count = if request.only_inserts {
+                        request.key
+                    } else {
+                        sqlx::query_scalar(AssertSqlSafe(count_entries(order))).fetch_one(&mut *tx).await?
+                    };
                     let insert = format!("INSERT INTO entries VALUES ({order}, {count})");
                     sqlx::raw_sql(AssertSqlSafe(insert)).execute(tx).await?;
                     Ok(count)

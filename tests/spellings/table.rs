@@ -18,7 +18,10 @@ pub(crate) struct Cell {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Database {
     Postgres,
+    /// MariaDB without `innodb_snapshot_isolation`.
     MariaDb,
+    /// MariaDB with that setting, which is the default since version 11.6.2.
+    MariaDbSnapshotIsolation,
     MySql,
     Sqlite,
 }
@@ -73,6 +76,7 @@ pub(crate) enum Question {
     Twice,
     OppositeOrders,
     Savepoint,
+    ReadFirst,
     Order(Holder),
     ShortWait(Holder),
     Try(Holder),
@@ -91,11 +95,12 @@ pub(crate) enum Holder {
     Application,
 }
 
-const DATABASES: [(Database, &str); 4] = [
+const DATABASES: [(Database, &str); 5] = [
     (Database::Postgres, "postgres"),
     (Database::MariaDb, "mariadb"),
     (Database::MySql, "mysql"),
     (Database::Sqlite, "sqlite"),
+    (Database::MariaDbSnapshotIsolation, "mariadb_snapshot_isolation"),
 ];
 
 const STORES: [(Store, &str); 3] =
@@ -115,7 +120,7 @@ pub(crate) const SPELLINGS: [(Spelling, &str); 11] = [
     (Spelling::Method, "method"),
 ];
 
-const QUESTIONS: [(Question, &str); 24] = [
+const QUESTIONS: [(Question, &str); 25] = [
     (Question::NewKeys, "new_keys"),
     (Question::HotKey, "hot_key"),
     (Question::Rollbacks, "rollbacks"),
@@ -140,36 +145,53 @@ const QUESTIONS: [(Question, &str); 24] = [
     (Question::Close(Holder::Application), "close_behind_application"),
     (Question::Repeat(Holder::Alike), "repeat"),
     (Question::Repeat(Holder::Application), "repeat_behind_application"),
+    (Question::ReadFirst, "read_first"),
 ];
+
+const CELLS: &str = "ZKLOCK_TEST_CELLS";
+
+/// Returns whether the environment names the cells to run.
+pub(crate) fn is_narrowed() -> bool {
+    env::var_os(CELLS).is_some()
+}
 
 /// Returns the cells that the environment selects. By default, those cover every pair of values.
 pub(crate) fn selected() -> Result<Vec<Cell>> {
-    if let Ok(words) = env::var("ZKLOCK_TEST_CELLS") {
-        return named(&words);
+    if let Ok(words) = env::var(CELLS) {
+        return named(&words, env::args().any(|argument| argument.ends_with("-ignored")));
     }
     let wants_all = env::var_os("ZKLOCK_TEST_ALL_CELLS").is_some();
     Ok(cells().filter(|&(_, is_default)| wants_all || is_default).map(|(cell, _)| cell).collect())
 }
 
-/// Returns the cells that have one of `words` on every axis that `words` mentions.
-fn named(words: &str) -> Result<Vec<Cell>> {
+/// Returns the cells that have one of `words` on every axis that `words` mentions. Fails if none of
+/// them would run.
+fn named(words: &str, runs_mysql: bool) -> Result<Vec<Cell>> {
     let all: Vec<_> = cells().map(|(cell, _)| cell).collect();
     let mut wanted: [Vec<&str>; 4] = Default::default();
     for word in words.split_whitespace() {
         let axis = all.iter().find_map(|cell| cell.words().iter().position(|&value| value == word));
-        ensure!(axis.is_some(), "`{word}` in ZKLOCK_TEST_CELLS is no value of any axis in {}", file!());
+        ensure!(axis.is_some(), "`{word}` in {CELLS} is no value of any axis in {}", file!());
         wanted[axis.unwrap_or_default()].push(word);
     }
     let is_wanted = |cell: &Cell| {
         cell.words().iter().zip(&wanted).all(|(word, wanted)| wanted.is_empty() || wanted.contains(word))
     };
-    Ok(all.into_iter().filter(is_wanted).collect())
+    let cells: Vec<_> = all.into_iter().filter(is_wanted).collect();
+    let runs =
+        |cell: &Cell| !cell.differs(Difference::Skipped) && (runs_mysql || cell.database != Database::MySql);
+    ensure!(
+        cells.iter().any(runs),
+        "{CELLS}=\"{words}\" selects no cell that runs; MySQL needs --include-ignored"
+    );
+    Ok(cells)
 }
 
 /// Returns every cell, and whether the default selection contains it.
 ///
-/// The selection asks each question of each spelling on two of the four databases, with one store. The
-/// databases and the store rotate from one question or spelling to the next.
+/// The selection asks each question of each spelling on two or three of the databases, with one store. The
+/// databases and the store rotate from one question or spelling to the next. The setting of MariaDB matters
+/// most to `read_first`, so every spelling gets that question on every database.
 fn cells() -> impl Iterator<Item = (Cell, bool)> {
     let mut cells = Vec::new();
     for (question_index, (question, _)) in QUESTIONS.into_iter().enumerate() {
@@ -180,7 +202,9 @@ fn cells() -> impl Iterator<Item = (Cell, bool)> {
             for (database_index, (database, _)) in DATABASES.into_iter().enumerate() {
                 let turn = (question_index + spelling_index + database_index) % (2 * STORES.len());
                 for (store_index, (store, _)) in STORES.into_iter().enumerate() {
-                    cells.push((Cell { database, store, spelling, question }, turn == 2 * store_index));
+                    let is_default = turn / 2 == store_index
+                        && (turn.is_multiple_of(2) || question == Question::ReadFirst);
+                    cells.push((Cell { database, store, spelling, question }, is_default));
                 }
             }
         }
@@ -241,6 +265,14 @@ impl Spelling {
     pub(crate) fn has_key(self) -> bool {
         matches!(self, Self::Once | Self::JoinedOnce | Self::UntilCommitOnce)
     }
+}
+
+#[test]
+fn a_selection_that_runs_nothing_is_an_error() {
+    for words in ["transactional repeat", "sqlite statements", "mysql", "maria"] {
+        assert!(named(words, false).is_err(), "{words}");
+    }
+    assert_eq!(named("mysql redis joined order", true).unwrap().len(), 1);
 }
 
 #[test]

@@ -41,6 +41,7 @@ fn question<'a>(cell: Cell, site: &'a Site, addresses: &'a Addresses) -> LocalBo
         Question::Twice => Box::pin(transactions::twice(cell, site)),
         Question::OppositeOrders => Box::pin(transactions::opposite_orders(cell, site)),
         Question::Savepoint => Box::pin(transactions::savepoint(cell, site)),
+        Question::ReadFirst => Box::pin(transactions::read_first(cell, site)),
         Question::Order(_) => Box::pin(waiting::order(cell, site)),
         Question::ShortWait(_) => Box::pin(waiting::short_wait(cell, site)),
         Question::Try(_) => Box::pin(waiting::try_once(cell, site)),

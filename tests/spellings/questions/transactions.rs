@@ -85,3 +85,33 @@ pub(super) async fn savepoint(cell: Cell, site: &Site) -> Result<()> {
     holder.result().await.context("the holder failed")?;
     site.expect_entries(order, 2 + rival_entries).await
 }
+
+/// A transaction that has read can lock a new path, or one that another holder has used since. It commits no
+/// stale read (G2), and gets a retryable error instead.
+pub(super) async fn read_first(cell: Cell, site: &Site) -> Result<()> {
+    let read = async |order, only_inserts| {
+        // The other spellings lock their first order before the transaction begins.
+        let locks_late = cell.spelling.is_in_application() || cell.spelling.is_inner();
+        let orders = if locks_late { vec![order] } else { vec![fresh(), order] };
+        site.hold(cell.spelling, Request { reads_first: true, only_inserts, ..Request::new(orders) }).await
+    };
+    for only_inserts in [true, false] {
+        for order in [site.known_order().await?, fresh()] {
+            let reader = read(order, only_inserts).await?;
+            let entries = 1 + site.send(1, cell.spelling, Request::new([order])).await?;
+            let result = reader.result().await;
+            if cell.differs(Difference::RefusesStaleSnapshot)
+                || (cell.differs(Difference::RefusesStaleRead) && !only_inserts)
+            {
+                let error = result.err().context("the transaction committed with a stale snapshot")?;
+                let is_retryable = error.downcast_ref().is_some_and(zklock::Error::is_retryable);
+                ensure!(is_retryable, "this is no retryable error of zklock: {error:#}");
+                read(order, only_inserts).await?.result().await.context("the retry failed")?;
+            } else {
+                result?;
+            }
+            site.expect_entries(order, entries + 1).await?;
+        }
+    }
+    read(fresh(), false).await?.result().await.context("the call on a new path failed").map(drop)
+}
