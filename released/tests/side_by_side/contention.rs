@@ -12,11 +12,11 @@ use crate::{
     child::{hear, say},
     counting::run_children,
     support::{Outcome, mariadb, postgres},
-    versions::{Refused, Service, new, v16cb9a2, v16f22fa, v5800c38, v8911db0},
+    versions::{Refused, Service, new, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
 };
 
 /// The version of each child process.
-const VERSIONS: [&str; 6] = ["5800c38", "new", "16cb9a2", "16f22fa", "8911db0", "new"];
+const VERSIONS: [&str; 7] = ["5800c38", "new", "16cb9a2", "16f22fa", "8911db0", "345a5cc", "new"];
 
 /// How many times each task of a child repeats its call.
 const ROUNDS: i64 = 15;
@@ -169,5 +169,7 @@ bank!(v16f22fa, zklock_16f22fa, OnPostgres, PgConnection);
 bank!(v16f22fa, zklock_16f22fa, OnMariaDb, MySqlConnection);
 bank!(v8911db0, zklock_8911db0, OnPostgres, PgConnection);
 bank!(v8911db0, zklock_8911db0, OnMariaDb, MySqlConnection);
+bank!(v345a5cc, zklock_345a5cc, OnPostgres, PgConnection);
+bank!(v345a5cc, zklock_345a5cc, OnMariaDb, MySqlConnection);
 bank!(new, zklock, OnPostgres, PgConnection);
 bank!(new, zklock, OnMariaDb, MySqlConnection);

@@ -2,7 +2,7 @@ use crate::{
     child::Child,
     roles::{DATABASE, LOCKS, ROUNDS, TASK},
     support::{Outcome, SOON, chroot, mariadb, postgres, soon, until},
-    versions::{CountUnder, Service, new, v6e8f078, v16cb9a2, v16f22fa, v5800c38, v8911db0},
+    versions::{CountUnder, Service, new, v6e8f078, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
 };
 
 /// Only the lock keeps the processes apart, because their transactions are unfenced.
@@ -18,7 +18,7 @@ async fn g01_old_and_new_processes_count_exactly_without_a_fence() -> Outcome {
 /// Only the fence row keeps the processes apart, because each has its own in-memory locks.
 #[tokio::test]
 async fn g02_old_and_new_processes_count_exactly_without_a_common_lock() -> Outcome {
-    let children = ["6e8f078", "5800c38", "16cb9a2", "16f22fa", "8911db0", "new"]
+    let children = ["6e8f078", "5800c38", "16cb9a2", "16f22fa", "8911db0", "345a5cc", "new"]
         .map(|version| (version, "fair lock and fence"));
     count::<new::OnPostgres>("memory:", &postgres().await?, &children).await?;
     count::<new::OnMariaDb>("memory:", &mariadb().await?, &children).await
@@ -81,6 +81,10 @@ async fn g02_old_and_new_transactions_fence_each_other() -> Outcome {
     fences::<new::OnPostgres, v8911db0::OnPostgres>(&postgres().await?).await?;
     fences::<v8911db0::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
     fences::<new::OnMariaDb, v8911db0::OnMariaDb>(&mariadb().await?).await?;
+    fences::<v345a5cc::OnPostgres, new::OnPostgres>(&postgres().await?).await?;
+    fences::<new::OnPostgres, v345a5cc::OnPostgres>(&postgres().await?).await?;
+    fences::<v345a5cc::OnMariaDb, new::OnMariaDb>(&mariadb().await?).await?;
+    fences::<new::OnMariaDb, v345a5cc::OnMariaDb>(&mariadb().await?).await?;
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use crate::{
     child::{ROLE, hear, say},
     contention::{self, Bank},
     support::Outcome,
-    versions::{CountUnder, Service, new, v6e8f078, v16cb9a2, v16f22fa, v5800c38, v8911db0},
+    versions::{CountUnder, Service, new, v6e8f078, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
 };
 
 // The environment variables that configure a child process.
@@ -33,6 +33,8 @@ fn child() -> Outcome {
             ("16f22fa", false) => work::<v16f22fa::OnMariaDb>().await,
             ("8911db0", true) => work::<v8911db0::OnPostgres>().await,
             ("8911db0", false) => work::<v8911db0::OnMariaDb>().await,
+            ("345a5cc", true) => work::<v345a5cc::OnPostgres>().await,
+            ("345a5cc", false) => work::<v345a5cc::OnMariaDb>().await,
             ("new", true) => work::<new::OnPostgres>().await,
             ("new", false) => work::<new::OnMariaDb>().await,
             _ => Err(format!("unknown version {role:?}").into()),

@@ -10,7 +10,7 @@ use zklock::sqlx;
 
 use crate::{
     support::{Outcome, SOON, chroot, mariadb, postgres},
-    versions::{CountUnder::FairLockAndFence, Refused, Service, new, v16f22fa, v8911db0},
+    versions::{CountUnder::FairLockAndFence, Refused, Service, new, v16f22fa, v345a5cc, v8911db0},
 };
 
 /// How long a transaction stays open after its locked call. No version waits that long at its first attempt.
@@ -22,33 +22,45 @@ const COMMITS: u32 = 4;
 #[tokio::test]
 async fn g09_no_version_starves_on_postgres() -> Outcome {
     let database = postgres().await?;
-    all_mixes::<v16f22fa::OnPostgres, v8911db0::OnPostgres, new::OnPostgres>(&database, &database).await
+    all_mixes::<v16f22fa::OnPostgres, v8911db0::OnPostgres, v345a5cc::OnPostgres, new::OnPostgres>(
+        &database, &database,
+    )
+    .await
 }
 
 #[tokio::test]
 async fn g09_no_version_starves_on_mariadb() -> Outcome {
     let database = mariadb().await?;
-    all_mixes::<v16f22fa::OnMariaDb, v8911db0::OnMariaDb, new::OnMariaDb>(&database, &database).await
+    all_mixes::<v16f22fa::OnMariaDb, v8911db0::OnMariaDb, v345a5cc::OnMariaDb, new::OnMariaDb>(
+        &database, &database,
+    )
+    .await
 }
 
 #[tokio::test]
 async fn g09_no_version_starves_on_zookeeper() -> Outcome {
     let (locks, database) = (chroot().await?.url(), postgres().await?);
-    all_mixes::<v16f22fa::OnPostgres, v8911db0::OnPostgres, new::OnPostgres>(&locks, &database).await
+    all_mixes::<v16f22fa::OnPostgres, v8911db0::OnPostgres, v345a5cc::OnPostgres, new::OnPostgres>(
+        &locks, &database,
+    )
+    .await
 }
 
-async fn all_mixes<Older, Old, New>(locks: &str, database: &str) -> Outcome
+async fn all_mixes<Older, Old, Last, New>(locks: &str, database: &str) -> Outcome
 where
     Older: Service + Application,
     Old: Service + Application,
+    Last: Service + Application,
     New: Service + Application,
 {
     let setup = crate::counting::counter::<Older>(locks, database).await?;
     setup.count(FairLockAndFence, "one").await?;
     let older = Older::open(locks, database, 4).await?;
     let old = Old::open(locks, database, 4).await?;
+    let last = Last::open(locks, database, 4).await?;
     let new = [New::open(locks, database, 4).await?, New::open(locks, database, 4).await?];
-    let mixes: [&[(&str, &dyn Application)]; 3] = [
+    let mixes: [&[(&str, &dyn Application)]; 4] = [
+        &[("345a5cc", &last), ("new", &new[0]), ("new", &new[1])],
         &[("8911db0", &old), ("new", &new[0]), ("new", &new[1])],
         &[("16f22fa", &older), ("new", &new[0]), ("new", &new[1])],
         &[("16f22fa", &older), ("8911db0", &old), ("new", &new[0])],
@@ -132,5 +144,7 @@ application!(v16f22fa, zklock_16f22fa, OnPostgres, PgConnection);
 application!(v16f22fa, zklock_16f22fa, OnMariaDb, MySqlConnection);
 application!(v8911db0, zklock_8911db0, OnPostgres, PgConnection, until_commit);
 application!(v8911db0, zklock_8911db0, OnMariaDb, MySqlConnection, until_commit);
+application!(v345a5cc, zklock_345a5cc, OnPostgres, PgConnection, until_commit);
+application!(v345a5cc, zklock_345a5cc, OnMariaDb, MySqlConnection, until_commit);
 application!(new, zklock, OnPostgres, PgConnection, until_commit);
 application!(new, zklock, OnMariaDb, MySqlConnection, until_commit);

@@ -8,7 +8,8 @@ use crate::{
     counting::counter,
     support::{Outcome, mariadb, postgres, soon},
     versions::{
-        CountUnder::FairLockAndFence, Service, new, v6e8f078, v16cb9a2, v16f22fa, v5800c38, v8911db0,
+        CountUnder::FairLockAndFence, Service, new, v6e8f078, v16cb9a2, v16f22fa, v345a5cc, v5800c38,
+        v8911db0,
     },
 };
 
@@ -43,6 +44,11 @@ async fn what_16f22fa_has_stored_is_taken_over() -> Outcome {
 #[tokio::test]
 async fn what_8911db0_has_stored_is_taken_over() -> Outcome {
     all_is_taken_over::<v8911db0::OnPostgres, v8911db0::OnMariaDb, v8911db0::OnSqlite>("foreign fence").await
+}
+
+#[tokio::test]
+async fn what_345a5cc_has_stored_is_taken_over() -> Outcome {
+    all_is_taken_over::<v345a5cc::OnPostgres, v345a5cc::OnMariaDb, v345a5cc::OnSqlite>("foreign fence").await
 }
 
 /// `refusal` is the kind of error with which the release reports a floor that an adoption has closed.

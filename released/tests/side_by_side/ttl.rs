@@ -38,5 +38,7 @@ async fn a_detached_lock_is_resumed_by_the_other_version() -> Outcome {
     is_resumed!(zklock_16f22fa, zklock).await??;
     is_resumed!(zklock, zklock_16f22fa).await??;
     is_resumed!(zklock_8911db0, zklock).await??;
-    is_resumed!(zklock, zklock_8911db0).await?
+    is_resumed!(zklock, zklock_8911db0).await??;
+    is_resumed!(zklock_345a5cc, zklock).await??;
+    is_resumed!(zklock, zklock_345a5cc).await?
 }

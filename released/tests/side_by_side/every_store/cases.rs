@@ -224,11 +224,13 @@ pub(super) async fn processes_count_exactly<Observer: Service>(site: &Site) -> O
         ("16cb9a2", "fair lock"),
         ("16f22fa", "fair lock"),
         ("8911db0", "fair lock"),
+        ("345a5cc", "fair lock"),
         ("new", "fair lock"),
         ("5800c38", "fair lock and fence"),
         ("16cb9a2", "fair lock and fence"),
         ("16f22fa", "fair lock and fence"),
         ("8911db0", "fair lock and fence"),
+        ("345a5cc", "fair lock and fence"),
         ("new", "fair lock and fence"),
     ];
     count::<Observer>(locks, &database, &roles).await

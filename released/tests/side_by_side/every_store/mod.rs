@@ -129,6 +129,7 @@ macro_rules! store {
             release!(v16cb9a2, $store, $service);
             release!(v16f22fa, $store, $service);
             release!(v8911db0, $store, $service);
+            release!(v345a5cc, $store, $service);
 
             #[tokio::test]
             async fn g01_old_and_new_processes_count_exactly() -> Outcome {

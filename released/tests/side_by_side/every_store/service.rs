@@ -5,7 +5,7 @@ use zklock::sqlx::{self, Connection as _};
 use super::Site;
 use crate::{
     support::Outcome,
-    versions::{Refused, Service, builder, new, v16cb9a2, v16f22fa, v5800c38, v8911db0},
+    versions::{Refused, Service, builder, new, v16cb9a2, v16f22fa, v345a5cc, v5800c38, v8911db0},
 };
 
 /// Extends [`Service`] with the features that 5800c38 added.
@@ -161,6 +161,9 @@ full_service!(v16f22fa, zklock_16f22fa, OnSqlite, Sqlite, SqliteConnection);
 full_service!(v8911db0, zklock_8911db0, OnPostgres, Postgres, PgConnection);
 full_service!(v8911db0, zklock_8911db0, OnMariaDb, MySql, MySqlConnection);
 full_service!(v8911db0, zklock_8911db0, OnSqlite, Sqlite, SqliteConnection);
+full_service!(v345a5cc, zklock_345a5cc, OnPostgres, Postgres, PgConnection);
+full_service!(v345a5cc, zklock_345a5cc, OnMariaDb, MySql, MySqlConnection);
+full_service!(v345a5cc, zklock_345a5cc, OnSqlite, Sqlite, SqliteConnection);
 full_service!(new, zklock, OnPostgres, Postgres, PgConnection);
 full_service!(new, zklock, OnMariaDb, MySql, MySqlConnection);
 full_service!(new, zklock, OnSqlite, Sqlite, SqliteConnection);
