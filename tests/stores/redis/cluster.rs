@@ -176,6 +176,7 @@ async fn g01_a_primary_that_is_cut_off_from_its_cluster_keeps_no_holders() -> Ou
         let _taken = next.mutex(path).acquire().await?;
         assert!(!guard.is_held(), "two holders of {path}");
     }
+    cluster.wait_for_takeover(owner, 3).await?;
     near.mutex("/job").acquire().await?.release().await?;
     let refused = far.mutex("/job").wait(Duration::from_millis(100)).acquire().await;
     assert!(matches!(refused, Err(zklock::Error::Unavailable { .. })), "{refused:?}");
@@ -198,6 +199,7 @@ async fn leaves_an_old_primary_that_still_answers_reads() -> Outcome {
     let call = tokio::spawn(locks.mutex("/job").acquire());
     old.wait_for("INFO errorstats", "errorstat_").await?;
     cluster.nodes[3].command("CLUSTER FAILOVER TAKEOVER")?;
+    cluster.wait_for_takeover(owner, 3).await?;
     Ok(soon("the lock", call).await??.release().await?)
 }
 

@@ -121,8 +121,23 @@ impl RedisCluster {
     /// cluster is down, unless its `cluster-require-full-coverage` is `no`.
     pub fn isolate(&self, node: usize) -> Result<(), Error> {
         let isolated = &self.nodes[node];
+        let mut commands = Vec::new();
         for other in self.nodes.iter().filter(|other| other.port() != isolated.port()) {
-            isolated.command(&format!("CLUSTER FORGET {}", other.command("CLUSTER MYID")?))?;
+            commands.push(format!("CLUSTER FORGET {}", other.command("CLUSTER MYID")?));
+        }
+        // In Redis 8, a node passes each `FORGET` on to the nodes that it still knows. If it sent a
+        // heartbeat between two of these commands, the rest of the cluster would fall apart too.
+        isolated.run_atomically(&commands)
+    }
+
+    /// Waits until all nodes except `old` know that `new` serves the slots which `old` had at the start.
+    pub async fn wait_for_takeover(&self, old: usize, new: usize) -> Result<(), Error> {
+        // `CLUSTER SLOTS` lists the primary directly after its range.
+        let (first, last) = SLOTS[old];
+        let expected = format!("{first}\n{last}\n127.0.0.1\n{}\n", self.nodes[new].port());
+        for node in self.nodes.iter().filter(|node| node.port() != self.nodes[old].port()) {
+            node.wait_for("CLUSTER SLOTS", &expected).await?;
+            node.wait_for("CLUSTER INFO", "cluster_state:ok").await?;
         }
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! Real Redis servers for tests: a single server, a primary behind Sentinel, and a Cluster.
 
 use std::env;
+use std::io::{self, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -199,6 +201,22 @@ impl Redis {
         } else {
             Err(Error::Answer { asked: command.to_owned(), answer })
         }
+    }
+
+    /// Runs `commands` in one transaction, so that the server does nothing else between them.
+    fn run_atomically(&self, commands: &[String]) -> Result<(), Error> {
+        let asked = format!("MULTI\r\n{}\r\nEXEC\r\nQUIT\r\n", commands.join("\r\n"));
+        let send = || {
+            let mut stream = TcpStream::connect(("127.0.0.1", self.port()))?;
+            stream.set_read_timeout(Some(Duration::from_mins(1)))?;
+            stream.write_all(asked.as_bytes())?;
+            io::read_to_string(stream)
+        };
+        let answer = send().map_err(Error::io("running a transaction on Redis"))?;
+        if answer.is_empty() || answer.lines().any(|line| line.starts_with('-')) {
+            return Err(Error::Answer { asked, answer });
+        }
+        Ok(())
     }
 
     /// Kills the server and restarts it with the data of the last `SAVE`, if there was one.
