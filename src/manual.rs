@@ -3,13 +3,14 @@
 //! These modules exist only in the documentation. They show the pages of the `docs` folder, which
 //! also has pages for maintainers in `docs/internals`.
 
-/// Declares one module for each page. The examples of the pages are doctests, which need several
-/// features. The doctests read the files directly, so that a failure names the page and the line.
+/// Declares one module for each page. The examples of the pages are doctests, which need the
+/// feature `postgres` and the features in brackets. The doctests read the files directly, so that a
+/// failure names the page and the line.
 macro_rules! pages {
-    ($($module:ident: $page:literal,)*) => {$(
+    ($($module:ident: $page:literal $([$($feature:literal),+])?,)*) => {$(
         #[cfg_attr(not(doctest), doc = zklock_macros::manual_page!($page))]
         #[cfg_attr(
-            all(doctest, feature = "metrics", feature = "postgres", feature = "sea-orm"),
+            all(doctest, feature = "postgres" $($(, feature = $feature)+)?),
             doc = include_str!(concat!("../docs/", $page))
         )]
         pub mod $module {}
@@ -19,8 +20,8 @@ macro_rules! pages {
 /// Build and test a first service, or port one from Java.
 pub mod start {
     pages! {
-        tutorial: "start/tutorial.md",
-        spring: "start/spring.md",
+        tutorial: "start/tutorial.md" ["axum"],
+        spring: "start/spring.md" ["mysql"],
     }
 }
 
@@ -43,8 +44,8 @@ pub mod guides {
         shared_locks: "guides/shared-locks.md",
         fencing: "guides/fencing.md",
         testing: "guides/testing.md",
-        sea_orm: "guides/sea-orm.md",
-        other_libraries: "guides/other-libraries.md",
+        sea_orm: "guides/sea-orm.md" ["_all-tests", "sea-orm"],
+        other_libraries: "guides/other-libraries.md" ["_all-tests", "diesel-async-0_10"],
     }
 }
 
@@ -52,10 +53,10 @@ pub mod guides {
 pub mod stores {
     pages! {
         postgres: "stores/postgres.md",
-        mysql: "stores/mysql.md",
+        mysql: "stores/mysql.md" ["mysql"],
         sqlite: "stores/sqlite.md",
         redis: "stores/redis.md",
-        zookeeper: "stores/zookeeper.md",
+        zookeeper: "stores/zookeeper.md" ["mysql", "zookeeper"],
     }
 }
 
@@ -64,7 +65,7 @@ pub mod operating {
     pages! {
         checklist: "operating/checklist.md",
         migrations: "operating/migrations.md",
-        monitoring: "operating/monitoring.md",
+        monitoring: "operating/monitoring.md" ["metrics"],
         runbook: "operating/runbook.md",
         restoring_and_moving: "operating/restoring-and-moving.md",
         upgrading: "operating/upgrading.md",

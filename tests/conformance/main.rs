@@ -3,11 +3,11 @@
 
 mod cancellation;
 mod closing;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_all-tests")]
 mod database;
 mod fairness;
 mod granting;
-#[cfg(feature = "zookeeper")]
+#[cfg(feature = "_all-tests")]
 mod herd;
 mod inspection;
 mod keys;
@@ -23,7 +23,6 @@ mod overrun;
 mod reentrancy;
 mod release;
 mod several;
-#[cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))]
 mod shared_transactions;
 #[cfg(feature = "sqlite")]
 mod sqlite_file;
@@ -223,13 +222,13 @@ macro_rules! cases {
 cases!(memory);
 #[cfg(feature = "mysql")]
 cases!(mariadb);
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_all-tests")]
 cases!(postgres);
 #[cfg(feature = "redis")]
 cases!(redis);
 #[cfg(feature = "sqlite")]
 cases!(sqlite);
-#[cfg(feature = "zookeeper")]
+#[cfg(feature = "_all-tests")]
 cases!(zookeeper);
 
 #[cfg(feature = "mysql")]

@@ -80,7 +80,7 @@ macro_rules! call {
 }
 
 /// Defines the test for a database that can run transactions concurrently.
-#[cfg(any(feature = "postgres", feature = "mysql"))]
+#[cfg(any(feature = "_all-tests", feature = "mysql"))]
 macro_rules! overlap {
     () => {
         async fn overlap([one, other]: [Locks; 2]) -> Outcome {
@@ -125,7 +125,7 @@ macro_rules! overlap {
     };
 }
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_all-tests")]
 mod postgres {
     service!(sqlx::Postgres);
     overlap!();

@@ -4,11 +4,15 @@
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
+#[cfg(feature = "mysql")]
 #[path = "cases/mariadb.rs"]
 mod mariadb;
+#[cfg(feature = "mysql")]
 mod mysql;
+#[cfg(feature = "_all-tests")]
 #[path = "cases/pgbouncer.rs"]
 mod pgbouncer;
+#[cfg(feature = "_all-tests")]
 #[path = "cases/postgres.rs"]
 mod postgres;
 #[path = "cases/sqlite.rs"]
