@@ -4,8 +4,6 @@
 
 #[path = "../../zklock-macros/src/errors.rs"]
 mod errors;
-#[path = "../../zklock-macros/src/injected.rs"]
-mod injected;
 #[path = "../../zklock-macros/src/template/mod.rs"]
 mod template;
 
@@ -17,11 +15,11 @@ use self::{errors::Errors, injected::Injected, template::Template};
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     let signature: Signature = parse_quote!(async fn pay(&self, id: u64, order: &Order));
-    let (source, injected) = (LitStr::new(text, Span::call_site()), Injected::default());
+    let (source, injected) = (LitStr::new(text, Span::call_site()), Injected);
     template::parse_key(&source, &signature, &injected, &mut Errors::default());
 
     let mut errors = Errors::default();
-    let path = Template::parse(&source, &signature, &injected, &mut errors);
+    let path = Template::parse(&source, None, &signature, &injected, &mut errors);
     // At run time, only the length of a filled template is checked. The macro must therefore refuse
     // all other text that `LockPath` would refuse.
     let filled = path.without_values().replace("{}", "7");
@@ -29,3 +27,22 @@ libfuzzer_sys::fuzz_target!(|text: &str| {
         assert!(LockPath::new(&filled).is_ok(), "{filled:?} is invalid");
     }
 });
+
+/// Describes a function without `#[tx]` and `#[guard]` parameters. The real module depends on most of
+/// the macro crate.
+mod injected {
+    pub(crate) struct Injected;
+    pub(crate) enum Param {}
+
+    impl Injected {
+        pub(crate) fn params(&self) -> impl Iterator<Item = &Param> {
+            std::iter::empty()
+        }
+    }
+
+    impl Param {
+        pub(crate) fn binds(&self, _name: &syn::Ident) -> bool {
+            match *self {}
+        }
+    }
+}
