@@ -98,6 +98,17 @@ pub(super) async fn shop_with_an_account() -> Outcome<Arc<Shop>> {
     Ok(shop)
 }
 
+/// Returns whether this is a MariaDB with `innodb_snapshot_isolation`. That server itself refuses the body's
+/// UPDATE of a balance that has changed since the snapshot, and rolls back the whole transaction.
+pub(super) async fn has_snapshot_isolation(shop: &Shop) -> bool {
+    let setting = sqlx::raw_sql("SELECT 1 FROM DUAL WHERE @@innodb_snapshot_isolation").fetch_all(&shop.pool);
+    std::any::type_name::<Connection>().contains("MySql") && setting.await.is_ok_and(|rows| !rows.is_empty())
+}
+
+pub(super) fn is_conflict(problem: &Problem) -> bool {
+    matches!(problem, Problem::Lock(error @ Error::TransactionEnded { .. }) if error.is_retryable())
+}
+
 /// A call may be refused, but every call that returns `Ok` must have added to the balance.
 #[tokio::test]
 async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
@@ -122,7 +133,9 @@ async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
                 Err(Problem::Lock(error @ (Error::NotCommitted { .. } | Error::Database { .. }))) => {
                     assert!(error.is_retryable(), "{error}");
                 }
-                Err(problem) => panic!("{problem:?}"),
+                Err(problem) => {
+                    assert!(is_conflict(problem) && has_snapshot_isolation(&shop).await, "{problem:?}")
+                }
             }
             assert_eq!(shop.writer(1).await?, Some(balance), "by hand: {by_hand}, {credits:?}: {result:?}");
         }
@@ -158,7 +171,12 @@ async fn g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update() 
             Ok(()) => balance += i64::try_from(credits.len())?,
             Err(Problem::Lock(Error::NotCommitted { rolled_back: true, .. }))
                 if credits.contains(&By::Reading) => {}
-            Err(problem) => panic!("{credits:?}: {problem:?}"),
+            Err(problem) => {
+                assert!(
+                    is_conflict(&problem) && has_snapshot_isolation(&shop).await,
+                    "{credits:?}: {problem:?}"
+                );
+            }
         }
         assert_eq!(shop.writer(1).await?, Some(balance), "{credits:?}");
     }

@@ -9,7 +9,10 @@ use super::{
     Connection,
     joining::{assert_locked, free},
     shop::{Shop, insert, writer},
-    snapshots::{By, credit, read_and_credit, refund, refund_by_hand, shop_with_an_account},
+    snapshots::{
+        By, credit, has_snapshot_isolation, is_conflict, read_and_credit, refund, refund_by_hand,
+        shop_with_an_account,
+    },
 };
 
 #[allow(deprecated, reason = "the transaction is one of the attribute's")]
@@ -53,9 +56,20 @@ async fn g02_a_joined_call_that_reads_current_data_is_not_refused() -> Outcome {
     for credits in
         [[By::Adding, By::Adding], [By::ReadingLocked, By::Adding], [By::Adding, By::ReadingLocked]]
     {
-        soon("a refund", refund(&shop, &credits)).await?;
-        soon("a refund", refund_by_hand(&shop, &credits)).await?;
-        balance += 6;
+        let results = [
+            soon("a refund", refund(&shop, &credits)).await,
+            soon("a refund", refund_by_hand(&shop, &credits)).await,
+        ];
+        for result in results {
+            if has_snapshot_isolation(&shop).await {
+                // The server itself refuses these statements, so only the deposit commits.
+                assert!(result.as_ref().is_err_and(is_conflict), "{result:?}");
+                balance += 1;
+            } else {
+                result?;
+                balance += 3;
+            }
+        }
         assert_eq!(shop.writer(1).await?, Some(balance), "{credits:?}");
     }
     soon("a refund", refund_afresh(&shop, &[By::Reading, By::Reading])).await?;

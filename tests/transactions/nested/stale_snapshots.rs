@@ -72,7 +72,13 @@ async fn g12_a_failed_check_of_the_snapshot_does_not_allow_a_retry_of_committed_
 async fn g02_a_connection_in_a_field_loses_no_update_after_an_earlier_read() -> Outcome {
     let (pool, locks) = open().await?;
     let refused = Box::pin(read_first(&locks, true)).await;
-    let is_refused = matches!(refused, Err(Problem::Lock(Error::NotCommitted { rolled_back: true, .. })));
+    let is_refused = match &refused {
+        // With `innodb_snapshot_isolation`, the server itself refuses the body's UPDATE.
+        Err(Problem::Database(error)) => {
+            error.to_string().contains("changed since last read in table 'counter'")
+        }
+        refused => matches!(refused, Err(Problem::Lock(Error::NotCommitted { rolled_back: true, .. }))),
+    };
     assert!(is_refused, "{refused:?}");
     Box::pin(read_first(&locks, false)).await?;
     assert_eq!(Counter(&mut *pool.acquire().await?).read().await?, 2);

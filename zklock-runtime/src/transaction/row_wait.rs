@@ -4,7 +4,7 @@
 //! paused. The next holder then finds the fence row locked. That holder waits there only briefly, so
 //! that it can give up its grant and ask again.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use sqlx::Pool;
 
@@ -51,12 +51,13 @@ impl TimeLeft {
 }
 
 /// The result of [`RowLocks::create_ahead`].
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "the other databases lock no gaps"))]
 pub enum Creation {
-    /// All rows exist, except for those with the keys in `left_out`, which the transaction must insert.
-    Done { left_out: HashSet<String> },
-    /// The pool leads to another database.
+    /// All rows exist.
+    Done,
+    /// The pool leads to another database, or the transaction could not use rows that are newer than its
+    /// snapshot.
     Impossible,
     /// Some rows may still be missing, and a later call should try again.
     Failed,

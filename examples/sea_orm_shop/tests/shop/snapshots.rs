@@ -15,7 +15,9 @@ async fn g02_a_call_that_is_handed_a_transaction_after_a_read_loses_no_update() 
 
     let error = Box::pin(refund(&shop, true)).await.unwrap_err();
     let cause = Error::from_db_err(&error);
-    assert!(matches!(cause, Some(Error::NotCommitted { rolled_back: true, .. })), "{error}");
+    // With `innodb_snapshot_isolation`, the server itself refuses the body's UPDATE and ends the transaction.
+    let is_refused = matches!(cause, Some(Error::NotCommitted { .. } | Error::TransactionEnded { .. }));
+    assert!(is_refused && cause.is_some_and(Error::is_retryable), "{error}");
     assert_eq!(shop.balance(1).await, Ok(700));
 
     // The same read is allowed if no other holder has committed since the snapshot.

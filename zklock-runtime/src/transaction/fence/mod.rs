@@ -75,9 +75,6 @@ pub struct Row {
     /// The fence row is then created only if the stored id still equals `ensemble`. A TRUNCATE or a
     /// restore changes the id, and a fence row with the old id would reject every later holder.
     pub(crate) server_table: Option<Arc<str>>,
-    /// Whether the row was found missing under the current grant, so that no other holder can be inserting it.
-    #[cfg_attr(not(feature = "mysql"), allow(dead_code, reason = "the other databases lock no gaps"))]
-    pub(crate) is_missing: bool,
 }
 
 /// The contents of a fence row, as read from the database.
@@ -288,7 +285,6 @@ impl Row {
             attempt: [0; 16],
             writer: [0; 16],
             server_table: None,
-            is_missing: false,
         }
     }
 
