@@ -12,7 +12,7 @@ async fn the_mariadb_tests_pass_on_mysql() -> Result<()> {
 mod mariadb {
     use anyhow::Result;
     use zklock::{
-        Locks,
+        Error, LockPath, Locks,
         sqlx::{MySqlConnection, MySqlPool, query_scalar, raw_sql},
         zk_lock,
     };
@@ -49,14 +49,21 @@ mod mariadb {
     }
 
     #[zk_lock(path = "/outer", locks = locks, transactional(isolation = "read committed"))]
-    async fn at_read_committed(url: &str, locks: &Locks, #[tx] tx: &mut MySqlConnection) -> Result<bool> {
-        is_created_ahead(url, locks, "/a", tx).await
+    async fn at_read_committed(
+        url: &str,
+        locks: &Locks,
+        path: &str,
+        #[tx] tx: &mut MySqlConnection,
+    ) -> Result<bool> {
+        is_created_ahead(url, locks, path, tx).await
     }
 
     #[tokio::test]
     async fn read_committed_opens_no_connection_beside_a_full_pool() -> Result<()> {
         let (url, pool, locks) = open(1, "DO 0").await?;
-        assert!(!at_read_committed(&url, &locks).await?);
+        // The first new path must not create the floor row in its transaction, so it is an exception.
+        assert!(at_read_committed(&url, &locks, "/first").await?);
+        assert!(!at_read_committed(&url, &locks, "/a").await?);
         assert!(is_created_ahead(&url, &locks, "/b", &mut *pool.begin().await?).await?);
         raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&pool).await?;
         assert!(!is_created_ahead(&url, &locks, "/c", &mut *pool.begin().await?).await?);
@@ -90,8 +97,34 @@ mod mariadb {
             for test in tests {
                 test.rollback().await?;
             }
-            service.all(["/a", "/b", "/g", "/h"]).until_commit(&mut pool.begin().await?).await?;
+            service.all(["/b", "/c", "/d", "/e", "/f"]).transaction(nothing).await?;
+            service.mutex("/a").transaction(nothing).await?;
+            service.all(["/g", "/h"]).until_commit(&mut pool.begin().await?).await?;
         }
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn g02_a_row_that_another_store_has_written_or_adopted_stays() -> Result<()> {
+        let (url, pool, service) = open(5, "DO 0").await?;
+        let other = patient("memory:").pool(pool.clone()).await?;
+        assert!(is_created_ahead(&url, &service, "/adopted", &mut *pool.begin().await?).await?);
+        other.adopt_fence(&pool, Some(&LockPath::new("/adopted")?)).await?;
+        let mut tx = pool.begin().await?;
+        assert!(is_created_ahead(&url, &other, "/written", &mut tx).await?);
+        tx.commit().await?;
+        for path in ["/adopted", "/written"] {
+            let own = service.mutex(path).transaction(nothing).await;
+            let joined = service.mutex(path).until_commit(&mut pool.begin().await?).await.map(drop);
+            for result in [own, joined] {
+                assert!(matches!(result, Err(Error::ForeignFence { .. })), "{path}: {result:?}");
+            }
+        }
+        Ok(())
+    }
+
+    async fn nothing(tx: &mut MySqlConnection) -> Result<(), Error> {
+        assert!(raw_sql("DO 0").execute(tx).await.is_ok());
         Ok(())
     }
 }

@@ -67,7 +67,7 @@ struct End {
     is_severed: bool,
     /// zklock has seen a sign that the body committed writes, which an idempotency key may not cover.
     may_be_partial: bool,
-    /// The conflict at which the body has stopped, if the transaction is known not to have committed.
+    /// Set if the transaction had already been rolled back when the body ended.
     conflict: Option<Conflict>,
     /// An abort has found that the server was replaced or does not respond.
     is_server_gone: bool,
@@ -159,8 +159,8 @@ impl<DB: Database> Running<DB> {
         self.end.lock().conflict = conflict;
     }
 
-    /// Returns the conflict for which the database has rolled this transaction back, if the body has stopped
-    /// there. That does not prove that nothing was committed, because the body may have ignored an earlier one.
+    /// Returns the conflict for which the database has rolled this transaction back. That does not
+    /// prove that nothing was committed, because the body may have ignored an earlier one.
     pub(super) fn conflict(&self) -> Option<Conflict> {
         self.end.lock().conflict
     }

@@ -28,7 +28,10 @@ use super::{
 };
 use crate::{
     background::{clock::Tick, thread::Background},
-    error::{Cause, Error, LostReason, code::pg},
+    error::{
+        Cause, Error, LostReason,
+        code::{is_read_only_transaction, pg},
+    },
     hold::Hold,
 };
 
@@ -303,6 +306,10 @@ async fn release<DB: Database>(
             }
             // zklock's own statement has failed, so its error decides whether a retry can help.
             SavepointState::Intact => Ok(Err(undone::<DB>(connection, hold, error).await)),
+            // `conflict` has replaced the transaction with a read-only one.
+            SavepointState::Gone if DB::ENDS_ON_CONFLICT && is_read_only_transaction(&error) => {
+                Err(Failed::Known(ended(hold, "the database rolled it back during a nested call")))
+            }
             SavepointState::Gone if has_not_run => Err(Failed::Known(ended(hold, error))),
             SavepointState::Gone | SavepointState::Unknown => Err(Failed::Cut(error.into())),
         };

@@ -4,26 +4,38 @@
 //! one. A call that finds its savepoint gone therefore begins a read-only transaction in place of the lost
 //! one. That transaction rejects further writes, and records the conflict for the enclosing calls (G12).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use uuid::Uuid;
 
 use super::{
     database::{CommitOutcome, Database},
     fence::Row,
+    rollback,
     savepoint::{SavepointState, probe_savepoint_with_retries},
 };
 use crate::hold::Hold;
 
-/// Rolls back to `savepoint`, or replaces the transaction if it has ended. Returns whether it had ended.
-/// After a failed body, call this before any statement that would overwrite the body's last error.
-pub(super) async fn replace_if_ended<DB: Database>(connection: &mut DB::Connection, savepoint: &str) -> bool {
-    let has_ended = probe_savepoint_with_retries::<DB>(connection, savepoint).await == SavepointState::Gone;
-    if has_ended {
+/// Rolls back to `savepoint`, or replaces the transaction if a conflict has ended it. After a failed body,
+/// call this before any statement that would overwrite the body's last error.
+pub(super) async fn roll_back_or_replace<DB: Database>(connection: &mut DB::Connection, savepoint: &str) {
+    if probe_savepoint_with_retries::<DB>(connection, savepoint).await == SavepointState::Gone
+        && let Ok(conflict) = DB::last_conflict(connection).await
+        && conflict.is_confirmed()
+    {
         // After an error, the rollback that follows finds no conflict, and the outcome is unknown.
-        let _ = DB::replace_transaction(connection, None).await;
+        let _ = DB::replace_transaction(connection, conflict, None).await;
     }
-    has_ended
+}
+
+/// Returns how long a joined call under `hold` waits for the rollback to its savepoint. If the reply can
+/// reveal a conflict, the limit allows for a slow server, but leaves the lock time to end normally.
+pub(super) fn time_limit<DB: Database>(hold: &Arc<Hold>) -> Duration {
+    const LONGEST: Duration = Duration::from_secs(1);
+    if !DB::ENDS_ON_CONFLICT || hold.check().is_err() {
+        return rollback::TIMEOUT;
+    }
+    hold.remaining().map_or(LONGEST, |left| (left / 4).clamp(rollback::TIMEOUT, LONGEST))
 }
 
 /// Returns whether the fence row lacks the token that a joined call under `hold` has written to it. The body
@@ -41,10 +53,10 @@ pub(super) async fn is_fence_undone<DB: Database>(
     })
 }
 
-/// Rolls back to `savepoint` for a call whose caller sends the transaction's statements. Returns `true` if a
+/// Rolls back to `savepoint` for a call with `until_commit` and `once`. Returns `true` if a
 /// conflict has already rolled back the whole transaction, which this function does not replace.
 #[cfg(feature = "mysql")]
-pub(crate) async fn is_victim(
+pub(crate) async fn roll_back_and_detect(
     connection: &mut sqlx::MySqlConnection,
     savepoint: &str,
     hold: &Arc<Hold>,
@@ -54,6 +66,6 @@ pub(crate) async fn is_victim(
     use super::{database::Driver, tables::TABLE};
 
     probe_savepoint_with_retries::<MySql>(connection, savepoint).await == SavepointState::Gone
-        && matches!(MySql::last_conflict(connection).await, Ok(Some(_)))
+        && MySql::last_conflict(connection).await.is_ok_and(super::Conflict::is_confirmed)
         && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await
 }

@@ -34,6 +34,15 @@ pub enum Conflict {
     Deadlock,
     /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
     RowChanged,
+    /// The connection's last error shows no conflict, so the body may have written since. This also applies
+    /// if writes to a non-transactional table have survived.
+    Unconfirmed,
+}
+
+impl Conflict {
+    pub(crate) fn is_confirmed(self) -> bool {
+        self != Self::Unconfirmed
+    }
 }
 
 /// The future of a database operation, which may move between threads.
@@ -239,19 +248,20 @@ pub trait Driver: sqlx::Database {
         async { Ok(true) }
     }
 
-    /// Returns the conflict that has ended the transaction, if its rollback spared no table and the connection
-    /// has written nothing since. Call this only after `return_to` has found a savepoint gone.
-    fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Conflict>> {
-        async { Ok(None) }
+    /// Returns the conflict that has ended the transaction. Call this only after `return_to` has found a
+    /// savepoint gone.
+    fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Conflict> {
+        async { Ok(Conflict::Unconfirmed) }
     }
 
-    /// Does the same as [`last_conflict`](Self::last_conflict), and then begins a read-only transaction that
-    /// has the given savepoint. `last_conflict` keeps its result for as long as that transaction is open.
+    /// Begins a read-only transaction with the given savepoint, in place of one that has ended. While that
+    /// transaction is open, [`last_conflict`](Self::last_conflict) returns the given conflict.
     fn replace_transaction(
         _connection: &mut Self::Connection,
+        _conflict: Conflict,
         _savepoint: Option<&str>,
-    ) -> impl SqlFuture<Option<Conflict>> {
-        async { Ok(None) }
+    ) -> impl SqlFuture<()> {
+        async { Ok(()) }
     }
 
     /// Sends a bare ROLLBACK, regardless of sqlx's transaction depth.

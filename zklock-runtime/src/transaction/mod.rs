@@ -239,16 +239,16 @@ impl<'a, DB: Database> Tx<'a, DB> {
         (self.rollback().await, running.and_then(|running| running.conflict()))
     }
 
-    /// Does the same as [`stale_read_error`](Self::stale_read_error) for a call that is about to roll back.
-    /// Returns `None` if the transaction has ended, because the body's own error then explains why.
-    pub(crate) async fn stale_read_error_unless_ended(&mut self) -> Option<Error> {
+    /// Undoes the writes of a failed body, and then returns the [`stale_read_error`](Self::stale_read_error).
+    /// In the opposite order, that check would overwrite the connection's last error, which may be a conflict.
+    pub(crate) async fn undo_and_check_reads(&mut self) -> Option<Error> {
         let (savepoint, hold) = (self.savepoint(), self.hold()?.clone());
-        let has_ended = tokio::select! {
+        tokio::select! {
             biased;
-            has_ended = conflict::replace_if_ended::<DB>(self.connection().ok()?, &savepoint) => has_ended,
+            () = conflict::roll_back_or_replace::<DB>(self.connection().ok()?, &savepoint) => {}
             reason = session::over(&hold) => return Some(hold.error(reason)),
-        };
-        self.stale_read_error().await.filter(|_| !has_ended)
+        }
+        self.stale_read_error().await
     }
 
     /// Returns the error that replaces the body's result if the body read from a snapshot older

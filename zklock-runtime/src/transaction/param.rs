@@ -122,8 +122,14 @@ impl<DB: Database> TxParam for Transaction<'_, DB> {
                 if DB::ENDS_ON_CONFLICT && slot.hold.check().is_ok() {
                     // After a conflict, the rollback below fails, and its error would hide the conflict.
                     let innermost = innermost_savepoint::<DB>(&slot.transaction);
-                    let check = conflict::replace_if_ended::<DB>(&mut slot.transaction, &innermost);
-                    let _ = tokio::time::timeout(rollback::TIMEOUT, check).await;
+                    let check = conflict::roll_back_or_replace::<DB>(&mut slot.transaction, &innermost);
+                    // A call's own transaction must soon cancel a statement that the body has left running.
+                    let limit = if slot.is_joined {
+                        conflict::time_limit::<DB>(&slot.hold)
+                    } else {
+                        rollback::TIMEOUT
+                    };
+                    let _ = tokio::time::timeout(limit, check).await;
                 }
                 // Dropping `slot` makes sqlx queue a rollback of the nested transaction. There is
                 // no need to wait for it, because the caller rolls back the enclosing transaction

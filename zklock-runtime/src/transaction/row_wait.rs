@@ -56,8 +56,7 @@ impl TimeLeft {
 pub enum Creation {
     /// All rows exist.
     Done,
-    /// The pool leads to another database, or the transaction could not use rows that are newer than its
-    /// snapshot.
+    /// The pool leads to another database.
     Impossible,
     /// Some rows may still be missing, and a later call should try again.
     Failed,
@@ -82,11 +81,13 @@ pub trait RowLocks: Driver {
     fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
 
     /// Creates the missing `rows` of a joined call outside the transaction on `connection`. The call's
-    /// lock times out after `remaining`, and `pool` probably leads to the same database.
+    /// lock times out after `remaining`, and `pool` probably leads to the same database. `has_floor` says
+    /// that the floor row is known to exist.
     fn create_ahead(
         _connection: &mut Self::Connection,
         _pool: &Pool<Self>,
         _rows: Vec<Row>,
+        _has_floor: bool,
         _remaining: Option<Duration>,
     ) -> impl SqlFuture<Creation> {
         async { Ok(Creation::Impossible) }

@@ -62,9 +62,10 @@ async fn count_rows_by_store(database: &Database) -> sqlx::Result<Vec<Vec<String
         mut connection: impl Connection + Query,
         [id, token]: [&str; 2],
     ) -> sqlx::Result<Vec<Vec<String>>> {
-        // A token of only ones marks a store whose rows were adopted, and comes from no holder.
+        // A token of only ones marks a store whose rows were adopted, and comes from no holder. An
+        // unused row fails no call, because the next holder deletes it.
         let query = format!(
-            "SELECT {id}, COUNT(CASE WHEN path NOT LIKE 'floor:%' THEN 1 END), \
+            "SELECT {id}, COUNT(CASE WHEN path NOT LIKE 'floor:%' AND writer <> 'unused' THEN 1 END), \
              MAX(CASE WHEN LOWER({token}) LIKE 'ffff%' THEN '' ELSE {token} END) \
              FROM zklock_fence GROUP BY 1 LIMIT 1000"
         );

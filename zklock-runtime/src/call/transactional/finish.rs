@@ -49,20 +49,19 @@ async fn roll_back<R, DB: Database>(
     end: End,
 ) -> Result<R, Error> {
     let is_repeat = end == End::Repeat;
-    // If the body read from a snapshot that is older than one of its locks, report that instead of the body's
-    // own error, which the outdated data may have caused. A repeated `once` call has read nothing, but needs
-    // the check too, because the check also turns MySQL's statement profiling off again.
+    // A repeated `once` call has read nothing, but needs the check for stale reads too, because the check also
+    // turns MySQL's statement profiling off again.
     let is_stale = value.is_ok() && tx.has_stale_snapshot();
-    if is_stale
-        && let Some(error) = tx.stale_read_error_unless_ended().await
-        && !is_repeat
-    {
-        value = Err(error);
-    }
+    let stale_read = if is_stale { tx.undo_and_check_reads().await } else { None };
     let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
     let is_skipped = tx.claim().is_some_and(|claim| matches!(claim.state, State::Skipped));
     let (mut is_undone, conflict) = tx.rollback_after_body().await;
     is_undone |= is_skipped;
+    // Report a stale read instead of the body's own error, which the outdated data may have caused. If the
+    // database had already rolled back, the body's error explains why.
+    if let Some(error) = stale_read.filter(|_| !is_repeat && conflict.is_none()) {
+        value = Err(error);
+    }
     // Check the lock before `break_error` asks the store whether an operator has broken the lock.
     // That query can take seconds, and a timeout that passes meanwhile must not replace the error of
     // a body that ended in time.
@@ -91,7 +90,7 @@ async fn roll_back<R, DB: Database>(
             return Err(failed(call, error, false).await);
         }
         (Ok(value), Ok(())) => {
-            observe_rollback(&call, end, is_undone, conflict.is_some());
+            observe_rollback(&call, end, is_undone, conflict.is_some_and(Conflict::is_confirmed));
             return Ok(value);
         }
         // Report the lost lock instead of the body's error, which may only be a symptom of the loss.

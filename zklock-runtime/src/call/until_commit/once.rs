@@ -154,8 +154,12 @@ pub(crate) async fn finish<R>(
         Ok(value) if !commits(&value) => {
             #[cfg(feature = "mysql")]
             if let Backend::MySql(connection) = tx.connection()
-                && crate::transaction::conflict::is_victim(connection, &key.savepoint.0, call.guard.hold())
-                    .await
+                && crate::transaction::conflict::roll_back_and_detect(
+                    connection,
+                    &key.savepoint.0,
+                    call.guard.hold(),
+                )
+                .await
             {
                 observe::outcome(call.guard.span(), "deadlock");
                 return Ok(value);

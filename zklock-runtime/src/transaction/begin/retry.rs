@@ -16,7 +16,7 @@ use crate::{
     transaction::{
         create_table::{NotReady, Table, create_table},
         database::{Database, Limits},
-        fence::Row,
+        fence::{Row, unused},
         function::Called,
         row_wait::{RowWait, TimeLeft},
         session::{OwnTransaction, Phase},
@@ -138,6 +138,15 @@ impl<DB: Database> Begin<DB> {
     ) -> Result<(), Error> {
         let stored = DB::read_row(session.connection()?, &row.table, &row.key).await;
         let stored = stored.map_err(|error| failed(&self.hold, error))?;
+        if !is_last_try && stored.as_ref().is_some_and(|stored| unused::is_foreign(row, stored)) {
+            // Check all paths at once, because the number of retries is limited.
+            for row in session.running().clone().rows() {
+                let checked = unused::read_or_delete::<DB>(session.connection()?, row).await;
+                checked.map_err(|error| failed(&self.hold, error))?;
+                self.state.forget_row(row);
+            }
+            return Ok(());
+        }
         if is_last_try && stored.as_ref().is_none_or(|stored| row.may_follow(stored)) {
             let checked = DB::check_row_security(session.connection()?, &row.table).await;
             checked.map_err(|error| failed(&self.hold, error))?;

@@ -15,14 +15,16 @@
 //! let a stale holder of the path commit.
 //!
 //! `sweep` deletes unused rows and raises the floor to their tokens. `adopt` moves rows to another
-//! ensemble, `list` handles many rows at once, `local` knows which pools reach the lock tables, and
-//! `table` declares the statements that each dialect provides.
+//! ensemble, `list` handles many rows at once, `local` knows which pools reach the lock tables,
+//! `unused` removes the rows that another ensemble has created but never written, and `table`
+//! declares the statements that each dialect provides.
 
 mod adopt;
 pub(super) mod list;
 mod local;
 mod sweep;
 mod table;
+pub(super) mod unused;
 
 use std::{collections::HashSet, hash::BuildHasher, sync::Arc, time::Duration};
 
@@ -136,12 +138,19 @@ impl PoolState {
         connection: &mut DB::Connection,
         row: &Row,
     ) -> Result<(), NotReady> {
-        let hash = self.row_hash(&row.floor);
-        if !self.common.rows.lock().contains(hash) {
+        if !self.knows_floor(row) {
             self.prepare_row::<DB>(connection, row).await?;
-            self.common.rows.lock().insert(hash);
+            self.remember_floor(row);
         }
         Ok(())
+    }
+
+    pub(super) fn knows_floor(&self, row: &Row) -> bool {
+        self.common.rows.lock().contains(self.row_hash(&row.floor))
+    }
+
+    pub(super) fn remember_floor(&self, row: &Row) {
+        self.common.rows.lock().insert(self.row_hash(&row.floor));
     }
 
     /// Returns whether the fence row is known to exist.

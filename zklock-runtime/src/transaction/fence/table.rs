@@ -66,6 +66,11 @@ pub trait FenceTable: Driver {
     /// Reads the fence row with this `key`.
     fn read_row(connection: &mut Self::Connection, table: &str, key: &str) -> impl SqlFuture<Option<Stored>>;
 
+    /// Deletes the row if it is still marked as [`unused`](super::unused), and returns whether it did.
+    fn delete_unused(_connection: &mut Self::Connection, _row: &Row) -> impl SqlFuture<bool> {
+        async { Ok(false) }
+    }
+
     /// Creates the fence rows in `rows` that do not exist yet. Each new row copies its token from
     /// the floor row, which stores the minimum token for new rows. All `rows` refer to the same
     /// floor row. If it is missing, no row is created. The same holds if the first row names a

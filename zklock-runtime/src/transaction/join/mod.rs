@@ -55,9 +55,9 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// The claim on the `once` key, if the call has one. Its record commits with the outer
     /// transaction.
     pub(crate) claim: Option<Claim>,
-    /// The name of the fence table, once the call has begun to advance its rows there.
-    advanced_in: Option<Arc<str>>,
-    /// Set by `undo` if a conflict has rolled back the outer transaction, which the body had not committed.
+    /// The name of the fence table, if the call is fenced.
+    fence_table: Option<Arc<str>>,
+    /// Set by `undo` if the outer transaction had already been rolled back.
     pub(super) conflict: Option<Conflict>,
     /// How long the rollback waits for the connection to respond.
     time_limit: Duration,
@@ -170,7 +170,6 @@ impl<'a, DB: Database> Joined<'a, DB> {
     async fn advance(&mut self, table: Arc<str>) -> Result<(), Error> {
         let hold = self.hold.clone();
         let Some((first, others)) = hold.parts().split_first() else { return Ok(()) };
-        self.advanced_in = Some(table.clone());
         // Handle the first path on its own. That also creates the fence table and its floor row
         // (the initial token of new rows) if they are missing, which the bulk statements do not do.
         let mut stale_since = self.advance_one(first, table.clone()).await?.then_some(first);
@@ -223,7 +222,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
                 }
                 Err(error) => return Err(self.to_error(error)),
             }
-            let stored = DB::read_row(&mut self.connection, &row.table, &row.key).await;
+            let stored = fence::unused::read_or_delete::<DB>(&mut self.connection, &row).await;
             let stored = stored.map_err(|error| self.to_error(error))?;
             refused(hold, &row, stored.as_ref(), tries > 2)?;
             if let Some(stored) = &stored {
@@ -362,7 +361,8 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// A statement that is still running is not cancelled, because the connection belongs to the
     /// caller.
     pub(crate) async fn undo(&mut self) -> bool {
-        let (savepoint, time_limit) = (self.savepoint(), self.time_limit);
+        let (savepoint, time_limit) =
+            (self.savepoint(), self.time_limit.max(conflict::time_limit::<DB>(&self.hold)));
         let (mut state, mut is_undone) = (SavepointState::Unknown, false);
         let undo = async {
             let levels = self.levels().await?.min(1);
@@ -394,12 +394,19 @@ impl<'a, DB: Database> Joined<'a, DB> {
         }
     }
 
-    /// Replaces the outer transaction, which has ended, and returns the value for `self.conflict`. The new
-    /// transaction gets this call's `savepoint`, so that the rollback which `Drop` queues does not fail.
+    /// Replaces the outer transaction if it was rolled back, and returns the cause. The new transaction gets
+    /// this call's `savepoint`, so that the rollback which `Drop` queues does not fail. If the body has committed
+    /// instead, as DDL does, that failure is what keeps the caller's commit from reporting success.
     async fn replace_transaction(&mut self, savepoint: &str) -> Option<Conflict> {
-        let conflict = DB::replace_transaction(&mut self.connection, Some(savepoint)).await.ok()??;
-        let table = self.advanced_in.clone()?;
-        conflict::is_fence_undone::<DB>(&mut self.connection, &self.hold, table).await.then_some(conflict)
+        let conflict = DB::last_conflict(&mut self.connection).await.ok()?;
+        let is_undone = match self.fence_table.clone() {
+            Some(table) => conflict::is_fence_undone::<DB>(&mut self.connection, &self.hold, table).await,
+            None => false,
+        };
+        if is_undone || conflict.is_confirmed() {
+            DB::replace_transaction(&mut self.connection, conflict, Some(savepoint)).await.ok()?;
+        }
+        is_undone.then_some(conflict)
     }
 
     /// Releases the savepoint, which makes this call's writes part of the outer transaction.

@@ -1,6 +1,6 @@
 //! The steps of a joined call before its body: the savepoint, the fence rows and the `once` key.
 
-use std::{collections::HashSet, mem, sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use uuid::Uuid;
 
@@ -29,11 +29,9 @@ pub(crate) struct JoinStart<'a, DB: Database> {
     is_advanced: bool,
     /// How many of the call's fence rows `are_rows_free` has found free under the current grant.
     checked: usize,
-    /// Whether all fence rows but the `missing` ones are expected to exist. This is set only on MySQL and
-    /// MariaDB, where the search for a missing row locks a gap.
+    /// Whether all fence rows are expected to exist. This is set only on MySQL and MariaDB, where the
+    /// search for a missing row locks a gap.
     has_rows: bool,
-    /// The keys of the fence rows that were found missing under the current grant.
-    missing: HashSet<String>,
 }
 
 impl<'a, DB: Database> JoinStart<'a, DB> {
@@ -65,7 +63,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             open: true,
             stale_since: None,
             claim: None,
-            advanced_in: None,
+            fence_table: None,
             conflict: None,
             time_limit,
             server_table: None,
@@ -92,16 +90,8 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if let OuterOwner::Ours(_) = &outer_owner {
             joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
         }
-        let mut start = Self {
-            joined,
-            spec,
-            once,
-            names,
-            is_advanced: false,
-            checked: 0,
-            has_rows: false,
-            missing: HashSet::new(),
-        };
+        joined.fence_table = needs.fence.then(|| names.fence.clone());
+        let mut start = Self { joined, spec, once, names, is_advanced: false, checked: 0, has_rows: false };
         if DB::LOCKS_GAPS && !spec.unfenced {
             start.has_rows = tokio::select! {
                 biased;
@@ -113,7 +103,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     /// Creates the fence rows that this process has not seen yet, outside the caller's transaction.
-    /// Returns the value for `has_rows`.
+    /// Returns whether all rows are expected to exist now.
     async fn create_rows(&mut self) -> Result<bool, Error> {
         let Some(pool) = self.joined.pool.clone() else { return Ok(false) };
         let mut rows = self.all_rows();
@@ -121,21 +111,18 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if rows.is_empty() {
             return Ok(true);
         }
-        let remaining = self.joined.hold.remaining();
-        let creation = DB::create_ahead(&mut self.joined.connection, &pool, rows.clone(), remaining).await;
-        let has_rows = match creation.map_err(|error| self.joined.to_error(error))? {
-            Creation::Done { left_out } => {
-                self.missing = left_out;
-                true
+        let (has_floor, remaining) = (self.joined.state.knows_floor(&rows[0]), self.joined.hold.remaining());
+        let creation =
+            DB::create_ahead(&mut self.joined.connection, &pool, rows.clone(), has_floor, remaining).await;
+        let creation = creation.map_err(|error| self.joined.to_error(error))?;
+        // After `Impossible`, the call creates the rows itself, and later calls need not ask again.
+        if creation != Creation::Failed {
+            self.joined.state.remember_floor(&rows[0]);
+            for row in &rows {
+                self.joined.state.remember_row(row);
             }
-            // The call creates the rows itself, and later calls need not ask again.
-            Creation::Impossible => false,
-            Creation::Failed => return Ok(false),
-        };
-        for row in rows.iter().filter(|row| !self.missing.contains(&row.key)) {
-            self.joined.state.remember_row(row);
         }
-        Ok(has_rows)
+        Ok(creation == Creation::Done)
     }
 
     /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
@@ -188,13 +175,9 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     fn all_rows(&self) -> Vec<Row> {
-        let row = |part: &Arc<Hold>| {
-            let row = Row::new(part, Uuid::new_v4(), self.names.fence.clone());
-            Row {
-                server_table: self.joined.server_table.clone(),
-                is_missing: self.missing.contains(&row.key),
-                ..row
-            }
+        let row = |part: &Arc<Hold>| Row {
+            server_table: self.joined.server_table.clone(),
+            ..Row::new(part, Uuid::new_v4(), self.names.fence.clone())
         };
         self.joined.hold.parts().iter().map(row).collect()
     }
@@ -235,9 +218,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Continues under a new grant of the same paths.
     pub(crate) fn continue_with(&mut self, hold: &Arc<Hold>) {
         debug_assert!(!self.is_advanced);
-        if !Arc::ptr_eq(&self.joined.hold, hold) {
-            self.missing.clear();
-        }
         self.joined.hold = hold.clone();
         self.checked = 0;
     }
@@ -247,7 +227,7 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         Some((self.joined.connection(), self.once.clone()?))
     }
 
-    /// Cleans up after `error`, where dropping `self` is not enough. That would only queue a rollback to the
+    /// Cleans up after `error`. Dropping `self` would only queue a rollback to the
     /// savepoint, which fails if the transaction has ended. On PostgreSQL, the savepoints of many calls that
     /// got `Busy` would pile up.
     pub(crate) async fn give_up(mut self, error: &Error) {

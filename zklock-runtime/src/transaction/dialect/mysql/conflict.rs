@@ -1,7 +1,5 @@
 //! The statements that recognize and replace a transaction which `InnoDB` has rolled back after a conflict.
 
-use std::fmt::Write;
-
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, mysql::MySqlTransactionManager, raw_sql};
 use sqlx_core::transaction::TransactionManager;
 
@@ -13,8 +11,8 @@ pub(super) const SAVE_LAST_ERROR: &str = "GET DIAGNOSTICS @zklock_conditions = N
     GET DIAGNOSTICS CONDITION 1 @zklock_first = MYSQL_ERRNO; \
     GET DIAGNOSTICS CONDITION @zklock_conditions @zklock_last = MYSQL_ERRNO; ";
 
-/// A savepoint that exists only in a read-only transaction which began directly after a conflict. It
-/// therefore proves that the connection has written nothing since that conflict.
+/// A savepoint that exists only in the read-only transaction of [`replace_transaction`]. It therefore proves
+/// that the connection has written nothing since, and that `@zklock_conflict` is current.
 const AFTER_CONFLICT: &str = "zklock_conflict";
 
 const CODES: [(Conflict, u16); 2] =
@@ -43,25 +41,29 @@ async fn select(connection: &mut MySqlConnection, first: &str, code: &str) -> sq
 
 pub(super) async fn replace_transaction(
     connection: &mut MySqlConnection,
+    conflict: Conflict,
     savepoint: Option<&str>,
-) -> sqlx::Result<Option<Conflict>> {
-    let conflict = last(connection).await?;
+) -> sqlx::Result<()> {
     // sqlx would return the connection to its pool without ending the new transaction.
     if MySqlTransactionManager::get_transaction_depth(connection) == 0 {
-        return Ok(conflict);
+        return Ok(());
     }
-    // Without the ROLLBACK, START TRANSACTION would commit what the body has since written with
-    // `autocommit = 0`. At READ COMMITTED, a later read of the fence row is current and takes no lock.
-    let mut text = String::from(
-        "ROLLBACK AND NO CHAIN NO RELEASE; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
-         START TRANSACTION READ ONLY",
+    let code = CODES.iter().find(|(other, _)| *other == conflict).map_or(0, |(_, code)| *code);
+    let savepoint = savepoint.map(|name| format!("; SAVEPOINT {name}")).unwrap_or_default();
+    // At READ COMMITTED, a later read of the fence row is current and takes no lock.
+    let begin = format!(
+        "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; START TRANSACTION READ ONLY; \
+         SET @zklock_conflict = {code}; SAVEPOINT {AFTER_CONFLICT}{savepoint}"
     );
-    // Writing to a `String` cannot fail.
-    if let Some((_, code)) = CODES.iter().find(|(other, _)| Some(*other) == conflict) {
-        let _ = write!(text, "; SET @zklock_conflict = {code}; SAVEPOINT {AFTER_CONFLICT}");
+    // Without a confirmed conflict, an open transaction may have writes of the application. This function
+    // then rolls back only an earlier replacement, and SET TRANSACTION fails in any other transaction.
+    let check =
+        if conflict.is_confirmed() { String::new() } else { format!("RELEASE SAVEPOINT {AFTER_CONFLICT}; ") };
+    let text = format!("{check}ROLLBACK AND NO CHAIN NO RELEASE; {begin}");
+    match raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await {
+        Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => {
+            raw_sql(AssertSqlSafe(begin)).execute(connection).await.map(drop)
+        }
+        begun => begun.map(drop),
     }
-    if let Some(savepoint) = savepoint {
-        let _ = write!(text, "; SAVEPOINT {savepoint}");
-    }
-    raw_sql(AssertSqlSafe(text)).execute(connection).await.map(|_| conflict)
 }

@@ -200,15 +200,16 @@ impl Driver for MySql {
         Ok(true)
     }
 
-    async fn last_conflict(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
-        conflict::last(connection).await
+    async fn last_conflict(connection: &mut MySqlConnection) -> sqlx::Result<Conflict> {
+        Ok(conflict::last(connection).await?.unwrap_or(Conflict::Unconfirmed))
     }
 
     async fn replace_transaction(
         connection: &mut MySqlConnection,
+        conflict: Conflict,
         savepoint: Option<&str>,
-    ) -> sqlx::Result<Option<Conflict>> {
-        conflict::replace_transaction(connection, savepoint).await
+    ) -> sqlx::Result<()> {
+        conflict::replace_transaction(connection, conflict, savepoint).await
     }
 
     async fn plain_rollback(connection: &mut MySqlConnection) -> sqlx::Result<()> {

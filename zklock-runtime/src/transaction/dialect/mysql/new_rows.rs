@@ -7,9 +7,6 @@
 //! A joined call therefore commits its new rows on a second connection, as a call with its own
 //! transaction does before BEGIN. If that is impossible, the call inserts a [`placeholder`] in its
 //! caller's transaction before it reads the row.
-//!
-//! The rows of the memory store are always inserted in that way. Tests use that store on a service's
-//! database, and a row that outlived a test's rollback would fail the service with `ForeignFence`.
 
 use std::{collections::HashSet, fmt::Write, sync::Arc, time::Duration};
 
@@ -22,12 +19,12 @@ use super::{
     settings::locks_gaps,
     snapshot::MARKER,
 };
+use crate::error::code::my;
 use crate::transaction::{
-    fence::{CLOSED, FenceTable, Row, list::ROWS_PER_MESSAGE},
+    fence::{CLOSED, FenceTable, Row, list::ROWS_PER_MESSAGE, unused},
     row_wait::Creation,
     second_connection::{self, IfPoolIsFull},
 };
-use crate::{error::code::my, token::Ensemble};
 
 /// Commits the missing `rows` on a second connection from `pool`, if that pool leads to the database of
 /// `connection`. The statement on `connection` reads no table, so it takes no snapshot.
@@ -35,6 +32,7 @@ pub(super) async fn create_ahead(
     connection: &mut MySqlConnection,
     pool: &MySqlPool,
     rows: Vec<Row>,
+    has_floor: bool,
     remaining: Option<Duration>,
 ) -> sqlx::Result<Creation> {
     let read = |variable| {
@@ -48,8 +46,10 @@ pub(super) async fn create_ahead(
         settings => settings?,
     };
     let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
-    // Without gap locks, the second connection only spares the transaction a lock on the floor row.
-    let if_full = if settings.try_get_unchecked(1)? { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp };
+    // A transaction that locks no gaps can insert its rows without blocking another path. It must not insert
+    // the floor row, for which every other new path would wait.
+    let is_needed = settings.try_get_unchecked(1)? || !has_floor;
+    let if_full = if is_needed { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp };
     let job = Arc::new((settings.try_get_unchecked::<Vec<u8>, _>(0)?, rows));
     let created = second_connection::run(pool, if_full, remaining, move |second| {
         let job = job.clone();
@@ -63,7 +63,6 @@ async fn commit_missing(
     location: &[u8],
     rows: &[Row],
 ) -> sqlx::Result<Creation> {
-    let mut left_out = HashSet::new();
     for rows in rows.chunks(ROWS_PER_MESSAGE) {
         let Row { table, floor, ensemble, server_table, .. } = &rows[0];
         let keys = rows.iter().map(|row| &row.key).chain([floor]);
@@ -79,17 +78,12 @@ async fn commit_missing(
         }
         if !found.contains(floor.as_bytes()) {
             MySql::create_floor(connection, table, floor, ensemble).await?;
-            // The connection may have `autocommit = 0`.
-            raw_sql(COMMIT).execute(&mut *connection).await?;
-        }
-        if *ensemble == Ensemble::MEMORY.to_bytes() {
-            left_out.extend(missing.iter().map(|row| row.key.clone()));
-            continue;
         }
         // A new row starts with the token of the store's floor row. A holder whose token is not
         // higher must leave no row behind. After the locks have moved to another store, that row
         // would shut out the new store's holders.
-        let insert = |row: &&Row| insert_row(row, &format!("floor.token < {}", Hex(&row.token)));
+        let insert =
+            |row: &&Row| insert_row(row, unused::WRITER, &format!("floor.token < {}", Hex(&row.token)));
         let inserts: Vec<_> =
             missing.iter().map(|row| format!("{NO_SNAPSHOT_CHECK}{}", insert(row))).collect();
         let text = format!("START TRANSACTION; {}; {COMMIT}", inserts.join("; "));
@@ -98,7 +92,7 @@ async fn commit_missing(
             return Ok(Creation::Failed);
         }
     }
-    Ok(Creation::Done { left_out })
+    Ok(Creation::Done)
 }
 
 /// Ends a transaction, whatever the session's `completion_type` is.

@@ -38,9 +38,10 @@ impl RowLocks for MySql {
         connection: &mut MySqlConnection,
         pool: &MySqlPool,
         rows: Vec<Row>,
+        has_floor: bool,
         remaining: Option<Duration>,
     ) -> sqlx::Result<Creation> {
-        new_rows::create_ahead(connection, pool, rows, remaining).await
+        new_rows::create_ahead(connection, pool, rows, has_floor, remaining).await
     }
 
     async fn lock_or_create(
@@ -131,10 +132,10 @@ async fn lock_some(
 }
 
 /// Returns the statement that inserts `row` if it is missing. MySQL cannot limit an INSERT, so there the
-/// statement does nothing if it has a `limit` and could have to wait.
+/// statement does nothing if it has a `limit`.
 fn insert(prefix: &str, row: &Row, limit: Option<Duration>) -> String {
     let insert = new_rows::placeholder(row);
-    if limit.is_some() && !row.is_missing {
+    if limit.is_some() {
         format!("{prefix}/*M! {insert} */ /*!50708 DO 0 */")
     } else {
         format!("{prefix}{insert}")
