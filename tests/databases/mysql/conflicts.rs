@@ -37,7 +37,8 @@ impl Shop {
     async fn open(setup: &str) -> Result<Self> {
         let url = database().await?;
         let tables = "CREATE TABLE items (sold int); INSERT INTO items VALUES (0); CREATE TABLE log (n int)";
-        sql(&url, tables).await?;
+        // A transaction cannot use a table that is newer than its snapshot.
+        sql(&url, &format!("{tables}; {}", zklock::fence_table_sql::<MySql>())).await?;
         let pool = pool_of(5, &url, &format!("SET innodb_snapshot_isolation = ON; {setup}")).await?;
         let outcomes = Outcomes::default();
         let locks =

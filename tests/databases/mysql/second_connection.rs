@@ -61,12 +61,13 @@ mod mariadb {
     #[tokio::test]
     async fn read_committed_opens_no_connection_beside_a_full_pool() -> Result<()> {
         let (url, pool, locks) = open(1, "DO 0").await?;
-        // The first new path must not create the floor row in its transaction, so it is an exception.
-        assert!(at_read_committed(&url, &locks, "/first").await?);
         assert!(!at_read_committed(&url, &locks, "/a").await?);
         assert!(is_created_ahead(&url, &locks, "/b", &mut *pool.begin().await?).await?);
         raw_sql("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").execute(&pool).await?;
         assert!(!is_created_ahead(&url, &locks, "/c", &mut *pool.begin().await?).await?);
+        // The first path of a store is an exception, because all other paths would wait for its floor row.
+        let new_store = patient("memory:").pool(pool.clone()).await?;
+        assert!(is_created_ahead(&url, &new_store, "/d", &mut *pool.begin().await?).await?);
         Ok(())
     }
 
