@@ -13,6 +13,7 @@ pub(crate) const LONG: Duration = Duration::from_mins(5);
 
 /// One transaction, which locks each of `orders` in turn and adds an entry to it.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub(crate) struct Request {
     pub(crate) orders: Vec<i64>,
     /// The idempotency key, which also names the path of an enclosing call.

@@ -241,8 +241,13 @@ async fn g12_a_conflict_in_a_nested_call_hides_no_write_that_has_survived() -> R
 #[tokio::test]
 async fn after_a_conflict_the_caller_can_roll_back_but_cannot_write() -> Result<()> {
     // The failed rollback to a savepoint of the body overwrites the connection's last error.
-    let in_savepoint = &["SAVEPOINT own", SELL, "ROLLBACK TO SAVEPOINT own"][..];
-    for (setup, steps) in [("DO 0", in_savepoint), ("DO 0", &[SELL]), ("SET autocommit = 0", &[SELL])] {
+    let in_savepoint = &["SAVEPOINT own", READ, SELL, "ROLLBACK TO SAVEPOINT own"][..];
+    for (setup, steps) in [
+        ("DO 0", in_savepoint),
+        ("DO 0", &[SELL]),
+        ("SET autocommit = 0", &[SELL]),
+        ("SET autocommit = 0", in_savepoint),
+    ] {
         let shop = Shop::open(setup).await?;
         let mut connection = shop.pool.acquire().await?;
         for (inner, goes_on) in
@@ -267,7 +272,7 @@ async fn after_a_conflict_the_caller_can_roll_back_but_cannot_write() -> Result<
 async fn g12_the_caller_cannot_commit_after_a_body_has_removed_its_savepoint() -> Result<()> {
     for setup in ["DO 0", "SET autocommit = 0"] {
         let shop = Shop::open(setup).await?;
-        for step in ["TRUNCATE items", "ROLLBACK TO SAVEPOINT earlier"] {
+        for step in ["TRUNCATE items", "ROLLBACK", "ROLLBACK TO SAVEPOINT earlier"] {
             let mut tx = shop.pool.begin().await?;
             shop.run(&[LOG, "SAVEPOINT earlier"], &mut tx).await?;
             shop.call(Inner::Connection, &[step, LOG], &mut tx).await.unwrap_err();
@@ -280,10 +285,12 @@ async fn g12_the_caller_cannot_commit_after_a_body_has_removed_its_savepoint() -
 #[tokio::test]
 async fn g12_a_stale_read_that_the_body_has_committed_is_not_retryable() -> Result<()> {
     let shop = Shop::open("DO 0").await?;
-    let mut tx = shop.pool.begin().await?;
-    shop.fall_behind(0..1, &mut tx).await?;
-    let error =
-        shop.call(Inner::Connection, &[READ, LOG, "COMMIT", "BEGIN", READ, SELL], &mut tx).await.unwrap_err();
-    assert!(!zklock::is_retryable(&*error), "{error}");
+    for steps in [&[READ, LOG, "COMMIT", "BEGIN", READ, SELL][..], &[READ, SELL, LOG]] {
+        let mut tx = shop.pool.begin().await?;
+        shop.fall_behind(0..1, &mut tx).await?;
+        let error = shop.call(Inner::Connection, steps, &mut tx).await.unwrap_err();
+        assert!(!zklock::is_retryable(&*error), "{steps:?}: {error}");
+        assert!(tx.commit().await.is_err(), "{steps:?}");
+    }
     Ok(())
 }

@@ -111,17 +111,24 @@ mod mariadb {
         let other = patient("memory:").pool(pool.clone()).await?;
         assert!(is_created_ahead(&url, &service, "/adopted", &mut *pool.begin().await?).await?);
         other.adopt_fence(&pool, Some(&LockPath::new("/adopted")?)).await?;
+        assert!(is_created_ahead(&url, &other, "/kept", &mut *pool.begin().await?).await?);
+        other.adopt_fence(&pool, Some(&LockPath::new("/kept")?)).await?;
         let mut tx = pool.begin().await?;
         assert!(is_created_ahead(&url, &other, "/written", &mut tx).await?);
         tx.commit().await?;
-        for path in ["/adopted", "/written"] {
+        for path in ["/adopted", "/kept", "/written"] {
             let own = service.mutex(path).transaction(nothing).await;
             let joined = service.mutex(path).until_commit(&mut pool.begin().await?).await.map(drop);
             for result in [own, joined] {
                 assert!(matches!(result, Err(Error::ForeignFence { .. })), "{path}: {result:?}");
             }
         }
-        Ok(())
+        // After a move of all locks, the old store must not even delete an unused row.
+        other.adopt_fence(&pool, None).await?;
+        assert!(is_created_ahead(&url, &other, "/unused", &mut *pool.begin().await?).await?);
+        let refused = service.mutex("/unused").transaction(nothing).await;
+        assert!(matches!(refused, Err(Error::ForeignFence { .. })), "{refused:?}");
+        Ok(other.mutex("/unused").transaction(nothing).await?)
     }
 
     async fn nothing(tx: &mut MySqlConnection) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use uuid::Uuid;
 
 use super::{
-    database::{CommitOutcome, Database},
+    database::{CommitOutcome, Conflict, Database},
     fence::Row,
     rollback,
     savepoint::{SavepointState, probe_savepoint_with_retries},
@@ -20,8 +20,7 @@ use crate::hold::Hold;
 /// call this before any statement that would overwrite the body's last error.
 pub(super) async fn roll_back_or_replace<DB: Database>(connection: &mut DB::Connection, savepoint: &str) {
     if probe_savepoint_with_retries::<DB>(connection, savepoint).await == SavepointState::Gone
-        && let Ok(conflict) = DB::last_conflict(connection).await
-        && conflict.is_confirmed()
+        && let Ok(Some(conflict)) = DB::last_conflict(connection).await
     {
         // After an error, the rollback that follows finds no conflict, and the outcome is unknown.
         let _ = DB::replace_transaction(connection, conflict, None).await;
@@ -38,9 +37,35 @@ pub(super) fn time_limit<DB: Database>(hold: &Arc<Hold>) -> Duration {
     hold.remaining().map_or(LONGEST, |left| (left / 4).clamp(rollback::TIMEOUT, LONGEST))
 }
 
+/// Lets the caller of a joined call roll back after a conflict has removed the call's `savepoint`. Returns that
+/// conflict if the row in `fence_table` proves that the body had not committed before.
+///
+/// sqlx is going to roll back to `savepoint`, so the replacement gets a savepoint of that name. Without one, the
+/// caller's next statement fails. That is intended if the body has committed, because that statement may be COMMIT.
+pub(super) async fn allow_rollback<DB: Database>(
+    connection: &mut DB::Connection,
+    savepoint: &str,
+    hold: &Arc<Hold>,
+    fence_table: Option<Arc<str>>,
+) -> Option<Conflict> {
+    let conflict = DB::last_conflict(connection).await.ok()??;
+    let is_rolled_back = match fence_table.clone() {
+        Some(table) => {
+            // With `autocommit = 0`, the read would otherwise begin a transaction, which is never replaced.
+            DB::replace_transaction(connection, conflict, None).await.ok()?;
+            is_fence_undone::<DB>(connection, hold, table).await
+        }
+        None => conflict.is_confirmed(),
+    };
+    if is_rolled_back {
+        DB::replace_transaction(connection, conflict, Some(savepoint)).await.ok()?;
+    }
+    (is_rolled_back && fence_table.is_some()).then_some(conflict)
+}
+
 /// Returns whether the fence row lacks the token that a joined call under `hold` has written to it. The body
 /// has then not committed the transaction by itself. The rollback may also have removed a new row.
-pub(super) async fn is_fence_undone<DB: Database>(
+async fn is_fence_undone<DB: Database>(
     connection: &mut DB::Connection,
     hold: &Arc<Hold>,
     table: Arc<str>,
@@ -66,6 +91,6 @@ pub(crate) async fn roll_back_and_detect(
     use super::{database::Driver, tables::TABLE};
 
     probe_savepoint_with_retries::<MySql>(connection, savepoint).await == SavepointState::Gone
-        && MySql::last_conflict(connection).await.is_ok_and(super::Conflict::is_confirmed)
+        && matches!(MySql::last_conflict(connection).await, Ok(Some(conflict)) if conflict.is_confirmed())
         && is_fence_undone::<MySql>(connection, hold, TABLE.into()).await
 }

@@ -34,8 +34,7 @@ pub enum Conflict {
     Deadlock,
     /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
     RowChanged,
-    /// The connection's last error shows no conflict, so the body may have written since. This also applies
-    /// if writes to a non-transactional table have survived.
+    /// The last statement was a failed rollback to a savepoint, whose error has overwritten the cause.
     Unconfirmed,
 }
 
@@ -248,10 +247,10 @@ pub trait Driver: sqlx::Database {
         async { Ok(true) }
     }
 
-    /// Returns the conflict that has ended the transaction. Call this only after `return_to` has found a
-    /// savepoint gone.
-    fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Conflict> {
-        async { Ok(Conflict::Unconfirmed) }
+    /// Returns the conflict that has ended the transaction, or `None` if the connection may have written since.
+    /// Call this only after `return_to` has found a savepoint gone.
+    fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Conflict>> {
+        async { Ok(None) }
     }
 
     /// Begins a read-only transaction with the given savepoint, in place of one that has ended. While that

@@ -233,7 +233,7 @@ impl<'a, DB: Database> Tx<'a, DB> {
     /// already rolled back the whole transaction, if there was one.
     pub(crate) async fn rollback_after_body(mut self) -> (bool, Option<Conflict>) {
         if let Inner::Joined(joined) = &mut self.0 {
-            return (joined.undo().await, joined.conflict);
+            return joined.undo_after_error().await;
         }
         let running = self.running().cloned();
         (self.rollback().await, running.and_then(|running| running.conflict()))

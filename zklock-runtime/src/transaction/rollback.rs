@@ -136,7 +136,7 @@ impl<DB: Database> OwnTransaction<DB> {
                         SavepointState::Intact if DB::has_undone_all(connection).await? => {
                             *phase = Phase::Certain;
                         }
-                        SavepointState::Gone if DB::ENDS_ON_CONFLICT && running.conflict().is_none() => {
+                        SavepointState::Gone if running.conflict().is_none() => {
                             running.set_conflict(conflict(connection, running).await);
                         }
                         _ => {}
@@ -163,7 +163,7 @@ impl<DB: Database> OwnTransaction<DB> {
 /// Returns why the transaction was rolled back, or `None` if the body may have committed it instead.
 async fn conflict<DB: Database>(connection: &mut DB::Connection, running: &Running<DB>) -> Option<Conflict> {
     let row = running.rows().next()?;
-    let conflict = DB::last_conflict(connection).await.ok()?;
+    let conflict = DB::last_conflict(connection).await.ok()??;
     let stored = DB::read_row(connection, &row.table, &row.key).await.ok()??;
     (row.commit_outcome(&stored) == CommitOutcome::NotCommitted).then_some(conflict)
 }

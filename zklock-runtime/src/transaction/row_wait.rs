@@ -82,7 +82,7 @@ pub trait RowLocks: Driver {
 
     /// Creates the missing `rows` of a joined call outside the transaction on `connection`. The call's
     /// lock times out after `remaining`, and `pool` probably leads to the same database. `has_floor` says
-    /// that the floor row is known to exist.
+    /// that no second connection is needed for the floor row.
     fn create_ahead(
         _connection: &mut Self::Connection,
         _pool: &Pool<Self>,

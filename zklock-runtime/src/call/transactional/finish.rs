@@ -55,7 +55,8 @@ async fn roll_back<R, DB: Database>(
     let stale_read = if is_stale { tx.undo_and_check_reads().await } else { None };
     let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
     let is_skipped = tx.claim().is_some_and(|claim| matches!(claim.state, State::Skipped));
-    let (mut is_undone, conflict) = tx.rollback_after_body().await;
+    let (mut is_undone, conflict) =
+        if value.is_ok() { tx.rollback_after_body().await } else { (tx.rollback().await, None) };
     is_undone |= is_skipped;
     // Report a stale read instead of the body's own error, which the outdated data may have caused. If the
     // database had already rolled back, the body's error explains why.

@@ -14,7 +14,7 @@
 //! all deleted rows. Every new row starts with that token, so deleting the row of a path does not
 //! let a stale holder of the path commit.
 //!
-//! `sweep` deletes unused rows and raises the floor to their tokens. `adopt` moves rows to another
+//! `sweep` deletes old rows and raises the floor to their tokens. `adopt` moves rows to another
 //! ensemble, `list` handles many rows at once, `local` knows which pools reach the lock tables,
 //! `unused` removes the rows that another ensemble has created but never written, and `table`
 //! declares the statements that each dialect provides.

@@ -55,10 +55,8 @@ pub(crate) struct Joined<'a, DB: Database> {
     /// The claim on the `once` key, if the call has one. Its record commits with the outer
     /// transaction.
     pub(crate) claim: Option<Claim>,
-    /// The name of the fence table, if the call is fenced.
+    /// The name of the fence table, once a fenced call is ready to run its body.
     fence_table: Option<Arc<str>>,
-    /// Set by `undo` if the outer transaction had already been rolled back.
-    pub(super) conflict: Option<Conflict>,
     /// How long the rollback waits for the connection to respond.
     time_limit: Duration,
     /// The value of [`Row::server_table`] for the fence rows that this call creates.
@@ -333,9 +331,6 @@ impl<'a, DB: Database> Joined<'a, DB> {
             state = probe_savepoint::<DB>(&mut self.connection, &savepoint, failed) => state,
             _ = session::over(&hold) => SavepointState::Unknown,
         };
-        if state == SavepointState::Gone {
-            self.undo_after_end().await;
-        }
         Err(match (state, error) {
             (SavepointState::Intact, error) => undone::<DB>(&mut self.connection, &hold, error).await,
             (SavepointState::Unknown, IgnoredFailure::Error(error)) => interrupted(&hold, error),
@@ -361,8 +356,25 @@ impl<'a, DB: Database> Joined<'a, DB> {
     /// A statement that is still running is not cancelled, because the connection belongs to the
     /// caller.
     pub(crate) async fn undo(&mut self) -> bool {
-        let (savepoint, time_limit) =
-            (self.savepoint(), self.time_limit.max(conflict::time_limit::<DB>(&self.hold)));
+        self.undo_within(self.time_limit).await.0
+    }
+
+    /// Does the same as [`undo`](Self::undo) after an error that may be a conflict, and also returns the conflict
+    /// that has rolled back the outer transaction, if there was one.
+    pub(super) async fn undo_after_error(&mut self) -> (bool, Option<Conflict>) {
+        let (is_undone, state) =
+            self.undo_within(self.time_limit.max(conflict::time_limit::<DB>(&self.hold))).await;
+        if !DB::ENDS_ON_CONFLICT || state != SavepointState::Gone {
+            return (is_undone, None);
+        }
+        let (savepoint, table) = (self.savepoint(), self.fence_table.clone());
+        let replace =
+            Box::pin(conflict::allow_rollback::<DB>(&mut self.connection, &savepoint, &self.hold, table));
+        (false, tokio::time::timeout(session::RESTORE_TIMEOUT, replace).await.unwrap_or(None))
+    }
+
+    async fn undo_within(&mut self, time_limit: Duration) -> (bool, SavepointState) {
+        let savepoint = self.savepoint();
         let (mut state, mut is_undone) = (SavepointState::Unknown, false);
         let undo = async {
             let levels = self.levels().await?.min(1);
@@ -379,34 +391,7 @@ impl<'a, DB: Database> Joined<'a, DB> {
         };
         // Once `is_undone` is set, a later error or timeout does not change the result.
         let _ = tokio::time::timeout(time_limit, undo).await;
-        if DB::ENDS_ON_CONFLICT && state == SavepointState::Gone {
-            let replace = Box::pin(self.replace_transaction(&savepoint));
-            self.conflict = tokio::time::timeout(session::RESTORE_TIMEOUT, replace).await.unwrap_or(None);
-        }
-        is_undone
-    }
-
-    /// Lets the caller roll back a transaction whose end the server has just reported.
-    async fn undo_after_end(&mut self) {
-        if DB::ENDS_ON_CONFLICT {
-            self.time_limit = session::RESTORE_TIMEOUT;
-            self.undo().await;
-        }
-    }
-
-    /// Replaces the outer transaction if it was rolled back, and returns the cause. The new transaction gets
-    /// this call's `savepoint`, so that the rollback which `Drop` queues does not fail. If the body has committed
-    /// instead, as DDL does, that failure is what keeps the caller's commit from reporting success.
-    async fn replace_transaction(&mut self, savepoint: &str) -> Option<Conflict> {
-        let conflict = DB::last_conflict(&mut self.connection).await.ok()?;
-        let is_undone = match self.fence_table.clone() {
-            Some(table) => conflict::is_fence_undone::<DB>(&mut self.connection, &self.hold, table).await,
-            None => false,
-        };
-        if is_undone || conflict.is_confirmed() {
-            DB::replace_transaction(&mut self.connection, conflict, Some(savepoint)).await.ok()?;
-        }
-        is_undone.then_some(conflict)
+        (is_undone, state)
     }
 
     /// Releases the savepoint, which makes this call's writes part of the outer transaction.

@@ -64,7 +64,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             stale_since: None,
             claim: None,
             fence_table: None,
-            conflict: None,
             time_limit,
             server_table: None,
             state: states.of_joined(pool.as_ref()),
@@ -90,7 +89,6 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if let OuterOwner::Ours(_) = &outer_owner {
             joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
         }
-        joined.fence_table = needs.fence.then(|| names.fence.clone());
         let mut start = Self { joined, spec, once, names, is_advanced: false, checked: 0, has_rows: false };
         if DB::LOCKS_GAPS && !spec.unfenced {
             start.has_rows = tokio::select! {
@@ -233,14 +231,21 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     pub(crate) async fn give_up(mut self, error: &Error) {
         match error {
             Error::Busy { .. } => _ = self.joined.undo().await,
-            Error::TransactionEnded { .. } => self.joined.undo_after_end().await,
+            Error::TransactionEnded { .. } => {
+                // The server has just replied, so no statement is blocking the connection.
+                self.joined.time_limit = session::RESTORE_TIMEOUT;
+                self.joined.undo_after_error().await;
+            }
             _ => {}
         }
     }
 
     /// Advances the fence rows, and claims the `once` key.
     pub(crate) async fn finish(mut self) -> Result<Joined<'a, DB>, Error> {
-        let Err(error) = self.advance_and_claim().await else { return Ok(self.joined) };
+        let Err(error) = self.advance_and_claim().await else {
+            self.joined.fence_table = (!self.spec.unfenced).then_some(self.names.fence);
+            return Ok(self.joined);
+        };
         self.give_up(&error).await;
         Err(error)
     }

@@ -15,18 +15,22 @@ pub(super) const SAVE_LAST_ERROR: &str = "GET DIAGNOSTICS @zklock_conditions = N
 /// that the connection has written nothing since, and that `@zklock_conflict` is current.
 const AFTER_CONFLICT: &str = "zklock_conflict";
 
-const CODES: [(Conflict, u16); 2] =
-    [(Conflict::Deadlock, my::DEADLOCK), (Conflict::RowChanged, my::RECORD_CHANGED)];
+const CODES: [(Conflict, u16); 3] = [
+    (Conflict::Deadlock, my::DEADLOCK),
+    (Conflict::RowChanged, my::RECORD_CHANGED),
+    (Conflict::Unconfirmed, my::DOES_NOT_EXIST),
+];
 
 pub(super) async fn last(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
     // MariaDB can list the error twice. Any other condition could be the warning that writes to a
     // non-transactional table have survived.
     let saved = "IF(@zklock_conditions IN (1, 2) AND @zklock_first = @zklock_last, @zklock_first, NULL)";
-    if let Some(conflict) = select(connection, "", saved).await? {
-        return Ok(Some(conflict));
+    let saved = select(connection, "", saved).await?;
+    if saved.is_some_and(Conflict::is_confirmed) {
+        return Ok(saved);
     }
     match select(connection, &format!("ROLLBACK TO SAVEPOINT {AFTER_CONFLICT}; "), "@zklock_conflict").await {
-        Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => Ok(None),
+        Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => Ok(saved),
         earlier => earlier,
     }
 }
@@ -64,6 +68,6 @@ pub(super) async fn replace_transaction(
         Err(error) if my::number(&error) == Some(my::DOES_NOT_EXIST) => {
             raw_sql(AssertSqlSafe(begin)).execute(connection).await.map(drop)
         }
-        begun => begun.map(drop),
+        sent => sent.map(drop),
     }
 }

@@ -255,6 +255,13 @@ impl FenceTable for MySql {
         let (floor, ensemble, prefix) = (Hex(floor.as_bytes()), Hex(ensemble), Hex(FLOOR.as_bytes()));
         let foreign = format!("f.ensemble <> {ensemble} AND LEFT(f.path, {}) <> {prefix}", FLOOR.len());
         let keys = if let Some(key) = key {
+            // The row may already belong to this store. No other store may delete it from now on.
+            let keep = format!(
+                "{NO_SNAPSHOT_CHECK}UPDATE zklock_fence SET writer = '' WHERE path = {} AND writer = '{}'",
+                Hex(key.as_bytes()),
+                unused::WRITER,
+            );
+            reply(connection, keep).await?;
             vec![key.as_bytes().to_vec()]
         } else {
             let text = format!("{SETTINGS}; SELECT f.path FROM zklock_fence f WHERE {foreign}");

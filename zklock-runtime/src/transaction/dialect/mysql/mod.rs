@@ -200,8 +200,8 @@ impl Driver for MySql {
         Ok(true)
     }
 
-    async fn last_conflict(connection: &mut MySqlConnection) -> sqlx::Result<Conflict> {
-        Ok(conflict::last(connection).await?.unwrap_or(Conflict::Unconfirmed))
+    async fn last_conflict(connection: &mut MySqlConnection) -> sqlx::Result<Option<Conflict>> {
+        conflict::last(connection).await
     }
 
     async fn replace_transaction(
