@@ -240,14 +240,7 @@ async fn g12_a_conflict_in_a_nested_call_hides_no_write_that_has_survived() -> R
 
 #[tokio::test]
 async fn after_a_conflict_the_caller_can_roll_back_but_cannot_write() -> Result<()> {
-    // The failed rollback to a savepoint of the body overwrites the connection's last error.
-    let in_savepoint = &["SAVEPOINT own", READ, SELL, "ROLLBACK TO SAVEPOINT own"][..];
-    for (setup, steps) in [
-        ("DO 0", in_savepoint),
-        ("DO 0", &[SELL]),
-        ("SET autocommit = 0", &[SELL]),
-        ("SET autocommit = 0", in_savepoint),
-    ] {
+    for setup in ["DO 0", "SET autocommit = 0"] {
         let shop = Shop::open(setup).await?;
         let mut connection = shop.pool.acquire().await?;
         for (inner, goes_on) in
@@ -255,7 +248,7 @@ async fn after_a_conflict_the_caller_can_roll_back_but_cannot_write() -> Result<
         {
             let mut tx = connection.begin().await?;
             shop.fall_behind(0..1, &mut tx).await?;
-            let error = shop.call(inner, steps, &mut tx).await.unwrap_err();
+            let error = shop.call(inner, &[SELL], &mut tx).await.unwrap_err();
             assert!(zklock::is_retryable(&*error), "{error}");
             if goes_on {
                 shop.run(&[LOG, LOG], &mut tx).await.unwrap_err();
@@ -291,6 +284,22 @@ async fn g12_a_stale_read_that_the_body_has_committed_is_not_retryable() -> Resu
         let error = shop.call(Inner::Connection, steps, &mut tx).await.unwrap_err();
         assert!(!zklock::is_retryable(&*error), "{steps:?}: {error}");
         assert!(tx.commit().await.is_err(), "{steps:?}");
+    }
+    Ok(())
+}
+
+/// A failed rollback to a savepoint overwrites the connection's last error, so zklock can prove nothing.
+#[tokio::test]
+async fn g12_a_conflict_in_a_savepoint_keeps_the_error_of_the_body_and_allows_no_commit() -> Result<()> {
+    let shop = Shop::open("DO 0").await?;
+    let in_savepoint = &["SAVEPOINT own", READ, SELL, "ROLLBACK TO SAVEPOINT own"][..];
+    for (inner, steps) in [(Inner::Connection, in_savepoint), (Inner::Transaction, &[SELL, LOG])] {
+        let mut tx = shop.pool.begin().await?;
+        shop.fall_behind(0..1, &mut tx).await?;
+        let error = shop.call(inner, steps, &mut tx).await.unwrap_err();
+        assert!(error.is::<zklock::sqlx::Error>(), "{inner:?}: {error}");
+        assert!(shop.outcomes.take().contains(&"unknown".to_owned()), "{inner:?}");
+        assert!(tx.commit().await.is_err(), "{inner:?}");
     }
     Ok(())
 }

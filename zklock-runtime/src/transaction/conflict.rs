@@ -41,7 +41,7 @@ pub(super) fn time_limit<DB: Database>(hold: &Arc<Hold>) -> Duration {
 /// conflict if the row in `fence_table` proves that the body had not committed before.
 ///
 /// sqlx is going to roll back to `savepoint`, so the replacement gets a savepoint of that name. Without one, the
-/// caller's next statement fails. That is intended if the body has committed, because that statement may be COMMIT.
+/// caller's next statement fails. That is intended if a write may have survived, because that statement may be COMMIT.
 pub(super) async fn allow_rollback<DB: Database>(
     connection: &mut DB::Connection,
     savepoint: &str,
@@ -49,18 +49,16 @@ pub(super) async fn allow_rollback<DB: Database>(
     fence_table: Option<Arc<str>>,
 ) -> Option<Conflict> {
     let conflict = DB::last_conflict(connection).await.ok()??;
-    let is_rolled_back = match fence_table.clone() {
-        Some(table) => {
-            // With `autocommit = 0`, the read would otherwise begin a transaction, which is never replaced.
-            DB::replace_transaction(connection, conflict, None).await.ok()?;
-            is_fence_undone::<DB>(connection, hold, table).await
-        }
-        None => conflict.is_confirmed(),
-    };
-    if is_rolled_back {
+    let is_fenced = fence_table.is_some();
+    if let Some(table) = fence_table
+        && !is_fence_undone::<DB>(connection, hold, table).await
+    {
+        return None;
+    }
+    if conflict.is_confirmed() {
         DB::replace_transaction(connection, conflict, Some(savepoint)).await.ok()?;
     }
-    (is_rolled_back && fence_table.is_some()).then_some(conflict)
+    is_fenced.then_some(conflict)
 }
 
 /// Returns whether the fence row lacks the token that a joined call under `hold` has written to it. The body

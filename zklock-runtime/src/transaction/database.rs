@@ -35,6 +35,7 @@ pub enum Conflict {
     /// With `innodb_snapshot_isolation`, the transaction locked a row that had changed since its snapshot.
     RowChanged,
     /// The last statement was a failed rollback to a savepoint, whose error has overwritten the cause.
+    /// The body may have written before that statement, so the outcome is unknown.
     Unconfirmed,
 }
 
@@ -247,7 +248,7 @@ pub trait Driver: sqlx::Database {
         async { Ok(true) }
     }
 
-    /// Returns the conflict that has ended the transaction, or `None` if the connection may have written since.
+    /// Returns the conflict that has ended the transaction, if the connection's last error shows one.
     /// Call this only after `return_to` has found a savepoint gone.
     fn last_conflict(_connection: &mut Self::Connection) -> impl SqlFuture<Option<Conflict>> {
         async { Ok(None) }
