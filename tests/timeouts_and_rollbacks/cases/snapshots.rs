@@ -134,7 +134,7 @@ async fn g02_a_call_that_joins_after_a_read_loses_no_update() -> Outcome {
                     assert!(error.is_retryable(), "{error}");
                 }
                 Err(problem) => {
-                    assert!(is_conflict(problem) && has_snapshot_isolation(&shop).await, "{problem:?}")
+                    assert!(is_conflict(problem) && has_snapshot_isolation(&shop).await, "{problem:?}");
                 }
             }
             assert_eq!(shop.writer(1).await?, Some(balance), "by hand: {by_hand}, {credits:?}: {result:?}");
