@@ -96,7 +96,8 @@ async fn hangs(Path(id): Path<i64>, #[tx] tx: &mut Connection) -> Answer {
 #[zk_lock(path = "/orders/{id}", timeout = "2s", transactional)]
 async fn blocks(Path(id): Path<i64>, Query(work): Query<Work>, #[tx] tx: &mut Connection) -> Answer {
     add(tx, id, HALF).await?;
-    thread::sleep(Duration::from_millis(5000.max(work.ms)));
+    // Without `block_in_place`, Tokio's idle workers may poll no socket until this one wakes up.
+    tokio::task::block_in_place(|| thread::sleep(Duration::from_millis(5000.max(work.ms))));
     add(tx, id, HALF).await?;
     receipt(tx, id).await
 }
