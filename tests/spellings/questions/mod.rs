@@ -17,7 +17,9 @@ use crate::{
 /// Asks the question of `cell`. Each cell gets new instances, so that no cell depends on an earlier one.
 pub(crate) async fn ask(cell: Cell, shared: &Addresses) -> Result<()> {
     let empty = match cell.question {
-        Question::FirstCall => Some(Addresses::create(cell.database, cell.store).await?),
+        // When InnoDB splits a page, a row lock can become a gap lock. The fence table of `Neighbour` must
+        // therefore fit into one page.
+        Question::FirstCall | Question::Neighbour => Some(Addresses::create(cell.database, cell.store).await?),
         _ => None,
     };
     let addresses = empty.as_ref().unwrap_or(shared);
