@@ -19,7 +19,9 @@ pub(crate) async fn ask(cell: Cell, shared: &Addresses) -> Result<()> {
     let empty = match cell.question {
         // When InnoDB splits a page, a row lock can become a gap lock. The fence table of `Neighbour` must
         // therefore fit into one page.
-        Question::FirstCall | Question::Neighbour => Some(Addresses::create(cell.database, cell.store).await?),
+        Question::FirstCall | Question::Neighbour => {
+            Some(Addresses::create(cell.database, cell.store).await?)
+        }
         _ => None,
     };
     let addresses = empty.as_ref().unwrap_or(shared);

@@ -228,7 +228,13 @@ impl Locks {
         self.stop();
         inner.closing.notify_waiters();
         inner.reaper.close();
-        inner.reaper.empty().await;
+        // A grant can reach the reaper while an earlier `close` is stopping the background thread. Nothing
+        // removes that grant from the reaper afterwards.
+        tokio::select! {
+            biased;
+            () = inner.reaper.empty() => {}
+            () = inner.background.ended() => {}
+        }
         let store = inner.store.clone();
         inner.background.stop_after(async move { store.close().await });
         inner.background.ended().await;
@@ -348,3 +354,19 @@ impl Drop for Inner {
 }
 
 impl_debug!(Locks, |locks| backend: locks.0.store, is_closed: locks.is_closed());
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hold::Overseer as _;
+
+    #[tokio::test]
+    async fn a_second_close_does_not_wait_for_a_grant_that_outlived_the_reaper() {
+        let (closed, other) = (Locks::memory(), Locks::memory());
+        let guard = other.mutex("/a").acquire().await.unwrap();
+        closed.close().await;
+        closed.reaper().granted(guard.hold());
+        tokio::time::timeout(Duration::from_mins(1), closed.close()).await.unwrap();
+        assert_eq!(closed.reaper().holds().len(), 1);
+    }
+}
