@@ -7,7 +7,8 @@
 //! so such a delete does not overtake a backlog.
 //!
 //! The sender spins while it lingers, and also briefly after a large batch to collect more writes.
-//! Spinning earns its place: without it, a single task completes about 22 % fewer calls.
+//! It cannot sleep instead, because these waits are shorter than the 1 ms resolution of Tokio's
+//! timer. Without the wait, a task's release and its next acquire would need a request each.
 //!
 //! A [`plan`] turns the [`write`](mod@write)s into operations. A multi is atomic, so one failing
 //! write aborts the batch. That write gets its error and the others are sent again. A write that

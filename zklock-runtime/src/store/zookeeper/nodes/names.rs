@@ -64,7 +64,7 @@ pub(crate) fn prefix_in(directory: &str, uuid: Uuid) -> String {
 }
 
 /// Joins the parts in `start` and appends `_c_<uuid>-lock-`. Each acquire does this twice, so it
-/// avoids `format!`, which takes several times as long.
+/// avoids the overhead of `format!`.
 fn starting_with(start: &[&str], uuid: Uuid) -> String {
     const LONGEST: usize = "_c_-lock--2147483648".len() + Hyphenated::LENGTH;
 

@@ -194,7 +194,7 @@ fn record(row: &sqlx::mysql::MySqlRow) -> sqlx::Result<Record> {
 ///
 /// With `if_advanced`, the INSERT must succeed only if the preceding UPDATE matched the fence row.
 /// If it did not, the statement uses NULL for a key column, and so fails without taking locks.
-/// Checking the fence row with a read instead would take about 50 % longer.
+/// This saves the server a second lookup of the fence row.
 pub(super) fn insert(once: &Once, if_advanced: bool) -> String {
     let template = Hex(once.template.as_bytes());
     format!(

@@ -28,7 +28,7 @@ pub(crate) struct Limit {
 /// By default, a process may pass an unfair lock among its own tasks for 20 ms or 1024 times,
 /// whichever comes first. It must then let other processes try.
 ///
-/// That pause takes about 1 ms with a nearby server, so it costs about 5% of the throughput. The
+/// That pause costs round trips to the server, so a shorter slice would lower the throughput. The
 /// limit of 1024 is reached first only if each task holds the lock very briefly.
 impl Default for Limit {
     fn default() -> Self {
