@@ -8,7 +8,7 @@ use std::fmt;
 #[non_exhaustive]
 pub enum Health {
     /// The `Locks` was created with [`connect_lazy`](crate::LocksBuilder::connect_lazy), and has not
-    /// reached its lock store yet.
+    /// reached its lock store yet, or the lock tables are missing and it may not create them.
     Connecting,
     /// The lock store is connected and acknowledges heartbeats. A database is also ready if the next call
     /// will fill its empty lock tables, or create them after `connect_lazy`.
