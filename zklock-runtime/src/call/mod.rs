@@ -30,7 +30,7 @@ pub(crate) mod route;
 pub(crate) mod run_body;
 #[cfg(all(feature = "sea-orm", feature = "sqlx"))]
 pub(crate) mod sea_orm;
-#[cfg(feature = "mysql")]
+#[cfg(feature = "sqlx")]
 pub(crate) mod snapshot;
 #[cfg(feature = "sqlx")]
 mod transaction_turn;

@@ -138,6 +138,12 @@ impl WaitGraph {
         self.graph.lock().connections.contains_key(path)
     }
 
+    /// Returns how many calls occupy a database connection while they wait for any path.
+    #[cfg(feature = "sqlx")]
+    pub(crate) fn waiters_with_connections(&self) -> usize {
+        self.graph.lock().connections.values().sum()
+    }
+
     pub(crate) fn waiting_count(&self) -> usize {
         self.graph.lock().waiting.len()
     }

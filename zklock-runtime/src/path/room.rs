@@ -3,6 +3,13 @@
 //! A room is a sibling of the lock's first path, such as `/orders/42 (waiting)`. It therefore has the
 //! same parent and ACL on ZooKeeper, and is listed directly after the lock. Templates escape spaces and
 //! parentheses, so no value can produce such a path.
+//!
+//! A literal path can still look like a room. The queue entries of such a lock spell their function as an
+//! absolute path, such as `::shop::pay`, so that an operator's listing can tell the lock from a room.
+
+use std::collections::BTreeMap;
+#[cfg(feature = "sqlx")]
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 #[cfg(feature = "sqlx")]
 use sha2::{Digest, Sha256};
@@ -10,8 +17,12 @@ use sha2::{Digest, Sha256};
 #[cfg(feature = "sqlx")]
 use super::list::Paths;
 use super::{LockPath, MAX_PATH, Text};
+use crate::sync::Mutex;
 
-const SUFFIX: &str = " (waiting";
+pub(crate) const SUFFIX: &str = " (waiting";
+
+/// The start of the function's name in the entries of a lock that only looks like a room.
+pub(crate) const NO_ROOM: &str = "::";
 
 /// The number of hexadecimal digits that tell the rooms of different lists apart.
 const HASH_LENGTH: usize = 16;
@@ -35,7 +46,30 @@ pub(crate) fn of(paths: &Paths) -> LockPath {
     })
 }
 
-/// If `path` is a room, returns the first path for which its calls wait.
+/// Returns the key under which a `Locks` remembers the room of `paths`.
+#[cfg(feature = "sqlx")]
+pub(crate) fn key(paths: &Paths) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    paths.iter().for_each(|path| path.hash(&mut hasher));
+    hasher.finish()
+}
+
+/// Returns the name that the queue entry of `function` on `path` shows.
+pub(crate) fn function_label(path: &LockPath, function: &'static str) -> &'static str {
+    // A program has a fixed number of such names, and each is allocated once.
+    static LABELS: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
+    if awaited_path(path.as_str()).is_none() {
+        return function;
+    }
+    LABELS.lock().entry(function).or_insert_with(|| format!("{NO_ROOM}{function}").leak())
+}
+
+/// Returns whether the name of `room` may contain only the start of its lock's path.
+pub(crate) fn may_be_cut(room: &str) -> bool {
+    room.len() + char::MAX_LEN_UTF8 > MAX_PATH && !room.trim_end_matches(')').ends_with(SUFFIX)
+}
+
+/// If `path` looks like a room, returns the first path for which its calls wait.
 pub(crate) fn awaited_path(path: &str) -> Option<&str> {
     let (awaited, rest) = path.strip_suffix(')')?.rsplit_once(SUFFIX)?;
     let is_hash = |hash: &str| hash.len() == HASH_LENGTH && hash.bytes().all(|byte| byte.is_ascii_hexdigit());

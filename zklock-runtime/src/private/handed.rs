@@ -11,9 +11,7 @@
 use std::{any::type_name, future::ready, marker::PhantomData, panic::UnwindSafe};
 
 use super::Call;
-#[cfg(feature = "mysql")]
-use crate::transaction::Database;
-use crate::{call::chain, error::Error, hold::Certainty};
+use crate::{call::chain, error::Error, hold::Certainty, transaction::Database};
 
 /// Keeps the lock of the running call for each enclosing transaction that `arguments` can reach.
 pub fn keep_lock(arguments: &[Argument]) {
@@ -149,15 +147,15 @@ impl<T: ?Sized> Fallback for Referent<'_, T> {
     }
 }
 
-/// Wraps an argument that may be a MySQL connection whose snapshot is older than the lock. The
+/// Wraps an argument that may be a connection whose snapshot is older than the lock. The
 /// macro emits `Snapshot(&mut *tx).watch(&call)`.
 #[derive(Debug)]
 pub struct Snapshot<'a, T: ?Sized>(pub &'a mut T);
 
-/// The fallback `watch` for other argument types. MySQL connections have an inherent method, which
+/// The fallback `watch` for other argument types. Connections to a server have an inherent method, which
 /// takes precedence.
 pub trait Unwatched: Sized {
-    /// Does nothing. If the argument contains a MySQL connection, the outer call checks the snapshot
+    /// Does nothing. If the argument contains a connection, the outer call checks the snapshot
     /// before it commits.
     fn watch(self, _: &Call) -> std::future::Ready<Result<(), Error>> {
         ready(Ok(()))
@@ -175,17 +173,23 @@ impl<'a> Snapshot<'a, sqlx::MySqlConnection> {
     }
 }
 
+#[cfg(feature = "postgres")]
+impl<'a> Snapshot<'a, sqlx::PgConnection> {
+    /// Does the same on PostgreSQL.
+    pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
+        watch::<sqlx::Postgres>(self.0, call)
+    }
+}
+
 // This method is generic, because a locked function may have the bound `DB: zklock::Database`.
-// Method resolution would otherwise choose `Unwatched` for such a function, even on MySQL.
-#[cfg(feature = "mysql")]
+// Method resolution would otherwise choose `Unwatched` for such a function.
 impl<'a, DB: Database> Snapshot<'a, sqlx::Transaction<'_, DB>> {
-    /// Does the same for the transaction's connection, if it is a MySQL connection.
+    /// Does the same for the transaction's connection.
     pub fn watch(self, call: &'a Call) -> super::Boxed<'a, Result<(), Error>> {
         watch::<DB>(self.0, call)
     }
 }
 
-#[cfg(feature = "mysql")]
 fn watch<'a, DB: Database>(
     connection: &'a mut DB::Connection,
     call: &'a Call,

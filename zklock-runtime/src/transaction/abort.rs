@@ -46,6 +46,8 @@ pub(crate) struct Running<DB: Database> {
     /// value is the connection's read counters at that moment. If they grow before the transaction
     /// ends, a query may have read outdated data.
     pub(crate) stale_since: OnceLock<ReadCounters>,
+    /// The [`Hold::root_id`] of each lock that the call chain already held at BEGIN.
+    earlier_locks: Mutex<Vec<u64>>,
     /// Whether the transaction has acquired its lock itself, as a transaction lock.
     holds_own_lock: bool,
     end: Mutex<End>,
@@ -102,6 +104,7 @@ impl<DB: Database> Running<DB> {
             others: rows.collect(),
             rows_with_stored_ids: OnceLock::new(),
             stale_since: OnceLock::new(),
+            earlier_locks: Mutex::default(),
             holds_own_lock,
             end: Mutex::default(),
             ended: Notify::new(),
@@ -114,6 +117,20 @@ impl<DB: Database> Running<DB> {
             Some(rows) => None.into_iter().chain(rows),
             None => self.row.as_ref().into_iter().chain(&self.others),
         }
+    }
+
+    pub(crate) fn may_read_stale_data(&self) -> bool {
+        DB::may_read_stale_data(&self.identity)
+    }
+
+    pub(crate) fn note_earlier_lock(&self, part: &Hold) {
+        self.earlier_locks.lock().push(part.root_id());
+    }
+
+    /// Returns whether `part` re-enters a lock that was already held at BEGIN. The snapshot is then newer than
+    /// that lock, and the transaction of an enclosing call may have locked its fence row.
+    pub(crate) fn began_under(&self, part: &Hold) -> bool {
+        self.earlier_locks.lock().contains(&part.root_id())
     }
 
     pub(crate) fn pool(&self) -> &Pool<DB> {

@@ -48,9 +48,9 @@ impl Caveat {
                  tables on the `search_path`, and grant the role access to them"
             }
             Self::ReadersAdmitted => {
-                "this write lock admits readers before the commit, because `until_commit` excludes them only \
-                 with a transaction lock; use `transactional`, or store the locks in the transaction's \
-                 PostgreSQL database"
+                "this write lock admits readers before the commit, unless they are `transactional` on the same \
+                 database and have access to `zklock_fence`; make the writer `transactional`, or store the locks \
+                 in the transaction's PostgreSQL database"
             }
             #[cfg(feature = "postgres")]
             Self::Unencrypted => crate::store::sql::tls::UNENCRYPTED,

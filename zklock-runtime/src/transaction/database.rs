@@ -92,6 +92,12 @@ pub trait Driver: sqlx::Database {
     /// Whether a conflict with another transaction rolls back the whole transaction, with its savepoints.
     const ENDS_ON_CONFLICT: bool = false;
 
+    /// Whether a transaction can overwrite a row that has changed since its snapshot.
+    const OVERWRITES_NEWER_ROWS: bool = false;
+
+    /// Whether the server's time limits can cover a whole transaction, and not only each statement and pause.
+    const LIMITS_TOTAL_TIME: bool = false;
+
     /// Whether `CREATE TABLE` can run inside a transaction without committing it, and is rolled
     /// back with it.
     const TRANSACTIONAL_DDL: bool = false;
@@ -195,6 +201,18 @@ pub trait Driver: sqlx::Database {
         _state: &PoolState,
     ) -> impl SqlFuture<Option<Visibility>> {
         async { Ok(Self::advance(connection, None, row).await?.then_some(Visibility::Current)) }
+    }
+
+    /// Returns whether the transaction may read from an old snapshot, and commit a result that no serial order
+    /// of the transactions could give.
+    fn may_read_stale_data(_identity: &Self::Identity) -> bool {
+        false
+    }
+
+    /// Waits for the transactions that have written `rows`, and returns whether the snapshot includes their
+    /// commits. This writes nothing.
+    fn compare_snapshot(_connection: &mut Self::Connection, _rows: &[&Row]) -> impl SqlFuture<Visibility> {
+        async { Ok(Visibility::Current) }
     }
 
     /// Returns whether the transaction may have read from its snapshot since the read counters in
@@ -418,7 +436,7 @@ pub enum Visibility {
 
 /// A connection's read counters at one moment, used to detect later reads from a stale snapshot.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "the others have no need to count"))]
+#[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL needs all fields"))]
 pub struct ReadCounters {
     pub(crate) selects: u64,
     /// The id of the most recent statement in `SHOW PROFILES`.

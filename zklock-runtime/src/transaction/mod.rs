@@ -72,17 +72,19 @@ mod test_transaction;
 mod tests;
 mod writer_queue;
 
+#[cfg(feature = "mysql")]
+pub(crate) use self::dialect::mysql::release_and_store;
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 pub(crate) use self::own_lock::Wanted;
 pub(crate) use self::{
     abort::Running,
-    begin::{Begin, Connected, failed},
+    begin::{Begin, Connected, KEY_HOLDER, failed},
     broken::break_error,
     commit::{after_rollback, not_stored, reconnected},
     database::Conflict,
     databases::Databases,
     fence::{adopt, clean_up},
-    join::{JoinStart, OuterOwner},
+    join::{JoinStart, OuterOwner, snapshot},
     once::{
         Claim, NOTHING, NotStorable, Record, State, UNFINISHED, digest, digest_of_option, error_text,
         finished_record, finished_record_beside, json_if_equal, keep, replay, serialize, stored_error,
@@ -101,10 +103,8 @@ pub use self::{
     sql_transaction::{SqlError, SqlTransaction},
     test_transaction::TestTransaction,
 };
-#[cfg(feature = "mysql")]
-pub(crate) use self::{dialect::mysql::release_and_store, join::snapshot};
 #[cfg(feature = "postgres")]
-pub(crate) use self::{dialect::postgres::until_commit, once::not_written};
+pub(crate) use self::{dialect::postgres::until_commit, once::not_written, row_wait::TimeLeft};
 
 use self::{join::Joined, session::OwnTransaction};
 

@@ -42,6 +42,10 @@ pub struct PoolState {
     pub(super) lock_tables: LockTables,
     /// Whether a call has claimed a `once` key, which shows that `zklock_once` existed.
     pub(super) had_once_table: AtomicBool,
+    /// Whether an unfenced call has tried to create `zklock_fence`.
+    pub(super) has_tried_fence_table: AtomicBool,
+    /// Whether an inner lock has found that it cannot write to `zklock_fence`.
+    pub(super) is_fence_forbidden: AtomicBool,
     pub(super) next_fence_sweep: Mutex<Option<Tick>>,
     pub(super) last_once_sweep: Mutex<Option<Tick>>,
     pub(super) shortage: Shortage,

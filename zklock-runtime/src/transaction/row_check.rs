@@ -7,7 +7,14 @@ use sqlx::Pool;
 use tokio::{runtime::Handle, sync::oneshot::Sender, time::timeout};
 use uuid::Uuid;
 
-use super::{BoxFuture, Database, PoolStates, fence::Row, pool, run_to_completion::RunToCompletion};
+use super::{
+    BoxFuture, Database, PoolStates,
+    fence::Row,
+    pool,
+    pool_state::PoolState,
+    run_to_completion::RunToCompletion,
+    second_connection::{self, IfPoolIsFull},
+};
 use crate::hold::Hold;
 
 /// How long a check waits for a connection. The call has a grant or a deadline, and can check again later.
@@ -16,31 +23,92 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a check waits for the server.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns `false` if another transaction still has a fence row of `hold` after `limit`, or if the check
+/// How many rows of a list [`last_writer`] reads. Each row takes a round trip.
+const MOST_WRITERS: usize = 8;
+
+/// Returns `false` if another transaction still has a fence row of `hold` after `limit`, and `None` if the check
 /// has failed. The call need not hold its lock.
 pub(crate) async fn are_free<DB: Database>(
     pool: &Pool<DB>,
     states: &PoolStates,
     hold: &Arc<Hold>,
     limit: Duration,
-) -> bool {
-    let table = states.of(pool).tables.names().fence;
-    let rows: Vec<_> = hold.parts().iter().map(|part| Row::new(part, Uuid::nil(), table.clone())).collect();
-    let are_free = on_connection(pool, move |connection| {
+) -> Option<bool> {
+    let (rows, is_shared) = (rows(hold, &states.of(pool)), hold.kind().is_shared());
+    on_connection(pool, move |connection| {
+        Box::pin(async move { check::<DB>(connection, &rows, is_shared, limit).await })
+    })
+    .await
+}
+
+/// Returns the fence rows for which a call under `hold` waits. A reader inside a writer does not wait, because
+/// that writer's own transaction may have locked the row.
+pub(crate) fn rows(hold: &Arc<Hold>, state: &PoolState) -> Vec<Row> {
+    let table = state.tables.names().fence;
+    let parts =
+        hold.parts().iter().filter(|part| !part.kind().is_shared() || part.granted_kind().is_shared());
+    parts.map(|part| Row::new(part, Uuid::nil(), table.clone())).collect()
+}
+
+/// Does the work of [`are_free`] on a connection that has no open transaction.
+pub(super) async fn check<DB: Database>(
+    connection: &mut DB::Connection,
+    rows: &[Row],
+    is_shared: bool,
+    limit: Duration,
+) -> sqlx::Result<bool> {
+    let rows = Vec::from_iter(rows);
+    let checked = if is_shared {
+        DB::await_writers(connection, &rows, limit).await
+    } else {
+        DB::are_free(connection, &rows, limit).await
+    };
+    let are_free = match checked {
+        // The next attempt of a fenced call creates a missing table, or reports the error.
+        Err(error @ sqlx::Error::Database(_)) if !is_shared || DB::is_forbidden(&error) => true,
+        are_free => are_free?,
+    };
+    end_implicit_transaction::<DB>(connection).await.map(|()| are_free)
+}
+
+/// Runs [`last_writer`] on a connection of `pool`. `may_connect` allows a connection outside a full pool.
+pub(crate) async fn last_writer_beside<DB: Database>(
+    pool: &Pool<DB>,
+    rows: Vec<Row>,
+    may_connect: bool,
+) -> Option<Vec<u8>> {
+    let (rows, if_full) =
+        (Arc::new(rows), if may_connect { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp });
+    let read = second_connection::run(pool, if_full, Some(REPLY_TIMEOUT), move |connection| {
+        let rows = rows.clone();
         Box::pin(async move {
-            let are_free = match DB::are_free(connection, &Vec::from_iter(&rows), limit).await {
-                // The call's next attempt creates a missing table, or reports the error.
-                Err(sqlx::Error::Database(_)) => true,
-                are_free => are_free?,
+            let writer = match last_writer::<DB>(connection, &rows).await {
+                Err(sqlx::Error::Database(_)) => None,
+                writer => Some(writer?),
             };
-            // With `autocommit = 0`, the check has begun a transaction on MySQL.
-            if DB::CHECK_KEEPS_LOCKS {
-                DB::plain_rollback(connection).await?;
-            }
-            Ok(are_free)
+            end_implicit_transaction::<DB>(connection).await.map(|()| writer)
         })
     });
-    are_free.await.unwrap_or(false)
+    read.await?
+}
+
+/// Returns a value that changes when a transaction commits one of `rows`.
+pub(super) async fn last_writer<DB: Database>(
+    connection: &mut DB::Connection,
+    rows: &[Row],
+) -> sqlx::Result<Vec<u8>> {
+    let mut writers = Vec::new();
+    for row in &rows[..rows.len().min(MOST_WRITERS)] {
+        if let Some(stored) = DB::read_row(connection, &row.table, &row.key).await? {
+            writers.extend(stored.writer);
+        }
+    }
+    Ok(writers)
+}
+
+/// With `autocommit = 0`, every read begins a transaction on MySQL.
+async fn end_implicit_transaction<DB: Database>(connection: &mut DB::Connection) -> sqlx::Result<()> {
+    if DB::CHECK_KEEPS_LOCKS { DB::plain_rollback(connection).await } else { Ok(()) }
 }
 
 /// Returns the limit of the pool's connections on each wait at a row, if it can be read in time.

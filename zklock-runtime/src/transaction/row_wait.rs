@@ -28,20 +28,24 @@ impl RowWait {
     pub(crate) const AGAIN: Self = Self { limit: Duration::from_millis(5), was_locked: true };
 }
 
-/// The time that a lock had left before its call began to wait for fence rows.
-pub(super) struct TimeLeft {
+/// The time that a lock had left before its call began to wait for fence rows or for a `once` key.
+pub(crate) struct TimeLeft {
     remaining: Option<Duration>,
     since: Tick,
 }
 
 impl TimeLeft {
+    pub(crate) fn now(hold: &Hold) -> Self {
+        Self { remaining: hold.remaining(), since: Tick::now() }
+    }
+
     /// Notes the time left. Without `wait`, the `timeout` is what limits the wait, and keeps running.
     pub(super) fn of(hold: &Hold, wait: Option<RowWait>) -> Self {
         Self { remaining: wait.and_then(|_| hold.remaining()), since: Tick::now() }
     }
 
     /// Checks that the lock is still held, and postpones its deadline by the time spent waiting.
-    pub(super) fn restore(&self, hold: &Arc<Hold>) -> Result<(), Error> {
+    pub(crate) fn restore(&self, hold: &Arc<Hold>) -> Result<(), Error> {
         hold.check().map_err(|reason| hold.error(reason))?;
         if self.remaining.is_some() && self.since.elapsed() >= NEGLIGIBLE_WAIT {
             hold.restart(self.remaining).map_err(|reason| hold.error(reason))?;
@@ -79,6 +83,33 @@ pub trait RowLocks: Driver {
     /// Returns `false` if such a transaction is still open. This changes no data and no setting, and
     /// works inside and outside a transaction.
     fn are_free(connection: &mut Self::Connection, rows: &[&Row], limit: Duration) -> impl SqlFuture<bool>;
+
+    /// Does the same as [`are_free`](Self::are_free) for a shared lock, whose holders must not block each other.
+    /// If the fence table is missing or inaccessible, the rows count as free.
+    fn await_writers(
+        connection: &mut Self::Connection,
+        rows: &[&Row],
+        limit: Duration,
+    ) -> impl SqlFuture<bool> {
+        Self::are_free(connection, rows, limit)
+    }
+
+    /// Removes those of `rows` that are missing, if a search for them on `connection` would lock a gap. The other
+    /// arguments are those of [`create_ahead`](Self::create_ahead).
+    fn without_gaps(
+        _connection: &mut Self::Connection,
+        _pool: &Pool<Self>,
+        rows: Vec<Row>,
+        _remaining: Option<Duration>,
+    ) -> impl SqlFuture<Vec<Row>> {
+        async { Ok(rows) }
+    }
+
+    /// Returns `false` if no other transaction can be waiting for the one on `connection`. The caller must have
+    /// written nothing since `savepoint`.
+    fn may_deadlock(_connection: &mut Self::Connection, _savepoint: &str) -> impl SqlFuture<bool> {
+        async { Ok(true) }
+    }
 
     /// Creates the missing `rows` of a joined call outside the transaction on `connection`. The call's
     /// lock times out after `remaining`, and `pool` probably leads to the same database. `has_floor` says

@@ -1,4 +1,4 @@
-//! Reports a body that read from a snapshot older than its lock, which can happen on MySQL.
+//! Reports a body that read from a snapshot older than its lock.
 
 use std::sync::Arc;
 

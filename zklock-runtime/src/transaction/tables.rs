@@ -50,6 +50,8 @@ pub(super) enum Function {
 pub(crate) struct Names {
     pub(crate) fence: Arc<str>,
     pub(crate) once: Arc<str>,
+    /// `false` if the role is known to lack the INSERT privilege on the fence table.
+    pub(crate) may_insert: bool,
 }
 
 /// The table locations that a connection found. Schema names are quoted.
@@ -67,6 +69,8 @@ pub struct Found {
     /// The other schemas in which services keep their `once` records, or can be expected to. They
     /// only appear in a warning.
     pub(crate) rivals: Option<String>,
+    /// Whether the fence table exists, and the role may not insert into it.
+    pub(crate) forbids_insert: bool,
 }
 
 /// The tables that a call is about to use.
@@ -190,6 +194,7 @@ impl Found {
     /// Fills in the tables that were missing. A table that has been found keeps its location.
     fn add(&mut self, other: Self) {
         self.new = other.new;
+        self.forbids_insert |= other.forbids_insert;
         self.rivals = self.rivals.take().or(other.rivals);
         self.fence = self.fence.take().or(other.fence);
         self.once = self.once.take().or(other.once);
@@ -200,12 +205,16 @@ impl Found {
             Some(schema) => format!("{schema}.{table}").into(),
             None => table.into(),
         };
-        Names { fence: name(self.fence.as_ref(), TABLE), once: name(self.once.as_ref(), ONCE_TABLE) }
+        Names {
+            fence: name(self.fence.as_ref(), TABLE),
+            once: name(self.once.as_ref(), ONCE_TABLE),
+            may_insert: !self.forbids_insert,
+        }
     }
 }
 
 impl Default for Names {
     fn default() -> Self {
-        Self { fence: TABLE.into(), once: ONCE_TABLE.into() }
+        Self { fence: TABLE.into(), once: ONCE_TABLE.into(), may_insert: true }
     }
 }

@@ -9,6 +9,8 @@
 //! Every granted lock is registered with the reaper, the background task that enforces `timeout`
 //! (G6). The lock is then wrapped in a `Guard`, which releases it (G5).
 
+#[cfg(feature = "sqlx")]
+pub(super) mod busy;
 mod many;
 mod turns;
 mod waiter;
@@ -31,7 +33,7 @@ use crate::{
     kind::Kind,
     observe::{CallInfo, CallSpan},
     options::LockOptions,
-    path::{LockPath, list::Paths},
+    path::{LockPath, list::Paths, room},
     store::{self, BoxFuture, Granting, Request},
 };
 
@@ -220,6 +222,7 @@ fn first_attempt(
     if let Some(entered) = turns::try_enter(locks, &kept, options) {
         return entered.map(Attempt::Granted);
     }
+    let options = LockOptions { function: room::function_label(&path, options.function), ..options };
     let path = match locks.store().take(path, options, asked)? {
         store::Taken::Granted(hold) => {
             locks.reaper().watch_new(&hold);
@@ -325,7 +328,14 @@ async fn unless_interrupted<T>(
 }
 
 async fn wait(locks: &Locks, grant: Granting, mut waiter: Waiter) -> Result<Arc<Hold>, Error> {
-    let hold = unless_interrupted(locks, grant, &mut waiter).await??;
+    let hold = match unless_interrupted(locks, grant, &mut waiter).await? {
+        #[cfg(feature = "sqlx")]
+        Err(Error::Busy { path, waited, holder: Some(holder) }) => {
+            drop(waiter);
+            return Err(Box::pin(busy::error(locks, path, waited, holder)).await);
+        }
+        granted => granted?,
+    };
     // Skip a part that `turns` has re-entered, because the store's grant of that lock is already recorded.
     for part in hold.parts().iter().filter(|part| !part.is_nested()) {
         locks.reaper().watch(part);

@@ -25,11 +25,12 @@ use self::steps::Steps;
 use crate::{
     background::clock::Tick,
     call::acquire::LockRequest,
+    call::acquire::busy::OPEN_TRANSACTION,
     error::Error,
-    handle::waiting_room::{Caller, Event, PROBE, Step},
+    handle::waiting_room::{Caller, Event, FIRST_WAIT, PROBE, Step},
     hold::Hold,
     store::Granting,
-    transaction::{BoxFuture, RowWait},
+    transaction::{BoxFuture, KEY_HOLDER, RowWait},
 };
 
 /// What a call needs in order to ask for its lock again.
@@ -46,8 +47,8 @@ pub(crate) struct Admission {
 pub(crate) trait Attempts: Send {
     fn caller(&self) -> Caller;
 
-    /// Returns `false` if the call writes no fence row.
-    fn is_fenced(&self) -> bool {
+    /// Returns `false` if the call ignores the fence rows of its paths.
+    fn waits_for_rows(&self) -> bool {
         true
     }
 
@@ -61,8 +62,17 @@ pub(crate) trait Attempts: Send {
     fn attempt<'f>(&'f mut self, hold: &'f Arc<Hold>, wait: Option<RowWait>) -> Reply<'f, Attempted>;
 
     /// Waits for up to `limit` for the fence rows without a grant, which is called a *watch*. Returns
-    /// whether the rows are free.
-    fn watch(&mut self, limit: Duration) -> Reply<'_, bool>;
+    /// whether the rows are free, or `None` if the call has got no working connection.
+    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>>;
+
+    /// Returns `false` if no other transaction can be waiting for that of the call.
+    fn may_deadlock(&mut self) -> Reply<'_, bool> {
+        Box::pin(async { Ok(true) })
+    }
+
+    /// Returns a value that changes when a transaction commits one of the fence rows, or `None` if the rows cannot
+    /// be read. `may_connect` allows a connection outside a full pool.
+    fn last_writer(&mut self, may_connect: bool) -> Reply<'_, Option<Vec<u8>>>;
 
     /// Returns how much later than usual each watch starts.
     fn watch_delay(&self) -> Duration {
@@ -88,7 +98,9 @@ pub(crate) enum Attempted {
     Admitted,
     /// Another transaction still has one of the fence rows.
     Blocked,
-    /// Calls that wait for this lock occupy the whole pool.
+    /// Another transaction still has the `once` key.
+    KeyInUse,
+    /// Calls that wait for locks occupy the pool.
     NoConnection,
 }
 
@@ -115,6 +127,10 @@ impl Admission {
         // On SQLite, the first attempt is already a long wait for any other writer.
         let (mut is_waiter, mut knows_lock_timeout) = (route.caller() == Caller::Sqlite, false);
         loop {
+            if let Step::ReadWriter { may_connect } = steps.current() {
+                steps.advance(Event::WriterRead(route.last_writer(may_connect).await?));
+                continue;
+            }
             let Step::Attempt(wait) = steps.current() else {
                 is_waiter = true;
                 Box::pin(wait_or_watch(&mut steps, route)).await?;
@@ -143,7 +159,13 @@ impl Admission {
                         knows_lock_timeout = true;
                         steps.limit_extension(limit);
                     }
-                    steps.advance(Event::Blocked);
+                    steps.blocker = Some(OPEN_TRANSACTION);
+                    steps.on_block();
+                }
+                Attempted::KeyInUse => {
+                    // Calls with other keys must not queue behind this one in the waiting room.
+                    (is_waiter, steps.blocker, steps.has_connection) = (true, Some(KEY_HOLDER), false);
+                    steps.step_aside();
                 }
                 Attempted::NoConnection => {
                     // The waiters that occupy the pool may be behind this call in the waiting room,
@@ -161,13 +183,24 @@ impl Admission {
 async fn wait_or_watch(steps: &mut Steps, route: &mut dyn Attempts) -> Result<(), Error> {
     let locks = steps.locks().clone();
     let next_watch = steps.next_watch(UNIX_EPOCH.elapsed().unwrap_or_default()) + route.watch_delay();
+    if matches!(steps.current(), Step::Watch) && Tick::now() < next_watch && !steps.remaining().is_zero() {
+        return watch(steps, route, FIRST_WAIT).await;
+    }
     tokio::select! {
         biased;
         () = locks.background().sleep_until(next_watch), if next_watch != Tick::NEVER => {}
         performed = steps.perform() => return performed,
     }
     let Some(limit) = steps.start_watch().await else { return Ok(()) };
-    // The call keeps its position during the watch, so a head goes on asking for its path.
+    // A long watch only serves to detect a deadlock, and delays the rollback of a call that is cancelled.
+    let limit = if route.may_deadlock().await? { limit } else { FIRST_WAIT };
+    watch(steps, route, limit).await?;
+    steps.end_watch();
+    Ok(())
+}
+
+/// Waits for the fence rows without a grant. The call goes on with its steps meanwhile, and so keeps its position.
+async fn watch(steps: &mut Steps, route: &mut dyn Attempts, limit: Duration) -> Result<(), Error> {
     let mut watch = route.watch(limit.min(steps.remaining()).max(PROBE));
     let is_free = loop {
         tokio::select! {

@@ -2,7 +2,6 @@
 //! lock, in which calls queue while their fence rows are locked. The room's holder is the *head*.
 
 use std::{
-    hash::{DefaultHasher, Hash, Hasher},
     pin::pin,
     sync::Arc,
     task::{Context, Poll, Waker},
@@ -25,14 +24,12 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns whether the call may use a room at all. Under a `TestClock`, a pause in the room might never end.
 pub(super) fn is_usable(request: &LockRequest) -> bool {
-    !request.is_try() && !request.options.kind.is_shared() && matches!(request.locks.clock(), Clock::System)
+    !request.is_try() && matches!(request.locks.clock(), Clock::System)
 }
 
 /// Returns the key under which the `Locks` remembers the room of `request`.
 pub(super) fn key(request: &LockRequest) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    request.paths.iter().for_each(|path| path.hash(&mut hasher));
-    hasher.finish()
+    room::key(&request.paths)
 }
 
 /// Returns whether calls are known to wait in the room of `request`. A transaction lock would overtake them.

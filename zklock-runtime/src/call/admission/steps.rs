@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     background::clock::Tick,
-    call::acquire::{wait_elsewhere, with_connection},
+    call::acquire::{busy::OPEN_TRANSACTION, wait_elsewhere, with_connection},
     error::Error,
     handle::{
         locks::Locks,
@@ -20,6 +20,9 @@ use crate::{
     store::Granting,
     transaction::RowWait,
 };
+
+/// A call that is blocked at a fence row keeps no grant for this long, so one that does is a real holder.
+const LONGEST_BLOCKED_GRANT: Duration = Duration::from_millis(2500);
 
 /// The state of one call in the admission loop. Dropping it removes the call's queue entries.
 pub(super) struct Steps {
@@ -34,6 +37,8 @@ pub(super) struct Steps {
     room_entry: Option<RoomEntry>,
     /// Whether the call occupies a connection while it waits.
     pub(super) has_connection: bool,
+    /// What has kept the call waiting outside the store's queue, for `Error::Busy`.
+    pub(super) blocker: Option<&'static str>,
 }
 
 /// The call's position in the queues of its paths.
@@ -50,7 +55,7 @@ impl Steps {
         let patience = request.options.wait.unwrap_or(Duration::MAX);
         let mut visit =
             Visit::new(&mut rooms, room::key(request), caller, patience, admission.deadline.asked);
-        if !route.is_fenced() || !room::is_usable(request) {
+        if !route.waits_for_rows() || !room::is_usable(request) {
             visit.excuse(&mut rooms, now);
         }
         drop(rooms);
@@ -64,6 +69,7 @@ impl Steps {
             is_first_attempt: true,
             room_entry: None,
             has_connection: route.has_connection(),
+            blocker: None,
         };
         match first {
             FirstGrant::Granted(hold) => steps.on_grant(hold),
@@ -137,6 +143,13 @@ impl Steps {
                     Claim::Requested(_) | Claim::Granted(_) => read.await,
                 })
             }
+            Step::ReadWriter { .. } => Event::WriterRead(None),
+            Step::Watch => {
+                let (Admission { request, deadline, .. }, over) =
+                    (&self.admission, locks.background().sleep_until(end));
+                wait_elsewhere(request, deadline.asked, self.has_connection, over).await?;
+                return Err(self.busy());
+            }
             Step::Pause(_) if now >= end => return Err(self.busy()),
             Step::Pause(until) => {
                 let mut entry = self.room_entry.as_mut();
@@ -184,11 +197,15 @@ impl Steps {
     fn request_again(&self, wait: Option<Duration>) -> Granting {
         let (request, asked) = (self.admission.request.clone(), self.admission.deadline.asked);
         let has_connection = self.has_connection;
+        let blocker = self.blocker.filter(|_| wait.is_some_and(|wait| wait < LONGEST_BLOCKED_GRANT));
         Box::pin(async move {
             let granting = request.repeat(wait);
             let granted = if has_connection { with_connection(granting).await } else { granting.await };
-            let busy =
-                |path, holder| Error::Busy { path, waited: request.locks.clock().elapsed(asked), holder };
+            let busy = |path, holder| Error::Busy {
+                path,
+                waited: request.locks.clock().elapsed(asked),
+                holder: blocker.map(str::to_owned).or(holder),
+            };
             granted.map_err(|error| match error {
                 Error::Busy { path, holder, .. } => busy(path, holder),
                 // The store has granted the lock before, so it is probably reachable, and the rest of
@@ -213,6 +230,16 @@ impl Steps {
         self.has_waited_under_grant = false;
     }
 
+    /// Moves on after an attempt that found a row locked.
+    pub(super) fn on_block(&mut self) {
+        // A waiter with a connection may belong to the transaction that blocks this call.
+        let is_wanted = |path| self.locks().wait_graph().has_waiter_with_connection(path);
+        if self.admission.request.paths.iter().any(is_wanted) || self.remaining().is_zero() {
+            self.visit.end_first_grant();
+        }
+        self.advance(Event::Blocked);
+    }
+
     /// Moves on to the step that follows `event`.
     pub(super) fn advance(&mut self, event: Event) {
         if !self.visit.is_head()
@@ -230,8 +257,9 @@ impl Steps {
         self.step = step;
         if self.visit.is_in_room() && self.room_entry.is_none() {
             self.room_entry = Some(RoomEntry::new(&self.admission.request));
+            self.blocker = Some(OPEN_TRANSACTION);
         }
-        if matches!(step, Step::Pause(_) | Step::Ask) {
+        if matches!(step, Step::Pause(_) | Step::Watch | Step::Ask) {
             self.give_up();
         }
     }
@@ -271,7 +299,11 @@ impl Steps {
         self.decide(Visit::start_watch)
     }
 
-    pub(super) fn on_watched(&mut self, is_free: bool) {
+    pub(super) fn end_watch(&mut self) {
+        self.decide(|visit, _, now| visit.end_watch(now));
+    }
+
+    pub(super) fn on_watched(&mut self, is_free: Option<bool>) {
         let is_list = self.admission.request.paths.iter().nth(1).is_some();
         let step = self.decide(|visit, rooms, now| visit.on_watched(rooms, is_free, is_list, now));
         if let Some(step) = step.filter(|_| matches!(self.claim, Claim::None)) {
@@ -306,7 +338,11 @@ impl Steps {
 
     fn busy(&self) -> Error {
         let waited = self.locks().clock().elapsed(self.admission.deadline.asked);
-        Error::Busy { path: self.admission.request.paths.first().clone(), waited, holder: None }
+        Error::Busy {
+            path: self.admission.request.paths.first().clone(),
+            waited,
+            holder: self.blocker.map(str::to_owned),
+        }
     }
 }
 

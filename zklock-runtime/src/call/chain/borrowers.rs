@@ -23,13 +23,12 @@ pub(crate) struct Borrower {
     /// guard is in `OpenTransaction::joined`.
     pub(crate) kept: Arc<Hold>,
     pub(crate) certainty: Certainty,
-    #[cfg(feature = "mysql")]
     pub(crate) snapshot: SnapshotCheck,
 }
 
-/// Whether zklock must still check that a MySQL transaction's snapshot includes the commit of the
+/// Whether zklock must still check that a transaction's snapshot includes the commit of the
 /// previous holder of a borrower's lock.
-#[cfg(feature = "mysql")]
+#[cfg_attr(not(feature = "mysql"), expect(dead_code, reason = "only MySQL has request counters"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotCheck {
     Due,
@@ -89,7 +88,6 @@ impl Frame {
                 hold: hold.clone(),
                 kept,
                 certainty,
-                #[cfg(feature = "mysql")]
                 snapshot: SnapshotCheck::Due,
             });
         });
@@ -103,7 +101,6 @@ impl Frame {
     }
 }
 
-#[cfg(feature = "mysql")]
 impl Frame {
     /// Returns this call's lock, and the `Locks` that granted it.
     pub(crate) fn own_lock(&self) -> Option<(&Arc<Hold>, &crate::Locks)> {
@@ -123,7 +120,6 @@ impl Frame {
     }
 }
 
-#[cfg(feature = "mysql")]
 impl OpenTransaction {
     /// Returns the locks of the borrowers with which the snapshot must still be compared.
     pub(crate) fn unchecked_locks(&self) -> Vec<(Arc<Hold>, Certainty)> {

@@ -116,7 +116,6 @@ async fn lend<'s, DB: SeaOrmDatabase>(
     // for which concurrent calls wait. So visit the outermost call first.
     for call in frame.as_ref().map(|frame| frame.calls_inside(owner)).unwrap_or_default().into_iter().rev() {
         call.borrow_transaction(id, Certainty::Known);
-        #[cfg(feature = "mysql")]
         Box::pin(crate::call::snapshot::watch_snapshot::<DB>(connection, call)).await?;
     }
     Ok(connection)

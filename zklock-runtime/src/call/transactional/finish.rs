@@ -11,6 +11,7 @@ use crate::{
     call::{
         chain::OpenTransaction,
         granted::{Call, end},
+        snapshot::snapshot_check,
     },
     error::{Cause, Error},
     handle::guard::Guard,
@@ -50,8 +51,9 @@ async fn roll_back<R, DB: Database>(
 ) -> Result<R, Error> {
     let is_repeat = end == End::Repeat;
     // A repeated `once` call has read nothing, but needs the check for stale reads too, because the check also
-    // turns MySQL's statement profiling off again.
-    let is_stale = value.is_ok() && tx.has_stale_snapshot();
+    // turns MySQL's statement profiling off again. On PostgreSQL, the body's error may be a serialization
+    // failure, which its caller expects to see.
+    let is_stale = DB::ENDS_ON_CONFLICT && value.is_ok() && tx.has_stale_snapshot();
     let stale_read = if is_stale { tx.undo_and_check_reads().await } else { None };
     let (running, has_key) = (tx.running().cloned(), tx.claim().is_some());
     let is_skipped = tx.claim().is_some_and(|claim| matches!(claim.state, State::Skipped));
@@ -213,18 +215,18 @@ async fn commit<DB: Database>(call: Call, mut tx: Tx<'_, DB>) -> Result<(), Erro
     Err(Box::pin(failed(call, error, is_repeatable)).await)
 }
 
-/// Checks before COMMIT that the MySQL transaction's snapshot is not older than the lock of an inner
+/// Checks before COMMIT that the transaction's snapshot is not older than the lock of an inner
 /// call which may have received the connection inside an argument.
-#[cfg_attr(not(feature = "mysql"), expect(unused_variables, clippy::unused_async, reason = "only for MySQL"))]
 async fn check_snapshot<DB: Database>(
     call: &Call,
     tx: &mut Tx<'_, DB>,
     open: Option<&OpenTransaction>,
 ) -> Result<(), Error> {
-    #[cfg(feature = "mysql")]
-    if let Some(open) = open.filter(|open| !open.borrowers.is_empty()) {
-        let states = call.guard.locks().databases().pool_states();
-        Box::pin(crate::transaction::snapshot::check_borrowers(tx, open.unchecked_locks(), states)).await?;
+    if let Some(open) = open.filter(|open| !open.borrowers.is_empty())
+        && let Some(running) = tx.running().filter(|running| running.may_read_stale_data()).cloned()
+    {
+        let check = snapshot_check(&running, call.guard.locks());
+        Box::pin(check.before_commit(tx, open.unchecked_locks())).await?;
     }
     Ok(())
 }

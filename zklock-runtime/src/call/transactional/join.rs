@@ -12,10 +12,12 @@ use crate::{
     call::{
         admission::{Attempted, Attempts, FirstGrant, Reply},
         granted::Call,
+        snapshot::{snapshot_check, transaction_on},
     },
     error::Error,
     handle::waiting_room::Caller,
     hold::Hold,
+    kind::Kind,
     transaction::{
         self, BoxFuture, Database, JoinStart, Once, OuterConnection, OuterOwner, RowWait, Tx, TxSpec,
         WeakTestTransaction,
@@ -40,10 +42,16 @@ pub(super) async fn join<'a, DB: Database>(
         OuterOwner::Manual(None) | OuterOwner::Test => None,
     };
     let states = call.guard.locks().databases().pool_states();
+    let running =
+        transaction_on::<DB>(&call.frame, transaction::connection_id::<DB>(outer)).filter(|_| spec.unfenced);
     // On SQLite, zklock's own transactions have the write lock from the start.
-    let may_be_blocked = !spec.unfenced && (!DB::ONE_WRITER || matches!(owner, OuterOwner::Manual(_)));
+    let waits_for_rows = !spec.unfenced || running.is_some() && call.guard.hold().kind().is_shared();
+    let may_be_blocked = waits_for_rows && (!DB::ONE_WRITER || matches!(owner, OuterOwner::Manual(_)));
     let start = JoinStart::new(OuterConnection::Given(outer), call.guard.hold(), spec, states, owner, once);
     let mut start = start.await.map_err(before_the_body)?;
+    if let Some(running) = &running {
+        start.read_rows(running);
+    }
     let first = FirstGrant::Granted(call.guard.hold().clone());
     if let Some(admission) = call.take_admission::<DB>().filter(|_| may_be_blocked)
         && let Err(error) = admission.run(first, &mut JoinAttempts { call, start: &mut start }).await
@@ -55,6 +63,11 @@ pub(super) async fn join<'a, DB: Database>(
         return Err(before_the_body(error));
     }
     let mut tx = Tx::joined(start.finish().await.map_err(before_the_body)?);
+    // A single permit is exclusive, but its call cannot ask for a fence row.
+    if let Some(running) = running.filter(|_| call.guard.hold().kind() == Kind::Permit(1)) {
+        let check = snapshot_check(&running, call.guard.locks());
+        Box::pin(check.try_to_advance(tx.connection()?, call.guard.hold())).await.map_err(before_the_body)?;
+    }
     if let Some(pool) = &pool {
         let state = call.guard.locks().databases().pool_states().of(pool);
         if !spec.unfenced {
@@ -104,10 +117,18 @@ impl<DB: Database> Attempts for JoinAttempts<'_, '_, DB> {
         })
     }
 
-    fn watch(&mut self, limit: Duration) -> Reply<'_, bool> {
+    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>> {
         Box::pin(async move {
-            self.start.wait_without_lock(limit).await.inspect_err(|error| self.note_deadlock(error))
+            self.start.wait_without_lock(limit).await.map(Some).inspect_err(|error| self.note_deadlock(error))
         })
+    }
+
+    fn may_deadlock(&mut self) -> Reply<'_, bool> {
+        Box::pin(self.start.may_deadlock())
+    }
+
+    fn last_writer(&mut self, may_connect: bool) -> Reply<'_, Option<Vec<u8>>> {
+        Box::pin(self.start.last_writer(may_connect))
     }
 
     fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {

@@ -26,6 +26,9 @@ use crate::{
 /// How often a holder that waits for a connection checks whether the waiters for its lock occupy the pool.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How many of those checks must find most of the pool occupied by waiters for other locks.
+const CROWDED_CHECKS: u32 = 5;
+
 /// Begins a transaction on `pool`, and makes it known to nested calls.
 pub(super) async fn begin_own<'a, DB: Database>(
     call: &mut Call,
@@ -51,6 +54,7 @@ pub(super) async fn begin_own<'a, DB: Database>(
         if running.row.is_some() {
             drop(locks.databases().pool_states().of(pool).sweep_if_due(pool, locks.store()));
         }
+        call.frame.each_hold(|hold| running.note_earlier_lock(hold));
         call.frame.set_transaction(running, connection);
     }
     Ok(tx)
@@ -70,11 +74,15 @@ struct OwnAttempts<'s, 'a, DB: Database> {
 
 impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
     fn caller(&self) -> Caller {
-        if DB::ONE_WRITER { Caller::Sqlite } else { Caller::Own }
+        match (DB::ONE_WRITER, DB::CHECK_KEEPS_LOCKS) {
+            (true, _) => Caller::Sqlite,
+            (false, true) => Caller::OwnOnInnoDb,
+            (false, false) => Caller::OwnOnPostgres,
+        }
     }
 
-    fn is_fenced(&self) -> bool {
-        !self.spec.unfenced
+    fn waits_for_rows(&self) -> bool {
+        !self.spec.unfenced || self.call.guard.hold().kind().is_shared()
     }
 
     fn has_connection(&self) -> bool {
@@ -105,21 +113,28 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
                 state,
                 grace: locks.grace(),
                 once: self.once.cloned(),
-                row_wait: wait.filter(|_| !self.spec.unfenced),
+                row_wait: wait.filter(|_| self.waits_for_rows() || self.once.is_some()),
             };
             match Box::pin(begin.on(connected)).await {
-                Err(Error::Busy { .. }) => return Ok(Attempted::Blocked),
+                Err(Error::Busy { holder: None, .. }) => return Ok(Attempted::Blocked),
+                Err(Error::Busy { .. }) => return Ok(Attempted::KeyInUse),
                 result => self.tx = Some(result.map_err(before_the_body)?),
             }
             Ok(Attempted::Admitted)
         })
     }
 
-    fn watch(&mut self, limit: Duration) -> Reply<'_, bool> {
+    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>> {
         let guard = &self.call.guard;
         let check =
             row_check::are_free(self.pool, guard.locks().databases().pool_states(), guard.hold(), limit);
         Box::pin(async move { Ok(check.await) })
+    }
+
+    fn last_writer(&mut self, may_connect: bool) -> Reply<'_, Option<Vec<u8>>> {
+        let (guard, pool) = (&self.call.guard, self.pool);
+        let rows = row_check::rows(guard.hold(), &guard.locks().databases().pool_states().of(pool));
+        Box::pin(async move { Ok(row_check::last_writer_beside(pool, rows, may_connect).await) })
     }
 
     fn lock_timeout(&mut self) -> BoxFuture<'_, Option<Duration>> {
@@ -149,15 +164,20 @@ impl<DB: Database> Attempts for OwnAttempts<'_, '_, DB> {
     }
 }
 
-/// Completes when `pool` is exhausted while a call that has a connection waits for the lock of `call`.
+/// Completes when `pool` is exhausted by calls that may be waiting for the lock of `call`. Calls that wait for
+/// other locks may do so indirectly, because the holders of those may need a connection in another process.
 async fn starved_by_waiters<DB: Database>(call: &Call, pool: &Pool<DB>) {
-    let waiters = call.guard.locks().wait_graph();
+    let (waiters, mut crowded_checks) = (call.guard.locks().wait_graph(), 0);
     loop {
         sleep(CHECK_INTERVAL).await;
+        if transaction::pool::has_room(pool) {
+            continue;
+        }
+        crowded_checks += u32::from(2 * waiters.waiters_with_connections() > pool.size() as usize);
         // A re-entered lock belongs to an enclosing call, so this call cannot give it up.
         let mut granted = call.guard.hold().parts().iter().filter(|part| !part.is_nested());
-        if !transaction::pool::has_room(pool)
-            && granted.any(|part| waiters.has_waiter_with_connection(part.path()))
+        if granted
+            .any(|part| crowded_checks >= CROWDED_CHECKS || waiters.has_waiter_with_connection(part.path()))
         {
             return;
         }

@@ -7,7 +7,7 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use super::{joined, wait_for_turn};
 #[cfg(feature = "postgres")]
-use crate::transaction::until_commit::once as on_postgres;
+use crate::transaction::{TimeLeft, until_commit::once as on_postgres};
 use crate::{
     call::{
         granted::{Call, end},
@@ -93,8 +93,11 @@ fn insert<'a>(
             }
             #[cfg(feature = "postgres")]
             UntilCommitRoute::TakeOver => {
-                let claim = on_postgres::claim(tx, call.guard.locks().databases(), once);
-                (claim.await.map_err(|error| error.before_the_body(&once.first_path))?, false)
+                let time_left = TimeLeft::now(call.guard.hold());
+                let claim = on_postgres::claim(tx, call.guard.locks().databases(), once).await;
+                // If the lock has ended, the call reports that instead of running its body.
+                let _ = time_left.restore(call.guard.hold());
+                (claim.map_err(|error| error.before_the_body(&once.first_path))?, false)
             }
             // The call has its lock, so the database is supported.
             UntilCommitRoute::Unsupported(_) => return Err(Error::Closed),

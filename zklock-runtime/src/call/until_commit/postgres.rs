@@ -14,8 +14,8 @@ use crate::{
     backoff::Backoff,
     call::{
         acquire::{
-            Acquired, LockRequest, Trace, Via, acquire_all, as_running_call, check_open, check_timeout,
-            with_connection,
+            Acquired, LockRequest, Trace, Via, acquire_all, as_running_call, busy::OPEN_TRANSACTION,
+            check_open, check_timeout, with_connection,
         },
         admission::{Admission, Attempted, Attempts, Deadline, FirstGrant, Reply, room},
         chain,
@@ -39,7 +39,7 @@ use crate::{
             holder,
             install::{InstallOutcome, install},
             outside,
-            watch::{Watched, watch},
+            watch::{Watched, last_writer, may_deadlock, watch},
         },
     },
 };
@@ -235,13 +235,14 @@ impl Locking<'_> {
                 hold.restart(options.timeout).map_err(|reason| hold.error(reason).with_rolled_back(true))?;
                 return Ok(std::mem::take(&mut granted.holds));
             }
-            Err(Error::Busy { path, holder: None, .. }) => (attempts.blocked.unwrap_or(path), None),
             Err(Error::Busy { path, holder, .. }) => (path, holder),
             Err(error) => return Err(error),
         };
+        let has_name = named.as_deref().is_some_and(|name| name != OPEN_TRANSACTION);
+        let path = attempts.blocked.filter(|_| !has_name).unwrap_or(path);
         // Trust the holder that the store names only if the locks are in this database. Any other store does
         // not see the transaction that has the fence row, and would name a call that only waits for that row.
-        if named.is_some() && locks.databases().until_commit().has_home() {
+        if has_name && locks.databases().until_commit().has_home() {
             return Err(self.busy(path, named));
         }
         let writer =
@@ -367,6 +368,10 @@ struct TakeOvers<'s, 'a> {
 }
 
 impl TakeOvers<'_, '_> {
+    fn fence_keys(&self) -> Vec<String> {
+        self.paths.iter().map(|path| self.locking.request.locks.store().fence_key(path)).collect()
+    }
+
     /// Returns whether the transaction has other paths, which all sort before these. If two transactions
     /// deadlock, the one that locks out of order must give up. A transaction that is in order therefore
     /// starts its watches later, and ignores the first deadlock that the server reports.
@@ -378,6 +383,19 @@ impl TakeOvers<'_, '_> {
 impl Attempts for TakeOvers<'_, '_> {
     fn watch_delay(&self) -> Duration {
         if self.is_in_order() { IN_ORDER_DELAY } else { Duration::ZERO }
+    }
+
+    fn may_deadlock(&mut self) -> Reply<'_, bool> {
+        Box::pin(
+            async move { may_deadlock(self.locking.tx).await.map_err(|error| self.locking.failed(error)) },
+        )
+    }
+
+    fn last_writer(&mut self, _: bool) -> Reply<'_, Option<Vec<u8>>> {
+        Box::pin(async move {
+            let keys = self.fence_keys();
+            last_writer(self.locking.tx, &keys).await.map_err(|error| self.locking.failed(error))
+        })
     }
 
     fn caller(&self) -> Caller {
@@ -392,10 +410,10 @@ impl Attempts for TakeOvers<'_, '_> {
         })
     }
 
-    fn watch(&mut self, limit: Duration) -> Reply<'_, bool> {
+    fn watch(&mut self, limit: Duration) -> Reply<'_, Option<bool>> {
         Box::pin(async move {
             let (locks, first) = (&self.locking.request.locks, self.paths.first());
-            let keys: Vec<_> = self.paths.iter().map(|path| locks.store().fence_key(path)).collect();
+            let keys = self.fence_keys();
             let mut watched = watch(self.locking.tx, &keys, limit).await;
             if self.is_in_order() && matches!(watched, Ok(Watched::Deadlock)) {
                 let left = self.locking.until.since(locks.clock().now());
@@ -409,7 +427,7 @@ impl Attempts for TakeOvers<'_, '_> {
                 let holder = "a transaction that waits for this one".to_owned();
                 return Err(self.locking.busy(first.clone(), Some(holder)));
             }
-            Ok(watched == Watched::Free)
+            Ok(Some(watched == Watched::Free))
         })
     }
 }

@@ -6,7 +6,7 @@
 //! all waiters simply asked again, the commit would admit a random one.
 //!
 //! Blocked calls therefore queue in a *waiting room*, which is a second fair lock in the store. Only the
-//! room's holder, its *head*, keeps asking for the path. A room protects nothing, so a mistake or a
+//! room's holder, its *head*, keeps waiting at the row. A room protects nothing, so a mistake or a
 //! failure here can only change the order of the calls.
 //!
 //! This module makes the decisions, and does no I/O. [`WaitingRooms`] has what one `Locks` knows about
@@ -18,7 +18,7 @@ mod visit;
 
 use std::{collections::HashMap, time::Duration};
 
-pub(crate) use self::visit::{Caller, Event, PROBE, Step, Visit};
+pub(crate) use self::visit::{Caller, Event, FIRST_WAIT, PROBE, Step, Visit};
 use crate::background::clock::Tick;
 
 /// How long a room is remembered after it was last occupied, or after its fence row was last found locked.
@@ -34,6 +34,10 @@ pub(crate) const EARLY_CHECK: Duration = Duration::from_millis(50);
 /// check delays the grants on the same connection. A call also learns of its room when it finds the fence row locked.
 const EARLY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// One `Locks` reads at most one room in this time to explain an `Error::Busy`, so that a burst of failed tries
+/// does not double the load on the store.
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// How long after a deadlock on InnoDB the waiters of a `Locks` check for further deadlocks more often.
 const DEADLOCK_MEMORY: Duration = Duration::from_secs(30);
 
@@ -45,6 +49,7 @@ pub(crate) struct WaitingRooms {
     rooms: HashMap<u64, Room>,
     last_visit: u64,
     next_early_check: Tick,
+    next_busy_check: Tick,
     /// Until this time, waiters on InnoDB wait at their fence rows sooner and more often, so that the
     /// server can detect a deadlock.
     eager_until: Tick,
@@ -87,7 +92,13 @@ enum Head {
 
 impl WaitingRooms {
     pub(crate) fn new() -> Self {
-        Self { rooms: HashMap::new(), last_visit: 0, next_early_check: LONG_AGO, eager_until: LONG_AGO }
+        Self {
+            rooms: HashMap::new(),
+            last_visit: 0,
+            next_early_check: LONG_AGO,
+            next_busy_check: LONG_AGO,
+            eager_until: LONG_AGO,
+        }
     }
 
     /// Returns whether calls are known to wait in the room, so that a newcomer must not pass them.
@@ -100,6 +111,15 @@ impl WaitingRooms {
         let is_due = now >= self.next_early_check && !self.has_waiters(key, now);
         if is_due {
             self.next_early_check = now + EARLY_CHECK_INTERVAL;
+        }
+        is_due
+    }
+
+    /// Returns whether a call that has got `Error::Busy` should ask the store for the head.
+    pub(crate) fn start_busy_check(&mut self, now: Tick) -> bool {
+        let is_due = now >= self.next_busy_check;
+        if is_due {
+            self.next_busy_check = now + BUSY_CHECK_INTERVAL;
         }
         is_due
     }

@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::{Caller, EARLY_CHECK, Event, MAX_ROOMS, Step, Visit, WaitingRooms};
+use super::{Caller, EARLY_CHECK, Event, FIRST_WAIT, MAX_ROOMS, Step, Visit, WaitingRooms};
 use crate::{background::clock::Tick, test_size::size};
 
 const KEY: u64 = 7;
@@ -25,7 +25,7 @@ struct Job {
 
 impl Job {
     fn new(caller: Caller, tail: u64, start: u64) -> Self {
-        let tail = if caller == Caller::Own { 0 } else { tail };
+        let tail = if matches!(caller, Caller::OwnOnPostgres | Caller::OwnOnInnoDb) { 0 } else { tail };
         Self { caller, body: 5, tail, calls: 1, start, repeats: true }
     }
 
@@ -203,7 +203,16 @@ impl Model {
                 }
                 return;
             }
-            Step::Ask | Step::Attempt(_) => return,
+            Step::ReadWriter { .. } => {
+                let commits = self.served.len() - usize::from(self.row_owner == self.served.last().copied());
+                Event::WriterRead(Some(commits.to_be_bytes().into()))
+            }
+            Step::Watch if is_row_free || Duration::from_millis(elapsed) >= FIRST_WAIT => {
+                let step =
+                    worker.visit.as_mut().unwrap().on_watched(rooms, Some(is_row_free), false, tick(now));
+                return self.perform(id, step.unwrap());
+            }
+            Step::Ask | Step::Attempt(_) | Step::Watch => return,
         };
         let patience = Duration::from_secs(30);
         let visit = worker
@@ -234,7 +243,7 @@ impl Model {
         if is_row_free && worker.job.caller == Caller::OpenOnInnoDb {
             self.row_owner = Some(id);
         }
-        if let Some(step) = visit.on_watched(rooms, is_row_free, false, now) {
+        if let Some(step) = visit.on_watched(rooms, Some(is_row_free), false, now) {
             self.perform(id, step);
         }
     }
@@ -247,9 +256,9 @@ impl Model {
             self.room.join(id, self.now);
         }
         match step {
-            Step::Attempt(_) => {}
+            Step::Attempt(_) | Step::ReadWriter { .. } => {}
             Step::ReadHead => self.requests += 1,
-            Step::Pause(_) => self.leave_path(id),
+            Step::Pause(_) | Step::Watch => self.leave_path(id),
             Step::Ask => {
                 self.leave_path(id);
                 self.requests += 1;
@@ -297,7 +306,8 @@ impl Model {
 
 /// Runs `check` with each seed and each type of waiter, and with a function that returns that type.
 fn for_all(check: impl Fn(u64, &dyn Fn(u64) -> Caller)) {
-    const CALLERS: [Caller; 3] = [Caller::Own, Caller::OpenOnPostgres, Caller::OpenOnInnoDb];
+    const CALLERS: [Caller; 4] =
+        [Caller::OwnOnPostgres, Caller::OpenOnPostgres, Caller::OwnOnInnoDb, Caller::OpenOnInnoDb];
     for seed in 0..size(12, 600) {
         for caller in CALLERS {
             check(seed, &|_| caller);
@@ -351,6 +361,20 @@ fn g10_the_owner_gets_the_path_again_beside_many_waiters() {
         model.run_until(60_000);
         assert!(
             model.served.len() == 12 && model.longest_reentry < 1200,
+            "seed {seed}: {}",
+            model.longest_reentry
+        );
+    });
+}
+
+#[test]
+fn g10_long_bodies_of_the_owner_do_not_make_the_head_keep_its_grant() {
+    for_all(|seed, caller| {
+        let owner = Job { calls: 6, body: 1500, ..slow(0) };
+        let mut model = Model::new(seed, [owner, Job::new(caller(1), 0, 100).once()]);
+        model.run_until(60_000);
+        assert!(
+            model.served == [0, 1] && model.longest_reentry < 400,
             "seed {seed}: {}",
             model.longest_reentry
         );

@@ -4,11 +4,14 @@
 //! `connection` supplies the connection. This file runs the remaining work to completion, even if the
 //! caller is dropped, and hands the transaction to the caller. `retry` repeats BEGIN and the first
 //! `statements` until they succeed, and `errors` builds the errors of a transaction that did not start.
+//! `unfenced` and `key_wait` handle the waits of calls that the fence row does not keep apart.
 
 mod connection;
 mod errors;
+mod key_wait;
 mod retry;
 mod statements;
+mod unfenced;
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,6 +22,7 @@ use uuid::Uuid;
 pub(crate) use self::{
     connection::{Begun, Connected},
     errors::{failed, not_ready, refused},
+    key_wait::KEY_HOLDER,
 };
 use super::{
     Tx, TxSpec,

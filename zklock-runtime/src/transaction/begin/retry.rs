@@ -18,6 +18,7 @@ use crate::{
         database::{Database, Limits},
         fence::{Row, unused},
         function::Called,
+        once::Claim,
         row_wait::{RowWait, TimeLeft},
         session::{OwnTransaction, Phase},
     },
@@ -43,13 +44,14 @@ impl<DB: Database> Begin<DB> {
     ) -> Result<(), Error> {
         let mut backoff = CONFLICT_BACKOFF;
         let running = session.running().clone();
+        let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
         if DB::ONE_WRITER {
-            session.turn = self.state.writers.turn().await;
+            self.take_writers_turn(session).await?;
         }
         let mut changed = 0;
         let mut conflicts = 0;
         let mut may_call = true;
-        let (mut row_wait, time_left) = (self.row_wait, TimeLeft::of(&self.hold, self.row_wait));
+        let mut slow_claims = 0;
         // Read this flag before claiming the `once` key, because a concurrent call may be creating
         // the table for the first time.
         let had_once_table = self.once.is_some() && self.state.had_once_table();
@@ -67,14 +69,34 @@ impl<DB: Database> Begin<DB> {
             }
             began.map_err(|error| self.to_error(error))?;
             session.enter(Phase::Open);
-            match self.first_statements(session, &running, records, function).await {
+            match self
+                .allow_for_key(Box::pin(self.first_statements(session, &running, records, function)))
+                .await
+            {
                 Ok(Started::Ready) if DB::must_lock_first(&running.identity, running.rows()) => {
                     self.undo(session).await?;
                 }
                 Ok(Started::Ready) if DB::IN_PROCESS || limits_set.elapsed() < SERVER_MARGIN => {
                     return time_left.restore(&self.hold);
                 }
+                // The call has probably waited for its key, and needs a transaction with fresh time limits.
+                Ok(Started::Ready)
+                    if DB::LIMITS_TOTAL_TIME
+                        && session.claim.as_ref().is_some_and(Claim::is_first)
+                        && slow_claims < 3 =>
+                {
+                    slow_claims += 1;
+                    self.undo(session).await?;
+                }
+                Ok(Started::Ready) if self.once.is_some() => return time_left.restore(&self.hold),
                 Ok(Started::Ready) => return Ok(()),
+                Err(sqlx::Error::Database(_))
+                    if self.once.is_some()
+                        && limits.remaining.is_some_and(|limit| limits_set.elapsed() >= limit)
+                        && self.hold.check().is_ok() =>
+                {
+                    return Err(self.key_is_busy());
+                }
                 // `row_wait` has run out, but the wait may have been for another database lock, such
                 // as that of a cleanup of old fence rows or of a tenant with the same path. The next
                 // iteration checks the rows, and has no limit if they are free.

@@ -38,7 +38,9 @@ impl<DB: Database> Begin<DB> {
         may_call: bool,
         row_wait: &mut Option<RowWait>,
     ) -> Result<Option<Version>, Error> {
-        let Some(row) = &running.row else { return Ok(None) };
+        let Some(row) = &running.row else {
+            return self.prepare_unfenced(session, running, row_wait).await.map(|()| None);
+        };
         let connection = session.connection()?;
         let searched = self.state.search_for_lock_tables::<DB>(connection, row.ensemble).await;
         searched.map_err(|error| self.to_error(error))?;

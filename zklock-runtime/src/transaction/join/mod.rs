@@ -1,11 +1,11 @@
 //! Runs a call in a savepoint of the caller's transaction.
 //!
-//! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2). On
-//! MySQL, `snapshot` also detects outdated reads by calls that use the outer connection without a savepoint.
+//! [`Joined`] sets the savepoint and advances the call's fence rows inside the outer transaction (G2), and
+//! `unfenced` only reads them. `snapshot` detects outdated reads by calls that use the outer connection without a savepoint.
 
-#[cfg(feature = "mysql")]
 pub(crate) mod snapshot;
 mod start;
+mod unfenced;
 
 use std::{sync::Arc, time::Duration};
 

@@ -4,14 +4,14 @@ use std::{mem, sync::Arc, time::Duration};
 
 use uuid::Uuid;
 
-use super::{Joined, OuterOwner};
+use super::{Joined, OuterOwner, unfenced::UnfencedRows};
 use crate::{
     error::Error,
     hold::Hold,
     transaction::{
-        Database, Once, OuterConnection, PoolStates, TxSpec, failed,
+        Database, Once, OuterConnection, PoolStates, Running, TxSpec, failed,
         fence::{Row, list::SHORT_LIST},
-        rollback,
+        rollback, row_check,
         row_wait::{Creation, RowWait, TimeLeft},
         session,
         tables::{Names, Needs},
@@ -32,6 +32,7 @@ pub(crate) struct JoinStart<'a, DB: Database> {
     /// Whether all fence rows are expected to exist. This is set only on MySQL and MariaDB, where the
     /// search for a missing row locks a gap.
     has_rows: bool,
+    unfenced_rows: UnfencedRows,
 }
 
 impl<'a, DB: Database> JoinStart<'a, DB> {
@@ -89,7 +90,16 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
         if let OuterOwner::Ours(_) = &outer_owner {
             joined.server_table = joined.state.lock_tables.server_table(hold.token().ensemble().to_bytes());
         }
-        let mut start = Self { joined, spec, once, names, is_advanced: false, checked: 0, has_rows: false };
+        let mut start = Self {
+            joined,
+            spec,
+            once,
+            names,
+            is_advanced: false,
+            checked: 0,
+            has_rows: false,
+            unfenced_rows: UnfencedRows::default(),
+        };
         if DB::LOCKS_GAPS && !spec.unfenced {
             start.has_rows = tokio::select! {
                 biased;
@@ -98,6 +108,11 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             };
         }
         Ok(start)
+    }
+
+    /// Makes an unfenced call read its fence rows. `outer` is the transaction that the call joins.
+    pub(crate) fn read_rows(&mut self, outer: &Running<DB>) {
+        self.unfenced_rows = UnfencedRows::new(&self.joined.hold, outer, &self.names.fence);
     }
 
     /// Creates the fence rows that this process has not seen yet, outside the caller's transaction.
@@ -126,9 +141,14 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Returns `false` if another transaction still has one of the fence rows locked after `wait`.
     pub(crate) async fn are_rows_free(&mut self, wait: RowWait) -> Result<bool, Error> {
         let (hold, rows) = (self.joined.hold.clone(), self.rows());
-        let time_left = TimeLeft::of(&hold, Some(wait));
+        let time_left = TimeLeft::now(&hold);
         let check = async {
-            if let [row] = &rows[..] {
+            if self.spec.unfenced {
+                return self.check(&rows, wait.limit).await;
+            }
+            if let [row] = &rows[..]
+                && self.names.may_insert
+            {
                 match DB::advance_if_free(&mut self.joined.connection, row).await {
                     Ok(is_advanced) => self.is_advanced = is_advanced,
                     Err(error) => return self.recover(error).await.map(|()| true),
@@ -150,16 +170,37 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     /// Waits for up to `limit` for the fence rows, after the call has given up its grant. Returns whether
     /// they are free.
     pub(crate) async fn wait_without_lock(&mut self, limit: Duration) -> Result<bool, Error> {
-        let rows = self.rows();
-        match tokio::time::timeout(limit.saturating_add(session::RESTORE_TIMEOUT), self.check(&rows, limit))
-            .await
-        {
-            Ok(checked) => checked,
-            Err(_) => Err(failed(
-                &self.joined.hold,
-                "the database did not respond while the call waited for its fence row",
-            )),
+        let (hold, rows) = (self.joined.hold.clone(), self.rows());
+        in_time(&hold, limit, self.check(&rows, limit)).await
+    }
+
+    /// Returns `false` if no other transaction can be waiting for the joined one.
+    pub(crate) async fn may_deadlock(&mut self) -> Result<bool, Error> {
+        let (hold, savepoint) = (self.joined.hold.clone(), self.joined.savepoint());
+        let check = async {
+            match DB::may_deadlock(&mut self.joined.connection, &savepoint).await {
+                Ok(may_deadlock) => Ok(may_deadlock),
+                Err(error) => self.recover(error).await.map(|()| true),
+            }
+        };
+        in_time(&hold, Duration::ZERO, check).await
+    }
+
+    /// Does the same as [`row_check::last_writer_beside`], but on the call's own connection if possible.
+    pub(crate) async fn last_writer(&mut self, may_connect: bool) -> Result<Option<Vec<u8>>, Error> {
+        let (hold, rows) = (self.joined.hold.clone(), self.all_rows());
+        // On InnoDB, a read in the transaction would take its snapshot too early.
+        if DB::CHECK_KEEPS_LOCKS {
+            let Some(pool) = &self.joined.pool else { return Ok(None) };
+            return Ok(row_check::last_writer_beside(pool, rows, may_connect).await);
         }
+        let read = async {
+            match row_check::last_writer::<DB>(&mut self.joined.connection, &rows).await {
+                Ok(writer) => Ok(Some(writer)),
+                Err(error) => self.recover(error).await.map(|()| None),
+            }
+        };
+        in_time(&hold, Duration::ZERO, read).await
     }
 
     /// Returns the fence rows to check. On MySQL, that is only the first row of a long list whose rows may
@@ -192,8 +233,15 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
     }
 
     async fn check(&mut self, rows: &[Row], limit: Duration) -> Result<bool, Error> {
-        match DB::are_free(&mut self.joined.connection, &Vec::from_iter(rows), limit).await {
+        let checked = if self.spec.unfenced {
+            self.unfenced_rows.await_writers(&mut self.joined, limit).await
+        } else {
+            DB::are_free(&mut self.joined.connection, &Vec::from_iter(rows), limit).await
+        };
+        match checked {
             Ok(are_free) => Ok(are_free),
+            // No later statement of an unfenced call would wait for the rows, or report the error.
+            Err(error) if self.spec.unfenced && !DB::is_forbidden(&error) => Err(self.joined.to_error(error)),
             Err(error) => self.recover(error).await.map(|()| true),
         }
     }
@@ -263,8 +311,13 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
             };
             locked.map_err(|error| self.joined.to_error(error))?;
         }
+        tokio::select! {
+            biased;
+            compared = self.unfenced_rows.compare_snapshot(&mut self.joined) => compared?,
+            reason = session::over(hold) => return Err(hold.error(reason)),
+        }
         let Self { joined, spec, once, names, is_advanced, .. } = self;
-        let Names { fence: table, once: records } = names;
+        let Names { fence: table, once: records, .. } = names;
         let mut may_create = DB::TRANSACTIONAL_DDL && joined.state.common.migrates;
         loop {
             // A failed claim undoes the write to the fence row, so only the first iteration may skip it.
@@ -275,14 +328,25 @@ impl<'a, DB: Database> JoinStart<'a, DB> {
                 }
             }
             let Some(once) = &once else { return Ok(()) };
+            let time_left = TimeLeft::now(hold);
             let is_claimed = tokio::select! {
                 claimed = joined.claim(once, records, may_create, (!spec.unfenced).then_some(&**table)) => claimed?,
                 reason = session::over(hold) => return Err(hold.error(reason)),
             };
             if is_claimed {
-                return Ok(());
+                return time_left.restore(hold);
             }
             may_create = false;
         }
     }
+}
+
+/// Awaits `statements`, which may wait for `limit` in the server. The call need not hold its lock.
+async fn in_time<T>(
+    hold: &Hold,
+    limit: Duration,
+    statements: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let silent = |_| failed(hold, "the database did not respond while the call waited for its fence row");
+    tokio::time::timeout(limit.saturating_add(session::RESTORE_TIMEOUT), statements).await.map_err(silent)?
 }

@@ -171,6 +171,11 @@ impl Claim {
         Self { once: once.clone(), table: table.clone(), state: State::Runs { _in_flight: running } }
     }
 
+    /// Returns whether the body is going to run.
+    pub(crate) fn is_first(&self) -> bool {
+        matches!(self.state, State::Runs { .. })
+    }
+
     /// Takes the result that still has to be stored before COMMIT, if there is one.
     pub(crate) fn pending_result(&mut self) -> Option<PendingResult> {
         let State::Ends(answer) = &mut self.state else { return None };

@@ -3,8 +3,8 @@
 //! room's holder is the *head*.
 //!
 //! 1. A call that stays blocked at the fence row gives up its grant, and queues in the room.
-//! 2. The head keeps asking for the path. The head holds each grant for a short time, so that the
-//!    transaction that has locked the row, its *owner*, can get the path in between.
+//! 2. The head waits at the row in such a way that the transaction that has locked the row, its *owner*, can
+//!    get the path again. `retry` has those steps.
 //! 3. A newcomer that finds the room occupied queues there too. The newcomer may belong to the owner, so it
 //!    *probes* the row: it tries to get the row under a grant, with a very short wait. The probe comes only
 //!    once the head is known to be blocked, because a probe of a free row would overtake the room.
@@ -15,11 +15,12 @@
 //!    has joined the path's queue.
 
 mod retry;
+mod sqlite;
 mod watch;
 
 use std::time::Duration;
 
-use self::watch::EAGER_STANDSTILL;
+use self::{retry::Retries, watch::EAGER_STANDSTILL};
 use super::{Head, Room, WaitingRooms};
 use crate::{background::clock::Tick, transaction::RowWait};
 
@@ -27,22 +28,15 @@ use crate::{background::clock::Tick, transaction::RowWait};
 /// the head and the owner.
 pub(crate) const PROBE: Duration = Duration::from_millis(5);
 
-/// How long a call keeps its first grant at a locked row, if nobody waits in the room.
-const FIRST_WAIT: Duration = Duration::from_millis(100);
-
-/// The value of `FIRST_WAIT` on SQLite. The writer there may hold an unrelated path, and should
-/// rarely cost a call its position in the queue.
-const FIRST_WAIT_FOR_WRITER: Duration = Duration::from_secs(1);
+/// How long a call keeps its first grant at a locked row, if the room is empty. This is also the length
+/// of an ordinary watch on PostgreSQL.
+pub(crate) const FIRST_WAIT: Duration = Duration::from_millis(100);
 
 /// The part of [`FIRST_WAIT`] after which a call checks whether the room is empty.
 const QUICK_WAIT: Duration = Duration::from_millis(20);
 
 /// The time that a new head gets to ask for the path.
 const HEAD_START: Duration = Duration::from_millis(50);
-
-/// A head that has waited at the row for this long in all shows that transactions are still slow. The time
-/// between its attempts does not count, because a loaded machine would otherwise keep every room alive.
-const LONG_BLOCK: Duration = Duration::from_millis(30);
 
 /// How often a waiter that has probed checks whether the head has changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,15 +53,12 @@ pub(crate) struct Visit {
     caller: Caller,
     position: Position,
     stage: Stage,
-    /// The start of the wait, and the time of the latest request for the path.
+    /// The start of the wait, and the time of the latest request for the path or [`Step::Watch`].
     since: Tick,
     asked: Tick,
-    /// The time of the call's first grant as the head. For a call that uses no room, the time at
-    /// which it first found the row locked.
-    retries_since: Option<Tick>,
-    /// The sum of the time limits of the call's attempts at the row since `retries_since`.
-    row_time: Duration,
-    keeps_grant_long: bool,
+    retries: Retries,
+    /// On SQLite, how many more attempts the call makes under its first grant.
+    first_attempts_left: u8,
     /// Whether the call has found the row locked, and so does not own it.
     has_probed: bool,
     /// The time from which the call probes although the head may not be blocked. An owner would otherwise
@@ -76,8 +67,8 @@ pub(crate) struct Visit {
     /// The time of a last probe before the call's `wait` ends. A failed probe can be wrong, because a loaded
     /// server may exceed its limit, and because the call may own some rows of a list.
     last_probe: Tick,
-    /// The call probes if this head is still in place at the next grant. The head has then had a grant
-    /// in between, and could not use it.
+    /// The call probes if this head is still in place at the next grant. The head has then had its
+    /// chance to take a free row.
     suspect: Option<Head>,
     /// The next pause of a call that has not probed.
     pause: Duration,
@@ -91,7 +82,9 @@ pub(crate) struct Visit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// The call begins its own transaction, so it waits without a connection and owns no row.
-    Own,
+    OwnOnPostgres,
+    /// The same on MariaDB or MySQL.
+    OwnOnInnoDb,
     /// The call is in an open transaction on PostgreSQL, which can wait for a row without taking it.
     OpenOnPostgres,
     /// The call is in an open transaction on MariaDB or MySQL, where a successful wait takes the row.
@@ -100,7 +93,17 @@ pub(crate) enum Caller {
     Sqlite,
 }
 
-/// What the call must do next. Before `Pause` and `Ask`, it gives up its grant if it has one.
+impl Caller {
+    fn is_own(self) -> bool {
+        matches!(self, Self::OwnOnPostgres | Self::OwnOnInnoDb)
+    }
+
+    fn is_on_postgres(self) -> bool {
+        matches!(self, Self::OwnOnPostgres | Self::OpenOnPostgres)
+    }
+}
+
+/// What the call must do next. Before `Pause`, `Watch` and `Ask`, it gives up its grant if it has one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     /// Try to get the fence rows under the current grant.
@@ -109,6 +112,11 @@ pub(crate) enum Step {
     ReadHead,
     /// Wait until this time, or until the call is the head.
     Pause(Tick),
+    /// Wait for the fence rows without a grant, for [`FIRST_WAIT`].
+    Watch,
+    /// Read the id of the transaction that has last committed the fence rows. `may_connect` allows a connection
+    /// outside a full pool.
+    ReadWriter { may_connect: bool },
     /// Request the paths from the store.
     Ask,
 }
@@ -118,6 +126,8 @@ pub(crate) enum Step {
 pub(crate) enum Event {
     Blocked,
     HeadRead(Option<String>),
+    /// The value is `None` if the rows could not be read.
+    WriterRead(Option<Vec<u8>>),
     Woke,
     Granted,
 }
@@ -145,7 +155,9 @@ enum Stage {
     Probing,
     /// The call waits in the room without a grant.
     Waiting,
-    /// The call is the head or is excused, and waits at the row.
+    /// The call is the head, and waits at the row without a grant.
+    Watching,
+    /// The call is the head or uses no room, and waits at the row under one grant after another.
     Retrying,
 }
 
@@ -163,16 +175,15 @@ impl Visit {
             key,
             id: rooms.last_visit,
             caller,
-            position: if caller == Caller::Sqlite { Position::Excused } else { Position::Outside },
+            position: Position::Outside,
             stage: Stage::New,
             since: asked,
             asked,
-            retries_since: None,
-            row_time: Duration::ZERO,
-            keeps_grant_long: false,
+            retries: Retries::default(),
+            first_attempts_left: sqlite::FIRST_ATTEMPTS,
             has_probed: false,
             probe_by: Tick::NEVER,
-            last_probe: if caller == Caller::Own {
+            last_probe: if caller.is_own() {
                 Tick::NEVER
             } else {
                 asked + patience.saturating_sub(CHECK_INTERVAL.min(patience / 2))
@@ -196,6 +207,8 @@ impl Visit {
     /// Returns the step that follows `event`.
     pub(crate) fn next(&mut self, rooms: &mut WaitingRooms, event: Event, now: Tick) -> Step {
         match event {
+            _ if self.caller == Caller::Sqlite => Some(self.next_on_sqlite(&event)),
+            Event::WriterRead(writer) => Some(self.on_writer_read(writer, now)),
             Event::Granted => self.on_grant(rooms, now),
             Event::Blocked => self.on_block(rooms.touch(self.key, now), now),
             Event::HeadRead(name) => {
@@ -210,8 +223,10 @@ impl Visit {
     /// Records that the store has granted the room. If the store has failed instead, the call also acts
     /// as the head.
     pub(crate) fn on_room_granted(&mut self, rooms: &mut WaitingRooms, now: Tick) {
-        self.position = Position::Head;
-        rooms.touch(self.key, now).see(Some(Head::Local(self.id)), now);
+        if self.caller != Caller::Sqlite {
+            self.position = Position::Head;
+            rooms.touch(self.key, now).see(Some(Head::Local(self.id)), now);
+        }
     }
 
     /// Leaves the room for good.
@@ -225,7 +240,7 @@ impl Visit {
     /// Records that the call has got its fence rows.
     pub(crate) fn on_admission(&mut self, rooms: &mut WaitingRooms, now: Tick) {
         if let Some(room) = rooms.get_mut(self.key, now) {
-            if self.caller != Caller::Own {
+            if !self.caller.is_own() {
                 room.expects_owner_until = now + FIRST_WAIT;
             }
             // A call that gets past a stuck head also shows that the row is free, so that head may be frozen.
@@ -240,15 +255,14 @@ impl Visit {
     /// `on_known_head` return the same.
     fn on_grant(&mut self, rooms: &mut WaitingRooms, now: Tick) -> Option<Step> {
         let is_first = self.stage == Stage::New;
-        if is_first && self.caller != Caller::Own {
+        if is_first && !self.caller.is_own() {
             self.probe_by = now + STANDSTILL;
         }
         let was_locked = !is_first || rooms.get(self.key, now).is_some();
         match self.position {
             Position::Excused if is_first => {
-                let limit = if self.caller == Caller::Sqlite { FIRST_WAIT_FOR_WRITER } else { FIRST_WAIT };
                 self.stage = Stage::Retrying;
-                Some(Step::Attempt(RowWait { limit, was_locked: false }))
+                Some(Step::Attempt(RowWait { limit: FIRST_WAIT, was_locked: false }))
             }
             Position::Excused | Position::Head => Some(self.retry(now)),
             Position::Outside if self.has_passed_on || !rooms.has_waiters(self.key, now) => {
@@ -257,7 +271,7 @@ impl Visit {
             }
             Position::Outside | Position::Queued => {
                 let expects_owner = self.asked < rooms.touch(self.key, now).expects_owner_until;
-                if self.must_probe(now) || is_first && expects_owner && self.caller != Caller::Own {
+                if self.must_probe(now) || is_first && expects_owner && !self.caller.is_own() {
                     return Some(self.attempt(Stage::Probing, PROBE));
                 }
                 self.stage = Stage::Deciding;
@@ -272,15 +286,7 @@ impl Visit {
             self.last_probe = Tick::NEVER;
         }
         if matches!(self.position, Position::Excused | Position::Head) {
-            self.retries_since.get_or_insert(now);
-            if self.position == Position::Head {
-                room.see(Some(Head::Local(self.id)), now);
-                room.is_head_blocked = true;
-                if self.row_time >= LONG_BLOCK {
-                    room.on_long_block(now);
-                }
-            }
-            return Some(self.ask(now));
+            return Some(self.on_retry_blocked(room, now));
         }
         match self.stage {
             Stage::Arriving => return None,
@@ -317,7 +323,9 @@ impl Visit {
             }
             (_, None) if self.position == Position::Outside => self.attempt(Stage::Arriving, QUICK_WAIT),
             (_, head)
-                if head.is_none() || *head == self.suspect || room.is_head_blocked && !self.has_probed =>
+                if head.is_none()
+                    || *head == self.suspect
+                    || self.is_behind_blocked_head(room) && !self.has_probed =>
             {
                 self.attempt(Stage::Probing, PROBE)
             }
@@ -349,11 +357,22 @@ impl Visit {
             return is_being_read.then_some(Step::Pause(now + HEAD_START));
         }
         let is_suspect = self.suspect.is_some() && self.suspect == room.head;
-        if is_suspect || !self.has_probed && (room.is_head_blocked || room.standstill() >= HEAD_START) {
+        if is_suspect
+            || !self.has_probed && (self.is_behind_blocked_head(room) || room.standstill() >= HEAD_START)
+        {
+            if self.caller.is_on_postgres() {
+                self.suspect.clone_from(&room.head);
+            }
             return Some(self.ask(now));
         }
         self.suspect = None;
         Some(if self.has_probed { Step::Pause(self.last_probe.min(now + interval)) } else { self.pause(now) })
+    }
+
+    /// Returns whether a probe cannot overtake the head. A blocked head on PostgreSQL is not in the path's queue, and
+    /// may be just about to ask for a row that has become free.
+    fn is_behind_blocked_head(&self, room: &Room) -> bool {
+        room.is_head_blocked && !self.caller.is_on_postgres()
     }
 
     fn must_probe(&self, now: Tick) -> bool {

@@ -1,41 +1,132 @@
-//! Decides for how long a call that keeps asking for its path waits at the fence row under each grant.
+//! The steps of the waiting room's holder, its *head*, while a transaction has the fence row locked. That
+//! transaction is the row's *owner*, and cannot lock the path again while the head has a grant from the store.
 //!
-//! Such a call is usually the holder of the waiting room, its *head*. The transaction that has locked the row,
-//! the *owner*, can get the path again only between two of those grants.
+//! On PostgreSQL, the head waits at the row without a grant, and asks for the path once the row is free. On InnoDB,
+//! such a wait would take the row. There, the head keeps asking for the path, and keeps each grant for a short
+//! time. So does a head on PostgreSQL once another call has overtaken it, and a call that uses no room.
+//!
+//! Calls of release 0.1.3 ignore the room, and keep their grants until they have the row. To win against those,
+//! the head must keep one grant for a whole transaction. That would also delay an owner, so the head first reads
+//! the row's `writer` column, which changes only when a transaction commits.
 
 use std::time::Duration;
 
-use super::{Position, Stage, Step, Visit};
-use crate::background::clock::Tick;
+use super::{Position, Room, Stage, Step, Visit};
+use crate::{background::clock::Tick, handle::waiting_room::Head};
 
-/// The head keeps each grant for a tenth of the time for which it has been blocked, within these limits. An
+/// A call keeps each grant for a tenth of the time for which it has been blocked, within these limits. An
 /// owner that asks again at once then waits little, and a long transaction costs the store few requests.
 const RETRY_WAIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(100)];
 
-/// The most that the head adds to `RETRY_WAIT` after it had to wait for its grant. The addition also delays
-/// an owner, so the higher limit applies only after the head has been blocked for [`STARVING`].
+/// The most that the head adds to `RETRY_WAIT` after it had to wait for its grant. The higher limit applies only
+/// if the head has been blocked for [`STARVING`], and knows that another call has overtaken it.
 const LONGEST_EXTRA: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 const STARVING: Duration = Duration::from_secs(3);
 
-/// The head adds nothing until it has been blocked for this long, so that a short transaction can lock its
-/// path several times without a delay.
+/// The head adds nothing until it has been blocked for this long.
 const EXTRA_AFTER: Duration = Duration::from_millis(300);
 
+/// A head that has waited at the row for this long in all shows that transactions are still slow. The time
+/// between its attempts does not count, because a loaded machine would otherwise keep every room alive.
+const LONG_BLOCK: Duration = Duration::from_millis(30);
+
+/// What a call remembers from one wait at its fence row to the next.
+#[derive(Debug, Default)]
+pub(super) struct Retries {
+    /// The time of the call's first grant as the head. For a call that uses no room, the time at
+    /// which it first found the row locked.
+    since: Option<Tick>,
+    /// How long the call has waited at the row in all.
+    row_time: Duration,
+    /// Whether the call kept its latest grant for longer than [`RETRY_WAIT`].
+    has_kept_grant_long: bool,
+    /// Whether the transaction for which the head first waited has ended.
+    has_owner_left: bool,
+    /// The row's `writer` at the latest read.
+    writer: Option<Vec<u8>>,
+}
+
 impl Visit {
+    /// Returns the first step under a new grant.
     pub(super) fn retry(&mut self, now: Tick) -> Step {
-        let blocked = now.since(*self.retries_since.get_or_insert(now));
-        let mut limit = (blocked / 10).clamp(RETRY_WAIT[0], RETRY_WAIT[1]);
-        // Calls that ignore the room, such as those of release 0.1.3, keep their grants until they
-        // have the row. The head would always lose to them, so it keeps every second grant for longer
-        // than it has waited for that grant. If the head did that with each grant, the heads of two
-        // rooms would outbid each other.
-        self.keeps_grant_long = !self.keeps_grant_long && self.position == Position::Head;
-        if self.keeps_grant_long && blocked >= EXTRA_AFTER {
-            limit += (now.since(self.asked) / 4 * 5)
-                .min(blocked)
-                .min(LONGEST_EXTRA[usize::from(blocked >= STARVING)]);
+        let blocked = self.time_blocked(now);
+        // If the head kept two grants in a row for long, the heads of two rooms would outbid each other.
+        let may_keep_long = !std::mem::take(&mut self.retries.has_kept_grant_long) && self.is_head();
+        if may_keep_long && blocked >= EXTRA_AFTER && now.since(self.asked) >= RETRY_WAIT[0] {
+            self.stage = Stage::Retrying;
+            return Step::ReadWriter { may_connect: blocked >= STARVING };
         }
-        self.row_time += limit;
+        self.attempt_again(Duration::ZERO, now)
+    }
+
+    /// Returns the step that follows an attempt which found the row locked.
+    pub(super) fn on_retry_blocked(&mut self, room: &mut Room, now: Tick) -> Step {
+        self.retries.since.get_or_insert(now);
+        if self.position != Position::Head {
+            return self.ask(now);
+        }
+        self.record_block(room, now);
+        self.watch_or_ask(now)
+    }
+
+    /// Returns the step that follows the head's wait without a grant. `is_free` is `None` if the wait has failed.
+    pub(super) fn on_head_watched(&mut self, room: &mut Room, is_free: Option<bool>, now: Tick) -> Step {
+        self.retries.row_time += now.since(self.asked);
+        self.record_block(room, now);
+        if is_free == Some(false) {
+            // The row can pass straight from one transaction to the next.
+            return Step::ReadWriter { may_connect: false };
+        }
+        (self.stage, self.retries.has_owner_left) = (Stage::Retrying, is_free.is_some());
+        // The commit that has freed the row does not mean that another call has overtaken the head.
+        self.retries.writer.take_if(|_| is_free.is_some());
+        self.ask(now)
+    }
+
+    /// Returns the step that follows [`Step::ReadWriter`].
+    pub(super) fn on_writer_read(&mut self, writer: Option<Vec<u8>>, now: Tick) -> Step {
+        let has_changed =
+            writer.map(|new| self.retries.writer.replace(new.clone()).is_some_and(|old| old != new));
+        if self.stage == Stage::Watching {
+            self.retries.has_owner_left = has_changed == Some(true);
+            return self.watch_or_ask(now);
+        }
+        let blocked = self.time_blocked(now);
+        let longest = match has_changed {
+            Some(false) => Duration::ZERO,
+            Some(true) if blocked >= STARVING => LONGEST_EXTRA[1],
+            Some(true) | None => LONGEST_EXTRA[0],
+        };
+        // The wait for the grant was about as long as the rest of a competing transaction.
+        self.attempt_again((now.since(self.asked) / 4 * 5).min(blocked).min(longest), now)
+    }
+
+    fn watch_or_ask(&mut self, now: Tick) -> Step {
+        self.asked = now;
+        if self.caller.is_on_postgres() && !self.retries.has_owner_left {
+            self.stage = Stage::Watching;
+            return Step::Watch;
+        }
+        self.stage = Stage::Retrying;
+        Step::Ask
+    }
+
+    fn attempt_again(&mut self, extra: Duration, now: Tick) -> Step {
+        let limit = (self.time_blocked(now) / 10).clamp(RETRY_WAIT[0], RETRY_WAIT[1]) + extra;
+        self.retries.has_kept_grant_long = !extra.is_zero();
+        self.retries.row_time += limit;
         self.attempt(Stage::Retrying, limit)
+    }
+
+    fn record_block(&self, room: &mut Room, now: Tick) {
+        room.see(Some(Head::Local(self.id)), now);
+        room.is_head_blocked = true;
+        if self.retries.row_time >= LONG_BLOCK {
+            room.on_long_block(now);
+        }
+    }
+
+    fn time_blocked(&mut self, now: Tick) -> Duration {
+        now.since(*self.retries.since.get_or_insert(now))
     }
 }

@@ -22,7 +22,7 @@ pub(super) const EAGER_STANDSTILL: Duration = Duration::from_millis(100);
 const POSTGRES_WATCH: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
 
 /// The longest watch on PostgreSQL. A call that is dropped during a watch keeps its connection busy
-/// until the watch has ended.
+/// until the watch has ended, so a transaction that cannot be part of a deadlock watches only briefly.
 const LONGEST_WATCH: Duration = Duration::from_secs(3);
 
 impl Visit {
@@ -57,7 +57,9 @@ impl Visit {
                     u64::try_from(period - time_of_day.as_nanos() % period).unwrap_or(0),
                 )
             }
-            Caller::Own if self.is_stuck(rooms, now) => self.last_watch + STANDSTILL,
+            Caller::OwnOnPostgres | Caller::OwnOnInnoDb if self.is_stuck(rooms, now) => {
+                self.last_watch + STANDSTILL
+            }
             _ => Tick::NEVER,
         }
     }
@@ -87,7 +89,7 @@ impl Visit {
             Caller::OpenOnInnoDb => {
                 self.is_stuck(rooms, now).then(|| (waited / 50).clamp(QUICK_WAIT, CHECK_INTERVAL))
             }
-            Caller::Own | Caller::Sqlite => {
+            Caller::OwnOnPostgres | Caller::OwnOnInnoDb | Caller::Sqlite => {
                 let room = rooms.touch(self.key, now);
                 (now >= room.next_row_check).then(|| {
                     room.next_row_check = now + FIRST_WAIT;
@@ -97,17 +99,24 @@ impl Visit {
         }
     }
 
-    /// Records the result of a watch. Returns a step that replaces the current [`Step::Pause`]. `is_list`
+    /// Starts the pause before the next watch.
+    pub(crate) fn end_watch(&mut self, now: Tick) {
+        self.last_watch = now;
+    }
+
+    /// Records the result of a watch. Returns a step that replaces a current `Pause` or `Watch`. `is_list`
     /// says that the call has several paths, so that the head may be waiting for one that the call owns.
     pub(crate) fn on_watched(
         &mut self,
         rooms: &mut WaitingRooms,
-        is_free: bool,
+        is_free: Option<bool>,
         is_list: bool,
         now: Tick,
     ) -> Option<Step> {
-        self.last_watch = now;
-        if !is_free || self.position != Position::Queued {
+        if self.is_head() && self.stage == Stage::Watching {
+            return Some(self.on_head_watched(rooms.touch(self.key, now), is_free, now));
+        }
+        if is_free != Some(true) || self.position != Position::Queued {
             return None;
         }
         if self.caller == Caller::OpenOnInnoDb {

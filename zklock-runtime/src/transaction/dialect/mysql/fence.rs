@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection, Row as _, mysql::MySqlRow, raw
 use super::{
     Hex, Identity,
     message::{NO_SNAPSHOT_CHECK, Reply, replies, reply},
-    snapshot::{self, MARKER},
+    snapshot::{self, MARKER, read_twice},
     update,
 };
 use crate::store::mysql::{SETTING_NAMES, SETTINGS};
@@ -153,7 +153,7 @@ impl FenceTable for MySql {
         connection: &mut MySqlConnection,
         rows: &[&Row],
     ) -> sqlx::Result<Vec<bool>> {
-        let reads: Vec<_> = rows.iter().map(|row| read_twice(row)).collect();
+        let reads: Vec<_> = rows.iter().map(|row| read_twice(row, "FOR UPDATE")).collect();
         let replies = replies(connection, reads.join("; ")).await?;
         let mut is_advanced = vec![false; rows.len()];
         let (mut indices, mut current) = (Vec::new(), Vec::new());
@@ -362,17 +362,6 @@ fn delete_unlocked(table: &str, keys: &[String], condition: &str) -> String {
         );
     }
     text
-}
-
-/// Returns two statements that read the row's last writer: first as committed, and then as the
-/// transaction's snapshot shows it. A row that was never advanced has an empty writer.
-fn read_twice(row: &Row) -> String {
-    let read = format!(
-        "{MARKER}{NO_SNAPSHOT_CHECK}SELECT IF(attempt = '', '', writer), @zklock_behind \
-         FROM zklock_fence WHERE path = {} LIMIT 1",
-        Hex(row.key.as_bytes()),
-    );
-    format!("{read} FOR UPDATE; {read}")
 }
 
 /// Returns whether the transaction's snapshot includes the last commit to `row`. `replies` are the

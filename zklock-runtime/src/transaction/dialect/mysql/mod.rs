@@ -85,6 +85,7 @@ impl Driver for MySql {
     updated_at timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP ON UPDATE CURRENT_TIMESTAMP
 ) ENGINE = InnoDB";
 
+    const OVERWRITES_NEWER_ROWS: bool = true;
     const UNDOES_ALL: bool = false;
     const ENDS_ON_CONFLICT: bool = true;
 
@@ -143,6 +144,14 @@ impl Driver for MySql {
         _: &PoolState,
     ) -> sqlx::Result<Option<Visibility>> {
         snapshot::advance(connection, row, &format!("{NO_SNAPSHOT_CHECK}{}", update(row))).await
+    }
+
+    fn may_read_stale_data(_: &Identity) -> bool {
+        true
+    }
+
+    async fn compare_snapshot(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+        snapshot::compare(connection, rows).await
     }
 
     async fn has_read(connection: &mut MySqlConnection, since: ReadCounters) -> sqlx::Result<bool> {
@@ -213,7 +222,7 @@ impl Driver for MySql {
     }
 
     async fn plain_rollback(connection: &mut MySqlConnection) -> sqlx::Result<()> {
-        raw_sql("ROLLBACK").execute(connection).await.map(drop)
+        raw_sql("ROLLBACK AND NO CHAIN NO RELEASE").execute(connection).await.map(drop)
     }
 
     async fn restore(connection: &mut MySqlConnection, identity: &Identity) -> sqlx::Result<()> {
@@ -258,8 +267,13 @@ impl Driver for MySql {
     }
 
     fn is_forbidden(error: &sqlx::Error) -> bool {
-        my::is_access_denied(error)
+        my::is_access_denied(error) || my::number(error) == Some(my::NO_DATABASE_SELECTED)
     }
+}
+
+/// Returns whether `error` says that this connection has no fence table that it may read.
+fn has_no_table(error: &sqlx::Error) -> bool {
+    MySql::is_missing_table(error) || MySql::is_forbidden(error)
 }
 
 const IDENTIFY: &str =

@@ -15,6 +15,7 @@ use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 use super::{
     Hex, LOCATION,
     fence::{insert_row, is_store_gone},
+    has_no_table,
     message::{NO_SNAPSHOT_CHECK, replies, reply},
     settings::locks_gaps,
     snapshot::MARKER,
@@ -35,6 +36,55 @@ pub(super) async fn create_ahead(
     has_floor: bool,
     remaining: Option<Duration>,
 ) -> sqlx::Result<Creation> {
+    let (location, locks_gaps) = read_settings(connection).await?;
+    // A transaction that locks no gaps can insert its rows without blocking another path. It must not insert
+    // the floor row, for which every other new path would wait.
+    let is_needed = locks_gaps || !has_floor;
+    let if_full = if is_needed { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp };
+    let job = Arc::new((location, rows));
+    let created = second_connection::run(pool, if_full, remaining, move |second| {
+        let job = job.clone();
+        Box::pin(async move { commit_missing(second, &job.0, &job.1).await })
+    });
+    Ok(created.await.unwrap_or(Creation::Failed))
+}
+
+/// Removes those of `rows` that a second connection finds missing, if the transaction on `connection` locks gaps.
+pub(super) async fn without_gaps(
+    connection: &mut MySqlConnection,
+    pool: &MySqlPool,
+    rows: Vec<Row>,
+    remaining: Option<Duration>,
+) -> sqlx::Result<Vec<Row>> {
+    let (location, true) = read_settings(connection).await? else { return Ok(rows) };
+    let job = Arc::new((location, rows.clone()));
+    let existing = second_connection::run(pool, IfPoolIsFull::Connect, remaining, move |second| {
+        let job = job.clone();
+        Box::pin(async move { existing_rows(second, &job.0, &job.1).await })
+    });
+    Ok(existing.await.unwrap_or(rows))
+}
+
+async fn existing_rows(
+    connection: &mut MySqlConnection,
+    location: &[u8],
+    rows: &[Row],
+) -> sqlx::Result<Vec<Row>> {
+    let mut existing = Vec::new();
+    for some in rows.chunks(ROWS_PER_MESSAGE) {
+        let keys = some.iter().map(|row| &row.key).collect();
+        let found = match existing_keys(connection, location, keys).await {
+            Err(error) if has_no_table(&error) => reply(connection, COMMIT.to_owned()).await.map(|_| None)?,
+            found => found?,
+        };
+        let Some(found) = found else { return Ok(rows.to_vec()) };
+        existing.extend(some.iter().filter(|row| found.contains(row.key.as_bytes())).cloned());
+    }
+    Ok(existing)
+}
+
+/// Returns the connection's [`LOCATION`], and whether its transaction locks gaps.
+async fn read_settings(connection: &mut MySqlConnection) -> sqlx::Result<(Vec<u8>, bool)> {
     let read = |variable| {
         raw_sql(AssertSqlSafe(format!("SELECT /* zklock */ {LOCATION}, {} LIMIT 1", locks_gaps(variable))))
     };
@@ -46,16 +96,7 @@ pub(super) async fn create_ahead(
         settings => settings?,
     };
     let settings = settings.first().ok_or(sqlx::Error::RowNotFound)?;
-    // A transaction that locks no gaps can insert its rows without blocking another path. It must not insert
-    // the floor row, for which every other new path would wait.
-    let is_needed = settings.try_get_unchecked(1)? || !has_floor;
-    let if_full = if is_needed { IfPoolIsFull::Connect } else { IfPoolIsFull::GiveUp };
-    let job = Arc::new((settings.try_get_unchecked::<Vec<u8>, _>(0)?, rows));
-    let created = second_connection::run(pool, if_full, remaining, move |second| {
-        let job = job.clone();
-        Box::pin(async move { commit_missing(second, &job.0, &job.1).await })
-    });
-    Ok(created.await.unwrap_or(Creation::Failed))
+    Ok((settings.try_get_unchecked(0)?, settings.try_get_unchecked(1)?))
 }
 
 async fn commit_missing(

@@ -8,7 +8,7 @@ use std::time::Duration;
 use sqlx::{AssertSqlSafe, MySql, MySqlConnection, MySqlPool, Row as _, raw_sql};
 
 use super::{
-    Hex, Identity,
+    Hex, Identity, has_no_table,
     message::{self, NO_SNAPSHOT_CHECK, no_snapshot_check_within},
     new_rows::{self, IS_PLACEHOLDER},
     snapshot::MARKER,
@@ -31,7 +31,27 @@ impl RowLocks for MySql {
         rows: &[&Row],
         limit: Duration,
     ) -> sqlx::Result<bool> {
-        lock_all(connection, rows, Some(limit), Missing::Skip).await
+        lock_all(connection, rows, Some(limit), Mode::Exclusive).await
+    }
+
+    async fn await_writers(
+        connection: &mut MySqlConnection,
+        rows: &[&Row],
+        limit: Duration,
+    ) -> sqlx::Result<bool> {
+        match lock_all(connection, rows, Some(limit), Mode::Shared).await {
+            Err(error) if has_no_table(&error) => Ok(true),
+            are_free => are_free,
+        }
+    }
+
+    async fn without_gaps(
+        connection: &mut MySqlConnection,
+        pool: &MySqlPool,
+        rows: Vec<Row>,
+        remaining: Option<Duration>,
+    ) -> sqlx::Result<Vec<Row>> {
+        new_rows::without_gaps(connection, pool, rows, remaining).await
     }
 
     async fn create_ahead(
@@ -49,7 +69,7 @@ impl RowLocks for MySql {
         rows: &[&Row],
         limit: Option<Duration>,
     ) -> sqlx::Result<bool> {
-        lock_all(connection, rows, limit, Missing::Insert).await
+        lock_all(connection, rows, limit, Mode::Insert).await
     }
 
     async fn lock_timeout(connection: &mut MySqlConnection) -> sqlx::Result<Duration> {
@@ -64,10 +84,12 @@ impl RowLocks for MySql {
     }
 }
 
-/// What [`lock_all`] does about a row that does not exist.
+/// How [`lock_all`] locks a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Missing {
-    Skip,
+enum Mode {
+    Shared,
+    Exclusive,
+    /// The same as `Exclusive`, but a missing row is inserted.
     Insert,
 }
 
@@ -79,7 +101,7 @@ async fn lock_all(
     connection: &mut MySqlConnection,
     mut rows: &[&Row],
     limit: Option<Duration>,
-    missing: Missing,
+    mode: Mode,
 ) -> sqlx::Result<bool> {
     // A slow disk can also exceed the limit, so a shorter second attempt must confirm that a row is locked.
     let mut is_confirming = false;
@@ -89,7 +111,7 @@ async fn lock_all(
         } else {
             (rows.len().min(ROWS_PER_MESSAGE), limit)
         };
-        let locked = lock_some(connection, &rows[..count], limit, missing).await?;
+        let locked = lock_some(connection, &rows[..count], limit, mode).await?;
         if is_confirming && locked == 0 {
             return Ok(false);
         }
@@ -104,13 +126,13 @@ async fn lock_some(
     connection: &mut MySqlConnection,
     rows: &[&Row],
     limit: Option<Duration>,
-    missing: Missing,
+    mode: Mode,
 ) -> sqlx::Result<usize> {
     let limit = limit.map(|limit| limit.max(SHORTEST_LIMIT));
     let prefix = limit.map_or(NO_SNAPSHOT_CHECK.to_owned(), no_snapshot_check_within);
     let statements = rows.iter().flat_map(|row| {
-        let insert = (missing == Missing::Insert).then(|| insert(&prefix, row, limit));
-        insert.into_iter().chain([lock(&prefix, row, limit, IS_PLACEHOLDER)])
+        let insert = (mode == Mode::Insert).then(|| insert(&prefix, row, limit));
+        insert.into_iter().chain([lock(&prefix, row, limit, mode, IS_PLACEHOLDER)])
     });
     let text = statements.collect::<Vec<_>>().join("; ");
     let mut replies = Vec::new();
@@ -118,7 +140,7 @@ async fn lock_some(
         Err(error) if limit.is_some() && MySql::is_wait_over(&error) => {}
         sent => sent?,
     }
-    if missing == Missing::Skip {
+    if mode != Mode::Insert {
         return Ok(replies.len());
     }
     let mut placeholders = Vec::new();
@@ -148,16 +170,17 @@ pub(super) fn before_update(identity: Option<&Identity>, row: &Row) -> String {
     let Some(limit) = identity.and_then(|identity| *identity.row_wait.lock()) else { return String::new() };
     let limit = limit.max(SHORTEST_LIMIT);
     let prefix = format!("/*M! SET STATEMENT max_statement_time = {:.3} FOR */ ", limit.as_secs_f64());
-    format!("{}; ", lock(&prefix, row, Some(limit), "1 INTO @zklock_row"))
+    format!("{}; ", lock(&prefix, row, Some(limit), Mode::Exclusive, "1 INTO @zklock_row"))
 }
 
 /// Returns a locking read of `row`, which selects `output`. MariaDB takes its settings from `prefix`, and
 /// MySQL takes `limit` from a hint.
-fn lock(prefix: &str, row: &Row, limit: Option<Duration>, output: &str) -> String {
+fn lock(prefix: &str, row: &Row, limit: Option<Duration>, mode: Mode, output: &str) -> String {
     let hint =
         limit.map(|limit| format!("/*+ MAX_EXECUTION_TIME({}) */ ", limit.as_millis())).unwrap_or_default();
     let key = Hex(row.key.as_bytes());
-    format!("{MARKER}{prefix}SELECT {hint}{output} FROM zklock_fence WHERE path = {key} LIMIT 1 FOR UPDATE")
+    let locking = if mode == Mode::Shared { "LOCK IN SHARE MODE" } else { "FOR UPDATE" };
+    format!("{MARKER}{prefix}SELECT {hint}{output} FROM zklock_fence WHERE path = {key} LIMIT 1 {locking}")
 }
 
 /// The shortest time limit that is sent to the server, for which zero would mean no limit.

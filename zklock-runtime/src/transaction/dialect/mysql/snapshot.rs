@@ -16,12 +16,12 @@ use std::fmt::Write;
 use sqlx::{AssertSqlSafe, MySqlConnection, Row as _, raw_sql};
 
 use super::{
-    Hex, Identity,
+    Hex, Identity, has_no_table,
     message::{NO_SNAPSHOT_CHECK, Reply, replies},
 };
 use crate::transaction::{
     database::{ReadCounters, Visibility},
-    fence::Row,
+    fence::{Row, list::ROWS_PER_MESSAGE},
 };
 
 /// The prefix of zklock's own SELECTs, which distinguishes them from the body's in `SHOW PROFILES`.
@@ -39,18 +39,51 @@ pub(super) async fn advance(
     row: &Row,
     update: &str,
 ) -> sqlx::Result<Option<Visibility>> {
-    let key = Hex(row.key.as_bytes()).to_string();
-    // Read the row's last writer twice. The locking read shows the committed value, and the plain
-    // read shows the snapshot. A row that no holder has written looks like a missing row.
-    //
-    // The order matters. The locking read waits for the previous holder to finish. Only then may
-    // the plain read take the snapshot. The update comes last, so that neither read sees this
-    // transaction's own write.
-    let read = format!(
-        "{MARKER}{NO_SNAPSHOT_CHECK}SELECT IF(attempt = '', '', writer), @zklock_behind FROM zklock_fence WHERE path = {key}"
-    );
-    let replies = replies(connection, format!("{read} FOR UPDATE; {read}; {update}")).await?;
+    // The update comes last, so that neither read sees this transaction's own write.
+    let replies = replies(connection, format!("{}; {update}", read_twice(row, "FOR UPDATE"))).await?;
     let [committed, shown, Reply { matched: 1, .. }] = &replies[..] else { return Ok(None) };
+    visibility(connection, row, committed, shown).await.map(Some)
+}
+
+/// Returns whether the transaction's snapshot contains the latest committed version of each of `rows`.
+pub(super) async fn compare(connection: &mut MySqlConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+    for rows in rows.chunks(ROWS_PER_MESSAGE) {
+        let reads: Vec<_> = rows.iter().map(|row| read_twice(row, "LOCK IN SHARE MODE")).collect();
+        let replies = match replies(connection, reads.join("; ")).await {
+            Err(error) if has_no_table(&error) => break,
+            replies => replies?,
+        };
+        for (row, [committed, shown]) in rows.iter().zip(replies.as_chunks().0) {
+            if let stale @ Visibility::Stale(_) = visibility(connection, row, committed, shown).await? {
+                return Ok(stale);
+            }
+        }
+    }
+    Ok(Visibility::Current)
+}
+
+/// Returns two statements that read the row's last writer: first as committed, with the clause `locking`, and then
+/// as the transaction's snapshot shows it. A row that no holder has written looks like a missing row.
+///
+/// The order matters. The locking read waits for the previous holder to finish. Only then may the plain read take
+/// the snapshot.
+pub(super) fn read_twice(row: &Row, locking: &str) -> String {
+    let read = format!(
+        "{MARKER}{NO_SNAPSHOT_CHECK}SELECT IF(attempt = '', '', writer), @zklock_behind \
+         FROM zklock_fence WHERE path = {} LIMIT 1",
+        Hex(row.key.as_bytes()),
+    );
+    format!("{read} {locking}; {read}")
+}
+
+/// Compares the results of [`read_twice`], and starts to count the reads from an outdated snapshot.
+async fn visibility(
+    connection: &mut MySqlConnection,
+    row: &Row,
+    committed: &Reply,
+    shown: &Reply,
+) -> sqlx::Result<Visibility> {
+    let key = Hex(row.key.as_bytes()).to_string();
     let is_shown = writer(committed)? == writer(shown)?;
     let noted = match committed.rows.first() {
         Some(row) => {
@@ -63,17 +96,17 @@ pub(super) async fn advance(
     // snapshot adds its path to the session variable `@zklock_behind`. Check that variable too.
     let may_be_behind = noted.as_ref().is_some_and(|noted| noted.contains(&key));
     if is_shown && !may_be_behind {
-        return Ok(Some(Visibility::Current));
+        return Ok(Visibility::Current);
     }
     let counters = counters(connection).await?;
     let noted = noted.filter(|noted| noted.starts_with(&counters.transaction));
     if is_shown && noted.is_none() {
-        return Ok(Some(Visibility::Current));
+        return Ok(Visibility::Current);
     }
     let noted = format!("{} {key}", noted.as_ref().unwrap_or(&counters.transaction));
     let text = format!("SET @zklock_behind = {}", Hex(noted.as_bytes()));
     raw_sql(AssertSqlSafe(text)).execute(&mut *connection).await?;
-    Ok(Some(Visibility::Stale(ReadCounters { selects: counters.selects, last: watch(connection).await? })))
+    Ok(Visibility::Stale(ReadCounters { selects: counters.selects, last: watch(connection).await? }))
 }
 
 /// Returns the id of the transaction that last advanced the row, or an empty id if there is no row.

@@ -27,5 +27,8 @@ END AS fence, (
         SELECT schema FROM (SELECT schema FROM records UNION SELECT locks) candidate
         WHERE schema <> coalesce(once, new) LIMIT 10
     ) other
-) AS rivals
+) AS rivals, EXISTS (
+    SELECT FROM pg_class
+    WHERE relname = 'zklock_fence' AND relnamespace = to_regnamespace(fence) AND NOT has_table_privilege(oid, 'INSERT')
+) AS forbids_insert
 FROM chosen

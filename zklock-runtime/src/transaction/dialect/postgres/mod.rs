@@ -20,6 +20,7 @@ mod own_lock;
 mod plans;
 mod row_wait;
 mod schemas;
+mod snapshot;
 mod start_time;
 mod sync;
 pub(crate) mod until_commit;
@@ -55,7 +56,9 @@ use crate::{
     sync::Mutex,
     transaction::{
         Isolation,
-        database::{Driver, GUARD, Limits, MayRun, Visibility, is_named, roll_back_all, unwind},
+        database::{
+            Driver, GUARD, Limits, MayRun, ReadCounters, Visibility, is_named, roll_back_all, unwind,
+        },
         fence::Row,
         function::{Arguments, Called, Version},
         pool_state::PoolState,
@@ -83,6 +86,7 @@ pub struct Identity {
     undone: AtomicBool,
     /// Whether the connection accepts no writes. Only an unfenced transaction asks for this.
     is_read_only: AtomicBool,
+    is_repeatable_read: AtomicBool,
     /// A time before the transaction began. A server event that is older cannot have affected it.
     since: Tick,
     /// The state of the pool, for its [`Hints`].
@@ -112,6 +116,7 @@ impl Driver for Postgres {
 
     const ENDS_SILENTLY: bool = false;
     const TRANSACTIONAL_DDL: bool = true;
+    const LIMITS_TOTAL_TIME: bool = true;
     const HAS_FUNCTION: bool = true;
 
     async fn find_function(
@@ -164,6 +169,7 @@ impl Driver for Postgres {
             origin: Mutex::new(None),
             undone: AtomicBool::new(false),
             is_read_only: AtomicBool::new(false),
+            is_repeatable_read: AtomicBool::new(false),
             since: Tick::now(),
             pool_state: state.clone(),
         }
@@ -228,6 +234,18 @@ impl Driver for Postgres {
         Ok(join::advance(connection, row, remaining, pool, &state.postgres)
             .await?
             .then_some(Visibility::Current))
+    }
+
+    fn may_read_stale_data(identity: &Identity) -> bool {
+        identity.is_repeatable_read.load(Ordering::Relaxed)
+    }
+
+    async fn compare_snapshot(connection: &mut PgConnection, rows: &[&Row]) -> sqlx::Result<Visibility> {
+        snapshot::compare(connection, rows).await
+    }
+
+    async fn has_read(connection: &mut PgConnection, since: ReadCounters) -> sqlx::Result<bool> {
+        snapshot::has_read(connection, since).await
     }
 
     async fn identify(connection: &mut PgConnection, identity: &Identity) -> sqlx::Result<()> {
@@ -406,6 +424,7 @@ async fn begin(
 impl Identity {
     /// Records the isolation level that the first statement of a fenced transaction has reported.
     fn record_isolation(&self, isolation: &str) {
+        self.is_repeatable_read.store(isolation == "repeatable read", Ordering::Relaxed);
         let was_expected = self.by_index.load(Ordering::Relaxed);
         self.pool_state.postgres.record_isolation(was_expected, isolation == "serializable");
     }

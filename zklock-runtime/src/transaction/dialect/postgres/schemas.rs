@@ -106,6 +106,7 @@ pub(super) async fn find_tables(
         fence: row.try_get("fence")?,
         once: row.try_get("once")?,
         rivals: row.try_get("rivals")?,
+        forbids_insert: row.try_get("forbids_insert")?,
     })
 }
 

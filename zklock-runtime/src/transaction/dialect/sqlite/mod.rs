@@ -108,7 +108,7 @@ impl Driver for Sqlite {
             "PRAGMA busy_timeout = {}; BEGIN IMMEDIATE; PRAGMA busy_timeout = {millis}; SAVEPOINT {GUARD}",
             wait.min(100),
         );
-        let mut waited = 0;
+        let mut waited = 100;
         loop {
             let text = AssertSqlSafe(text.clone()).into_sql_str();
             match SqliteTransactionManager::begin(connection, Some(text)).await {

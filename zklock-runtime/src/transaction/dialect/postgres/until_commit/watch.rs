@@ -5,7 +5,10 @@
 
 use std::time::Duration;
 
-use super::{super::row_wait::millis, function::array};
+use super::{
+    super::{plans::FRESH_PLAN, row_wait::millis},
+    function::array,
+};
 use crate::transaction::{DynTransaction, SqlError, fence};
 
 /// Passes the arguments of `watch.sql` as settings, because a DO block has no parameters. The statement
@@ -39,4 +42,27 @@ pub(crate) async fn watch(
         Some("deadlock") => Watched::Deadlock,
         _ => Watched::Free,
     })
+}
+
+/// Returns `false` if no other transaction can be waiting for `tx`.
+pub(crate) async fn may_deadlock(tx: &mut dyn DynTransaction) -> Result<bool, SqlError> {
+    const MAY_RUN_BLOCK: &str = "SELECT '' AS value FROM pg_language WHERE lanname = $1::text AND has_language_privilege(oid, 'USAGE')";
+    if tx.query(MAY_RUN_BLOCK, &["plpgsql"]).await?.is_none() {
+        return Ok(true);
+    }
+    tx.query(include_str!("../may_deadlock.sql"), &[]).await?;
+    let result = tx.query("SELECT current_setting($1::text) AS value", &["zklock.may_deadlock"]).await?;
+    Ok(result.as_deref() != Some("false"))
+}
+
+/// Returns a value that changes when a transaction commits one of the fence rows `keys`.
+pub(crate) async fn last_writer(
+    tx: &mut dyn DynTransaction,
+    keys: &[String],
+) -> Result<Option<Vec<u8>>, SqlError> {
+    let text = format!(
+        "SELECT coalesce(sum(hashtext(writer::text)), 0)::text AS value FROM zklock_fence \
+         WHERE path = ANY ($1::text::text[]) AND {FRESH_PLAN}"
+    );
+    Ok(tx.query(&text, &[&array(keys.iter().map(|key| fence::key(key)))]).await?.map(String::into_bytes))
 }

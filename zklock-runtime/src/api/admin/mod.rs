@@ -1,11 +1,13 @@
 //! Lets operators list, show and break the locks of all processes.
 
+mod rooms;
+
 use std::{sync::Arc, time::Duration};
 
 use crate::{
     error::{Cause, Error},
     handle::locks::Locks,
-    path::{LockPath, room},
+    path::LockPath,
     store::admin::{AdminReply, AdminStore, LockEntry, LockPage, LockStatus, PathRange},
 };
 
@@ -95,31 +97,22 @@ impl Admin {
         let from = from.map_or(prefix, |from| from.max(prefix));
         let range = PathRange { prefix, from, limit: limit.clamp(1, MAX_PAGE) };
         let store = self.store()?;
-        let mut page = in_time(&*store, store.list(range)).await?;
+        let mut page = rooms::list(&*store, range).await?;
         for lock in &mut page.locks {
             lock.waiters = Vec::new();
         }
-        page.locks = merge_rooms(page.locks, range);
         Ok(page)
     }
 
     /// Returns the holders and waiters of `path`. Both lists are empty if the lock is free. A call with several
-    /// paths that waits for an open transaction is counted only by [`list`](Self::list).
+    /// paths that waits for an open transaction is shown only under the first of them.
     ///
     /// # Cancel safety
     ///
     /// This method is cancel safe.
     pub async fn show(&self, path: impl TryInto<LockPath, Error: Into<Error>>) -> Result<LockStatus, Error> {
         let path = path.try_into().map_err(Into::into)?;
-        let store = self.store()?;
-        let mut status = in_time(&*store, store.show(&path)).await?;
-        // The permissions may cover only the lock's own path, and calls then use no room either.
-        if let Some(room) = room::of_path(&path)
-            && let Ok(room) = in_time(&*store, store.show(&room)).await
-        {
-            add_waiters(&mut status, room);
-        }
-        Ok(status)
+        rooms::show(&*self.store()?, &path).await
     }
 
     /// Takes a lock away from `holder`, which [`list`](Self::list) or [`show`](Self::show) returned.
@@ -173,39 +166,6 @@ impl Admin {
             Source::Address(store) => Ok(store.clone()),
         }
     }
-}
-
-/// Counts the calls in each waiting room as waiters of the lock that they want. A room sorts after its
-/// lock, so it is left out if the lock belongs to an earlier page.
-fn merge_rooms(listed: Vec<LockStatus>, range: PathRange<'_>) -> Vec<LockStatus> {
-    let mut locks: Vec<LockStatus> = Vec::with_capacity(listed.len());
-    for status in listed {
-        let Some(path) = room::awaited_path(&status.path) else {
-            locks.push(status);
-            continue;
-        };
-        if range.contains(path) {
-            let index = locks.partition_point(|lock| *lock.path < *path);
-            if locks.get(index).is_none_or(|lock| lock.path != path) {
-                locks.insert(index, LockStatus::new(path, Vec::new(), 0));
-            }
-            locks[index].waiting += waiters_of(&status, &locks[index]);
-        }
-    }
-    locks
-}
-
-fn add_waiters(lock: &mut LockStatus, room: LockStatus) {
-    let count = waiters_of(&room, lock);
-    let head = room.holders.into_iter().take(count - room.waiting);
-    lock.waiting += count;
-    lock.waiters.extend(head.map(|head| LockEntry { held_path: None, ..head }).chain(room.waiters));
-    lock.waiters.truncate(LockStatus::MAX_WAITERS);
-}
-
-/// Counts the calls in `room` that `lock` does not list. The room's head is nearly always in the lock's queue.
-fn waiters_of(room: &LockStatus, lock: &LockStatus) -> usize {
-    room.waiting + if lock.holders.is_empty() && lock.waiting == 0 { room.holders.len() } else { 0 }
 }
 
 async fn in_time<T>(store: &dyn AdminStore, reply: AdminReply<'_, T>) -> Result<T, Error> {

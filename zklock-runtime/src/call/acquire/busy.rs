@@ -1,0 +1,38 @@
+//! Keeps `Error::Busy` from blaming a call that only waits for an open transaction.
+//!
+//! Such a call can have a grant, so the store names it as the holder. The call is then also queued in the path's
+//! waiting room, which is empty unless a transaction blocks the path.
+
+use std::time::Duration;
+
+use crate::{
+    background::clock::Tick,
+    error::Error,
+    handle::locks::Locks,
+    path::{LockPath, room},
+};
+
+/// The `holder` of a path whose fence row is locked.
+pub(crate) const OPEN_TRANSACTION: &str = "an open transaction";
+
+/// The time limit for reading the room. The call's `wait` is already over.
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Returns the error for a call to which the store has named `holder`.
+pub(super) async fn error(locks: &Locks, path: LockPath, waited: Duration, holder: String) -> Error {
+    let paths = path.clone().into();
+    let key = room::key(&paths);
+    if locks.waiting_rooms().start_busy_check(Tick::now()) {
+        tokio::select! {
+            biased;
+            entries = locks.store().inspect_front(&room::of(&paths)) => {
+                let head = entries.ok().and_then(|entries| entries.into_iter().next());
+                let head = head.filter(|head| !head.function.as_ref().is_some_and(|name| name.starts_with(room::NO_ROOM)));
+                locks.waiting_rooms().on_head_read(key, head.map(|head| head.name), Tick::now());
+            }
+            () = locks.background().sleep_until(locks.clock().now() + READ_TIMEOUT) => {}
+        }
+    }
+    let is_blocked = locks.waiting_rooms().has_waiters(key, Tick::now());
+    Error::Busy { path, waited, holder: Some(if is_blocked { OPEN_TRANSACTION.to_owned() } else { holder }) }
+}

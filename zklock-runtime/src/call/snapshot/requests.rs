@@ -1,0 +1,59 @@
+//! Proves that a call has sent no statement on the MySQL connection that zklock has guessed it to use.
+
+use super::transaction_on;
+use crate::{
+    call::chain::{self, Frame, borrowers::SnapshotCheck},
+    hold::Certainty,
+    store::BoxFuture,
+    transaction::snapshot,
+};
+
+/// Returns a future that reads the request counters of the MySQL connections which the running call
+/// is guessed to use, or `None` if there are none. Such a counter changes with every statement on its
+/// connection. Await one such future before the body, and a second one after it.
+pub(crate) fn watch_requests(moment: Moment) -> Option<BoxFuture<()>> {
+    let frame = chain::current()?;
+    let watched: Vec<_> = frame
+        .outer_connections()
+        .into_iter()
+        .filter_map(|id| Some((id, transaction_on::<sqlx::MySql>(&frame, id)?)))
+        .filter(|(id, _)| is_worth_watching(&frame, *id, moment))
+        .collect();
+    if watched.is_empty() {
+        return None;
+    }
+    let hold = frame.own_lock()?.0.clone();
+    Some(Box::pin(async move {
+        for (id, outer) in watched {
+            let counter = snapshot::request_counter(&outer, &hold).await;
+            frame.with_borrower(id, |own| {
+                own.snapshot = match counter.map(SnapshotCheck::DueUnlessIdle) {
+                    Some(first) if moment == Moment::BeforeBody => first,
+                    Some(second) if second == own.snapshot => SnapshotCheck::Settled,
+                    _ => SnapshotCheck::DueAfterWatching,
+                };
+            });
+        }
+    }))
+}
+
+/// When a request counter is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Moment {
+    BeforeBody,
+    AfterBody,
+}
+
+fn is_worth_watching(frame: &Frame, connection: usize, moment: Moment) -> bool {
+    let own = frame.with_borrower(connection, |own| (own.kept.clone(), own.certainty, own.snapshot));
+    let Some((hold, Certainty::Guessed, check)) = own else { return false };
+    if moment == Moment::AfterBody {
+        return matches!(check, SnapshotCheck::DueUnlessIdle(_));
+    }
+    // A function that does use the connection pays for the queries only once in each transaction.
+    let has_failed = frame.with_transaction_on(connection, |_, open| {
+        let mut earlier = open.borrowers.iter().filter(|other| other.kept.function() == hold.function());
+        earlier.any(|other| other.snapshot == SnapshotCheck::DueAfterWatching)
+    });
+    has_failed == Some(false)
+}
