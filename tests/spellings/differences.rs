@@ -98,7 +98,9 @@ impl Cell {
         let waits_for_writer = self.spelling.is_inner() || self.holder().is_in_application();
         Some(match self.question {
             Question::Statements => (Difference::Skipped, "SQLite keeps no statistics of statements"),
-            Question::Neighbour | Question::ReadFirst => (Difference::Skipped, ONE_WRITER),
+            Question::Neighbour | Question::ReadFirst | Question::StaleReads => {
+                (Difference::Skipped, ONE_WRITER)
+            }
             Question::OppositeOrders => (Difference::NoDeadlock, ONE_WRITER),
             Question::Savepoint if self.spelling.is_in_application() => (Difference::KeepsLock, ONE_WRITER),
             Question::ShortWait(_) if self.spelling.is_inner() => {

@@ -6,6 +6,8 @@
 //! the two instances of a `Site`. CONTRIBUTING.md explains how to run all cells, or a single one.
 
 mod differences;
+#[macro_use]
+mod kinds;
 mod many_waiters;
 mod questions;
 mod request;

@@ -8,6 +8,8 @@ use std::{
 
 use tokio::sync::SetOnce;
 
+use crate::kinds::Kind;
+
 /// A `wait` or `timeout` that outlasts every deadline of the tests.
 pub(crate) const LONG: Duration = Duration::from_mins(5);
 
@@ -30,6 +32,11 @@ pub(crate) struct Request {
     pub(crate) reads_first: bool,
     /// Makes the transaction add its entries without reading the earlier ones.
     pub(crate) only_inserts: bool,
+    /// Makes the transaction number its entries by `key`, so that the primary key cannot reveal a stale read.
+    pub(crate) numbers_by_key: bool,
+    /// The locks of the enclosing and the inner call, in the spellings that have both.
+    pub(crate) outer: Kind,
+    pub(crate) inner: Kind,
     pub(crate) progress: Rc<Progress>,
 }
 
@@ -58,6 +65,9 @@ impl Request {
             rolls_back_first: false,
             reads_first: false,
             only_inserts: false,
+            numbers_by_key: false,
+            outer: Kind::Mutex,
+            inner: Kind::Mutex,
             progress: Rc::new(Progress { resumed: SetOnce::new_with(Some(())), ..Progress::default() }),
         }
     }

@@ -13,6 +13,7 @@ use zklock::{
 };
 
 use crate::{
+    kinds::Kind,
     request::{DECLINED, LONG, Request},
     servers::Addresses,
     table::{Database, Spelling},
@@ -93,7 +94,7 @@ macro_rules! service {
                         Spelling::Closure => Box::pin(self.lock(request, order).transaction(
                             async move |tx: &mut Connection| self.body(spelling, request, tx).await,
                         )),
-                        _ => Box::pin(self.enclosing(spelling, request)),
+                        _ => self.outer(spelling, request),
                     }
                 }
 
@@ -212,13 +213,13 @@ macro_rules! service {
                     step: usize,
                     tx: &'a mut Connection,
                 ) -> LocalBoxFuture<'a, Result<i64>> {
-                    use Spelling::{Closure, Joined, Nested, Once, Transactional};
+                    use Spelling::{Closure, Joined, Once, Transactional};
                     let order = request.orders[step];
                     match spelling {
                         Spelling::List => add(request, order, tx),
                         Transactional | Once | Closure if step == 0 => add(request, order, tx),
-                        Transactional | Once | Closure | Nested | Joined => Box::pin(self.joined(request, order, tx)),
-                        Spelling::Kept => Box::pin(self.kept(request, order, tx)),
+                        Transactional | Once | Closure | Joined => Box::pin(self.joined(request, order, tx)),
+                        Spelling::Nested | Spelling::Kept => self.inner(spelling, request, order, tx),
                         Spelling::JoinedOnce => Box::pin(self.joined_once(request, order, step, tx)),
                         Spelling::UntilCommit => Box::pin(self.until_commit(request, order, tx)),
                         Spelling::UntilCommitOnce => Box::pin(self.until_commit_once(request, order, step, tx)),
@@ -289,6 +290,8 @@ macro_rules! service {
                 }
             }
 
+            kinds!();
+
             /// Numbers the new entry by counting the earlier ones. A second holder or a stale read would
             /// therefore violate the primary key.
             fn add<'a>(request: &'a Request, order: i64, tx: &'a mut Connection) -> LocalBoxFuture<'a, Result<i64>> {
@@ -298,7 +301,8 @@ macro_rules! service {
                     } else {
                         sqlx::query_scalar(AssertSqlSafe(count_entries(order))).fetch_one(&mut *tx).await?
                     };
-                    let insert = format!("INSERT INTO entries VALUES ({order}, {count})");
+                    let number = if request.numbers_by_key { request.key } else { count };
+                    let insert = format!("INSERT INTO entries VALUES ({order}, {number})");
                     sqlx::raw_sql(AssertSqlSafe(insert)).execute(tx).await?;
                     Ok(count)
                 })

@@ -77,6 +77,8 @@ pub(crate) enum Question {
     OppositeOrders,
     Savepoint,
     ReadFirst,
+    LostUpdates,
+    StaleReads,
     Order(Holder),
     ShortWait(Holder),
     Try(Holder),
@@ -120,7 +122,7 @@ pub(crate) const SPELLINGS: [(Spelling, &str); 11] = [
     (Spelling::Method, "method"),
 ];
 
-const QUESTIONS: [(Question, &str); 25] = [
+const QUESTIONS: [(Question, &str); 27] = [
     (Question::NewKeys, "new_keys"),
     (Question::HotKey, "hot_key"),
     (Question::Rollbacks, "rollbacks"),
@@ -146,6 +148,8 @@ const QUESTIONS: [(Question, &str); 25] = [
     (Question::Repeat(Holder::Alike), "repeat"),
     (Question::Repeat(Holder::Application), "repeat_behind_application"),
     (Question::ReadFirst, "read_first"),
+    (Question::LostUpdates, "lost_updates"),
+    (Question::StaleReads, "stale_reads"),
 ];
 
 const CELLS: &str = "ZKLOCK_TEST_CELLS";
@@ -191,19 +195,24 @@ fn named(words: &str, runs_mysql: bool) -> Result<Vec<Cell>> {
 ///
 /// The selection asks each question of each spelling on two or three of the databases, with one store. The
 /// databases and the store rotate from one question or spelling to the next. The setting of MariaDB matters
-/// most to `read_first`, so every spelling gets that question on every database.
+/// most to the questions about snapshots, so those are asked on every database.
 fn cells() -> impl Iterator<Item = (Cell, bool)> {
     let mut cells = Vec::new();
     for (question_index, (question, _)) in QUESTIONS.into_iter().enumerate() {
         let spellings = SPELLINGS.into_iter().map(|(spelling, _)| spelling);
-        let spellings =
-            spellings.filter(|spelling| spelling.has_key() || !matches!(question, Question::Repeat(_)));
+        let spellings = spellings.filter(|spelling| match question {
+            Question::Repeat(_) => spelling.has_key(),
+            Question::LostUpdates | Question::StaleReads => spelling.is_inner(),
+            _ => true,
+        });
+        let is_about_snapshots =
+            matches!(question, Question::ReadFirst | Question::LostUpdates | Question::StaleReads);
         for (spelling_index, spelling) in spellings.enumerate() {
             for (database_index, (database, _)) in DATABASES.into_iter().enumerate() {
                 let turn = (question_index + spelling_index + database_index) % (2 * STORES.len());
                 for (store_index, (store, _)) in STORES.into_iter().enumerate() {
-                    let is_default = turn / 2 == store_index
-                        && (turn.is_multiple_of(2) || question == Question::ReadFirst);
+                    let is_default =
+                        turn / 2 == store_index && (turn.is_multiple_of(2) || is_about_snapshots);
                     cells.push((Cell { database, store, spelling, question }, is_default));
                 }
             }

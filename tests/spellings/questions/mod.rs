@@ -1,5 +1,6 @@
 //! The questions of the table. None of them injects a fault.
 
+mod kinds;
 mod traffic;
 mod transactions;
 mod waiting;
@@ -46,6 +47,8 @@ fn question<'a>(cell: Cell, site: &'a Site, addresses: &'a Addresses) -> LocalBo
         Question::OppositeOrders => Box::pin(transactions::opposite_orders(cell, site)),
         Question::Savepoint => Box::pin(transactions::savepoint(cell, site)),
         Question::ReadFirst => Box::pin(transactions::read_first(cell, site)),
+        Question::LostUpdates => Box::pin(kinds::lost_updates(cell, site)),
+        Question::StaleReads => Box::pin(kinds::stale_reads(cell, site)),
         Question::Order(_) => Box::pin(waiting::order(cell, site)),
         Question::ShortWait(_) => Box::pin(waiting::short_wait(cell, site)),
         Question::Try(_) => Box::pin(waiting::try_once(cell, site)),

@@ -11,6 +11,7 @@ mod long_lists;
 mod retrying;
 mod round_trips;
 mod routes;
+mod sharing;
 mod site;
 mod two_writers;
 mod waiting;

@@ -10,7 +10,6 @@ pub(super) const PATH: &str = "/stock";
 
 /// A new database, and the `Locks` of a service that uses it.
 pub(super) struct Site {
-    #[allow(dead_code, reason = "SQLite's tests need no second connection")]
     pub(super) url: String,
     pub(super) pool: Pool<Database>,
     pub(super) locks: Locks,

@@ -6,6 +6,7 @@ mod forms;
 mod inner_arguments;
 mod long_lists;
 mod retrying;
+mod sharing;
 mod site;
 mod waiting;
 

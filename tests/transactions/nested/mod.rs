@@ -9,6 +9,7 @@ mod guess;
 mod inner_commits;
 mod lock_timeout;
 mod serializable;
+mod shared_locks;
 mod stale_snapshots;
 mod turns;
 mod waiting_room;

@@ -135,3 +135,66 @@ async fn g10_the_server_detects_a_deadlock_between_a_lock_and_a_row() -> Outcome
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn g10_a_head_leaves_the_path_free_while_it_waits() -> Outcome {
+    let (pool, [ours, theirs]) = processes(None).await?;
+    let (mut tx, mut waiting) = (pool.begin().await?, pool.begin().await?);
+    joined(&ours, &mut tx).await?;
+    let mut head = pin!(joined(&theirs, &mut waiting));
+    let watching = async {
+        let mut reads = 0;
+        queued(&ours, ROOM, 1).await?;
+        until("a queue that stays empty", async || {
+            reads = if ours.inspect("/inner").await.unwrap().is_empty() { reads + 1 } else { 0 };
+            reads == 30
+        })
+        .await
+    };
+    tokio::select! {
+        ended = &mut head => panic!("{ended:?}"),
+        watching = watching => watching?,
+    }
+    // The head is no longer polled, as if its process had been killed.
+    Ok(soon("the second call", joined(&ours, &mut tx)).await?)
+}
+
+/// A cancelled call can roll back only when its statement has ended.
+#[tokio::test]
+async fn a_waiter_makes_long_waits_only_if_it_can_be_part_of_a_deadlock() -> Outcome {
+    let url = postgres_url().await?;
+    let proxy = zklock_testkit::Proxy::start(&url).await?;
+    let (pool, observed) = (PgPool::connect(&url).await?, PgPool::connect(&proxy.url(&url)).await?);
+    let locks = &patient(&url).pool(pool.clone()).await?;
+    write(locks, &["/inner"]).await?;
+    let mut tx = pool.begin().await?;
+    joined(locks, &mut tx).await?;
+    for has_another_path in [false, true] {
+        let (mut waiting, long_waits) = (observed.begin().await?, proxy.count("'zklock.row_wait', '1200'"));
+        if has_another_path {
+            locks.mutex("/another").until_commit(&mut waiting).await?;
+        }
+        let checks = proxy.count("zklock.may_deadlock");
+        tokio::select! {
+            ended = joined(locks, &mut waiting) => panic!("{ended:?}"),
+            checked = until("two checks", async || checks.seen() + long_waits.seen() >= 2) => checked?,
+        }
+        assert_eq!(long_waits.seen() > 0, has_another_path);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_role_that_may_not_insert_causes_no_error_in_the_server() -> Outcome {
+    let url = postgres_url().await?;
+    let proxy = zklock_testkit::Proxy::start(&url).await?;
+    let pool = PgPool::connect(&proxy.url(&url)).await?;
+    let locks = patient("memory:").pool(pool.clone()).await?;
+    write(&locks, &["/inner"]).await?;
+    let (mut tx, upserts) = (pool.begin().await?, proxy.count("DO UPDATE"));
+    let role = "CREATE ROLE updater; GRANT SELECT, UPDATE ON zklock_fence TO updater; SET LOCAL ROLE updater";
+    sqlx::raw_sql(role).execute(&mut *tx).await?;
+    joined(&locks, &mut tx).await?;
+    assert_eq!(upserts.seen(), 0);
+    Ok(())
+}

@@ -22,7 +22,8 @@ impl PoolState {
         mut rows: Vec<&Row>,
     ) -> Result<(), NotReady> {
         if let Some(first) = rows.first().filter(|_| DB::ADVANCE_CREATES_ROW) {
-            return self.prepare_floor::<DB>(connection, first).await;
+            // Creating the path's own row here would wait for an open transaction, without the limit of BEGIN.
+            return self.prepare_row::<DB>(connection, &Row { key: first.floor.clone(), ..(*first).clone() }).await;
         }
         rows.retain(|row| !self.knows_row(row));
         let new: Vec<_> = rows.iter().map(|&row| self.with_server_table(row)).collect();

@@ -1,0 +1,75 @@
+//! Questions that are asked for each pair of an outer and an inner kind of lock.
+
+use anyhow::{Context as _, Result, ensure};
+use futures_util::future::join_all;
+
+use crate::{
+    kinds::{KINDS, Kind},
+    request::{Request, fresh},
+    site::Site,
+    table::{Cell, Database, Spelling},
+};
+
+/// Each transaction that commits under an exclusive inner lock has seen the entries of all earlier ones (G2). The
+/// others get a retryable error.
+pub(super) async fn lost_updates(cell: Cell, site: &Site) -> Result<()> {
+    site.known_order().await?;
+    for (outer, inner) in pairs().filter(|(_, inner)| !matches!(inner, Kind::Read | Kind::Unfenced)) {
+        let order = fresh();
+        let send = |caller| site.send(caller, cell.spelling, request(order, outer, inner));
+        let mut counts = Vec::new();
+        for result in join_all((0..4).map(send)).await {
+            counts.extend(unless_retryable(result).with_context(|| format!("{inner:?} in {outer:?}"))?);
+        }
+        counts.sort_unstable();
+        let expected = Vec::from_iter(0..site.entries(order).await?.max(1));
+        ensure!(counts == expected, "{inner:?} in {outer:?}: the committed calls counted {counts:?} entries");
+    }
+    Ok(())
+}
+
+/// An inner body sees what a fenced holder has committed since the transaction's first read, or the call gets a
+/// retryable error (G2). A retry succeeds, and so does a body that reads nothing.
+pub(super) async fn stale_reads(cell: Cell, site: &Site) -> Result<()> {
+    let ask = async |outer, inner| {
+        let order = fresh();
+        let overtaken = async |only_inserts| {
+            let late =
+                site.hold(cell.spelling, Request { only_inserts, ..request(order, outer, inner) }).await?;
+            site.send(1, Spelling::Transactional, Request::new([order])).await?;
+            unless_retryable(late.result().await)
+        };
+        let count = match overtaken(false).await? {
+            Some(count) => count,
+            None => {
+                site.send(0, cell.spelling, request(order, outer, inner)).await.context("the retry failed")?
+            }
+        };
+        ensure!(count == 1, "the body counted {count} entries");
+        // PostgreSQL itself refuses the write to a fence row that is newer than the snapshot.
+        let is_fenced = cell.spelling == Spelling::Nested && matches!(inner, Kind::Mutex | Kind::Write);
+        let may_fail = is_fenced && cell.database == Database::Postgres;
+        ensure!(overtaken(true).await?.is_some() || may_fail, "a body that reads nothing was refused");
+        Ok(())
+    };
+    site.known_order().await?;
+    for (outer, inner) in pairs() {
+        ask(outer, inner).await.with_context(|| format!("{inner:?} in {outer:?}"))?;
+    }
+    Ok(())
+}
+
+fn pairs() -> impl Iterator<Item = (Kind, Kind)> {
+    KINDS.into_iter().flat_map(|outer| KINDS.map(|inner| (outer, inner)))
+}
+
+fn request(order: i64, outer: Kind, inner: Kind) -> Request {
+    Request { outer, inner, reads_first: true, numbers_by_key: true, ..Request::new([order]) }
+}
+
+fn unless_retryable(result: Result<i64>) -> Result<Option<i64>> {
+    match result {
+        Err(error) if error.downcast_ref().is_some_and(zklock::Error::is_retryable) => Ok(None),
+        result => result.map(Some),
+    }
+}
