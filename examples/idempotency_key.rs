@@ -4,35 +4,55 @@
 //! Start the service on port 8080 and send a payment:
 //!
 //! ```sh
-//! cargo run --example idempotency_key --features sqlite
-//! curl -i -H 'Idempotency-Key: 1' 'http://127.0.0.1:8080/payments?account=7&cents=100' -X POST
+//! cargo run --example idempotency_key --features axum,sqlite
+//! curl -i -H 'Idempotency-Key: 1' 'http://127.0.0.1:8080/payments?user=1&account=7&cents=100' -X POST
 //! ```
 
 use axum::{
     Router,
     extract::{Query, State},
-    http::{HeaderMap, StatusCode},
+    http::StatusCode,
+    response::{IntoResponse, Response},
     routing::post,
 };
 use zklock::{
-    Error, Locks,
+    Error, IdempotencyKey, Locks,
     sqlx::{self, SqliteConnection, SqlitePool},
     zk_lock,
 };
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt().init();
     let pool = SqlitePool::connect("sqlite://payments.db?mode=rwc").await?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:8080").await?;
     Ok(axum::serve(listener, service(pool).await?).await?)
 }
 
-/// Records a payment once per key. Each key has its own lock, and `wait = "0s"` makes a retry fail
-/// immediately with `Error::Busy` while the first request is still running.
+pub(crate) async fn service(pool: SqlitePool) -> anyhow::Result<Router> {
+    let table =
+        "CREATE TABLE IF NOT EXISTS payments (id INTEGER PRIMARY KEY, account INTEGER, cents INTEGER)";
+    sqlx::query(table).execute(&pool).await?;
+    // In production, use the address of a lock store that all instances share.
+    let locks = Locks::builder("memory:").pool(pool).connect().await?;
+    Ok(Router::new().route("/payments", post(pay)).with_state(locks))
+}
+
+#[derive(serde::Deserialize)]
+struct Payment {
+    /// A real service takes the user from its authentication instead.
+    user: i64,
+    account: i64,
+    cents: u32,
+}
+
+/// Records a payment once per user and key. Without the user in the path, a second user who sent the
+/// same key would receive the first user's result. `wait = "0s"` makes a repeat fail immediately with
+/// `Error::Busy` while the first request is still running.
 #[zk_lock(
-    path = "/payments/{key}",
+    path = "/payments/{payment.user}/{key}",
     once,
-    same = "{account} {cents}",
+    same = "{payment.account} {payment.cents}",
     keep = "24h",
     timeout = "30s",
     wait = "0s",
@@ -40,68 +60,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     transactional
 )]
 async fn pay(
-    locks: &Locks,
-    key: &str,
-    account: i64,
-    cents: i64,
-    #[tx] tx: &mut SqliteConnection,
-) -> Result<i64, Problem> {
-    let paid = sqlx::query("INSERT INTO payments (account, cents) VALUES ($1, $2)").bind(account).bind(cents);
-    Ok(paid.execute(tx).await?.last_insert_rowid())
-}
-
-pub(crate) async fn service(pool: SqlitePool) -> Result<Router, Problem> {
-    sqlx::query(
-        "CREATE TABLE IF NOT EXISTS payments (id INTEGER PRIMARY KEY, account INTEGER, cents INTEGER)",
-    )
-    .execute(&pool)
-    .await?;
-    // In production, use the address of a lock store that all instances share.
-    let locks = Locks::builder("memory:").pool(pool).connect().await?;
-    Ok(Router::new().route("/payments", post(handle)).with_state(locks))
-}
-
-#[derive(serde::Deserialize)]
-struct Payment {
-    account: i64,
-    cents: i64,
-}
-
-async fn handle(
     State(locks): State<Locks>,
-    headers: HeaderMap,
+    key: IdempotencyKey,
     Query(payment): Query<Payment>,
-) -> (StatusCode, String) {
-    let Some(key) = headers.get("Idempotency-Key").and_then(|key| key.to_str().ok()) else {
-        return (StatusCode::BAD_REQUEST, "the header Idempotency-Key is missing".to_owned());
-    };
-    match pay(&locks, key, payment.account, payment.cents).await {
-        // Every request with this key gets the same payment id.
-        Ok(id) => (StatusCode::OK, format!("payment {id}")),
-        Err(Problem::Lock(error)) => (status(&error), error.to_string()),
-        Err(Problem::Database(error)) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-    }
+    #[tx] tx: &mut SqliteConnection,
+) -> Result<String, Problem> {
+    let insert = sqlx::query("INSERT INTO payments (account, cents) VALUES ($1, $2)");
+    let paid = insert.bind(payment.account).bind(payment.cents).execute(tx).await?;
+    Ok(format!("payment {}", paid.last_insert_rowid()))
 }
 
-fn status(error: &Error) -> StatusCode {
-    match error {
-        // The client sent an empty key.
-        Error::InvalidKey { .. } | Error::InvalidPath { .. } => StatusCode::BAD_REQUEST,
-        // The first request with this key is still running.
-        Error::Busy { .. } => StatusCode::CONFLICT,
-        // The client has already used this key for a different payment.
-        Error::KeyReused { .. } => StatusCode::UNPROCESSABLE_ENTITY,
-        // The client should retry. With `once`, a retry is safe even if the reply to COMMIT was
-        // lost.
-        error if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
-    }
-}
-
-#[derive(Debug)]
-pub(crate) enum Problem {
+enum Problem {
     Lock(Error),
-    Database(sqlx::Error),
+    Query(sqlx::Error),
 }
 
 impl From<Error> for Problem {
@@ -112,17 +83,22 @@ impl From<Error> for Problem {
 
 impl From<sqlx::Error> for Problem {
     fn from(error: sqlx::Error) -> Self {
-        Self::Database(error)
+        Self::Query(error)
     }
 }
 
-impl std::fmt::Display for Problem {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl IntoResponse for Problem {
+    /// Error messages can name hosts, keys and tables, so the client never receives them.
+    fn into_response(self) -> Response {
         match self {
-            Self::Lock(error) => error.fmt(f),
-            Self::Database(error) => error.fmt(f),
+            Self::Lock(Error::Busy { .. }) => {
+                (StatusCode::CONFLICT, "the first request with this key is still running").into_response()
+            }
+            Self::Lock(error) => error.into_response(),
+            Self::Query(error) => {
+                tracing::error!(%error, "a query failed");
+                (StatusCode::INTERNAL_SERVER_ERROR, "internal error").into_response()
+            }
         }
     }
 }
-
-impl std::error::Error for Problem {}

@@ -29,7 +29,7 @@ async fn request(service: SocketAddr, key: Option<&str>, payment: &str) -> Outco
 
 #[tokio::test]
 async fn g14_the_example_of_a_web_service_pays_once() -> Outcome {
-    const PAYMENT: &str = "account=7&cents=100";
+    const PAYMENT: &str = "user=1&account=7&cents=100";
 
     let url = crate::sqlite::create().await?;
     let pool: SqlitePool = crate::sqlite::pool(&url, 4).await?;
@@ -43,7 +43,10 @@ async fn g14_the_example_of_a_web_service_pays_once() -> Outcome {
     let first = request(service, Some("a"), PAYMENT).await?;
     assert_eq!(first.0, 200, "{first:?}");
     assert_eq!(request(service, Some("a"), PAYMENT).await?, first);
-    assert_eq!(request(service, Some("a"), "account=7&cents=101").await?.0, 422);
+    let reused = request(service, Some("a"), "user=1&account=7&cents=101").await?;
+    assert!(reused.0 == 422 && !reused.1.contains("/payments"), "{reused:?}");
+    let other_user = request(service, Some("a"), "user=2&account=7&cents=100").await?;
+    assert!(other_user.0 == 200 && other_user != first, "{other_user:?}");
 
     // Take SQLite's write lock, so that the first request with key `b` blocks while it holds its
     // lock.
@@ -62,6 +65,9 @@ async fn g14_the_example_of_a_web_service_pays_once() -> Outcome {
     assert_eq!(slow.0, 200, "{slow:?}");
     assert_eq!(request(service, Some("b"), PAYMENT).await?, slow);
     let paid: i64 = sqlx::query_scalar("SELECT count(*) FROM payments").fetch_one(&pool).await?;
-    assert_eq!(paid, 2);
+    assert_eq!(paid, 3);
+
+    sqlx::query("DROP TABLE payments").execute(&pool).await?;
+    assert_eq!(request(service, Some("c"), PAYMENT).await?, (500, "internal error".to_owned()));
     Ok(())
 }
