@@ -9,7 +9,7 @@ use tokio::{
 use zklock::{Error, Locks, LostReason, TestClock, zk_lock};
 use zklock_fixtures::{Outcome, queued, soon};
 
-const HOUR: Duration = Duration::from_hours(1);
+pub(super) const HOUR: Duration = Duration::from_hours(1);
 
 #[zk_lock(path = "/job", timeout = "3h", wait = "1h")]
 async fn work(time: Duration) -> Result<(), Error> {
@@ -17,7 +17,7 @@ async fn work(time: Duration) -> Result<(), Error> {
     Ok(())
 }
 
-async fn on(clock: &TestClock) -> Result<Locks, Error> {
+pub(super) async fn on(clock: &TestClock) -> Result<Locks, Error> {
     Locks::builder("memory:").test_clock(clock).await
 }
 

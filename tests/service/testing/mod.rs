@@ -9,3 +9,4 @@ mod mariadb;
 mod postgres;
 #[path = "sqlite.rs"]
 mod sqlite;
+mod unreceived_grant;

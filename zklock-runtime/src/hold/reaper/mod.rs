@@ -53,6 +53,8 @@ pub(crate) struct Reaper {
 struct Due {
     hold: Arc<Hold>,
     phase: Phase,
+    /// Whether the caller has received the lock.
+    is_claimed: bool,
 }
 
 impl Reaper {
@@ -146,11 +148,14 @@ impl Reaper {
     fn step(&self, hold: &Arc<Hold>, from: Phase, due: Tick, to: Phase) {
         let mut table = self.table.lock();
         let Some(entry) = table.entry(hold).filter(|entry| entry.phase() == from) else { return };
-        let next = match entry {
+        let (next, due) = match entry {
             // The caller has not received this lock yet. Keep the reference weak, so that the lock
             // is still dropped and released if the caller was cancelled.
-            Entry::Unclaimed(_) if to == Phase::Deadline => entry.clone(),
-            _ => Entry::Claimed(to, hold.clone()),
+            Entry::Unclaimed(_) if to == Phase::Deadline => (entry.clone(), due),
+            // The lock has ended before its caller received it, so it needs no grace period. The
+            // reaper's task releases it, because this thread may have the store's mutex locked.
+            Entry::Unclaimed(_) => (entry.clone(), self.clock.now()),
+            Entry::Claimed(..) => (Entry::Claimed(to, hold.clone()), due),
         };
         self.put(&mut table, hold, next, due);
     }
@@ -173,13 +178,14 @@ impl Reaper {
             && first.key().0 <= now
         {
             let entry = first.remove();
+            let is_claimed = matches!(entry, Entry::Claimed(..));
             // Skip a lock whose weak reference is dead. Dropping its `Hold` has already released
             // it.
-            due.extend(entry.hold().map(|hold| Due { hold, phase: entry.phase() }));
+            due.extend(entry.hold().map(|hold| Due { hold, phase: entry.phase(), is_claimed }));
         }
         // Insert the overdue locks into the table again with their next time limit. The table must
         // list every lock until the lock is released.
-        for Due { hold, phase } in &due {
+        for Due { hold, phase, .. } in &due {
             let (next, after) = match phase {
                 Phase::Deadline => (Phase::Grace, self.grace),
                 Phase::Kept => (Phase::Kept, KEPT_POLL_INTERVAL),
@@ -202,6 +208,8 @@ impl Reaper {
             return;
         }
         match due.phase {
+            // No code has run under this lock, and none can start now that the lock has ended.
+            Phase::Deadline if !due.is_claimed && matches!(hold.state(), State::Ended(_)) => hold.release(),
             Phase::Deadline => {
                 if hold.overrun() {
                     let then = if hold.has_body() { ", stopping the body" } else { "" };

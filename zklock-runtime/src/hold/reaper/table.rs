@@ -21,7 +21,7 @@ pub(super) struct Table {
 #[derive(Clone, Debug)]
 pub(super) enum Entry {
     /// The lock is granted, but its caller has not received it yet. The reaper checks it at its
-    /// deadline.
+    /// deadline, or as soon as the lock has ended.
     Unclaimed(Weak<Hold>),
     Claimed(Phase, Arc<Hold>),
 }
