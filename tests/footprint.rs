@@ -8,10 +8,11 @@ use std::{
     pin::{Pin, pin},
     sync::{Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 use allocation_counter::{AllocationInfo, measure};
-use zklock::{Error, Guard, Locks, zk_lock};
+use zklock::{Error, Guard, Locks, TestClock, zk_lock};
 
 const MANY: u64 = 10_000;
 
@@ -105,6 +106,31 @@ fn ten_thousand_waiters_take_less_than_fifteen_megabytes() {
     for mut waiter in waiters {
         assert!(poll(waiter.as_mut()).is_ready());
     }
+}
+
+#[test]
+fn a_hundred_thousand_periods_of_at_least_take_little_memory_and_end() {
+    let _alone = alone();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let locks =
+        runtime.block_on(async { Locks::builder("memory:").test_clock(&TestClock::new()).await }).unwrap();
+    let pass_hours =
+        |hours| runtime.block_on(async { tokio::time::sleep(Duration::from_hours(hours)).await });
+    let taken = measure(|| {
+        for user in 0..100_000 {
+            let lock = locks.mutex(format!("/users/{user}")).at_least(Duration::from_hours(2));
+            drop(at_once(lock.acquire()).unwrap());
+        }
+        pass_hours(1);
+    });
+    assert!(at_once(locks.mutex("/users/0").try_acquire()).unwrap().is_none());
+    let left = taken.bytes_current + measure(|| pass_hours(2)).bytes_current;
+    println!("a period: {} bytes, and {} after its end", taken.bytes_current / 100_000, left / 100_000);
+    assert!(taken.bytes_current <= 100_000 * 1_500, "{taken:?}");
+    // Some memory remains, because the internal tables keep their capacity.
+    assert!(left <= 100_000 * 200, "{left}");
+    assert!(runtime.block_on(locks.admin().list("/", None, 1)).unwrap().locks.is_empty());
 }
 
 type Waiter<'a> = Pin<Box<dyn Future<Output = Result<u64, Error>> + 'a>>;

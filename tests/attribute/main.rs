@@ -5,6 +5,7 @@
 
 #[forbid(unused_imports)]
 mod arguments;
+mod at_least;
 mod attributes;
 mod future_size;
 mod lists_and_keys;

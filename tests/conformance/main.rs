@@ -1,6 +1,7 @@
 //! One list of tests that runs on every store. It ensures that code tested with `Locks::memory()`
 //! behaves the same on a real server.
 
+mod at_least;
 mod cancellation;
 mod closing;
 #[cfg(feature = "_all-tests")]
@@ -159,6 +160,17 @@ macro_rules! cases {
                 g06_extending_at_the_limit_either_succeeds_or_loses_the_lock
                 lost_returns_the_reason
                 the_remaining_time_decreases
+            }
+            at_least {
+                the_lock_stays_taken_however_the_body_ends
+                waiters_get_the_lock_one_period_apart
+                a_shared_lock_keeps_only_its_share
+                g10_reentered_paths_get_no_period
+                a_list_that_is_not_granted_gets_no_period
+                closing_or_dropping_the_handle_ends_the_period
+                a_shutdown_waits_for_bodies_but_not_for_periods
+                breaking_the_lock_ends_the_period
+                many_paths_stay_taken_together
             }
             inspection {
                 a_snapshot_lists_holders_and_waiters

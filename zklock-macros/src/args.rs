@@ -10,6 +10,7 @@ use syn::{
 };
 
 use crate::{
+    at_least::AtLeast,
     errors::{Errors, suggestion},
     java,
     kind::KindArg,
@@ -19,7 +20,7 @@ use crate::{
     values::{Limit, equals, flag, function, limit, string, timeout, ungrouped, value},
 };
 
-const OPTIONS: [&str; 17] = [
+const OPTIONS: [&str; 18] = [
     "path",
     "fair",
     "read",
@@ -28,6 +29,7 @@ const OPTIONS: [&str; 17] = [
     "ttl",
     "timeout",
     "wait",
+    "at_least",
     "transactional",
     "until_commit",
     "once",
@@ -51,6 +53,7 @@ pub(crate) struct Args {
     pub(crate) kind: Option<KindArg>,
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
+    pub(crate) at_least: Option<AtLeast>,
     pub(crate) transactional: Option<Transactional>,
     pub(crate) until_commit: Option<UntilCommit>,
     pub(crate) once: OnceArgs,
@@ -103,6 +106,7 @@ impl Args {
             "fair" => self.fair = Some(flag(key, input)?),
             "timeout" => self.timeout = timeout(key, input)?,
             "wait" => self.wait = limit(key, input)?,
+            "at_least" => self.at_least = Some(AtLeast::parse(key, input)?),
             "transactional" => self.transactional.insert(Transactional::new(key)).parse(input, errors)?,
             "until_commit" => self.until_commit = Some(UntilCommit::parse(key, input)?),
             "once" | "same" | "keep" | "name" => self.once.option(key, input)?,

@@ -15,6 +15,7 @@
 //! macro emits them next to a version of the function without locking, so that they cause no
 //! follow-up errors in the body or its callers.
 mod args;
+mod at_least;
 mod boxed;
 mod connections;
 mod duration;
@@ -73,6 +74,7 @@ use crate::{args::Args, errors::Errors, function::Function, injected::Injected, 
 /// |---|---|
 /// | `path` | Names the lock. It is the only required argument. |
 /// | `wait`, `timeout` | Limit the wait for the lock, and the time for which it is held. |
+/// | `at_least` | Keeps the lock taken for a minimum time, even after the function has returned. |
 /// | `transactional` | Runs the body in a transaction, which the `#[tx]` parameter receives. |
 /// | `once`, `same`, `keep`, `name` | Commit the body at most once per idempotency key. |
 /// | `read`, `write`, `permits`, `fair`, `ttl` | Select the kind of lock. |

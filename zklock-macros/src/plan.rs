@@ -30,6 +30,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) kind: Option<KindArg>,
     pub(crate) timeout: Limit,
     pub(crate) wait: Limit,
+    pub(crate) at_least: Option<Limit>,
     pub(crate) locks: Option<Expr>,
     pub(crate) on_error: Option<ExprPath>,
     pub(crate) guard: Option<&'a Param>,
@@ -128,6 +129,7 @@ impl<'a> Plan<'a> {
             kind,
             timeout,
             wait,
+            at_least,
             transactional,
             mut until_commit,
             once,
@@ -145,6 +147,7 @@ impl<'a> Plan<'a> {
         let mut path = path.map(|path| Path::new(path, None, &function.sig, injected, errors));
         let template = path.as_ref().and_then(Path::without_values);
         let mut has_transaction = transactional.is_some();
+        let at_least = at_least.map(|option| option.plan(has_transaction, until_commit.as_ref(), errors));
         if let Some(UntilCommit::Given(given)) = &mut until_commit {
             given.plan(&function.sig, kind.as_ref(), has_transaction, errors);
             has_transaction = true;
@@ -206,6 +209,7 @@ impl<'a> Plan<'a> {
             kind,
             timeout,
             wait,
+            at_least,
             locks,
             on_error,
             guard: injected.guard.as_ref(),

@@ -2,6 +2,7 @@
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
+mod at_least;
 mod clock;
 #[path = "mariadb.rs"]
 mod mariadb;

@@ -155,6 +155,7 @@ impl Expansion<'_> {
             None => (TokenStream::new(), quote!(#path)),
         };
         let (bind_spec, spec) = self.spec();
+        let (bind_period, start_period) = self.at_least().unzip();
         let arguments = quote!(#spec, #given_locks, #path_of);
         let (bind_outer, enter) =
             self.enter_joining(&arguments).unwrap_or_else(|| (TokenStream::new(), self.enter(&arguments)));
@@ -175,11 +176,13 @@ impl Expansion<'_> {
             #once
             #bind_locks
             #bind_spec
+            #bind_period
             #bind_via
             #bind_outer
             #bind_refusal
             let #out = match #enter.await {
                 #ok(#mutable #call) => {
+                    #start_period
                     #held
                 }
                 #replay_if_busy

@@ -175,6 +175,14 @@ impl Expansion<'_> {
         (quote!(let #spec = const { &#value };), quote!(#spec))
     }
 
+    /// Generates the two statements of `at_least`. The first evaluates the period before the lock is
+    /// requested, and the second starts the period once the lock is granted.
+    pub(super) fn at_least(&self) -> Option<(TokenStream, TokenStream)> {
+        let (rt, value) = (&self.rt, self.limit(self.plan.at_least.as_ref()?));
+        let [period, call] = ["period", "call"].map(local);
+        Some((quote!(let #period = #value;), quote!(#rt::keep_at_least(&#call, #period);)))
+    }
+
     /// Generates a constant slice that describes the text and the placeholders of `parts` to the
     /// runtime.
     fn parts(&self, parts: &[Part]) -> TokenStream {

@@ -21,6 +21,7 @@ pub struct Lock {
     pub(super) locks: Locks,
     pub(super) paths: Result<Paths, Error>,
     options: LockOptions,
+    at_least: Option<Duration>,
     wait_is_default: bool,
     timeout_is_default: bool,
 }
@@ -124,7 +125,7 @@ impl Lock {
             wait: defaults.wait,
             function: "mutex",
         };
-        Self { locks, paths, options, wait_is_default: true, timeout_is_default: true }
+        Self { locks, paths, options, at_least: None, wait_is_default: true, timeout_is_default: true }
     }
 
     /// Sets whether the lock is granted in the order of the requests across all processes. The
@@ -171,7 +172,19 @@ impl Lock {
         self.function(kind.name())
     }
 
-    pub(super) fn request(self) -> Result<LockRequest, Error> {
+    /// Returns the request for a lock that ends with a transaction.
+    #[cfg(feature = "sqlx")]
+    pub(super) fn transaction_request(self) -> Result<LockRequest, Error> {
+        if self.at_least.is_some() {
+            return Err(Error::config(
+                "`at_least` cannot be combined with a transaction, whose lock ends with the commit; to commit \
+                 at most once in a period, remove `at_least`, and use `once` and `keep`",
+            ));
+        }
+        self.request()
+    }
+
+    fn request(self) -> Result<LockRequest, Error> {
         let written = Written {
             wait_is_default: self.wait_is_default,
             timeout_is_default: self.timeout_is_default,
@@ -209,6 +222,35 @@ impl Lock {
         self
     }
 
+    /// Keeps the lock taken until `period` has passed since the grant, even if the guard is dropped or
+    /// released earlier, or exceeds its [`timeout`](Self::timeout). The next call waits or gets
+    /// [`Error::Busy`], also in this process. The default is `None`, which like zero means no minimum.
+    ///
+    /// ```
+    /// # tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+    /// # use zklock_runtime as zklock;
+    /// # let locks = zklock::Locks::memory();
+    /// let job = locks.mutex("/jobs/report").at_least(std::time::Duration::from_mins(10));
+    /// job.clone().acquire().await?.release().await?;
+    /// assert!(job.try_acquire().await?.is_none());
+    /// # Ok::<_, zklock::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// **The period is not stored, so a restart ends it.** So do [`Locks::shutdown`], [`Locks::close`],
+    /// dropping the last clone of the `Locks`, losing the lock, and [`Guard::detach`]. Use `once` if a
+    /// second run would do harm.
+    ///
+    /// - A reader keeps only writers out, and a permit holder keeps only its own permit.
+    /// - The period of a list starts when its last path is granted.
+    /// - A call that re-enters a lock starts no period.
+    /// - If an enclosing transaction keeps the lock, later calls in that transaction get `Busy` instead
+    ///   of re-entering the lock.
+    /// - `transaction`, `once` and `until_commit` refuse this option with [`Error::Config`].
+    pub fn at_least(mut self, period: impl Into<Option<Duration>>) -> Self {
+        self.at_least = period.into();
+        self
+    }
+
     /// Sets the function name that operators see for this lock, for example in [`Locks::inspect`].
     /// The default is `mutex`, `read`, `write` or `permit`.
     pub fn function(mut self, function: &'static str) -> Self {
@@ -241,11 +283,13 @@ impl Lock {
     /// This method is cancel safe. Dropping the future removes the request from the queue, and
     /// releases the lock if it was granted at that moment.
     pub async fn acquire(self) -> Result<Guard, Error> {
+        let at_least = self.at_least;
+        let start_period = move |guard: &Guard| guard.keep_at_least(at_least);
         let waits = match self.request()?.start(Via::Queue) {
-            Acquiring::Ready(result) => return result,
+            Acquiring::Ready(result) => return result.inspect(start_period),
             Acquiring::Pending(waits) => waits,
         };
-        waits.await
+        waits.await.inspect(start_period)
     }
 
     /// Acquires the lock if it is free, and returns `None` otherwise. The request does not wait in
@@ -268,4 +312,4 @@ impl Lock {
     }
 }
 
-impl_debug!(Lock, |lock| paths: lock.paths, options: lock.options);
+impl_debug!(Lock, |lock| paths: lock.paths, options: lock.options, at_least: lock.at_least);

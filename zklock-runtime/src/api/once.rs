@@ -125,7 +125,7 @@ impl OnceCall {
             }
             once.rename(&function);
         }
-        closure::run(lock.request()?, source, Some((Arc::new(once), answers())), body).await
+        closure::run(lock.transaction_request()?, source, Some((Arc::new(once), answers())), body).await
     }
 }
 

@@ -55,7 +55,7 @@ impl Lock {
     /// just before, and then holds it until it ends. On PostgreSQL, a call that has waited for over 500 ms may
     /// be running a statement, which delays the transaction's next one by up to 3 seconds.
     pub async fn until_commit(self, tx: &mut impl SqlTransaction) -> Result<FencingToken, Error> {
-        let call = until_commit::lock(self.request()?, tx, Purpose::Token).await?;
+        let call = until_commit::lock(self.transaction_request()?, tx, Purpose::Token).await?;
         observe::outcome(call.guard.span(), "joined");
         Ok(call.guard.fencing_token())
     }

@@ -144,8 +144,9 @@ impl Guard {
     /// Releases the lock, and waits until the next waiter can acquire it.
     ///
     /// If a call under this lock has joined a transaction that is still open, the lock stays held
-    /// until that transaction ends, and this method does not wait. If the lock store is
-    /// unreachable, this method waits at most until the store must have expired the session.
+    /// until that transaction ends, and this method does not wait. Nor does it end or wait for the
+    /// period of [`at_least`](crate::Lock::at_least). If the lock store is unreachable,
+    /// this method waits at most until the store must have expired the session.
     ///
     /// # Errors
     ///
@@ -170,6 +171,13 @@ impl Guard {
         hold.released().await;
         verdict?;
         hold.release_error().map_or(Ok(()), Err)
+    }
+
+    /// Applies the option `at_least` to a lock that has just been granted.
+    pub(crate) fn keep_at_least(&self, period: Option<Duration>) {
+        if let Some(period) = period.filter(|period| !period.is_zero()) {
+            self.locks.0.minimum_periods.start(&self.hold, period, self.locks.background());
+        }
     }
 
     /// Releases the lock without ending the call's span. Calling this more than once is harmless.

@@ -14,7 +14,7 @@ use crate::{
     background::{clock::Clock, thread::Background},
     error::Error,
     handle::{deadlock::WaitGraph, health::Reporter},
-    hold::{Hold, reaper::Reaper},
+    hold::{Hold, MinimumPeriods, reaper::Reaper},
     kind::Kind,
     observe::{Health, HeldLock, Observer, Snapshot, WaitingLock},
     path::LockPath,
@@ -58,6 +58,7 @@ pub(crate) struct Inner {
     /// that connects to the real store in the background.
     lazy: Option<Lazy>,
     reaper: Arc<Reaper>,
+    pub(super) minimum_periods: MinimumPeriods,
     wait_graph: Arc<WaitGraph>,
     background: Arc<Background>,
     defaults: Defaults,
@@ -119,6 +120,7 @@ impl Locks {
         let locks = Self(Arc::new(Inner {
             id: IDS.fetch_add(1, Ordering::Relaxed),
             reaper,
+            minimum_periods: MinimumPeriods::default(),
             wait_graph: WaitGraph::new(store.clone()),
             store,
             lazy,
@@ -170,7 +172,7 @@ impl Locks {
     }
 
     /// Returns the locks that this `Locks` currently holds and waits for. This does not contact the
-    /// lock store.
+    /// lock store. A lock that only [`at_least`](crate::Lock::at_least) keeps taken is not listed.
     pub fn snapshot(&self) -> Snapshot {
         let held = self.0.reaper.holds().iter().map(|hold| HeldLock::of(hold)).collect();
         let waiting = self.0.wait_graph.waiting().into_iter().map(|waiting| WaitingLock {
@@ -214,7 +216,8 @@ impl Locks {
     /// Running bodies are stopped and rolled back, their locks are released, and waiting calls fail
     /// with [`Error::Closed`]. Other processes can then acquire the locks immediately instead of
     /// waiting for the session timeout. If a body does not reach an await point, its lock is
-    /// released after the grace period.
+    /// released after the grace period. Locks that [`at_least`](crate::Lock::at_least) keeps taken are
+    /// freed too.
     ///
     /// To let running calls finish first, use [`shutdown`](Self::shutdown) instead.
     ///
@@ -228,6 +231,8 @@ impl Locks {
         self.stop();
         inner.closing.notify_waiters();
         inner.reaper.close();
+        // The reaper is closed first, so that no waiter of this process can use a path that this frees.
+        inner.minimum_periods.end_all();
         // A grant can reach the reaper while an earlier `close` is stopping the background thread. Nothing
         // removes that grant from the reaper afterwards.
         tokio::select! {
@@ -235,8 +240,11 @@ impl Locks {
             () = inner.reaper.empty() => {}
             () = inner.background.ended() => {}
         }
-        let store = inner.store.clone();
-        inner.background.stop_after(async move { store.close().await });
+        let (periods, store) = (inner.minimum_periods.clone(), inner.store.clone());
+        inner.background.stop_after(async move {
+            periods.released().await;
+            store.close().await;
+        });
         inner.background.ended().await;
         #[cfg(feature = "sqlx")]
         inner.databases.warn_of_unfinished_work();
@@ -342,12 +350,15 @@ impl Drop for Inner {
         if let Some(reporter) = &self.reporter {
             reporter.report(|| Health::Closed);
         }
-        let (reaper, store) = (self.reaper.clone(), self.store.clone());
+        let (reaper, periods, store) =
+            (self.reaper.clone(), self.minimum_periods.clone(), self.store.clone());
         self.background.stop_after(async move {
             // The transaction of a cancelled call finishes in the background without keeping the
             // `Locks` alive. Wait for such transactions before closing the session.
             reaper.close();
+            periods.end_all();
             reaper.empty().await;
+            periods.released().await;
             store.close().await;
         });
     }

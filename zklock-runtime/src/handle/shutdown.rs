@@ -19,6 +19,7 @@ impl Locks {
     /// - Calls that hold a lock or are already waiting for one continue. So do the calls that they
     ///   make from an annotated function or inside [`Guard::run`](crate::Guard::run).
     /// - Work that a call has registered with `after_commit` counts as part of that call.
+    /// - [`at_least`](crate::Lock::at_least) no longer keeps any lock taken.
     /// - Leaders are asked to stop; see [`Term::is_stopping`](crate::Term::is_stopping). Candidates
     ///   that are not leading withdraw from their elections.
     ///
@@ -43,6 +44,8 @@ impl Locks {
     pub async fn shutdown(&self, limit: Duration) -> bool {
         let deadline = self.clock().now() + limit;
         self.stop();
+        // A call that waits for the end of a minimum period would otherwise delay the shutdown.
+        self.0.minimum_periods.end_all();
         let mut remaining = self.running_calls();
         while remaining > 0 && !self.is_closed() && self.clock().now() < deadline {
             self.background().sleep_until(deadline.min(self.clock().now() + POLL_INTERVAL)).await;

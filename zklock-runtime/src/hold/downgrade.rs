@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use super::{Hold, entry::StoreEntry};
+use super::Hold;
 use crate::{error::Error, kind::Kind};
 
 impl Hold {
@@ -19,14 +19,7 @@ impl Hold {
             part.kind.store(Kind::Read.pack(), Ordering::SeqCst);
             part.notify();
             let stored = match &mut part.slot.lock().entry {
-                Some(StoreEntry::Contender(contender)) => contender.downgrade(),
-                Some(StoreEntry::Registered(register)) => {
-                    let (register, part) = (register.clone(), part.clone());
-                    Box::pin(async move {
-                        register.downgrade(&part);
-                        Ok(())
-                    })
-                }
+                Some(entry) => entry.downgrade(Arc::downgrade(part)),
                 None => break,
             };
             tokio::select! {

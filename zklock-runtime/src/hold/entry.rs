@@ -1,7 +1,10 @@
 //! Connects a granted lock (a `Hold`) to the row or node that represents it in the store, and
 //! removes that row or node on release.
 
-use std::{pin::Pin, sync::Arc};
+use std::{
+    pin::Pin,
+    sync::{Arc, Weak},
+};
 
 use uuid::Uuid;
 
@@ -69,6 +72,25 @@ impl StoreEntry {
             Self::Registered(register) => register.overseer(),
         }
     }
+
+    /// Returns a future that turns the writer `hold`, which owns this entry, into a reader.
+    pub(super) fn downgrade(
+        &mut self,
+        hold: Weak<Hold>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send>> {
+        match self {
+            Self::Contender(contender) => contender.downgrade(),
+            Self::Registered(register) => {
+                let register = register.clone();
+                Box::pin(async move {
+                    if let Some(hold) = hold.upgrade() {
+                        register.downgrade(&hold);
+                    }
+                    Ok(())
+                })
+            }
+        }
+    }
 }
 
 impl Hold {
@@ -118,7 +140,8 @@ impl Hold {
         self.is_gone() || (!self.is_nested() && self.slot.lock().entry.is_none())
     }
 
-    /// Returns `true` once the store has confirmed that the queue entry is removed.
+    /// Returns `true` once the store has confirmed that the queue entry is removed, or once only
+    /// `at_least` keeps the entry in the store.
     pub(crate) fn is_gone(&self) -> bool {
         self.life.load().is_removed && self.list_parts().iter().all(|part| part.is_gone())
     }

@@ -6,12 +6,14 @@
 //!   while the [`lease`] of its session and its [`deadline`] last (G1).
 //! - [`entry`] removes the hold's queue entry from the store exactly once (G5). [`transactions`]
 //!   delays that until all transactions under the lock have ended (G4).
+//! - [`at_least`] delays the removal further, until a minimum period has passed.
 //! - [`kept`] ties the lock of an inner call to the transaction of an outer call.
 //! - [`commit`] prevents the hold from ending while a COMMIT is in flight (G7, G12).
 //! - [`nesting`] covers reentrant calls (G10) and calls that lock a list of paths.
 //! - [`change`] wakes the tasks that wait for the hold to end, and the [`reaper`] ends a hold that
 //!   overruns its `timeout` (G6).
 
+mod at_least;
 mod change;
 mod commit;
 mod deadline;
@@ -41,6 +43,7 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 pub(crate) use self::{
+    at_least::MinimumPeriods,
     change::Change,
     entry::{Contender, Done, Register},
     lease::Lease,

@@ -74,11 +74,14 @@ impl Hold {
         let ended = self.life.update(|life| life.end(reason));
         if ended {
             self.announce_end();
-        } else if self.state() == State::Released {
+            return true;
+        }
+        if self.state() == State::Released {
             self.warn_of_guess(reason);
             self.stop_keepers(reason);
         }
-        ended
+        self.end_period_if_lost(reason);
+        false
     }
 
     /// Ends the lock with `LostReason::Overrun` if its deadline has passed. Returns `true` if this

@@ -8,6 +8,8 @@ use std::{
     },
 };
 
+use tokio::sync::Notify;
+
 use super::{
     Hold,
     kept::{InnerLoss, Keeper},
@@ -49,6 +51,8 @@ pub(super) struct Work {
     /// The error from removing the lock from the store, if that failed. The field is in this lazily
     /// allocated struct because errors are rare, and it would otherwise enlarge every `Hold`.
     pub(super) release_error: Option<Box<Error>>,
+    /// Set for a lock with `at_least`, and notified if that lock is lost after its call has ended.
+    pub(super) lost_in_period: Option<Arc<Notify>>,
 }
 
 /// An open transaction that keeps a lock from being released.

@@ -103,7 +103,7 @@ pub enum Limit {
 
 /// The types that `timeout = ..` and `wait = ..` accept as an expression.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be used as a `timeout` or `wait`",
+    message = "`{Self}` cannot be used as a `timeout`, `wait`, `keep` or `at_least`",
     label = "neither a `Duration` nor an `Option<Duration>`",
     note = "write a duration as a literal, such as `\"5s\"`, or use an expression: `Duration::from_secs(seconds)`",
     note = "`None` means no limit"
@@ -241,6 +241,11 @@ impl Spec {
         };
         Ok(LockRequest { locks, paths, options, written })
     }
+}
+
+/// Applies the option `at_least` to a call that has just acquired its lock.
+pub fn keep_at_least(call: &Call, period: Limit) {
+    call.guard.keep_at_least(period.or(None));
 }
 
 /// Returns the call's guard, which is passed to a `#[guard]` parameter.

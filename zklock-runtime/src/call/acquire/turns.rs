@@ -20,12 +20,15 @@ use crate::{
 };
 
 /// Re-enters one of the `kept` locks, or returns `None` if concurrent calls are using them all.
+///
+/// A lock with `at_least` is skipped, because its next call must not run within the minimum period.
 pub(super) fn try_enter<'k>(
     locks: &Locks,
     kept: impl IntoIterator<Item = &'k Arc<Hold>>,
     options: LockOptions,
 ) -> Option<Result<Arc<Hold>, Error>> {
-    let free = kept.into_iter().find(|kept| kept.granted_kind() == Kind::Read || !kept.is_turn_taken())?;
+    let mut candidates = kept.into_iter().filter(|kept| !kept.has_minimum_period());
+    let free = candidates.find(|kept| kept.granted_kind() == Kind::Read || !kept.is_turn_taken())?;
     Some(reenter(locks, free, options).inspect(Hold::take_turn))
 }
 

@@ -1,0 +1,28 @@
+use zklock::{sqlx::PgConnection, *};
+
+#[zk_lock(path = "/a", at_least = "30s", transactional)]
+async fn own(#[tx] _tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", at_least = "30s", until_commit = _tx)]
+async fn given(_tx: &mut PgConnection) -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", until_commit, at_least = "30s")]
+async fn enclosing() -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", at_least = 30)]
+async fn no_unit() -> Result<(), Error> {
+    Ok(())
+}
+
+#[zk_lock(path = "/a", lockAtLeastFor = "30s")]
+async fn shedlock() -> Result<(), Error> {
+    Ok(())
+}
+
+fn main() {}
