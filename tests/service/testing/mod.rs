@@ -2,6 +2,7 @@
 
 #![allow(clippy::duplicate_mod, reason = "the cases are compiled once for each database")]
 
+mod at_least;
 mod clock;
 #[path = "mariadb.rs"]
 mod mariadb;
@@ -9,3 +10,4 @@ mod mariadb;
 mod postgres;
 #[path = "sqlite.rs"]
 mod sqlite;
+mod unreceived_grant;
